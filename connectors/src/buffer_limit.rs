@@ -1,8 +1,8 @@
-//! How much a sink keeps for its server: what the server takes within a target time, so that a checkpoint does not wait long
-//! for it. Pure: the sink measures the times. Amounts are rows or bytes.
+//! Buffer debloating for sinks: a sink buffers only what its server accepts within a target time, so that checkpoints stay
+//! short. Pure: the sink measures the times. Amounts are rows or bytes.
 //!
-//! A write also costs a *latency* that does not depend on its size, such as round trips and a commit. Smaller writes would only
-//! lose throughput to it, so the target grows with it. The sink measures it by a *probe*: a write as small as it can make.
+//! A write also has a *latency* that does not depend on its size, such as round trips and a commit. Smaller writes would only
+//! lose throughput to it, so the target grows with it. The sink measures it by a *probe*: the smallest possible write.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const PROBES_KEPT: usize = 5;
 /// A slow write shrinks the limit as if it had been up to this many times larger: a small one may have met a busy moment.
 const SMALL_WRITE_SCALE: usize = 16;
 
-/// See the module.
+/// An adaptive limit for a sink's buffer.
 #[derive(Debug, Clone)]
 pub(crate) struct BufferLimit {
     target: Duration,

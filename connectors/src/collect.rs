@@ -1,5 +1,5 @@
-//! The sink of a bare `SELECT` as planning sees it, and its rows as text. The writer is the worker's own, since it needs
-//! the way to the leader.
+//! The sink of a bare `SELECT` as the planner sees it, and the text of its rows. The worker provides the writer, because that
+//! needs the connection to the leader.
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, TimeUnit};
@@ -18,7 +18,7 @@ impl CollectSink {
         for field in table.schema.fields() {
             if texts(&arrow::array::new_empty_array(field.data_type())).is_err() {
                 return Err(ConnectorError::Definition(format!(
-                    "column '{}' has a type that cannot be shown: CAST it to another",
+                    "column '{}' has a type that cannot be displayed; CAST it to another type",
                     field.name()
                 )));
             }
@@ -34,7 +34,7 @@ impl Sink for CollectSink {
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Err(ConnectorError::Definition(
-            "only a worker of a cluster sends rows to a client".to_owned(),
+            "the results of a SELECT can be sent to a client only by a cluster's worker".to_owned(),
         ))
     }
 

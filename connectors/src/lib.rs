@@ -1,28 +1,33 @@
-//! The connectors: `filesystem`, `kafka`, `jdbc`, `datagen`, `nexmark`, `print` and `blackhole`, with Flink's names and options.
+//! The connectors: `filesystem`, `kafka`, `upsert-kafka`, `jdbc`, `datagen`, `nexmark`, `print` and `blackhole`, with Flink's
+//! names and options.
 //!
-//! Sources are a pure function of their positions. Sinks make nothing visible before their committables are committed.
-//! Nothing here knows of checkpoints beyond that, nor of the cluster.
+//! Each connector has a folder with a factory (`factory.rs`) and one line in `registry.rs`. A source's output is a function
+//! of its positions. A transactional sink makes nothing visible before its committables are committed. Connectors know
+//! nothing else about checkpoints or the cluster.
 
+mod blackhole;
 mod buffer_limit;
 mod collect;
+mod datagen;
 mod factory;
-mod file;
-mod generate;
+mod filesystem;
+mod generator;
 #[cfg(feature = "jdbc")]
 mod jdbc;
+mod nexmark;
 #[cfg(not(feature = "jdbc"))]
 mod jdbc {
     mod factory;
     pub(crate) use factory::JdbcFactory;
 }
 mod kafka;
-mod plain;
+mod monotonic_time;
+mod print;
 mod references;
 mod registry;
 mod snapshot_rows;
-mod steady;
 #[cfg(test)]
 mod testing;
 
-pub use file::is_result_of;
+pub use filesystem::is_result_of;
 pub use registry::{registry, registry_with};

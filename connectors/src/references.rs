@@ -1,7 +1,7 @@
 //! `${env:NAME}` and `${file:/path}` in the values of options.
 //!
-//! Plans keep the reference, and planning checks a table with stand-ins, so every process reaches the same plan whatever it
-//! can read. The value is read when a reader, a writer or a commit begins, and is taken out of their errors again.
+//! Plans keep the reference, and planning validates a table with placeholders, so every process builds the same plan whatever
+//! it can read. The value is resolved when a reader, a writer or a commit starts, and is redacted from their errors.
 // A wrapper that leaves a method to its default would change the connector in silence.
 #![warn(clippy::missing_trait_methods)]
 
@@ -22,15 +22,32 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-type Outcome<T> = Result<T, ConnectorError>;
+type ConnectorResult<T> = Result<T, ConnectorError>;
 
 /// A file with a value: a bundle of certificates fits.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Connectors whose options may hold references.
-pub(crate) struct Resolving(pub(crate) Arc<dyn ConnectorRegistry>);
+/// Why a reference cannot be resolved. No variant holds the value.
+#[derive(Debug, thiserror::Error)]
+enum ReferenceError {
+    #[error(
+        "invalid reference; expected ${{env:NAME}} or ${{file:/absolute/path}}; write $${{ for the text ${{"
+    )]
+    Malformed,
+    #[error("this worker has no variable {0}, or it is not UTF-8; start every worker with it")]
+    Variable(String),
+    #[error("this worker cannot read {path}: {source}; every worker needs the file")]
+    File { path: String, source: std::io::Error },
+    #[error(
+        "plans or checkpoints store its value, so write it out; references are for secrets, users and addresses"
+    )]
+    NotSupported,
+}
 
-impl Resolving {
+/// Connectors whose options may hold references.
+pub(crate) struct ResolvingRegistry(pub(crate) Arc<dyn ConnectorRegistry>);
+
+impl ResolvingRegistry {
     fn defer<T>(&self, table: &TableSpec, planned: T) -> Arc<Deferred<T>> {
         Arc::new(Deferred {
             connectors: Arc::clone(&self.0),
@@ -40,35 +57,35 @@ impl Resolving {
     }
 }
 
-impl ConnectorRegistry for Resolving {
+impl ConnectorRegistry for ResolvingRegistry {
     fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
         self.0.descriptors()
     }
 
-    fn source(&self, table: &TableSpec) -> Outcome<Arc<dyn Source>> {
-        match with_stand_ins(table)? {
+    fn source(&self, table: &TableSpec) -> ConnectorResult<Arc<dyn Source>> {
+        match with_placeholders(table)? {
             Some(planned) => Ok(self.defer(table, self.0.source(&planned)?)),
             None => self.0.source(table),
         }
     }
 
-    fn sink(&self, table: &TableSpec) -> Outcome<Arc<dyn Sink>> {
-        match with_stand_ins(table)? {
+    fn sink(&self, table: &TableSpec) -> ConnectorResult<Arc<dyn Sink>> {
+        match with_placeholders(table)? {
             Some(planned) => Ok(self.defer(table, self.0.sink(&planned)?)),
             None => self.0.sink(table),
         }
     }
 
-    fn cells(&self, rows: &RecordBatch) -> Outcome<Vec<Cells>> {
+    fn cells(&self, rows: &RecordBatch) -> ConnectorResult<Vec<Cells>> {
         self.0.cells(rows)
     }
 }
 
-/// `value` with what `look_up` says in the place of each reference. `$${env:` is the text `${env:`.
+/// `value` with what `resolve` says in the place of each reference. `$${env:` is the text `${env:`.
 fn substitute(
     value: &str,
-    mut look_up: impl FnMut(&str) -> Result<String, String>,
-) -> Result<String, String> {
+    mut resolve: impl FnMut(&str) -> Result<String, ReferenceError>,
+) -> Result<String, ReferenceError> {
     let (mut done, mut copied) = (String::new(), 0);
     for (at, _) in value.match_indices("${") {
         let rest = &value[at..];
@@ -83,22 +100,21 @@ fn substitute(
         let reference = rest
             .find('}')
             .map(|end| &rest[..=end])
-            .filter(|text| Origin::of(text).is_some());
-        let reference = reference
-            .ok_or("a reference is ${env:NAME} or ${file:/absolute/path}; write $${ for the text ${")?;
-        done.push_str(&look_up(reference)?);
+            .filter(|text| Reference::of(text).is_some());
+        let reference = reference.ok_or(ReferenceError::Malformed)?;
+        done.push_str(&resolve(reference)?);
         copied = at + reference.len();
     }
     Ok(done + &value[copied..])
 }
 
 /// Where a value is kept.
-enum Origin<'a> {
+enum Reference<'a> {
     Variable(&'a str),
     File(&'a str),
 }
 
-impl<'a> Origin<'a> {
+impl<'a> Reference<'a> {
     fn of(reference: &'a str) -> Option<Self> {
         let in_name = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
         match reference.strip_suffix('}')?.split_once(':')? {
@@ -108,14 +124,15 @@ impl<'a> Origin<'a> {
         }
     }
 
-    fn read(&self) -> Result<String, String> {
+    fn read(&self) -> Result<String, ReferenceError> {
         match self {
             // The library's own error would quote a value that is not UTF-8.
-            Self::Variable(name) => std::env::var(name).map_err(|_| {
-                format!("this worker has no variable {name}, or it is not UTF-8; start every worker with it")
-            }),
-            Self::File(path) => read_file(path).map_err(|error| {
-                format!("this worker cannot read {path}: {error}; every worker needs the file")
+            Self::Variable(name) => {
+                std::env::var(name).map_err(|_| ReferenceError::Variable((*name).to_owned()))
+            }
+            Self::File(path) => read_file(path).map_err(|source| ReferenceError::File {
+                path: (*path).to_owned(),
+                source,
             }),
         }
     }
@@ -126,7 +143,7 @@ fn read_file(path: &str) -> std::io::Result<String> {
     let about = std::fs::metadata(path)?;
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
         return Err(std::io::Error::other(format!(
-            "it is no plain file of at most {FILE_BYTES_MAX} bytes"
+            "not a regular file of at most {FILE_BYTES_MAX} bytes"
         )));
     }
     let text = std::io::read_to_string(std::fs::File::open(path)?.take(FILE_BYTES_MAX))?;
@@ -137,12 +154,12 @@ fn read_file(path: &str) -> std::io::Result<String> {
         .to_owned())
 }
 
-fn refusal(table: &TableSpec, key: &str, reason: &str) -> String {
+fn option_error(table: &TableSpec, key: &str, reason: &ReferenceError) -> String {
     format!("table '{}': option '{key}': {reason}", table.name)
 }
 
 /// The table as planning checks it; `None` if it has nothing to resolve.
-fn with_stand_ins(table: &TableSpec) -> Outcome<Option<TableSpec>> {
+fn with_placeholders(table: &TableSpec) -> ConnectorResult<Option<TableSpec>> {
     let refers = |value: &String| REFERENCES.iter().any(|start| value.contains(start));
     let is_literal = factory_of(table).is_some_and(|factory| !factory.resolves_references());
     if is_literal || !table.options.values().any(refers) {
@@ -154,7 +171,7 @@ fn with_stand_ins(table: &TableSpec) -> Outcome<Option<TableSpec>> {
     };
     let (mut planned, mut defers_security) = (table.clone(), false);
     for (key, value) in &mut planned.options {
-        let refuse = |reason: &str| ConnectorError::Definition(refusal(table, key, reason));
+        let refuse = |reason: &ReferenceError| ConnectorError::Definition(option_error(table, key, reason));
         let mut has_reference = false;
         let plain = substitute(value, |_| {
             has_reference = true;
@@ -164,9 +181,7 @@ fn with_stand_ins(table: &TableSpec) -> Outcome<Option<TableSpec>> {
         if has_reference && secures(key) {
             defers_security = true;
         } else if has_reference {
-            *value = stand_in(table, key).ok_or_else(|| {
-                refuse("plans or checkpoints hold its value, so write it out; references stand for secrets, users and addresses")
-            })?;
+            *value = placeholder(table, key).ok_or_else(|| refuse(&ReferenceError::NotSupported))?;
         }
     }
     // Keys, certificates and logins are checked against each other, so the worker checks them all.
@@ -177,7 +192,7 @@ fn with_stand_ins(table: &TableSpec) -> Outcome<Option<TableSpec>> {
 }
 
 /// A value of the option's shape, if no plan and no checkpoint depends on the real one.
-fn stand_in(table: &TableSpec, key: &str) -> Option<String> {
+fn placeholder(table: &TableSpec, key: &str) -> Option<String> {
     let option = |key: &str| table.options.get(key).map_or("", String::as_str);
     let text = match key {
         "url" => {
@@ -198,15 +213,17 @@ fn stand_in(table: &TableSpec, key: &str) -> Option<String> {
 }
 
 /// Values that were read, each with what errors show in its place; the longest first.
-struct Resolved(Vec<(String, String)>);
+struct ResolvedValues(Vec<(String, String)>);
 
-impl Resolved {
+impl ResolvedValues {
     /// The table with its real values.
-    fn table(table: &TableSpec) -> Outcome<(TableSpec, Self)> {
+    fn table(table: &TableSpec) -> ConnectorResult<(TableSpec, Self)> {
         let (mut real, mut values) = (table.clone(), Vec::new());
         for (key, value) in &mut real.options {
             let resolved = substitute(value, |reference| {
-                let text = Origin::of(reference).ok_or("it is no reference")?.read()?;
+                let text = Reference::of(reference)
+                    .ok_or(ReferenceError::Malformed)?
+                    .read()?;
                 // Connectors quote a URL without its password, and single addresses of a list.
                 let shown = secrets::shown("", &text);
                 let forms = text
@@ -222,53 +239,53 @@ impl Resolved {
                 Ok(text)
             });
             // A commit is tried again after this kind, also on a worker that has the value.
-            *value = resolved.map_err(|reason| ConnectorError::Io(refusal(table, key, &reason)))?;
+            *value = resolved.map_err(|reason| ConnectorError::Io(option_error(table, key, &reason)))?;
         }
         values.sort_by(|a, b| b.0.len().cmp(&a.0.len()).then_with(|| a.cmp(b)));
         values.dedup_by(|a, b| a.0 == b.0);
         Ok((real, Self(values)))
     }
 
-    fn hide<T>(&self, mut outcome: Outcome<T>) -> Outcome<T> {
+    fn redact<T>(&self, mut outcome: ConnectorResult<T>) -> ConnectorResult<T> {
         use ConnectorError::{Conflict, Data, Definition, Io, Postponed, Sync};
         if let Err(Conflict(text) | Data(text) | Definition(text) | Io(text) | Postponed(text) | Sync(text)) =
             &mut outcome
         {
-            self.hide_in(text);
+            self.redact_in(text);
         }
         outcome
     }
 
-    fn hide_in(&self, text: &mut String) {
+    fn redact_in(&self, text: &mut String) {
         for (value, shown) in &self.0 {
             *text = secrets::replace(text, value, shown);
         }
     }
 }
 
-/// A source or sink that is made anew, with the real values, for each piece of work.
+/// A source or sink that is made again, with the real values, for each unit of work.
 struct Deferred<T> {
     connectors: Arc<dyn ConnectorRegistry>,
     table: TableSpec,
-    /// Made with stand-ins; it answers what planning asks.
+    /// Made with placeholders; it answers what planning asks.
     planned: T,
 }
 
 impl<T> Deferred<T> {
-    fn run<R>(&self, work: impl FnOnce(&TableSpec) -> Outcome<R>) -> Outcome<Discreet<R>> {
-        let (table, resolved) = Resolved::table(&self.table)?;
-        Ok(Discreet {
-            inner: resolved.hide(work(&table))?,
+    fn run<R>(&self, work: impl FnOnce(&TableSpec) -> ConnectorResult<R>) -> ConnectorResult<Redacting<R>> {
+        let (table, resolved) = ResolvedValues::table(&self.table)?;
+        Ok(Redacting {
+            inner: resolved.redact(work(&table))?,
             resolved: Arc::new(resolved),
         })
     }
 }
 
-impl<T> Discreet<T> {
-    /// The reasons of rejected records reach people as errors do.
-    fn hiding_in(self, rejections: &Rejections) -> Self {
+impl<T> Redacting<T> {
+    /// The reasons of rejected records are shown to users, as errors are.
+    fn redacting_in(self, rejections: &Rejections) -> Self {
         let resolved = Arc::clone(&self.resolved);
-        rejections.redact_with(Box::new(move |text| resolved.hide_in(text)));
+        rejections.redact_with(Box::new(move |text| resolved.redact_in(text)));
         self
     }
 }
@@ -290,31 +307,35 @@ impl Source for Deferred<Arc<dyn Source>> {
         self.planned.watermark_interval()
     }
 
-    fn reader(&self, context: SourceContext, restored: Vec<SplitState>) -> Outcome<Box<dyn SourceReader>> {
+    fn reader(
+        &self,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> ConnectorResult<Box<dyn SourceReader>> {
         let rejections = Arc::clone(&context.rejections);
         let reader = self.run(|table| self.connectors.source(table)?.reader(context, restored))?;
-        Ok(Box::new(reader.hiding_in(&rejections)))
+        Ok(Box::new(reader.redacting_in(&rejections)))
     }
 
     fn commits_offsets(&self) -> bool {
         self.planned.commits_offsets()
     }
 
-    fn commit_offsets(&self, splits: &[SplitState]) -> Outcome<()> {
+    fn commit_offsets(&self, splits: &[SplitState]) -> ConnectorResult<()> {
         self.run(|table| self.connectors.source(table)?.commit_offsets(splits))
             .map(drop)
     }
 
-    fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Outcome<()> {
+    fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> ConnectorResult<()> {
         self.run(|table| self.connectors.source(table)?.check_replay(replay))
             .map(drop)
     }
 
-    fn has_lookup(&self) -> Outcome<bool> {
+    fn has_lookup(&self) -> ConnectorResult<bool> {
         self.planned.has_lookup()
     }
 
-    fn lookup(&self, keys: &[usize], context: LookupContext) -> Outcome<Box<dyn Lookup>> {
+    fn lookup(&self, keys: &[usize], context: LookupContext) -> ConnectorResult<Box<dyn Lookup>> {
         let lookup = self.run(|table| self.connectors.source(table)?.lookup(keys, context))?;
         Ok(Box::new(lookup))
     }
@@ -325,10 +346,10 @@ impl Sink for Deferred<Arc<dyn Sink>> {
         self.planned.changelog()
     }
 
-    fn writer(&self, context: SinkContext) -> Outcome<Box<dyn SinkWriter>> {
+    fn writer(&self, context: SinkContext) -> ConnectorResult<Box<dyn SinkWriter>> {
         let rejections = Arc::clone(&context.rejections);
         let writer = self.run(|table| self.connectors.sink(table)?.writer(context))?;
-        Ok(Box::new(writer.hiding_in(&rejections)))
+        Ok(Box::new(writer.redacting_in(&rejections)))
     }
 
     fn commits(&self) -> bool {
@@ -351,12 +372,12 @@ impl Sink for Deferred<Arc<dyn Sink>> {
         self.planned.writes_to_server()
     }
 
-    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Outcome<()> {
+    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> ConnectorResult<()> {
         self.run(|table| self.connectors.sink(table)?.commit(checkpoint, committables))
             .map(drop)
     }
 
-    fn recover(&self, job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> Outcome<()> {
+    fn recover(&self, job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> ConnectorResult<()> {
         // A recovery is tried for ever. Where there is nothing to undo, a missing value fails the deployment instead.
         if !self.commits() {
             return Ok(());
@@ -365,40 +386,40 @@ impl Sink for Deferred<Arc<dyn Sink>> {
             .map(drop)
     }
 
-    /// The planned one would name a stand-in.
+    /// The planned one would name a placeholder.
     fn location(&self) -> Option<String> {
         None
     }
 }
 
 /// A reader or writer whose errors show references in the place of their values.
-struct Discreet<T> {
+struct Redacting<T> {
     inner: T,
-    resolved: Arc<Resolved>,
+    resolved: Arc<ResolvedValues>,
 }
 
-impl Lookup for Discreet<Box<dyn Lookup>> {
-    fn request(&mut self, keys: &[ArrayRef]) -> Outcome<()> {
-        self.resolved.hide(self.inner.request(keys))
+impl Lookup for Redacting<Box<dyn Lookup>> {
+    fn request(&mut self, keys: &[ArrayRef]) -> ConnectorResult<()> {
+        self.resolved.redact(self.inner.request(keys))
     }
 
-    fn poll_result(&mut self) -> Outcome<Option<LookupResult>> {
-        self.resolved.hide(self.inner.poll_result())
+    fn poll_result(&mut self) -> ConnectorResult<Option<LookupResult>> {
+        self.resolved.redact(self.inner.poll_result())
     }
 }
 
-impl SourceReader for Discreet<Box<dyn SourceReader>> {
-    fn poll(&mut self, max_rows: usize) -> Outcome<SourcePoll> {
-        self.resolved.hide(self.inner.poll(max_rows))
+impl SourceReader for Redacting<Box<dyn SourceReader>> {
+    fn poll(&mut self, max_rows: usize) -> ConnectorResult<SourcePoll> {
+        self.resolved.redact(self.inner.poll(max_rows))
     }
 
     fn poll_by_event_time(
         &mut self,
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
-    ) -> Outcome<SourcePoll> {
+    ) -> ConnectorResult<SourcePoll> {
         self.resolved
-            .hide(self.inner.poll_by_event_time(max_rows, event_time_ms))
+            .redact(self.inner.poll_by_event_time(max_rows, event_time_ms))
     }
 
     fn origins(&self) -> Option<RowOrigins> {
@@ -425,8 +446,8 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
         self.inner.idle_time(split)
     }
 
-    fn snapshot(&mut self) -> Outcome<Vec<SplitState>> {
-        self.resolved.hide(self.inner.snapshot())
+    fn snapshot(&mut self) -> ConnectorResult<Vec<SplitState>> {
+        self.resolved.redact(self.inner.snapshot())
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
@@ -434,13 +455,13 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
     }
 }
 
-impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
+impl SinkWriter for Redacting<Box<dyn SinkWriter>> {
     fn debloat(&mut self, target: Duration) {
         self.inner.debloat(target);
     }
 
-    fn poll(&mut self, now_ms: u64) -> Outcome<Readiness> {
-        self.resolved.hide(self.inner.poll(now_ms))
+    fn poll(&mut self, now_ms: u64) -> ConnectorResult<Readiness> {
+        self.resolved.redact(self.inner.poll(now_ms))
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
@@ -451,18 +472,18 @@ impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
         self.inner.watermark(watermark_ms);
     }
 
-    fn write(&mut self, rows: &RecordBatch) -> Outcome<()> {
-        self.resolved.hide(self.inner.write(rows))
+    fn write(&mut self, rows: &RecordBatch) -> ConnectorResult<()> {
+        self.resolved.redact(self.inner.write(rows))
     }
 
-    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Outcome<()> {
-        self.resolved.hide(self.inner.write_changelog(rows, kinds))
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> ConnectorResult<()> {
+        self.resolved.redact(self.inner.write_changelog(rows, kinds))
     }
 
-    fn prepare(&mut self, checkpoint: CheckpointId) -> Outcome<PrepareJob> {
-        let job = self.resolved.hide(self.inner.prepare(checkpoint))?;
+    fn prepare(&mut self, checkpoint: CheckpointId) -> ConnectorResult<PrepareJob> {
+        let job = self.resolved.redact(self.inner.prepare(checkpoint))?;
         let resolved = Arc::clone(&self.resolved);
-        Ok(Box::new(move || resolved.hide(job())))
+        Ok(Box::new(move || resolved.redact(job())))
     }
 }
 
@@ -499,11 +520,11 @@ mod tests {
         std::fs::write(&file, "x://h?password=hunter2\r\n").unwrap();
         let url = format!("${{file:{}}}", file.path().display());
         let options = [("url", url.as_str()), ("username", "a-${env:CARGO_PKG_NAME}")];
-        let (real, resolved) = Resolved::table(&table("jdbc", &options)).unwrap();
+        let (real, resolved) = ResolvedValues::table(&table("jdbc", &options)).unwrap();
         assert_eq!(real.options["url"], "x://h?password=hunter2");
         assert_eq!(real.options["username"], "a-holdfast-connectors");
-        let error = |text: &str| Outcome::<()>::Err(ConnectorError::Io(text.to_owned()));
-        let hidden = resolved.hide(error("x://h?password=****** refuses hunter2"));
+        let error = |text: &str| ConnectorResult::<()>::Err(ConnectorError::Io(text.to_owned()));
+        let hidden = resolved.redact(error("x://h?password=****** refuses hunter2"));
         assert_eq!(hidden, error(&format!("{url} refuses ******")));
     }
 

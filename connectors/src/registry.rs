@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 /// In alphabetical order, as messages list them.
 const FACTORIES: &[&dyn ConnectorFactory] = &[
-    &crate::plain::BlackholeFactory,
-    &crate::generate::DatagenFactory,
-    &crate::file::FileSystemFactory,
+    &crate::blackhole::BlackholeFactory,
+    &crate::datagen::DatagenFactory,
+    &crate::filesystem::FileSystemFactory,
     &crate::jdbc::JdbcFactory,
     &crate::kafka::KafkaFactory,
-    &crate::generate::NexmarkFactory,
-    &crate::plain::PrintFactory,
+    &crate::nexmark::NexmarkFactory,
+    &crate::print::PrintFactory,
     &crate::kafka::UpsertKafkaFactory,
 ];
 
@@ -31,7 +31,7 @@ pub fn registry() -> Arc<dyn ConnectorRegistry> {
 #[must_use]
 pub fn registry_with(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
     let s3 = S3Settings::from_config(config).unwrap_or_default();
-    Arc::new(crate::references::Resolving(Arc::new(FactoryRegistry(
+    Arc::new(crate::references::ResolvingRegistry(Arc::new(FactoryRegistry(
         FactoryContext { s3 },
     ))))
 }

@@ -57,7 +57,7 @@ impl SnapshotWarning {
         };
         let what = "inserted rows that count twice if they are a snapshot that was sent again";
         context
-            .notes
+            .warnings
             .report(what, rows, || format!("{}: {remedy}", origin()));
     }
 }

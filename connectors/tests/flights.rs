@@ -56,7 +56,7 @@ fn every_flight_is_read() {
         parallelism: 1,
         clock: Arc::new(SystemClock),
         bad_records: Arc::default(),
-        notes: Arc::default(),
+        warnings: Arc::default(),
         wake: Wake::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),

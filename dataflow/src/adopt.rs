@@ -1,10 +1,10 @@
-//! How state finds its operators when a script is planned anew. Another version may plan it differently, and then operators
-//! get other uids; the graph takes over those that the job's checkpoints have. From then on its state, its sinks' prepared
-//! output and the names of its files go by the uids that they always had, whoever plans.
+//! Maps stored state to operators when a script is planned again. Another version may plan it differently and give the
+//! operators other uids; the graph then adopts the uids of the job's checkpoints. So state, committables and file names keep
+//! their uids, whichever version plans.
 //!
-//! An operator of a plan is the stored one with the same uid; else the one whose state means the same, down to the names of
-//! columns; else the one whose state has the same form. Checkpoints of the first release say nothing of meaning: there it is
-//! the one of the same kind. Where several are alike they match in their order, provided there are as many on both sides.
+//! A planned operator matches the stored one with the same uid; else the one with the same state signature and column names;
+//! else the one with the same state signature. Checkpoints of the first release have no signatures, so operators match by
+//! kind. Equal candidates match in their order, provided that both sides have the same number.
 
 use crate::graph::JobGraph;
 use crate::identity::{OperatorIdentity, STATELESS};
@@ -13,15 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// State and a plan do not fit together.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StateMismatch {
-    /// Nobody would take it.
-    #[error("it holds state of operator '{}' ({}), which the plan does not have", .0.uid, said(.0))]
+    /// No planned operator matches this stored one.
+    #[error("it holds state of operator '{}' ({}), which the plan does not have", .0.uid, describe(.0))]
     Orphan(OperatorIdentity),
     /// It would begin from nothing.
-    #[error("it has no state for operator '{}' ({})", .0.uid, said(.0))]
+    #[error("it has no state for operator '{}' ({})", .0.uid, describe(.0))]
     Missing(OperatorIdentity),
 }
 
-fn said(operator: &OperatorIdentity) -> String {
+fn describe(operator: &OperatorIdentity) -> String {
     match operator.state.as_str() {
         "" => operator.kind().to_owned(),
         state => format!("{state} {}", operator.about).trim_end().to_owned(),
@@ -39,44 +39,45 @@ pub fn adopted_uids(
     has_output: impl Fn(&str) -> bool,
 ) -> Result<Vec<String>, StateMismatch> {
     let own: BTreeMap<&str, usize> = planned.iter().map(|p| p.uid.as_str()).zip(0..).collect();
-    let mut takes: BTreeMap<usize, usize> = BTreeMap::new();
+    let mut matched: BTreeMap<usize, usize> = BTreeMap::new();
     for (at, operator) in stored.iter().enumerate() {
         if let Some(same) = own.get(operator.uid.as_str()) {
-            takes.insert(*same, at);
+            matched.insert(*same, at);
         }
     }
     let is_known = |o: &OperatorIdentity| !o.state.is_empty() && o.state != STATELESS;
     let names = |o: &OperatorIdentity| is_known(o).then(|| format!("{}|{}", o.state, o.about));
-    pair(stored, planned, &mut takes, names);
-    pair(stored, planned, &mut takes, |o| {
+    pair(stored, planned, &mut matched, names);
+    pair(stored, planned, &mut matched, |o| {
         is_known(o).then(|| o.state.clone())
     });
     if stored.iter().all(|operator| operator.state.is_empty()) {
-        pair(stored, planned, &mut takes, |o| {
-            keeps(o).then(|| o.kind().to_owned())
+        pair(stored, planned, &mut matched, |o| {
+            is_stateful(o).then(|| o.kind().to_owned())
         });
     }
-    let taken: BTreeSet<usize> = takes.values().copied().collect();
+    let taken: BTreeSet<usize> = matched.values().copied().collect();
     let is_orphan = |(at, o): &(usize, &OperatorIdentity)| {
-        !taken.contains(at) && keeps(o) && (o.kind() != "sink" || has_output(&o.uid))
+        !taken.contains(at) && is_stateful(o) && (o.kind() != "sink" || has_output(&o.uid))
     };
     if let Some((_, orphan)) = stored.iter().enumerate().find(is_orphan) {
         return Err(StateMismatch::Orphan(orphan.clone()));
     }
-    let is_missing =
-        |(at, o): &(usize, &OperatorIdentity)| !takes.contains_key(at) && keeps(o) && o.kind() != "sink";
+    let is_missing = |(at, o): &(usize, &OperatorIdentity)| {
+        !matched.contains_key(at) && is_stateful(o) && o.kind() != "sink"
+    };
     if let Some((_, missing)) = planned.iter().enumerate().find(is_missing) {
         return Err(StateMismatch::Missing(missing.clone()));
     }
     let uid = |(at, operator): (usize, &OperatorIdentity)| {
-        let whose = takes.get(&at).map_or(operator, |former| &stored[*former]);
+        let whose = matched.get(&at).map_or(operator, |former| &stored[*former]);
         whose.uid.clone()
     };
     Ok(planned.iter().enumerate().map(uid).collect())
 }
 
 /// Whether an operator keeps state, or a sink output.
-pub(crate) fn keeps(operator: &OperatorIdentity) -> bool {
+pub(crate) fn is_stateful(operator: &OperatorIdentity) -> bool {
     match operator.state.as_str() {
         "" => !matches!(operator.kind(), "calc" | "window-assign"),
         state => state != STATELESS,
@@ -87,7 +88,7 @@ pub(crate) fn keeps(operator: &OperatorIdentity) -> bool {
 fn pair(
     stored: &[OperatorIdentity],
     planned: &[OperatorIdentity],
-    takes: &mut BTreeMap<usize, usize>,
+    matched: &mut BTreeMap<usize, usize>,
     group: impl Fn(&OperatorIdentity) -> Option<String>,
 ) {
     let groups = |operators: &[OperatorIdentity], is_left: &dyn Fn(usize) -> bool| {
@@ -99,18 +100,18 @@ fn pair(
         }
         groups
     };
-    let taken: BTreeSet<usize> = takes.values().copied().collect();
+    let taken: BTreeSet<usize> = matched.values().copied().collect();
     let former = groups(stored, &|at| !taken.contains(&at));
-    let now = groups(planned, &|at| !takes.contains_key(&at));
+    let now = groups(planned, &|at| !matched.contains_key(&at));
     for (group, now) in now {
         let former = former.get(&group).filter(|former| former.len() == now.len());
-        takes.extend(now.into_iter().zip(former.into_iter().flatten().copied()));
+        matched.extend(now.into_iter().zip(former.into_iter().flatten().copied()));
     }
 }
 
 /// The number of stored uids differs from the number of operators in the plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{uids} uids were given to {operators} operators")]
+#[error("got {uids} uids for {operators} operators")]
 pub struct UidCountMismatch {
     /// The number of uids.
     pub uids: usize,
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn meaning_finds_what_uids_do_not() {
+    fn state_signatures_match_operators_whose_uids_differ() {
         let stored = [
             operator("source-1", "source t", ""),
             operator("calc-1", STATELESS, ""),

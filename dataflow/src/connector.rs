@@ -1,8 +1,8 @@
-//! What connectors provide. Planning asks a [`ConnectorRegistry`] whether a table is possible; workers ask it for
-//! readers, writers and committers.
+//! The connector interface. The planner validates tables through a [`ConnectorRegistry`]; workers get readers, writers and
+//! committers from it.
 //!
-//! Readers and writers are stepped by a slot thread: they must not block on the network. What takes time is returned as
-//! a closure that runs elsewhere.
+//! A slot thread polls readers and writers, so they must not block on the network. Slow work is returned as a closure that
+//! runs on another thread.
 
 use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-/// Why a connector refuses or fails.
+/// Why a connector rejects a table or fails. The variant decides what the job does next. The cause is rendered into the text,
+/// because the error is redacted, compared between attempts, and sent to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectorError {
     /// The table's definition is wrong: unknown connector or option, missing option, bad value, unsupported type. The
@@ -54,7 +55,7 @@ pub const SEQUENCE_GENERATOR: &str = "datagen";
 /// The connector behind the table function of this name.
 pub const SAVEPOINT_METADATA: &str = "savepoint_metadata";
 
-/// The values of a row as people read them; `None` for NULL.
+/// The values of a row as display text; `None` for NULL.
 pub type Cells = Vec<Option<String>>;
 
 /// All connectors of a process, by name.
@@ -80,7 +81,7 @@ pub trait ConnectorRegistry: Send + Sync {
     /// If a column's type has no text.
     fn cells(&self, _rows: &RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
         Err(ConnectorError::Definition(
-            "these connectors show no rows".to_owned(),
+            "this connector registry cannot display rows".to_owned(),
         ))
     }
 }
@@ -173,7 +174,7 @@ impl Replay {
     /// # Errors
     /// If they are unknown.
     pub fn known_end(&self) -> Result<&[SplitState], ConnectorError> {
-        let unknown = "the record of what was read is damaged too, so deleted input would go unnoticed";
+        let unknown = "the newest source positions are damaged too, so deleted input would go unnoticed";
         let splits = self.to.as_deref();
         splits.ok_or_else(|| ConnectorError::Conflict(unknown.to_owned()))
     }
@@ -190,13 +191,13 @@ pub struct LookupContext {
 
 /// Asks a table as it is now, for one batch of keys at a time. No call waits.
 pub trait Lookup: Send {
-    /// Begins to look for the keys in these columns, one key in each row. The last question has had its answer.
+    /// Begins to look for the keys in these columns, one key in each row. The previous request has had its result.
     ///
     /// # Errors
     /// The attempt fails.
     fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError>;
 
-    /// The answer, once. Without a question it only tells of failures.
+    /// The result of the last request, once. Without a request it only reports failures.
     ///
     /// # Errors
     /// The attempt fails.
@@ -208,12 +209,12 @@ pub trait Lookup: Send {
 pub struct LookupResult {
     /// Rows in the table's physical schema.
     pub rows: RecordBatch,
-    /// For each key of the question, which of them it has. A key with a NULL has none.
+    /// For each requested key, which of them it has. A key with a NULL has none.
     pub ranges: Vec<Range<usize>>,
 }
 
 /// Wakes the slot that a reader or writer is stepped by. A connector that waits for something elsewhere calls it when there
-/// is more to do, so that nobody has to ask again and again.
+/// is more to do, so that the slot need not busy-poll.
 #[derive(Clone)]
 pub struct Wake(Arc<dyn Fn() + Send + Sync>);
 
@@ -229,7 +230,7 @@ impl Wake {
     }
 }
 
-/// Wakes nobody: for those who ask again by themselves.
+/// Does nothing: for callers that poll by themselves.
 impl Default for Wake {
     fn default() -> Self {
         Self::new(|| {})
@@ -249,8 +250,8 @@ pub struct SourceContext {
     pub clock: SharedClock,
     /// Rows that did not parse and were skipped by option.
     pub bad_records: Arc<AtomicU64>,
-    /// What the people who run the job should know of the input, beside that number.
-    pub notes: Arc<Warnings>,
+    /// What the job's operators should know of the input, beside that number.
+    pub warnings: Arc<Warnings>,
     /// For when input has come.
     pub wake: Wake,
     /// Other subtasks, and the next reader of the positions, may run a build of this level ([`holdfast_common::features`]).
@@ -259,7 +260,7 @@ pub struct SourceContext {
     pub rejections: Arc<Rejections>,
 }
 
-/// Where one split goes on.
+/// Where one split continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SplitState {
     /// Stable name of the split.
@@ -288,7 +289,7 @@ pub enum SourcePoll {
     Changes(SourceBatch, Vec<RowKind>),
     /// Nothing now; ask again after this long at the latest.
     Pending(Duration),
-    /// A split has come to its end (others may go on). It no longer holds the watermark back.
+    /// A split has come to its end (others may continue). It no longer holds the watermark back.
     SplitFinished(usize),
     /// Nothing will ever come again from this subtask.
     End,
@@ -342,7 +343,7 @@ pub trait SourceReader: Send {
     }
 
     /// For how long a split has had nothing to read, if the reader knows. A split whose server does not answer is not
-    /// silent. With `None` the time counts in which the subtask waited for input.
+    /// idle. With `None` the time counts in which the subtask waited for input.
     fn idle_time(&self, _split: usize) -> Option<Duration> {
         None
     }
@@ -370,7 +371,7 @@ pub trait Sink: Send + Sync {
     /// If the output cannot be opened.
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError>;
 
-    /// Whether writers return committables that must be committed. `print` and `blackhole` do not.
+    /// Whether writers return committables that must be committed.
     fn commits(&self) -> bool;
 
     /// Whether no reader can see what a writer was given before it is committed.
@@ -413,7 +414,7 @@ pub trait Sink: Send + Sync {
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError>;
 
-    /// Where the result lies, for people: a directory, or nothing.
+    /// Where the output is stored, for messages: a directory, or nothing.
     fn location(&self) -> Option<String> {
         None
     }
@@ -436,10 +437,10 @@ pub struct SinkContext {
     pub clock: SharedClock,
     /// Directory for temporary files of this worker.
     pub tmp_dir: PathBuf,
-    /// For when there is room again.
+    /// Called when the writer is no longer backpressured.
     pub wake: Wake,
-    /// Warnings for the people who run the job.
-    pub notes: Arc<Warnings>,
+    /// Warnings for the job's operators.
+    pub warnings: Arc<Warnings>,
     /// The committables may be read by a build of this level ([`holdfast_common::features`]).
     pub feature_level: u32,
     /// Decides about rows that cannot be written.
@@ -463,19 +464,19 @@ pub type PrepareJob = Box<dyn FnOnce() -> Result<Vec<Committable>, ConnectorErro
 /// Whether a writer takes rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readiness {
-    /// It does. It wants its next turn after this time at the latest, if it waits for a time.
+    /// It accepts rows. With a duration, it must be polled again after that time at the latest.
     Ready(Option<Duration>),
-    /// It is full, and calls [`SinkContext::wake`] when it has room. Until then the task takes no input.
+    /// It is backpressured, and calls [`SinkContext::wake`] when that ends. Until then the task reads no input.
     Full,
 }
 
-/// Writes one subtask's share of a sink. A call never waits for anybody: what is sent over a network lies in a buffer that
+/// Writes one subtask's share of a sink. No call blocks: what is sent over a network is in a buffer that
 /// something else empties, and [`Self::poll`] says when that is full.
 pub trait SinkWriter: Send {
     /// Asks the writer, before its first row, to buffer no more than its server takes in about this time.
     fn debloat(&mut self, _target: Duration) {}
 
-    /// Called before each piece of work of the task: sends what is due by time, and tells failures of what was sent.
+    /// Called before each unit of work of the task: flushes what is due by time, and returns errors of earlier writes.
     ///
     /// # Errors
     /// The attempt fails.
@@ -502,9 +503,7 @@ pub trait SinkWriter: Send {
     /// # Errors
     /// As [`Self::write`].
     fn write_changelog(&mut self, _rows: &RecordBatch, _kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        Err(ConnectorError::Definition(
-            "this sink takes new rows only".to_owned(),
-        ))
+        Err(ConnectorError::Definition("this sink is append-only".to_owned()))
     }
 
     /// Closes what was written before the barrier, so that it can become visible when the checkpoint completes. The

@@ -78,14 +78,14 @@ fn column(
         }
         (name, _) => {
             return Err(ArrowError::SchemaError(format!(
-                "column '{name}' is not possible in a dead-letter table; declare any of: {COLUMNS}. record_key and \
-                 record_value may be NULL"
+                "column '{name}' is not supported in a dead-letter table; declare any of: {COLUMNS}. record_key \
+                 and record_value may be NULL"
             )));
         }
     })
 }
 
-/// Bytes that are not UTF-8 become U+FFFD, and so does NUL: a dead letter must not be rejected in its turn, and PostgreSQL
+/// Bytes that are not UTF-8 become U+FFFD, and so does NUL: a dead letter must not be rejected itself, and PostgreSQL
 /// takes no NUL in a text.
 fn texts<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> ArrayRef {
     let text = |bytes| String::from_utf8_lossy(bytes).replace('\0', "\u{fffd}");

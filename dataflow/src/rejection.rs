@@ -1,7 +1,7 @@
 //! Records that a connector can never read or write, and what becomes of them.
 //!
-//! A connector calls [`Rejections::reject`] and obeys the [`RejectionAction`]. The worker sets the policy, writes the dead letters
-//! and reports a sink that holds a row.
+//! A connector calls [`Rejections::reject`] and obeys the [`RejectionAction`]. The worker sets the policy, writes the dead
+//! letters and reports a sink that is blocked on a row.
 //!
 //! ```
 //! use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejected, Rejections, RejectionAction};
@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// The pause before a sink tries a row again that it holds.
+/// The pause before a sink retries the row on which it is blocked.
 pub const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// For the index of a row in a source's batch: where it came from, such as `topic 'orders', partition 2, offset 17` or
@@ -57,7 +57,7 @@ pub struct Rejected {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum RejectionAction {
-    /// The dead-letter table takes it: skip the record and go on.
+    /// The dead-letter table takes it: skip the record and continue.
     DeadLettered,
     /// Return [`crate::connector::ConnectorError::Data`].
     Fail,
@@ -66,12 +66,12 @@ pub enum RejectionAction {
     Block,
 }
 
-/// Which verdicts a connector gets besides [`RejectionAction::Fail`].
+/// Which actions a connector gets besides [`RejectionAction::Fail`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RejectionPolicy {
     /// The table names a dead-letter table.
     pub dead_letters: bool,
-    /// A sink holds a row instead of failing the attempt.
+    /// A sink blocks on a rejected row instead of failing the attempt.
     pub blocks_sink: bool,
 }
 
@@ -155,12 +155,12 @@ impl Rejections {
         RejectionAction::Fail
     }
 
-    /// The row that was held is written.
+    /// The row on which the sink was blocked is written.
     pub fn resume(&self) {
         self.lock().blocked_on = None;
     }
 
-    /// The row that the sink holds, and why.
+    /// The row on which the sink is blocked, and why.
     #[must_use]
     pub fn blocked_on(&self) -> Option<(RecordOrigin, String)> {
         self.lock().blocked_on.clone()

@@ -1,8 +1,8 @@
-//! Dialling a coordinator whose name is out of date. A pod comes back under a new address, and DNS caches give the old one
-//! for half a minute. So a connection has two ways: the name, and the address that the coordinator has told.
+//! Connects to a coordinator whose DNS record is stale. A pod restarts with a new address, and DNS caches return the old one
+//! for half a minute. So a connection races two routes: the host name, and the address that the coordinator has announced.
 //!
-//! Must not know how addresses are told: the process asks [`AddressBook::unreachable`] whose are wanted, and brings them to
-//! [`AddressBook::update`].
+//! This module does not know how addresses are announced. The process asks [`AddressBook::unreachable`] which are needed, and
+//! passes them to [`AddressBook::update`].
 
 use holdfast_common::config::peers::host_of;
 use parking_lot::Mutex;
@@ -18,13 +18,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The first way has so long before the second is tried too, and the second so long after the first was refused.
 const HEAD_START: Duration = Duration::from_millis(25);
-/// A told address goes before the name for this long: caches forget sooner. Then the name counts again, since it is what
-/// an operator can correct.
+/// An announced address is tried before the name for this long: caches expire sooner. Then the name is preferred, since it
+/// is what an operator can correct.
 const ANNOUNCED_PREFERRED_FOR: Duration = Duration::from_secs(60);
 
 static INSTALLED: OnceLock<AddressBook> = OnceLock::new();
 
-/// What coordinators have told of their addresses.
+/// The addresses that coordinators have announced.
 #[derive(Debug)]
 pub struct AddressBook {
     announced: BTreeMap<String, watch::Sender<Option<Announced>>>,
@@ -105,7 +105,7 @@ impl AddressBook {
             return by_name().await;
         };
         let mut changes = entry.subscribe();
-        // Who goes first is no reason for other connections to start over.
+        // Who goes first is not a reason for other connections to start over.
         let put_first_for = |time: Duration| {
             entry.send_if_modified(|announced| {
                 if let Some(announced) = announced {
@@ -150,7 +150,7 @@ impl AddressBook {
 
 /// The first connection that is made, and whether it is the second way's.
 ///
-/// A refusal tells followers that their leader's process is gone, so it neither waits long for the other way nor is hidden
+/// A refused connection shows followers that their leader is gone, so it neither waits long for the other route nor is hidden
 /// by that one's error.
 async fn race<T>(
     first: impl Future<Output = io::Result<T>>,
@@ -232,9 +232,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn either_way_connects_and_a_refusal_is_told() {
+    async fn either_route_connects_and_a_refusal_is_reported() {
         let refused = Err(ConnectionRefused);
-        // By name, at the told address; the outcome of two tries while that is fresh, and of one later.
+        // By name, at the announced address; the outcome of two tries while that is fresh, and of one later.
         let cases = [
             (Open, Open, [Ok("told"), Ok("told"), Ok("name")]),
             (Silent, Open, [Ok("told"); 3]),
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_hangs_asks_until_the_new_address_is_told() {
+    async fn a_hanging_connection_waits_for_the_new_address() {
         let names = AddressBook::new(["c".to_owned()]);
         let telling = async {
             for address in [OLD, OLD, NEW] {

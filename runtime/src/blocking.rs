@@ -1,4 +1,4 @@
-//! Work that blocks: on a thread of its own, or, in a simulator, at once and on the spot.
+//! Runs blocking work on another thread or, in a simulator, inline.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::runtime::Handle;
@@ -39,7 +39,7 @@ pub async fn blocking_on<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BlockingError> {
     if crate::is_simulated() {
-        // Others get their turn first, as they would if this went to another thread.
+        // Other tasks run first, as they would if this went to another thread.
         tokio::task::yield_now().await;
         return catch_unwind(AssertUnwindSafe(work))
             .map_err(|panic| BlockingError::Panicked(panic_message(panic.as_ref())));
@@ -47,7 +47,7 @@ pub async fn blocking_on<T: Send + 'static>(
     runtime.spawn_blocking(work).await.map_err(BlockingError::Join)
 }
 
-/// Runs `work` on a thread of its own that steps back behind every other one: what takes long and nobody waits for must
+/// Runs `work` on a new thread with a low priority: long background work must
 /// not take processor time from consensus. With the processors idle it runs at full speed.
 ///
 /// # Errors
@@ -62,7 +62,7 @@ pub async fn background<T: Send + 'static>(
     let (done, outcome) = tokio::sync::oneshot::channel();
     let run = move || {
         lower_priority();
-        // Whoever has stopped waiting does not need it.
+        // The caller may have stopped waiting.
         let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
     };
     let thread = std::thread::Builder::new().name(name.to_owned());
@@ -73,7 +73,7 @@ pub async fn background<T: Send + 'static>(
     }
 }
 
-/// Lowers the calling thread's priority for good: on Linux a thread has one of its own. It still gets about a tenth of
+/// Lowers the calling thread's priority permanently: on Linux a thread has one of its own. It still gets about a tenth of
 /// what a thread at normal priority gets, so that it ends on a busy machine too.
 #[cfg(target_os = "linux")]
 fn lower_priority() {
@@ -90,11 +90,11 @@ fn lower_priority() {
 fn lower_priority() {}
 
 fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
-    let said = panic
+    let message = panic
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    said.unwrap_or("a panic without a text").to_owned()
+    message.unwrap_or("a panic without a message").to_owned()
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_is_done_and_a_panic_is_told() {
+    async fn work_is_done_and_a_panic_is_reported() {
         assert_eq!(blocking(|| 7).await.unwrap(), 7);
         let error = blocking(|| -> u32 { panic!("broken") }).await.unwrap_err();
         assert!(error.to_string().contains("broken"), "{error}");
@@ -116,7 +116,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn only_the_background_thread_steps_back() {
+    async fn only_the_background_thread_has_a_low_priority() {
         let nice = || rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap();
         let before = nice();
         assert_eq!(background("nice", nice).await.unwrap(), 10.max(before));

@@ -22,7 +22,7 @@ pub fn channel(endpoint: &Endpoint) -> Channel {
     channel_with(endpoint, security::tls(security::Endpoint::Internal))
 }
 
-/// As [`channel`], for a client that is no process of the cluster and brings its own TLS.
+/// As [`channel`], for a client that is not a process of the cluster and brings its own TLS.
 #[must_use]
 pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<TlsContext>>) -> Channel {
     let is_coordinator = endpoint.uri().host().and_then(AddressBook::with).is_some();
@@ -67,7 +67,7 @@ impl Service<Uri> for Dial {
 }
 
 /// The connections of a listener, for a gRPC server. It gets no errors: tonic would ask again at once, however long the process
-/// is out of descriptors. `refused` is told of them.
+/// is out of descriptors. They are passed to `refused`.
 pub fn incoming(
     listener: Listener,
     refused: impl Fn(&io::Error) + Send + Sync + 'static,

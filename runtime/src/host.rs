@@ -1,5 +1,5 @@
-//! What a process says of its machine: for people who look at the cluster. What cannot be read is 0. A simulated process has no
-//! machine: what it said of the real one would differ from run to run.
+//! Host metrics for the REST interface. A value that cannot be read is 0. In a simulator all are 0, since the real ones would
+//! differ from run to run.
 
 use crate::is_simulated;
 use std::fs::read_to_string;
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn linux_tells_memory_in_kilobytes() {
+    fn linux_reports_memory_in_kilobytes() {
         let text = "MemTotal:       24689764 kB\nMemFree:  12 kB\n";
         assert_eq!(kilobytes(text, "MemTotal:"), 24_689_764 * 1024);
         assert_eq!(kilobytes(text, "VmRSS:"), 0);

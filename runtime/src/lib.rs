@@ -1,10 +1,10 @@
-//! What a process asks of its machine: memory, sockets, and threads for work that blocks. A process that installs nothing gets
-//! tokio's sockets and threads, without a detour. A simulator installs a [`SimulatedNetwork`] of its own before anything else
-//! runs: then every connection goes over its network, and nothing leaves the thread that it runs on.
+//! What a process needs from its machine: memory, sockets, TLS, and threads for blocking work and connector IO. By default
+//! these are tokio's sockets and threads. A simulator installs a [`SimulatedNetwork`] before anything else runs; then every
+//! connection uses that network, and all work stays on the simulator's thread.
 //!
-//! Must not know what is sent, nor what the work is.
+//! This crate does not know what is sent, nor what the work is.
 //!
-//! The machine is a switch of the whole process instead of an argument, so one process cannot hold simulated and real parts.
+//! The simulated network is global to the process, so one process cannot mix simulated and real parts.
 
 mod address_book;
 mod blocking;
@@ -30,7 +30,7 @@ pub use net::{
 use std::sync::{Arc, OnceLock};
 
 /// Consensus and exchange allocate small and free elsewhere: glibc's allocator took a fifth of a busy leader's time. It
-/// stands in this crate since the binary's own is compiled without optimisation.
+/// is declared in this crate because the quick profile does not optimise the binary's own.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -45,7 +45,7 @@ pub trait SimulatedNetwork: Send + Sync {
     /// Connects to `host:port`.
     ///
     /// # Errors
-    /// If nobody listens there, or the network does not let it through.
+    /// If the port is closed, or the network drops the connection.
     fn connect(&self, addr: String) -> BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>>;
 }
 

@@ -1,4 +1,4 @@
-//! The end of this process's log, kept in memory for REST: the log itself goes to standard error, wherever that leads.
+//! The tail of this process's log, kept in memory for the REST interface. The log itself goes to standard error.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -73,10 +73,10 @@ impl<W: Write> Write for TailWriter<W> {
 }
 
 fn without_colours(lines: &[u8]) -> Vec<u8> {
-    let mut pieces = lines.split(|byte| *byte == 0x1b);
-    let mut plain = pieces.next().unwrap_or_default().to_vec();
-    for piece in pieces {
-        plain.extend(piece.iter().skip_while(|byte| **byte != b'm').skip(1));
+    let mut parts = lines.split(|byte| *byte == 0x1b);
+    let mut plain = parts.next().unwrap_or_default().to_vec();
+    for part in parts {
+        plain.extend(part.iter().skip_while(|byte| **byte != b'm').skip(1));
     }
     plain
 }

@@ -52,7 +52,7 @@ const V2: CgroupFiles = CgroupFiles {
 struct Cgroup {
     directory: PathBuf,
     files: &'static CgroupFiles,
-    /// The least limit of the cgroups above, which a container cannot see. Only version 1 tells it. It is read once.
+    /// The lowest limit of the parent cgroups, which a container cannot see. Only version 1 reports it. It is read once.
     inherited_bytes: Option<u64>,
 }
 
@@ -73,7 +73,7 @@ impl Cgroup {
     }
 }
 
-/// Where a process's pools are read. Limits are read anew each time: a container can be resized.
+/// Where a process's pools are read. Limits are read again each time: a container can be resized.
 #[derive(Debug, Default)]
 pub struct MemoryPools {
     /// `None` in a simulator.
@@ -159,9 +159,9 @@ impl MemoryPools {
 /// If a line of `mountinfo` is a hierarchy that may limit memory: its mount point, and the process's cgroup below that.
 fn own_cgroup<'a>(mount: &'a str, memberships: &'a str) -> Option<(&'a str, &'a Path, &'static CgroupFiles)> {
     let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
-    let (place, kind) = mount.split_once(" - ")?;
-    let mut place = place.split(' ').skip(3);
-    let (mounted_group, mount_point) = (place.next()?, place.next()?);
+    let (fields, kind) = mount.split_once(" - ")?;
+    let mut fields = fields.split(' ').skip(3);
+    let (mounted_group, mount_point) = (fields.next()?, fields.next()?);
     let (is_v2, files) = match kind.split(' ').collect::<Vec<_>>()[..] {
         ["cgroup2", ..] => (true, &V2),
         ["cgroup", _, options] if has_memory(options) => (false, &V1),

@@ -80,7 +80,7 @@ impl BoundListener {
     /// A listener on the current runtime.
     ///
     /// # Errors
-    /// As the system has it.
+    /// Those of the operating system.
     pub fn into_listener(self) -> io::Result<Listener> {
         match self {
             Self::Tcp(listener) => {
@@ -93,7 +93,7 @@ impl BoundListener {
 }
 
 impl Listener {
-    /// The next connection. Those that cannot be accepted are told to `refused`, with a pause after each.
+    /// The next connection. Errors of `accept` are passed to `refused`, with a pause after each.
     pub async fn next(&self, refused: impl Fn(&io::Error)) -> NetStream {
         loop {
             match self.accept().await {
@@ -118,7 +118,7 @@ impl Listener {
     /// The port.
     ///
     /// # Errors
-    /// As the system has it.
+    /// Those of the operating system.
     pub fn port(&self) -> io::Result<u16> {
         match self {
             Self::Tcp(listener) => listener.local_addr().map(|addr| addr.port()),
@@ -129,13 +129,17 @@ impl Listener {
 }
 
 /// The address to bind of `host:port`: of a name with several an IPv4 one, as Java does. `localhost` often has both kinds, and
-/// whoever writes 127.0.0.1 means the same.
+/// clients of 127.0.0.1 expect to reach it.
 ///
 /// # Errors
 /// If the name has none.
 pub fn address_to_bind(addr: impl ToSocketAddrs) -> io::Result<SocketAddr> {
-    preferred(addr.to_socket_addrs()?)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
+    preferred(addr.to_socket_addrs()?).ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            "the host name does not resolve to any address",
+        )
+    })
 }
 
 fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
@@ -146,7 +150,7 @@ fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> 
 /// Listens at `host:port`; port 0 picks a free one.
 ///
 /// # Errors
-/// As the system has it.
+/// Those of the operating system.
 pub async fn listen(addr: &str) -> io::Result<Listener> {
     match simulated() {
         Some(network) => network.listen(addr.to_owned()).await.map(Listener::Simulated),
@@ -157,7 +161,7 @@ pub async fn listen(addr: &str) -> io::Result<Listener> {
 /// Connects to `host:port`. The caller sets the deadline.
 ///
 /// # Errors
-/// As the system has it.
+/// Those of the operating system.
 pub async fn connect(addr: &str) -> io::Result<NetStream> {
     match simulated() {
         Some(network) => {
@@ -171,7 +175,7 @@ pub async fn connect(addr: &str) -> io::Result<NetStream> {
 /// As [`connect`], to another process of the cluster: with TLS if this one has it.
 ///
 /// # Errors
-/// As the system has it, or if the handshake fails.
+/// Those of the operating system, or if the handshake fails.
 pub async fn connect_internal(addr: &str) -> io::Result<NetStream> {
     match security::tls(Endpoint::Internal) {
         Some(tls) => {
@@ -196,7 +200,7 @@ impl NetStream {
     /// Small writes go out at once.
     ///
     /// # Errors
-    /// As the system has it.
+    /// Those of the operating system.
     pub fn set_nodelay(&self) -> io::Result<()> {
         self.socket().map_or(Ok(()), |tcp| tcp.set_nodelay(true))
     }
@@ -317,13 +321,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_listener_without_descriptors_pauses() {
         let listener = Listener::Simulated(Box::new(Exhausted(AtomicU32::new(3))));
-        let (began, announced) = (tokio::time::Instant::now(), AtomicU32::new(0));
+        let (began, failures) = (tokio::time::Instant::now(), AtomicU32::new(0));
         listener
             .next(|_| {
-                announced.fetch_add(1, Ordering::Relaxed);
+                failures.fetch_add(1, Ordering::Relaxed);
             })
             .await;
-        assert_eq!(announced.load(Ordering::Relaxed), 3);
+        assert_eq!(failures.load(Ordering::Relaxed), 3);
         assert!(began.elapsed() >= ACCEPT_RETRY_DELAY * 3);
     }
 }

@@ -1,5 +1,5 @@
-//! Where coordinators are, for processes whose DNS does not know yet. These are the only objects that are overwritten. They
-//! are hints, so they need neither a checksum nor the cluster's mark.
+//! The addresses that coordinators announce, for processes whose DNS is stale. These are the only objects that are
+//! overwritten. They are hints, so they need neither a checksum nor the cluster's marker.
 
 use crate::{SnapshotStore, StorageError};
 use holdfast_common::{layout, limits};
@@ -20,14 +20,19 @@ impl SnapshotStore {
         let path = layout::address(cluster_name, host);
         let full = self.location.join(&path)?;
         let put = self.location.store.put(&full, format!("{address}\n").into());
-        let done = self.within(limits::RPC_DEADLINE, "write", &path, put).await?;
+        let done = self
+            .with_timeout(limits::RPC_DEADLINE, "write", &path, put)
+            .await?;
         done.map(drop)
             .map_err(|error| StorageError::from_store(&path, "write", &error))
     }
 
     /// What [`Self::put_address`] has said last; `None` if nothing, or if the store does not answer.
     pub async fn address(&self, cluster_name: &str, host: &str) -> Option<IpAddr> {
-        let body = self.look(&layout::address(cluster_name, host), 0).await.ok()?;
+        let body = self
+            .read_unchecked(&layout::address(cluster_name, host), 0)
+            .await
+            .ok()?;
         std::str::from_utf8(&body).ok()?.trim().parse().ok()
     }
 }

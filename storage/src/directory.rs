@@ -1,4 +1,4 @@
-//! Directories whose names survive a power cut.
+//! Creates and syncs directories, so that their entries survive a power failure.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Result};
@@ -19,7 +19,7 @@ pub fn sync_names(directory: &File, sync: impl FnOnce(&File) -> Result<()>) -> R
 /// Opens a directory and makes its names durable. See [`sync_names`].
 ///
 /// # Errors
-/// As the file system has it.
+/// Those of the file system.
 pub fn sync_directory(path: &Path) -> Result<()> {
     sync_names(&File::open(path)?, File::sync_all)
 }
@@ -40,7 +40,7 @@ fn is_missing(error: &Error) -> bool {
 /// Creates a directory and its missing parents, each made durable by an fsync of the directory that holds it.
 ///
 /// # Errors
-/// As the file system has it.
+/// Those of the file system.
 pub fn create_dirs_durably(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_that_does_not_exist_is_none_that_fails() {
+    fn an_unsupported_directory_sync_is_not_an_error() {
         let here = File::open(tempfile::tempdir().unwrap().path()).unwrap();
         for (code, is_fine) in [(22, true), (9, true), (95, true), (5, false), (28, false)] {
             let synced = sync_names(&here, |_| Err(Error::from_raw_os_error(code)));

@@ -1,4 +1,4 @@
-//! Why storage refuses or fails, in the few kinds that callers treat differently. Knows no particular store.
+//! Storage errors, in the few kinds that callers handle differently.
 
 use holdfast_common::error::Retry;
 
@@ -16,7 +16,7 @@ pub enum StorageError {
         /// What does not fit.
         reason: String,
     },
-    /// Another object lies where a new one was to be created.
+    /// A different object exists at the path of a new one.
     #[error("{0}")]
     Conflict(String),
     /// The store does not answer, or refuses for now: full disk, missing mount, missing rights, network.
@@ -41,7 +41,7 @@ impl StorageError {
     #[must_use]
     pub fn from_store(path: &str, action: &str, error: &object_store::Error) -> Self {
         use object_store::Error as E;
-        let text = explained(describe(error));
+        let text = with_advice(describe(error));
         match error {
             E::NotFound { .. } => Self::NotFound(path.to_owned()),
             E::AlreadyExists { .. } | E::Precondition { .. } => {
@@ -56,7 +56,7 @@ impl StorageError {
     }
 }
 
-/// Whether "not found" comes from the store itself. Whatever stands before an object store may say so too, and that passes;
+/// Whether "not found" comes from the store itself. Whatever precedes an object store may say so too, and that passes;
 /// only the store names its reason: S3's code, what the one in memory says, a file system's error.
 #[must_use]
 pub fn is_confirmed_not_found(error: &object_store::Error) -> bool {
@@ -67,7 +67,7 @@ pub fn is_confirmed_not_found(error: &object_store::Error) -> bool {
 }
 
 /// The text of an error, with what to do where the text does not tell it.
-fn explained(text: String) -> String {
+fn with_advice(text: String) -> String {
     let hints = [
         (
             "RequestTimeTooSkewed",
@@ -75,7 +75,7 @@ fn explained(text: String) -> String {
         ),
         (
             "InvalidContentType",
-            "the store speaks without TLS: write http:// before 's3.endpoint'",
+            "the store does not use TLS: write http:// before 's3.endpoint'",
         ),
     ];
     match hints.iter().find(|(mark, _)| text.contains(mark)) {
@@ -84,7 +84,7 @@ fn explained(text: String) -> String {
     }
 }
 
-/// The error with its causes, those left out that the outer text already tells.
+/// The error with its causes, except those that the outer message already contains.
 fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,5 +1,5 @@
-//! Faults between the product and its snapshot storage, for a simulator. A process that sets none pays one look at an
-//! empty place per call.
+//! The hook through which a simulator injects faults into snapshot storage. Without a simulator it costs one atomic load per
+//! request.
 
 use crate::StorageError;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -23,15 +23,15 @@ static DECIDE: OnceLock<Mutex<Option<Decide>>> = OnceLock::new();
 /// From now on `decide` is asked what becomes of a call, by its action and path; `None` leaves them alone again.
 #[doc(hidden)]
 pub fn set_faults(decide: Option<Decide>) {
-    let place = DECIDE.get_or_init(Mutex::default);
-    *place.lock().unwrap_or_else(PoisonError::into_inner) = decide;
+    let hook = DECIDE.get_or_init(Mutex::default);
+    *hook.lock().unwrap_or_else(PoisonError::into_inner) = decide;
 }
 
 pub(crate) fn fault(action: &str, path: &str) -> InjectedFault {
-    let Some(place) = DECIDE.get() else {
+    let Some(hook) = DECIDE.get() else {
         return InjectedFault::default();
     };
-    let mut decide = place.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut decide = hook.lock().unwrap_or_else(PoisonError::into_inner);
     decide
         .as_mut()
         .map_or_else(InjectedFault::default, |decide| decide(action, path))

@@ -1,7 +1,7 @@
-//! Snapshot storage: where checkpoints lie, and how their manifests look.
+//! Snapshot storage: where checkpoints are stored, and the format of their manifests.
 //!
-//! Checkpoints' objects are created once and never changed; what is read is checked against its recorded size and checksum. This
-//! crate knows neither what an object means nor when it may be deleted, and it reads no clock.
+//! The objects of a checkpoint are immutable, and reads verify their recorded size and checksum. This crate does not know
+//! what an object means or when it may be deleted, and it reads no clock.
 
 mod addresses;
 mod directory;
@@ -10,7 +10,7 @@ mod error;
 pub mod fault_injection;
 mod location;
 mod manifest;
-mod mark;
+mod marker;
 mod pages;
 mod s3;
 pub mod savepoint;

@@ -1,5 +1,5 @@
-//! From a URL to a store: `file:///path`, `memory://name/prefix`, `s3://bucket/prefix`. The only place that constructs
-//! stores; knows nothing of what is kept there.
+//! Opens the store of a URL: `file:///path`, `memory://name/prefix` or `s3://bucket/prefix`. No other module constructs
+//! stores.
 
 use crate::StorageError;
 use crate::directory::{create_dirs_durably, has_sync, sync_directory};
@@ -70,7 +70,7 @@ impl ObjectLocation {
             return open_s3(bucket, parse_path(prefix)?, trimmed, s3);
         }
         Err(StorageError::Invalid(format!(
-            "'{url}' is no storage location: write file:///absolute/path, s3://bucket/prefix or memory://"
+            "invalid storage location '{url}'; expected file:///absolute/path, s3://bucket/prefix or memory://"
         )))
     }
 
@@ -84,7 +84,7 @@ impl ObjectLocation {
     }
 
     /// Makes an object durable that another call created, perhaps one that died before its fsync. Only local files need it.
-    pub(crate) fn harden(&self, full: &Path) -> std::io::Result<()> {
+    pub(crate) fn make_durable(&self, full: &Path) -> std::io::Result<()> {
         let Some(path) = self.on_disk(full) else {
             return Ok(());
         };
@@ -92,13 +92,13 @@ impl ObjectLocation {
         path.parent().map_or(Ok(()), sync_directory)
     }
 
-    /// Where an object lies, if the store is a local directory.
+    /// The file of an object, if the store is a local directory.
     pub(crate) fn on_disk(&self, full: &Path) -> Option<PathBuf> {
         let root = self.root.clone()?;
         Some(full.parts().fold(root, |path, part| path.join(part.as_ref())))
     }
 
-    /// A full path as it stands below this location; unchanged if it lies elsewhere.
+    /// A full path relative to this location; unchanged if it is outside of it.
     #[must_use]
     pub fn strip(&self, full: &Path) -> String {
         let below: Option<Path> = full.prefix_match(&self.prefix).map(Iterator::collect);
@@ -107,14 +107,14 @@ impl ObjectLocation {
 }
 
 fn parse_path(path: &str) -> Result<Path, StorageError> {
-    Path::parse(path).map_err(|e| StorageError::Invalid(format!("'{path}' is no object path: {e}")))
+    Path::parse(path).map_err(|e| StorageError::Invalid(format!("invalid object path '{path}': {e}")))
 }
 
 fn absolute(path: &str, url: &str) -> Result<(), StorageError> {
     match path.starts_with('/') {
         true => Ok(()),
         false => Err(StorageError::Invalid(format!(
-            "'{url}' is no absolute path: write file:///absolute/path, with three slashes"
+            "'{url}' is not an absolute path; write file:///absolute/path, with three slashes"
         ))),
     }
 }

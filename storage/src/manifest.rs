@@ -49,7 +49,7 @@ pub fn manifest_decode(encoded: &[u8], expected_sha256: Option<[u8; 32]>) -> Res
         return Err(damaged("its sha256 is not the one in the replicated log".into()));
     }
     if encoded.len() < HEADER_BYTES + TRAILER_BYTES {
-        return Err(damaged(format!("{} bytes are too short", encoded.len())));
+        return Err(damaged(format!("it has only {} bytes", encoded.len())));
     }
     let (covered, trailer) = encoded.split_at(encoded.len() - TRAILER_BYTES);
     let (header, body) = covered.split_at(HEADER_BYTES);
@@ -79,21 +79,29 @@ pub fn manifest_decode(encoded: &[u8], expected_sha256: Option<[u8; 32]>) -> Res
     Ok(manifest)
 }
 
+/// Why this build would misread a checkpoint's state. The text continues a sentence about the checkpoint.
+#[derive(Debug, thiserror::Error)]
+enum IncompatibleState {
+    #[error("has keys of codec {0}, not {own}", own = keys::KEY_CODEC_VERSION)]
+    KeyCodec(u32),
+    #[error("assigns key groups by {0}, not {own}", own = keygroup::HASH_ID)]
+    KeyHash(String),
+    #[error("may hold state that older releases misread")]
+    NewerRelease,
+}
+
 /// Whether this build reads keys as those who wrote the state, and is not older than they are. What a manifest does not say
 /// is not compared.
-fn check_state(manifest: &Manifest) -> Result<(), String> {
+fn check_state(manifest: &Manifest) -> Result<(), IncompatibleState> {
     let (codec, hash) = (manifest.key_codec_version, &manifest.hash_id);
     if codec != 0 && codec != keys::KEY_CODEC_VERSION {
-        return Err(format!(
-            "has keys of codec {codec}, not {}",
-            keys::KEY_CODEC_VERSION
-        ));
+        return Err(IncompatibleState::KeyCodec(codec));
     }
     if !hash.is_empty() && hash != keygroup::HASH_ID {
-        return Err(format!("spreads keys by {hash}, not {}", keygroup::HASH_ID));
+        return Err(IncompatibleState::KeyHash(hash.clone()));
     }
     if release(&manifest.engine_version) > release(RELEASE) {
-        return Err("may hold state that older releases misread".to_owned());
+        return Err(IncompatibleState::NewerRelease);
     }
     Ok(())
 }

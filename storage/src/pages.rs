@@ -1,4 +1,4 @@
-//! Listing by the beginning of a name for the store in memory, as S3 has it, so that tests take the same way.
+//! Paginated listing by prefix for the in-memory store, so that tests take the same path as S3.
 
 use futures::TryStreamExt as _;
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};

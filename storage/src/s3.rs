@@ -1,4 +1,4 @@
-//! An S3-compatible store, from the `s3.*` keys and, where they are silent, from the environment's `AWS_…` variables.
+//! Builds an S3 client from the `s3.*` options, with the `AWS_…` environment variables as a fallback.
 
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::limits;
@@ -49,7 +49,7 @@ impl S3Settings {
             with_scheme(&text, encrypted).map_err(|reason| ConfigError::Invalid {
                 key: options::S3_ENDPOINT.info.key,
                 value: text,
-                reason,
+                reason: reason.to_string(),
             })
         });
         Ok(Self {
@@ -65,19 +65,36 @@ impl S3Settings {
     }
 }
 
+const ENDPOINT_ADVICE: &str = "write https://host:port, or http://host:port for a store without TLS";
+
+/// Why an S3 client cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum S3ConfigError {
+    #[error("invalid URL: {0}; {ENDPOINT_ADVICE}")]
+    InvalidEndpoint(#[source] <Url as std::str::FromStr>::Err),
+    #[error("the scheme must be http or https; {ENDPOINT_ADVICE}")]
+    UnsupportedScheme,
+    #[error("AWS_ENDPOINT_URL '{value}': {source}")]
+    Environment { value: String, source: Box<Self> },
+    #[error(transparent)]
+    Client(#[from] object_store::Error),
+    #[error(
+        "this system has no CA certificates to verify the store's certificate: install ca-certificates, or name a PEM file in \
+         SSL_CERT_FILE"
+    )]
+    NoSystemCertificates,
+}
+
 /// An endpoint as a URL. `store:9000` is reached with TLS unless the settings say otherwise, as in Flink.
-fn with_scheme(text: &str, encrypted: bool) -> Result<String, String> {
+fn with_scheme(text: &str, encrypted: bool) -> Result<String, S3ConfigError> {
     let scheme = if encrypted { "https" } else { "http" };
     let whole = match text.contains("://") {
         true => text.to_owned(),
         false => format!("{scheme}://{text}"),
     };
-    let wrong = |reason: &str| {
-        format!("{reason}; write https://host:port, or http://host:port for a store without TLS")
-    };
-    let url = Url::parse(&whole).map_err(|error| wrong(&format!("it is no address: {error}")))?;
+    let url = Url::parse(&whole).map_err(S3ConfigError::InvalidEndpoint)?;
     if !["http", "https"].contains(&url.scheme()) || url.host_str().is_none() {
-        return Err(wrong("it is reached with http or https"));
+        return Err(S3ConfigError::UnsupportedScheme);
     }
     Ok(whole.trim_end_matches('/').to_owned())
 }
@@ -95,7 +112,7 @@ fn with_bucket(endpoint: &str, bucket: &str) -> Option<String> {
 
 /// Whether a variable of the environment counts beside the settings. Keys of another source than the settings' would not fit
 /// them, and the form of requests is this file's.
-fn counts(key: Key, s3: &S3Settings) -> bool {
+fn is_applicable(key: Key, s3: &S3Settings) -> bool {
     let has_keys = s3.access_key.is_some() || s3.secret_key.is_some();
     match key {
         Key::AccessKeyId => s3.access_key.is_none(),
@@ -115,7 +132,7 @@ fn counts(key: Key, s3: &S3Settings) -> bool {
 ///
 /// # Errors
 /// What does not fit together.
-pub(crate) fn open(bucket: &str, s3: &S3Settings) -> Result<AmazonS3, String> {
+pub(crate) fn open(bucket: &str, s3: &S3Settings) -> Result<AmazonS3, S3ConfigError> {
     install_tls();
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -127,10 +144,10 @@ pub(crate) fn open(bucket: &str, s3: &S3Settings) -> Result<AmazonS3, String> {
     // come over TLS.
     let endpoint = builder.get_config_value(&Key::Endpoint);
     let without_authorities = builder.with_config(Key::Client(Client::NoSystemCertificates), "true");
-    let store = without_authorities.build().map_err(|e| e.to_string())?;
+    let store = without_authorities.build()?;
     match endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")) {
         true => Ok(store),
-        false => Err("this system has no CA certificates to check the store's against: install ca-certificates, or name a PEM file in SSL_CERT_FILE".to_owned()),
+        false => Err(S3ConfigError::NoSystemCertificates),
     }
 }
 
@@ -138,7 +155,7 @@ fn builder(
     bucket: &str,
     s3: &S3Settings,
     variables: impl Iterator<Item = (String, String)>,
-) -> Result<AmazonS3Builder, String> {
+) -> Result<AmazonS3Builder, S3ConfigError> {
     let aws = variables.filter(|(name, _)| name.starts_with("AWS_"));
     let given: Vec<(Key, String)> = aws
         .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)))
@@ -153,9 +170,12 @@ fn builder(
     let of_environment = || variable(Key::S3Endpoint).or_else(|| variable(Key::Endpoint));
     let endpoint = match (&s3.endpoint, of_environment()) {
         (Some(endpoint), _) => Some(endpoint.clone()),
-        (None, Some(text)) => {
-            Some(with_scheme(text, true).map_err(|e| format!("AWS_ENDPOINT_URL '{text}': {e}"))?)
-        }
+        (None, Some(text)) => Some(
+            with_scheme(text, true).map_err(|error| S3ConfigError::Environment {
+                value: text.clone(),
+                source: Box::new(error),
+            })?,
+        ),
         (None, None) => None,
     };
     let hosted = match &endpoint {
@@ -180,7 +200,7 @@ fn builder(
         .with_client_options(client)
         .with_retry(retry);
     for (key, value) in given {
-        if counts(key, s3) {
+        if is_applicable(key, s3) {
             builder = builder.with_config(key, value);
         }
     }

@@ -1,5 +1,5 @@
-//! What a process leaves behind that is killed while it writes an object to a local directory: `NAME#1`. The store writes
-//! under such a name first and then gives the object its own. It neither lists nor deletes these files.
+//! Staging files, `NAME#1`, that a killed process leaves in a local directory. The local store writes under such a name and
+//! then renames the file. It neither lists nor deletes these files.
 
 use std::io::{Error, ErrorKind};
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) fn find(directory: &Path) -> Result<Vec<String>, Error> {
         };
         for entry in entries {
             let entry = entry?;
-            // Names that are no UTF-8 are nobody's of ours.
+            // Names that are not UTF-8 belong to other programs.
             let Ok(name) = entry.file_name().into_string() else {
                 continue;
             };
@@ -50,7 +50,7 @@ pub(crate) fn remove(root: &Path, path: &Path) -> Result<(), Error> {
     }
     let above = path.ancestors().skip(1).take_while(|above| *above != root);
     for directory in above {
-        // It is not empty, or somebody else has removed it.
+        // It is not empty, or another process has removed it.
         if std::fs::remove_dir(directory).is_err() {
             break;
         }

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Reads once more what came damaged: a proxy may have answered in the store's place, or a bit have flipped on the way. What
-/// is damaged where it lies is damaged still, and no checkpoint that was given up comes back.
+/// is damaged in the store fails again. The second read matters because a discarded checkpoint never comes back.
 ///
 /// # Errors
 /// As `read`.
@@ -63,9 +63,9 @@ pub fn check_body(object: &ObjectRef, body: &[u8]) -> Result<(), StorageError> {
 #[derive(Clone)]
 pub struct SnapshotStore {
     pub(crate) location: ObjectLocation,
-    /// Whether it serves only clusters that have marked it; see [`crate::mark`].
+    /// Whether it serves only clusters that have marked it; see [`crate::marker`].
     pub(crate) requires_marker: bool,
-    /// For savepoints, which lie in other places.
+    /// For savepoints, which are in other places.
     pub(crate) s3: S3Settings,
 }
 
@@ -100,7 +100,7 @@ impl SnapshotStore {
         &self.s3
     }
 
-    /// Where the store lies, for messages.
+    /// The store's URL, for messages.
     #[must_use]
     pub fn url(&self) -> &str {
         &self.location.url
@@ -128,7 +128,7 @@ impl SnapshotStore {
             Put::Exists => {}
         }
         let existing = match self.get_by_path(path).await {
-            // S3 answers 409 while another call for the same name is under way, one of ours perhaps that was given up.
+            // S3 answers 409 while another call for the same name is in flight, one of ours perhaps that was given up.
             Err(StorageError::NotFound(_)) => match self.put_once(&full, &object, &body).await? {
                 Put::Created => return Ok(object),
                 Put::Exists => self.get_by_path(path).await.map_err(still_busy)?,
@@ -136,11 +136,11 @@ impl SnapshotStore {
             found => found?,
         };
         if existing == body {
-            self.harden(path, full).await?;
+            self.make_durable(path, full).await?;
             return Ok(object);
         }
         Err(StorageError::Conflict(format!(
-            "object '{path}' in {} exists with other content ({} bytes, not {}): two writers used one name",
+            "object '{path}' in {} exists with different content ({} bytes, not {}): two writers used one name",
             self.location.url,
             existing.len(),
             body.len()
@@ -156,9 +156,12 @@ impl SnapshotStore {
         let (path, options) = (&object.path, PutOptions::from(PutMode::Create));
         let payload = PutPayload::from_bytes(body.clone());
         let put = self.location.store.put_opts(full, payload, options);
-        match self.within(deadline(object.size), "write", path, put).await? {
+        match self
+            .with_timeout(deadline(object.size), "write", path, put)
+            .await?
+        {
             Ok(_) if self.location.is_durable => Ok(Put::Created),
-            Ok(_) => self.harden(path, full.clone()).await.map(|()| Put::Created),
+            Ok(_) => self.make_durable(path, full.clone()).await.map(|()| Put::Created),
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
                 Ok(Put::Exists)
             }
@@ -200,7 +203,10 @@ impl SnapshotStore {
         let full = self.location.join(&object.path)?;
         let bytes = ranges.iter().map(|range| range.end - range.start).sum();
         let get = self.location.store.get_ranges(&full, ranges);
-        match self.within(deadline(bytes), "read", &object.path, get).await? {
+        match self
+            .with_timeout(deadline(bytes), "read", &object.path, get)
+            .await?
+        {
             Ok(found) => Ok(found),
             // Whether the object is missing, or too short for a range, is decided in one place.
             Err(error) => self
@@ -221,7 +227,7 @@ impl SnapshotStore {
         let full = self.location.join(&object.path)?;
         let head = self.location.store.head(&full);
         match self
-            .within(limits::STORAGE_DEADLINE, "read", &object.path, head)
+            .with_timeout(limits::STORAGE_DEADLINE, "read", &object.path, head)
             .await?
         {
             Ok(meta) if meta.size == object.size => Ok(()),
@@ -229,7 +235,7 @@ impl SnapshotStore {
             Err(error @ object_store::Error::Generic { .. }) => {
                 Err(StorageError::from_store(&object.path, "read", &error))
             }
-            // The answer to a HEAD has no reason in it. Only a read tells damage from a proxy's error or a missing mount.
+            // The response to a HEAD has no error code. Only a read distinguishes damage from a proxy's error or a missing mount.
             _ => self.get(object).await.map(drop),
         }
     }
@@ -255,7 +261,7 @@ impl SnapshotStore {
             .map_ok(|meta| self.location.strip(&meta.location))
             .try_collect::<Vec<_>>();
         let result = self
-            .within(limits::STORAGE_DEADLINE, "list", prefix, listing)
+            .with_timeout(limits::STORAGE_DEADLINE, "list", prefix, listing)
             .await?;
         let mut paths = match result {
             Err(object_store::Error::NotFound { .. }) => Vec::new(),
@@ -265,14 +271,14 @@ impl SnapshotStore {
             let left = self
                 .on_files("list", prefix, move || staged::find(&directory))
                 .await?;
-            let place = prefix.trim_end_matches('/');
-            paths.extend(left.into_iter().map(|path| match place {
+            let base = prefix.trim_end_matches('/');
+            paths.extend(left.into_iter().map(|path| match base {
                 "" => path,
-                _ => format!("{place}/{path}"),
+                _ => format!("{base}/{path}"),
             }));
         }
         if paths.is_empty() {
-            // Whoever deletes what is listed would take a disk that is not mounted for one that is done with.
+            // A caller that deletes what is listed would mistake an unmounted disk for a finished clean-up.
             self.require_marker(prefix).await?;
         }
         paths.sort_unstable();
@@ -293,9 +299,10 @@ impl SnapshotStore {
         results.into_iter().collect()
     }
 
-    async fn harden(&self, path: &str, full: object_store::path::Path) -> Result<(), StorageError> {
+    async fn make_durable(&self, path: &str, full: object_store::path::Path) -> Result<(), StorageError> {
         let location = self.location.clone();
-        self.on_files("sync", path, move || location.harden(&full)).await
+        self.on_files("sync", path, move || location.make_durable(&full))
+            .await
     }
 
     /// Does what the store does not do to a local directory.
@@ -308,7 +315,10 @@ impl SnapshotStore {
         let failed =
             |reason: String| StorageError::Unavailable(format!("cannot {action} '{path}': {reason}"));
         let work = holdfast_runtime::blocking(work);
-        match self.within(limits::STORAGE_DEADLINE, action, path, work).await? {
+        match self
+            .with_timeout(limits::STORAGE_DEADLINE, action, path, work)
+            .await?
+        {
             Ok(result) => result.map_err(|e| failed(e.to_string())),
             Err(e) => Err(failed(e.to_string())),
         }
@@ -323,7 +333,7 @@ impl SnapshotStore {
         }
         let delete = self.location.store.delete(&full);
         match self
-            .within(limits::STORAGE_DEADLINE, "delete", path, delete)
+            .with_timeout(limits::STORAGE_DEADLINE, "delete", path, delete)
             .await?
         {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -332,32 +342,33 @@ impl SnapshotStore {
     }
 
     async fn read(&self, path: &str, size_hint: u64) -> Result<Bytes, StorageError> {
-        let found = self.look(path, size_hint).await;
+        let found = self.read_unchecked(path, size_hint).await;
         if let Err(StorageError::NotFound(_)) = found {
             self.require_marker(path).await?;
-            // A disk may have been mounted in between, or a proxy have found its store again: what is missing for good, and
+            // A disk may have been mounted in between, or a proxy have found its store again: what is missing permanently, and
             // makes a checkpoint count as damaged, is missing beside the mark.
-            return self.look(path, size_hint).await;
+            return self.read_unchecked(path, size_hint).await;
         }
         found
     }
 
-    pub(crate) async fn look(&self, path: &str, size_hint: u64) -> Result<Bytes, StorageError> {
+    pub(crate) async fn read_unchecked(&self, path: &str, size_hint: u64) -> Result<Bytes, StorageError> {
         let full = self.location.join(path)?;
         let get = async { self.location.store.get(&full).await?.bytes().await };
-        self.within(deadline(size_hint), "read", path, get)
+        self.with_timeout(deadline(size_hint), "read", path, get)
             .await?
             .map_err(|e| match &e {
                 object_store::Error::NotFound { .. } if !is_confirmed_not_found(&e) => {
                     StorageError::Unavailable(format!(
-                        "'{path}' is not found, and it is not the store that says so: {e}"
+                        "'{path}' was reported as not found, but by a proxy or gateway rather than by the store: \
+                         {e}"
                     ))
                 }
                 _ => StorageError::from_store(path, "read", &e),
             })
     }
 
-    pub(crate) async fn within<T>(
+    pub(crate) async fn with_timeout<T>(
         &self,
         deadline: Duration,
         action: &str,
@@ -376,7 +387,7 @@ impl SnapshotStore {
         };
         let done = tokio::time::timeout(deadline, work).await.map_err(|_| {
             StorageError::Unavailable(format!(
-                "cannot {action} '{path}': {} did not answer within {} s",
+                "cannot {action} '{path}': request to {} timed out after {} s",
                 self.location.url,
                 deadline.as_secs()
             ))
@@ -399,7 +410,7 @@ enum Put {
 fn still_busy(error: StorageError) -> StorageError {
     match error {
         StorageError::NotFound(path) => StorageError::Unavailable(format!(
-            "cannot write '{path}': the store is busy with another call for the same name"
+            "cannot write '{path}': the store is busy with another request for the same object"
         )),
         other => other,
     }

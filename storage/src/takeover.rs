@@ -1,4 +1,4 @@
-//! What recovery asks of a store: which clusters use it, and whether an object is there, in one call each.
+//! The requests of disaster recovery: which clusters use a store, and whether an object exists.
 
 use crate::{SnapshotStore, StorageError};
 use holdfast_common::limits::STORAGE_DEADLINE;
@@ -9,7 +9,7 @@ impl SnapshotStore {
     /// # Errors
     /// If the store does not answer.
     pub async fn exists(&self, path: &str) -> Result<bool, StorageError> {
-        match self.look(path, 0).await {
+        match self.read_unchecked(path, 0).await {
             Ok(_) => Ok(true),
             Err(StorageError::NotFound(_)) => Ok(false),
             Err(error) => Err(error),
@@ -25,7 +25,7 @@ impl SnapshotStore {
             .location
             .store
             .list_with_delimiter(Some(&self.location.prefix));
-        let listed = self.within(STORAGE_DEADLINE, "list", "", listing).await?;
+        let listed = self.with_timeout(STORAGE_DEADLINE, "list", "", listing).await?;
         let listed = listed.map_err(|error| StorageError::from_store("", "list", &error))?;
         Ok(listed
             .common_prefixes

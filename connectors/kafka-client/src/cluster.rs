@@ -1,9 +1,10 @@
-//! The brokers of a cluster: who they are, who leads which partition, and connections to them. Each call has a connection to
-//! itself, so that a silent broker holds up no other call. Nothing runs by itself.
+//! Cluster metadata and the connection pool. Each request has a connection to itself, so an unresponsive broker delays no
+//! other request. Nothing runs in the background.
 
-use crate::connection::{Access, Connection, Settings};
+use crate::connection::{BrokerConnection, ClientSettings, ConnectionSetup};
 use crate::error::Error;
 use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_common::backoff::Backoff;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, TopicName};
@@ -13,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The first and the longest pause before a request is repeated. A transaction's markers take milliseconds, an election seconds.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+/// Between retries of a request. Writing a transaction's markers takes milliseconds, a leader election seconds.
+pub const RETRY_BACKOFF: Backoff = Backoff::from_millis(5, 500);
 /// After this silence a question that any broker can answer goes to the next one as well.
-const SECOND_OPINION: Duration = Duration::from_secs(1);
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// Connections to one broker that are kept for later calls.
 const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Coordinators that are remembered. Every attempt of a job brings new names.
@@ -27,7 +28,7 @@ pub type TopicId = uuid::Uuid;
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topic {
+pub struct TopicMetadata {
     /// Its name.
     pub name: String,
     /// Brokers before 2.8 have none.
@@ -49,30 +50,30 @@ pub struct Partition {
 
 /// Whose coordinator is asked.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Coordinated {
+pub(crate) enum CoordinatorKey {
     Group(String),
     Transaction(String),
 }
 
-/// See the module. Clones share what is known, and the connections.
+/// A Kafka cluster. Clones share the metadata and the connections.
 #[derive(Clone)]
-pub struct Cluster {
-    access: Arc<Access>,
-    known: Arc<Mutex<Known>>,
-    patience: Duration,
+pub struct KafkaCluster {
+    access: Arc<ConnectionSetup>,
+    known: Arc<Mutex<ClusterMetadata>>,
+    retry_timeout: Duration,
 }
 
 #[derive(Default)]
-struct Known {
+struct ClusterMetadata {
     brokers: BTreeMap<i32, String>,
-    idle: BTreeMap<String, Vec<Connection>>,
+    idle: BTreeMap<String, Vec<BrokerConnection>>,
     /// Addresses that did not answer the last time. They are asked last.
-    silent: BTreeSet<String>,
-    coordinators: BTreeMap<Coordinated, String>,
+    unresponsive: BTreeSet<String>,
+    coordinators: BTreeMap<CoordinatorKey, String>,
     /// By topic id and partition the newest epoch and its leader: a broker that is cut off from the others names former ones.
     leaders: BTreeMap<(u128, i32), (i32, i32)>,
     /// Brokers take turns, for the same reason.
-    turn: usize,
+    rotation: usize,
 }
 
 pub(crate) fn text(text: &str) -> StrBytes {
@@ -90,55 +91,49 @@ fn address(host: &str, port: i32) -> String {
     }
 }
 
-/// How long to wait after so many failures in a row.
-#[must_use]
-pub fn pause(failures: u32) -> Duration {
-    (PAUSES.0 * (1 << failures.min(10))).min(PAUSES.1)
-}
-
-impl Cluster {
-    /// Connects to nobody yet. Calls to coordinators are repeated for `patience` while their trouble may pass.
+impl KafkaCluster {
+    /// Does not connect yet. Requests to coordinators are retried for `retry_timeout` after retriable errors.
     #[must_use]
-    pub fn new(settings: Arc<Settings>, patience: Duration) -> Self {
+    pub fn new(settings: Arc<ClientSettings>, retry_timeout: Duration) -> Self {
         Self {
-            access: Arc::new(Access::new(settings)),
+            access: Arc::new(ConnectionSetup::new(settings)),
             known: Arc::default(),
-            patience,
+            retry_timeout,
         }
     }
 
-    /// The same cluster with another patience.
+    /// The same cluster with another retry timeout.
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> Self {
+    pub fn with_retry_timeout(&self, retry_timeout: Duration) -> Self {
         Self {
-            patience,
+            retry_timeout,
             ..self.clone()
         }
     }
 
     /// How its brokers are reached.
     #[must_use]
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &ClientSettings {
         &self.access.settings
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ClusterMetadata> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Repeats a call while its trouble may pass and the patience lasts.
+    /// Retries a request after retriable errors, until the retry timeout.
     ///
     /// # Errors
     /// That of the last try.
-    pub async fn patiently<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    pub async fn with_retries<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
         let began = Instant::now();
         let mut failures = 0;
         loop {
             match call().await {
-                Err(error) if error.is_passing() && began.elapsed() < self.patience => {}
+                Err(error) if error.is_retriable() && began.elapsed() < self.retry_timeout => {}
                 result => return result,
             }
-            sleep(pause(failures)).await;
+            sleep(RETRY_BACKOFF.delay(failures)).await;
             failures += 1;
         }
     }
@@ -148,19 +143,19 @@ impl Cluster {
     ///
     /// # Errors
     /// If no broker answers, or one refuses.
-    pub async fn topics(&self, names: Option<&[String]>, create: bool) -> Result<Vec<Topic>, Error> {
+    pub async fn topics(&self, names: Option<&[String]>, create: bool) -> Result<Vec<TopicMetadata>, Error> {
         let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let request = MetadataRequest::default()
             .with_topics(names.map(|names| names.iter().map(topic).collect()))
             .with_allow_auto_topic_creation(create);
-        let answer = self.ask_any(&request, 12).await?;
-        if answer.brokers.is_empty() {
+        let response = self.request_any(&request, 12).await?;
+        if response.brokers.is_empty() {
             return Err(Error::Unreachable(
                 "Kafka is starting and has no brokers yet".to_owned(),
             ));
         }
         let mut known = self.known();
-        known.brokers = answer
+        known.brokers = response
             .brokers
             .iter()
             .map(|b| (b.node_id.0, address(&b.host, b.port)))
@@ -170,37 +165,39 @@ impl Cluster {
             ResponseError::LeaderNotAvailable,
         ];
         let mut topics = Vec::new();
-        for topic in answer.topics {
+        for topic in response.topics {
             let name = topic.name.map(|n| n.0.to_string()).unwrap_or_default();
             if absent.iter().any(|code| code.code() == topic.error_code)
                 || (names.is_none() && topic.is_internal)
             {
                 continue;
             }
-            Error::check(topic.error_code, || format!("Kafka does not show topic '{name}'"))?;
+            Error::check(topic.error_code, || {
+                format!("failed to fetch the metadata of topic '{name}'")
+            })?;
             let mut partitions = Vec::new();
             for partition in &topic.partitions {
                 let index = partition.partition_index;
-                let mut told = (partition.leader_epoch, partition.leader_id.0);
+                let mut reported = (partition.leader_epoch, partition.leader_id.0);
                 if names.is_some() && !topic.topic_id.is_nil() {
                     let newest = known
                         .leaders
                         .entry((topic.topic_id.as_u128(), index))
-                        .or_insert(told);
-                    if told.0 >= newest.0 {
-                        *newest = told;
+                        .or_insert(reported);
+                    if reported.0 >= newest.0 {
+                        *newest = reported;
                     }
-                    told = *newest;
+                    reported = *newest;
                 }
                 partitions.push(Partition {
                     index,
-                    leader: told.1,
-                    leader_epoch: (told.0 >= 0).then_some(told.0),
+                    leader: reported.1,
+                    leader_epoch: (reported.0 >= 0).then_some(reported.0),
                 });
             }
             partitions.sort_unstable_by_key(|p| p.index);
             let id = (!topic.topic_id.is_nil()).then_some(topic.topic_id);
-            topics.push(Topic { name, id, partitions });
+            topics.push(TopicMetadata { name, id, partitions });
         }
         Ok(topics)
     }
@@ -212,54 +209,59 @@ impl Cluster {
     /// Every address that is known, in the order in which they are asked.
     fn candidates(&self) -> Vec<String> {
         let mut known = self.known();
-        known.turn = known.turn.wrapping_add(1);
+        known.rotation = known.rotation.wrapping_add(1);
         let mut all: Vec<String> = known.brokers.values().cloned().collect();
-        all.rotate_left(known.turn % known.brokers.len().max(1));
+        all.rotate_left(known.rotation % known.brokers.len().max(1));
         for address in &self.settings().bootstrap {
             if !all.contains(address) {
                 all.push(address.clone());
             }
         }
-        all.sort_by_key(|address| known.silent.contains(address));
+        all.sort_by_key(|address| known.unresponsive.contains(address));
         all
     }
 
     /// The first answer of any broker.
-    pub(crate) async fn ask_any<R: Request>(&self, request: &R, newest: i16) -> Result<R::Response, Error> {
+    pub(crate) async fn request_any<R: Request>(
+        &self,
+        request: &R,
+        newest: i16,
+    ) -> Result<R::Response, Error> {
         let candidates = self.candidates();
         let mut untried = candidates.iter();
-        let mut asking = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut failure = Error::Unreachable("there are no addresses of Kafka brokers".to_owned());
         loop {
             let next = untried.next();
-            asking.extend(next.map(|address| self.ask(address, request, newest, Duration::ZERO)));
+            in_flight.extend(next.map(|address| self.request_at(address, request, newest, Duration::ZERO)));
             tokio::select! {
-                answer = asking.next() => match answer {
-                    Some(Ok(answer)) => return Ok(answer),
+                response = in_flight.next() => match response {
+                    Some(Ok(response)) => return Ok(response),
                     // A refused login says more than a broker that is down.
-                    Some(Err(error)) if failure.is_passing() => failure = error,
+                    Some(Err(error)) if failure.is_retriable() => failure = error,
                     Some(Err(_)) => {}
                     None => return Err(failure),
                 },
-                () = sleep(SECOND_OPINION), if next.is_some() => self.known().silent.extend(next.cloned()),
+                () = sleep(HEDGE_DELAY), if next.is_some() => self.known().unresponsive.extend(next.cloned()),
             }
         }
     }
 
     /// Asks a broker once. `wait` is how long the request lets it hold its answer back.
-    pub(crate) async fn ask_broker<R: Request>(
+    pub(crate) async fn request_broker<R: Request>(
         &self,
         id: i32,
         request: &R,
         newest: i16,
         wait: Duration,
     ) -> Result<R::Response, Error> {
-        self.ask(&self.address_of(id)?, request, newest, wait).await
+        self.request_at(&self.address_of(id)?, request, newest, wait)
+            .await
     }
 
-    /// As [`Self::ask_broker`], for requests that count against a quota. Also returns for how long the broker throttles
+    /// As [`Self::request_broker`], for requests that count against a quota. Also returns for how long the broker throttles
     /// this client. It reads nothing from the connection in that time, so other calls use another one.
-    pub(crate) async fn ask_throttled<R: Request>(
+    pub(crate) async fn request_throttled<R: Request>(
         &self,
         id: i32,
         request: &R,
@@ -268,11 +270,11 @@ impl Cluster {
         throttle_ms: fn(&R::Response) -> i32,
     ) -> Result<(R::Response, Duration), Error> {
         let mut connection = self.connection(&self.address_of(id)?).await?;
-        let answer = self.call(&mut connection, request, newest, wait).await?;
-        let throttle = Duration::from_millis(u64::try_from(throttle_ms(&answer)).unwrap_or(0));
+        let response = self.call(&mut connection, request, newest, wait).await?;
+        let throttle = Duration::from_millis(u64::try_from(throttle_ms(&response)).unwrap_or(0));
         connection.mute(throttle);
         self.release(connection);
-        Ok((answer, throttle))
+        Ok((response, throttle))
     }
 
     /// Whether a broker knows a kind of request.
@@ -284,105 +286,106 @@ impl Cluster {
     }
 
     fn address_of(&self, id: i32) -> Result<String, Error> {
-        let gone = || Error::Unreachable("a partition has no leader among Kafka's brokers now".to_owned());
-        self.known().brokers.get(&id).cloned().ok_or_else(gone)
+        let connection_lost =
+            || Error::Unreachable("a partition has no leader among Kafka's brokers now".to_owned());
+        self.known().brokers.get(&id).cloned().ok_or_else(connection_lost)
     }
 
-    async fn ask<R: Request>(
+    async fn request_at<R: Request>(
         &self,
         address: &str,
         request: &R,
         newest: i16,
         wait: Duration,
     ) -> Result<R::Response, Error> {
-        self.ask_on(self.connection(address).await?, request, newest, wait)
+        self.request_on(self.connection(address).await?, request, newest, wait)
             .await
     }
 
-    async fn connection(&self, address: &str) -> Result<Connection, Error> {
+    async fn connection(&self, address: &str) -> Result<BrokerConnection, Error> {
         let kept = self.known().idle.get_mut(address).and_then(|idle| {
-            idle.retain(Connection::is_fresh);
+            idle.retain(BrokerConnection::is_fresh);
             let newest = idle.iter().rposition(|connection| !connection.is_muted())?;
             Some(idle.remove(newest))
         });
         if let Some(connection) = kept {
             return Ok(connection);
         }
-        let opened = Box::pin(Connection::open(address, &self.access)).await;
-        opened.inspect_err(|_| self.distrust(address))
+        let opened = Box::pin(BrokerConnection::open(address, &self.access)).await;
+        opened.inspect_err(|_| self.mark_unresponsive(address))
     }
 
     /// A call that is dropped half-way takes its connection along, whose next answer would be that of another request.
-    pub(crate) async fn ask_on<R: Request>(
+    pub(crate) async fn request_on<R: Request>(
         &self,
-        mut connection: Connection,
+        mut connection: BrokerConnection,
         request: &R,
         newest: i16,
         wait: Duration,
     ) -> Result<R::Response, Error> {
-        let answer = self.call(&mut connection, request, newest, wait).await?;
+        let response = self.call(&mut connection, request, newest, wait).await?;
         self.release(connection);
-        Ok(answer)
+        Ok(response)
     }
 
     async fn call<R: Request>(
         &self,
-        connection: &mut Connection,
+        connection: &mut BrokerConnection,
         request: &R,
         newest: i16,
         wait: Duration,
     ) -> Result<R::Response, Error> {
         let deadline = self.settings().request_timeout.saturating_add(wait);
-        let answer = connection.call(request, newest, deadline).await;
-        answer.inspect_err(|_| self.distrust(connection.address()))
+        let response = connection.call(request, newest, deadline).await;
+        response.inspect_err(|_| self.mark_unresponsive(connection.address()))
     }
 
     /// Keeps a connection for later calls.
-    fn release(&self, connection: Connection) {
+    fn release(&self, connection: BrokerConnection) {
         let mut known = self.known();
-        known.silent.remove(connection.address());
+        known.unresponsive.remove(connection.address());
         let idle = known.idle.entry(connection.address().to_owned()).or_default();
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push(connection);
         }
     }
 
-    fn distrust(&self, address: &str) {
+    fn mark_unresponsive(&self, address: &str) {
         let mut known = self.known();
         known.idle.remove(address);
         known.coordinators.retain(|_, at| at != address);
-        known.silent.insert(address.to_owned());
+        known.unresponsive.insert(address.to_owned());
     }
 
     /// Asks a coordinator, and looks for it again for as long as it moves. `read` finds the refusal in an answer.
-    pub(crate) async fn coordinated<R: Request, T>(
+    pub(crate) async fn request_coordinator<R: Request, T>(
         &self,
-        of: Coordinated,
+        of: CoordinatorKey,
         request: &R,
         newest: i16,
         read: impl Fn(R::Response) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.patiently(async || {
-            let answer = self
-                .ask_on(self.coordinator(&of).await?, request, newest, Duration::ZERO)
+        self.with_retries(async || {
+            let response = self
+                .request_on(self.coordinator(&of).await?, request, newest, Duration::ZERO)
                 .await?;
-            read(answer).inspect_err(|error| self.refused_by(&of, error))
+            read(response).inspect_err(|error| self.refused_by(&of, error))
         })
         .await
     }
 
     /// Forgets a coordinator, unless it has only asked for time to write a transaction's markers.
-    pub(crate) fn refused_by(&self, of: &Coordinated, error: &Error) {
+    pub(crate) fn refused_by(&self, of: &CoordinatorKey, error: &Error) {
         if error.code() != Some(ResponseError::ConcurrentTransactions) {
             self.forget(of);
         }
     }
 
-    pub(crate) fn forget(&self, of: &Coordinated) {
+    pub(crate) fn forget(&self, of: &CoordinatorKey) {
         self.known().coordinators.remove(of);
     }
 
-    pub(crate) async fn coordinator(&self, of: &Coordinated) -> Result<Connection, Error> {
+    pub(crate) async fn coordinator(&self, of: &CoordinatorKey) -> Result<BrokerConnection, Error> {
         let known = self.known().coordinators.get(of).cloned();
         let address = match known {
             Some(address) => address,
@@ -391,27 +394,27 @@ impl Cluster {
         self.connection(&address).await
     }
 
-    async fn find_coordinator(&self, of: &Coordinated) -> Result<String, Error> {
+    async fn find_coordinator(&self, of: &CoordinatorKey) -> Result<String, Error> {
         if self.brokers().is_empty() {
             self.topics(Some(&[]), false).await?;
         }
         let (kind, key, setting) = match of {
-            Coordinated::Group(key) => (0, key, "offsets.topic"),
-            Coordinated::Transaction(key) => (1, key, "transaction.state.log"),
+            CoordinatorKey::Group(key) => (0, key, "offsets.topic"),
+            CoordinatorKey::Transaction(key) => (1, key, "transaction.state.log"),
         };
         let request = FindCoordinatorRequest::default()
             .with_key(text(key))
             .with_key_type(kind);
-        let answer = self.ask_any(&request, 3).await?;
-        Error::check(answer.error_code, || {
-            match answer.error_code == ResponseError::CoordinatorNotAvailable.code() {
+        let response = self.request_any(&request, 3).await?;
+        Error::check(response.error_code, || {
+            match response.error_code == ResponseError::CoordinatorNotAvailable.code() {
                 true => format!(
                     "Kafka has no coordinator for '{key}' (do fewer brokers run than its {setting}.replication.factor?)"
                 ),
-                false => format!("Kafka names no coordinator for '{key}'"),
+                false => format!("failed to find the coordinator for '{key}'"),
             }
         })?;
-        let address = address(&answer.host, answer.port);
+        let address = address(&response.host, response.port);
         let mut known = self.known();
         if known.coordinators.len() >= COORDINATORS_MAX {
             known.coordinators.clear();

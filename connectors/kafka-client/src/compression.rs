@@ -15,7 +15,7 @@ const XERIAL_HEADER_BYTES: usize = 16;
 const SNAPPY_GROWTH_MAX: usize = 22;
 
 thread_local! {
-    /// Setting one up costs more than unpacking a small batch.
+    /// Setting one up costs more than decompressing a small batch.
     static ZSTD: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }
 
@@ -66,7 +66,7 @@ impl Compression {
             }),
             Self::Snappy => snappy(bytes),
         };
-        content.map_err(|e| Error::Damaged(format!("a record batch ({self:?}) cannot be unpacked: {e}")))
+        content.map_err(|e| Error::Damaged(format!("a record batch ({self:?}) cannot be decompressed: {e}")))
     }
 
     pub(crate) fn compress(self, bytes: Vec<u8>) -> Result<Vec<u8>, Error> {
@@ -86,7 +86,7 @@ impl Compression {
             }
             Self::Zstd => zstd::encode_all(Cursor::new(&bytes), 0),
         };
-        packed.map_err(|e| Error::Damaged(format!("a record batch cannot be packed ({self:?}): {e}")))
+        packed.map_err(|e| Error::Damaged(format!("a record batch cannot be compressed ({self:?}): {e}")))
     }
 }
 
@@ -100,7 +100,7 @@ fn read(from: impl Read) -> std::io::Result<Vec<u8>> {
 }
 
 fn too_large() -> std::io::Error {
-    std::io::Error::other(format!("it holds more than {CONTENT_BYTES_MAX} bytes"))
+    std::io::Error::other(format!("it contains more than {CONTENT_BYTES_MAX} bytes"))
 }
 
 fn snappy(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
@@ -112,7 +112,7 @@ fn snappy(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
         // Memory is taken for what the block says, so it must be possible.
         if length > bytes.len() * SNAPPY_GROWTH_MAX {
             return Err(std::io::Error::other(format!(
-                "{} bytes cannot become {length}",
+                "a snappy block of {} bytes cannot decompress to {length}",
                 bytes.len()
             )));
         }
@@ -152,7 +152,7 @@ mod tests {
     ];
 
     #[test]
-    fn what_was_packed_is_unpacked() {
+    fn every_codec_round_trips() {
         for content in [Vec::new(), b"x".to_vec(), b"one two ".repeat(50_000)] {
             for codec in ALL {
                 assert_eq!(Compression::from_attributes(codec.attribute()), Ok(codec));
@@ -167,13 +167,15 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_says_too_much_takes_no_memory() {
+    fn a_block_with_an_impossible_length_allocates_nothing() {
         // A length of a gigabyte, then one byte.
         let error = Compression::Snappy
             .decompress(&[0x80, 0x80, 0x80, 0x80, 4, 0])
             .unwrap_err();
         assert!(
-            error.to_string().contains("6 bytes cannot become 1073741824"),
+            error
+                .to_string()
+                .contains("6 bytes cannot decompress to 1073741824"),
             "{error}"
         );
         let zeros = vec![0; 1 << 20];

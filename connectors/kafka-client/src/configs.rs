@@ -1,7 +1,7 @@
 //! Settings of topics and brokers that decide which records they accept. Reading them needs the right `DescribeConfigs`, which
 //! writers often lack, so each is optional.
 
-use crate::cluster::{Cluster, Topic, text};
+use crate::cluster::{KafkaCluster, TopicMetadata, text};
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use std::collections::BTreeMap;
@@ -23,9 +23,9 @@ pub struct TopicConfig {
     pub is_compacted: Option<bool>,
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// Asks a leader of the topic.
-    pub async fn topic_config(&self, topic: &Topic) -> TopicConfig {
+    pub async fn topic_config(&self, topic: &TopicMetadata) -> TopicConfig {
         let asked = tokio::time::timeout(TIMEOUT, self.describe(topic)).await;
         let values = asked.ok().flatten().unwrap_or_default();
         let number = |name: &str| values.get(name)?.parse().ok();
@@ -38,7 +38,7 @@ impl Cluster {
         }
     }
 
-    async fn describe(&self, topic: &Topic) -> Option<BTreeMap<String, String>> {
+    async fn describe(&self, topic: &TopicMetadata) -> Option<BTreeMap<String, String>> {
         let leader = topic
             .partitions
             .iter()
@@ -54,8 +54,11 @@ impl Cluster {
             resource(TOPIC, &topic.name, &["max.message.bytes", "cleanup.policy"]),
             resource(BROKER, &leader.to_string(), &["socket.request.max.bytes"]),
         ]);
-        let answer = self.ask_broker(leader, &request, 4, Duration::ZERO).await.ok()?;
-        let configs = answer.results.into_iter().flat_map(|result| result.configs);
+        let response = self
+            .request_broker(leader, &request, 4, Duration::ZERO)
+            .await
+            .ok()?;
+        let configs = response.results.into_iter().flat_map(|result| result.configs);
         let values = configs.filter_map(|config| Some((config.name.to_string(), config.value?.to_string())));
         Some(values.collect())
     }

@@ -1,9 +1,9 @@
-//! One connection to one broker: a request, then its answer. What is sent and when is decided by callers.
+//! One connection to one broker, with one request in flight at a time.
 
 use crate::error::Error;
 use crate::oauth::TokenSource;
 use crate::sasl::{self, Sasl};
-use crate::security;
+use crate::tls;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_runtime::ByteStream;
 use holdfast_runtime::tls::ClientTls;
@@ -19,16 +19,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-/// Largest answer that is read: a fetch with `fetch.max.bytes` and one record above it, with room.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
+/// The largest response that is read: `fetch.max.bytes` plus one larger record, with a margin.
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// Largest first answer. A TLS alert or a line of HTTP reads as a length of hundreds of megabytes.
-const GREETING_BYTES_MAX: usize = 1 << 20;
+const FIRST_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Brokers close a connection after ten idle minutes, load balancers after four.
 const IDLE_MAX: Duration = Duration::from_secs(180);
 
 /// How brokers are reached.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct ClientSettings {
     /// `host:port` of some brokers.
     pub bootstrap: Vec<String>,
     /// What brokers log.
@@ -41,8 +41,8 @@ pub struct Settings {
     pub sasl: Option<Sasl>,
 }
 
-impl Settings {
-    /// As `security.protocol` names it.
+impl ClientSettings {
+    /// As `tls.protocol` names it.
     fn protocol(&self) -> &'static str {
         match (&self.tls, &self.sasl) {
             (None, None) => "PLAINTEXT",
@@ -54,15 +54,15 @@ impl Settings {
 }
 
 /// Settings, with what the first connection has read or fetched for them.
-pub(crate) struct Access {
-    pub(crate) settings: Arc<Settings>,
+pub(crate) struct ConnectionSetup {
+    pub(crate) settings: Arc<ClientSettings>,
     tls: Mutex<Option<Arc<ClientConfig>>>,
     /// A token, and when the next one is due.
     token: Mutex<Option<(String, Instant)>>,
 }
 
-impl Access {
-    pub(crate) fn new(settings: Arc<Settings>) -> Self {
+impl ConnectionSetup {
+    pub(crate) fn new(settings: Arc<ClientSettings>) -> Self {
         Self {
             settings,
             tls: Mutex::default(),
@@ -73,7 +73,7 @@ impl Access {
     async fn tls(&self) -> Result<Option<Arc<ClientConfig>>, Error> {
         let mut config = self.tls.lock().await;
         if let (None, Some(tls)) = (&*config, &self.settings.tls) {
-            *config = Some(Arc::new(security::load(tls.clone(), ClientTls::load).await?));
+            *config = Some(Arc::new(tls::load(tls.clone(), ClientTls::load).await?));
         }
         Ok(config.clone())
     }
@@ -90,8 +90,8 @@ impl Access {
     }
 }
 
-/// See the module. After an error it is of no further use.
-pub(crate) struct Connection {
+/// A connection to a broker. It cannot be used after an error.
+pub(crate) struct BrokerConnection {
     io: Box<dyn ByteStream>,
     address: String,
     client_id: StrBytes,
@@ -104,9 +104,9 @@ pub(crate) struct Connection {
     muted_until: Instant,
 }
 
-impl Connection {
+impl BrokerConnection {
     /// Connects, asks which versions the broker speaks, and logs in.
-    pub(crate) async fn open(address: &str, access: &Access) -> Result<Self, Error> {
+    pub(crate) async fn open(address: &str, access: &ConnectionSetup) -> Result<Self, Error> {
         let settings = &access.settings;
         let tls = access.tls().await?;
         let origin = match settings.bootstrap.iter().any(|given| given == address) {
@@ -122,7 +122,7 @@ impl Connection {
             // Requests are written whole; waiting for more would only delay them.
             let _ = stream.set_nodelay();
             let mut connection = Self {
-                io: security::wrap(tls, stream, address).await?,
+                io: tls::wrap(tls, stream, address).await?,
                 address: address.to_owned(),
                 client_id: StrBytes::from_string(settings.client_id.clone()),
                 protocol: settings.protocol(),
@@ -148,7 +148,8 @@ impl Connection {
         };
         timeout(settings.request_timeout, opening).await.unwrap_or_else(|_| {
             Err(Error::Unreachable(format!(
-                "Kafka at {address} (from {origin}) did not answer within {} s; does a listener there speak {}?",
+                "connecting to Kafka at {address} (from {origin}) timed out after {} s; check that its listener \
+                 uses {}",
                 settings.request_timeout.as_secs_f64(),
                 settings.protocol(),
             )))
@@ -164,11 +165,11 @@ impl Connection {
     ) -> Result<R::Response, Error> {
         let version = self.version::<R>(newest)?;
         self.used = Instant::now();
-        let answer = timeout(deadline, self.exchange(request, version)).await;
-        answer.unwrap_or_else(|_| {
+        let response = timeout(deadline, self.exchange(request, version)).await;
+        response.unwrap_or_else(|_| {
             let (address, seconds) = (&self.address, deadline.as_secs_f64());
             Err(Error::Unreachable(format!(
-                "Kafka at {address} did not answer within {seconds} s"
+                "request to Kafka at {address} timed out after {seconds} s"
             )))
         })
     }
@@ -209,7 +210,7 @@ impl Connection {
         match theirs.map(|theirs| ours.intersect(theirs)) {
             Some(both) if !both.is_empty() => Ok(both.max),
             _ => Err(Error::Settings(format!(
-                "Kafka at {} does not speak request {} in versions {} to {}; Holdfast needs Kafka 2.4 or later",
+                "Kafka at {} does not support API key {} in versions {} to {}; Holdfast needs Kafka 2.4 or later",
                 self.address,
                 R::KEY,
                 ours.min,
@@ -225,7 +226,7 @@ impl Connection {
             .with_request_api_version(version)
             .with_correlation_id(self.correlation)
             .with_client_id(Some(self.client_id.clone()));
-        let internal = |e| Error::Damaged(format!("a Kafka request cannot be written: {e}"));
+        let internal = |e| Error::Damaged(format!("failed to encode a Kafka request: {e}"));
         let mut out = BytesMut::new();
         out.put_i32(0);
         encode_request_header_into_buffer(&mut out, &header).map_err(internal)?;
@@ -233,72 +234,73 @@ impl Connection {
         let length = i32::try_from(out.len() - 4)
             .map_err(|_| Error::Damaged("a Kafka request is larger than 2 GiB".to_owned()))?;
         out[..4].copy_from_slice(&length.to_be_bytes());
-        self.io.write_all(&out).await.map_err(|e| self.gone(&e))?;
-        self.io.flush().await.map_err(|e| self.gone(&e))?;
-        let mut answer = self.receive().await?;
-        let strange = |e| {
-            Error::Damaged(format!(
-                "the answer of Kafka at {} cannot be read: {e}",
-                self.address
-            ))
-        };
-        let header =
-            ResponseHeader::decode(&mut answer, R::Response::header_version(version)).map_err(strange)?;
+        self.io
+            .write_all(&out)
+            .await
+            .map_err(|e| self.connection_lost(&e))?;
+        self.io.flush().await.map_err(|e| self.connection_lost(&e))?;
+        let mut response = self.receive().await?;
+        let invalid_response =
+            |e| Error::Damaged(format!("invalid response from Kafka at {}: {e}", self.address));
+        let header = ResponseHeader::decode(&mut response, R::Response::header_version(version))
+            .map_err(invalid_response)?;
         if header.correlation_id != self.correlation {
             return Err(Error::Damaged(format!(
-                "Kafka at {} answered another request than the last one",
+                "Kafka at {} responded with the wrong correlation id",
                 self.address
             )));
         }
-        R::Response::decode(&mut answer, version).map_err(strange)
+        R::Response::decode(&mut response, version).map_err(invalid_response)
     }
 
     async fn receive(&mut self) -> Result<Bytes, Error> {
-        let length = self.io.read_i32().await.map_err(|e| self.gone(&e))?;
+        let length = self.io.read_i32().await.map_err(|e| self.connection_lost(&e))?;
         let limit = if self.versions.is_empty() {
-            GREETING_BYTES_MAX
+            FIRST_RESPONSE_BYTES_MAX
         } else {
-            ANSWER_BYTES_MAX
+            RESPONSE_BYTES_MAX
         };
         let length = usize::try_from(length)
             .ok()
             .filter(|length| *length <= limit)
             .ok_or_else(|| {
                 Error::Damaged(format!(
-                    "what answers at {} is no Kafka, or wants TLS ('properties.security.protocol')",
+                    "the server at {} is not a Kafka broker, or requires TLS ('properties.security.protocol')",
                     self.address
                 ))
             })?;
-        let mut answer = BytesMut::with_capacity(length);
-        while answer.len() < length {
-            let missing = length - answer.len();
+        let mut response = BytesMut::with_capacity(length);
+        while response.len() < length {
+            let missing = length - response.len();
             let read = (&mut self.io)
                 .take(missing as u64)
-                .read_buf(&mut answer)
+                .read_buf(&mut response)
                 .await
-                .map_err(|e| self.gone(&e))?;
+                .map_err(|e| self.connection_lost(&e))?;
             if read == 0 {
-                return Err(self.gone(&std::io::ErrorKind::UnexpectedEof.into()));
+                return Err(self.connection_lost(&std::io::ErrorKind::UnexpectedEof.into()));
             }
         }
-        Ok(answer.freeze())
+        Ok(response.freeze())
     }
 
-    fn gone(&self, error: &std::io::Error) -> Error {
+    fn connection_lost(&self, error: &std::io::Error) -> Error {
         let Self {
             address, protocol, ..
         } = self;
-        if security::is_refusal(error) {
+        if tls::is_tls_error(error) {
             return Error::Settings(format!(
-                "no TLS with Kafka at {address}: {error}; if it wants a client's certificate, see 'properties.ssl.keystore.location'"
+                "TLS handshake with Kafka at {address} failed: {error}; if it requires a client certificate, see \
+                 'properties.ssl.keystore.location'"
             ));
         }
         Error::Unreachable(match self.correlation {
-            // A listener that wants a login tells its versions and then hangs up.
+            // A listener that requires SASL answers ApiVersions and then closes the connection.
             1 | 2 => format!(
-                "Kafka at {address} closes a new connection ({error}); does it speak {protocol} ('properties.security.protocol')?"
+                "Kafka at {address} closed a new connection ({error}); check that it uses {protocol} \
+                 ('properties.security.protocol')"
             ),
-            _ => format!("the connection to Kafka at {address} is gone: {error}"),
+            _ => format!("lost the connection to Kafka at {address}: {error}"),
         })
     }
 }

@@ -1,24 +1,24 @@
-//! Walks over the records that a fetch brought of one partition, without those of aborted transactions. Pure.
+//! Iterates over the fetched records of one partition, and skips those of aborted transactions. Pure.
 
 use crate::error::Error;
-use crate::records::{Batch, BatchesEnd, Record, next_batch, whole_batches};
+use crate::records::{BatchesEnd, KafkaBatch, KafkaRecord, next_batch, whole_batches};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// See the module. A batch is checked and unpacked when its turn comes.
+/// A position in fetched records. A batch is verified and decompressed when the cursor reaches it.
 #[derive(Debug)]
-pub struct Cursor {
+pub struct RecordCursor {
     rest: Bytes,
     end: Option<BatchesEnd>,
     /// The batch that is being read, and the place of its next record.
-    current: Option<(Batch, usize)>,
+    current: Option<(KafkaBatch, usize)>,
     /// Aborted transactions that are still to come, as producer and first offset, the nearest last.
     coming: Vec<(i64, i64)>,
     /// Producers between the first record of an aborted transaction and its marker.
     aborting: BTreeSet<i64>,
 }
 
-impl Cursor {
+impl RecordCursor {
     pub(crate) fn new(records: Bytes, mut aborted: Vec<(i64, i64)>) -> Self {
         aborted.sort_unstable_by_key(|(_, first)| std::cmp::Reverse(*first));
         Self {
@@ -42,18 +42,21 @@ impl Cursor {
         self.end?.epoch
     }
 
-    /// Bytes of the batches that have not had their turn.
+    /// Bytes of the batches that the cursor has not reached.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.rest.len()
     }
 
     /// Shows `take` one record after another until it answers `false`; that record comes again with the next call. The first
-    /// ones may lie before the offset that was asked for. Returns whether all were taken.
+    /// ones may precede the requested offset. Returns whether all were taken.
     ///
     /// # Errors
     /// If a batch is damaged.
-    pub fn walk(&mut self, mut take: impl FnMut(&Batch, &Record<'_>) -> bool) -> Result<bool, Error> {
+    pub fn walk(
+        &mut self,
+        mut take: impl FnMut(&KafkaBatch, &KafkaRecord<'_>) -> bool,
+    ) -> Result<bool, Error> {
         loop {
             if let Some((batch, at)) = &mut self.current {
                 while let Some((record, next)) = batch.record(*at)? {

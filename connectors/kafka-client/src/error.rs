@@ -1,4 +1,4 @@
-//! Why a call failed, by what the caller can do about it.
+//! The client's errors, classified by what the caller can do about them.
 
 use kafka_protocol::ResponseError;
 
@@ -16,7 +16,7 @@ pub enum Error {
         /// The broker's reason.
         code: ResponseError,
     },
-    /// Settings that no repetition mends: a wrong password, an unknown certificate, a broker that is too old.
+    /// A configuration error that no retry fixes: a wrong password, an unknown certificate, a broker that is too old.
     #[error("{0}")]
     Settings(String),
     /// Records that are needed are no longer in the log.
@@ -50,7 +50,7 @@ impl Error {
 
     /// Whether another try may help.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_retriable(&self) -> bool {
         match self {
             Self::Unreachable(_) => true,
             // A transaction's marks are still being written: the protocol's own list does not have it.

@@ -1,6 +1,6 @@
 //! The offsets that consumer groups have committed. The client never joins a group.
 
-use crate::cluster::{Cluster, Coordinated, TopicId, text, topic_name};
+use crate::cluster::{CoordinatorKey, KafkaCluster, TopicId, text, topic_name};
 use crate::error::Error;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -14,7 +14,7 @@ const TOPIC_ID: &str = "holdfast-topic-id=";
 
 /// A group's position in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedOffset {
     /// The next offset to read.
     pub offset: i64,
     /// The leader epoch of the record before it.
@@ -23,7 +23,7 @@ pub struct Committed {
     pub topic_id: Option<TopicId>,
 }
 
-impl From<i64> for Committed {
+impl From<i64> for CommittedOffset {
     fn from(offset: i64) -> Self {
         Self {
             offset,
@@ -33,7 +33,7 @@ impl From<i64> for Committed {
     }
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// What a group has committed of a topic; partitions without a commit are left out. Open transactions do not count.
     ///
     /// # Errors
@@ -43,24 +43,24 @@ impl Cluster {
         group: &str,
         topic: &str,
         partitions: &[i32],
-    ) -> Result<BTreeMap<i32, Committed>, Error> {
+    ) -> Result<BTreeMap<i32, CommittedOffset>, Error> {
         let wanted = OffsetFetchRequestTopic::default()
             .with_name(topic_name(topic))
             .with_partition_indexes(partitions.to_vec());
         let request = OffsetFetchRequest::default()
             .with_group_id(GroupId(text(group)))
             .with_topics(Some(vec![wanted]));
-        let what = || format!("the offsets of group '{group}'");
-        let of = Coordinated::Group(group.to_owned());
-        self.coordinated(of, &request, 7, |answer| {
-            Error::check(answer.error_code, what)?;
+        let what = || format!("failed to fetch the offsets of group '{group}'");
+        let of = CoordinatorKey::Group(group.to_owned());
+        self.request_coordinator(of, &request, 7, |response| {
+            Error::check(response.error_code, what)?;
             let mut offsets = BTreeMap::new();
-            for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
+            for partition in response.topics.iter().flat_map(|t| &t.partitions) {
                 Error::check(partition.error_code, what)?;
                 if partition.committed_offset >= 0 {
                     let epoch = partition.committed_leader_epoch;
                     let metadata = partition.metadata.as_deref().unwrap_or_default();
-                    let committed = Committed {
+                    let committed = CommittedOffset {
                         offset: partition.committed_offset,
                         leader_epoch: (epoch >= 0).then_some(epoch),
                         topic_id: metadata.strip_prefix(TOPIC_ID).and_then(|id| id.parse().ok()),
@@ -81,9 +81,9 @@ impl Cluster {
         &self,
         group: &str,
         topic: &str,
-        offsets: &BTreeMap<i32, Committed>,
+        offsets: &BTreeMap<i32, CommittedOffset>,
     ) -> Result<(), Error> {
-        let partition = |(index, committed): (&i32, &Committed)| {
+        let partition = |(index, committed): (&i32, &CommittedOffset)| {
             let metadata = committed.topic_id.map(|id| format!("{TOPIC_ID}{id}"));
             OffsetCommitRequestPartition::default()
                 .with_partition_index(*index)
@@ -99,11 +99,11 @@ impl Cluster {
             .with_generation_id_or_member_epoch(-1)
             .with_retention_time_ms(-1)
             .with_topics(vec![topics]);
-        let of = Coordinated::Group(group.to_owned());
-        self.coordinated(of, &request, 8, |answer| {
-            for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
+        let of = CoordinatorKey::Group(group.to_owned());
+        self.request_coordinator(of, &request, 8, |response| {
+            for partition in response.topics.iter().flat_map(|t| &t.partitions) {
                 Error::check(partition.error_code, || {
-                    format!("group '{group}' takes no offsets")
+                    format!("failed to commit offsets to group '{group}'")
                 })?;
             }
             Ok(())
@@ -117,9 +117,9 @@ impl Cluster {
     /// If its coordinator refuses, or has no such group.
     pub async fn delete_group(&self, group: &str) -> Result<(), Error> {
         let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
-        let what = || format!("Kafka does not delete group '{group}'");
-        self.coordinated(Coordinated::Group(group.to_owned()), &request, 2, |answer| {
-            answer
+        let what = || format!("failed to delete group '{group}'");
+        self.request_coordinator(CoordinatorKey::Group(group.to_owned()), &request, 2, |response| {
+            response
                 .results
                 .iter()
                 .try_for_each(|result| Error::check(result.error_code, what))

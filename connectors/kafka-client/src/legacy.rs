@@ -3,7 +3,7 @@
 
 use crate::compression::Compression;
 use crate::error::Error;
-use crate::records::{Batch, BatchBuilder};
+use crate::records::{BatchBuilder, KafkaBatch};
 use bytes::Buf;
 
 /// Where the format version is, in old and new formats alike.
@@ -12,7 +12,7 @@ const LOG_APPEND_TIME: u8 = 1 << 3;
 /// A count of zero headers.
 const NO_HEADERS: &[u8] = &[0];
 
-struct Message<'a> {
+struct LegacyMessage<'a> {
     offset: i64,
     version: u8,
     attributes: u8,
@@ -27,7 +27,7 @@ pub(crate) fn is_legacy(batch: &[u8]) -> bool {
 }
 
 /// Takes the first message off `rest`. `None` if it is cut off or does not match its checksum.
-fn next_message<'a>(rest: &mut &'a [u8]) -> Option<Message<'a>> {
+fn next_message<'a>(rest: &mut &'a [u8]) -> Option<LegacyMessage<'a>> {
     let offset = rest.try_get_i64().ok()?;
     let length = usize::try_from(rest.try_get_i32().ok()?).ok()?;
     let mut body = rest.split_off(..length)?;
@@ -48,7 +48,7 @@ fn next_message<'a>(rest: &mut &'a [u8]) -> Option<Message<'a>> {
         Ok(length) => body.split_off(..length).map(Some),
         Err(_) => Some(None),
     };
-    Some(Message {
+    Some(LegacyMessage {
         offset,
         version,
         attributes,
@@ -58,7 +58,7 @@ fn next_message<'a>(rest: &mut &'a [u8]) -> Option<Message<'a>> {
     })
 }
 
-pub(crate) fn convert(mut bytes: &[u8]) -> Result<Batch, Error> {
+pub(crate) fn convert(mut bytes: &[u8]) -> Result<KafkaBatch, Error> {
     let last_offset = bytes
         .first_chunk()
         .map_or(0, |offset| i64::from_be_bytes(*offset));
@@ -96,7 +96,7 @@ pub(crate) fn convert(mut bytes: &[u8]) -> Result<Batch, Error> {
         let delta = message.offset.wrapping_sub(first.offset);
         records.push_at(delta, timestamp_ms, message.key, message.value, NO_HEADERS);
     }
-    Ok(Batch::converted(
+    Ok(KafkaBatch::converted(
         records,
         base_offset..next_offset,
         log_append_time,
@@ -116,7 +116,7 @@ fn with_lz4_checksum(frame: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use crate::cursor::Cursor;
+    use crate::cursor::RecordCursor;
 
     /// Log segments of Kafka 2.4.1, of topics with `message.format.version` 0.9.0 and 0.10.2. Each has two writes of three
     /// records.
@@ -129,7 +129,7 @@ mod tests {
     fn both_formats_are_read_in_every_codec() {
         for version in [0, 1] {
             for codec in ["uncompressed", "gzip", "snappy", "lz4"] {
-                let mut cursor = Cursor::new(segment(version, codec).into(), Vec::new());
+                let mut cursor = RecordCursor::new(segment(version, codec).into(), Vec::new());
                 assert_eq!((cursor.end_offset(), cursor.end_epoch()), (Some(6), None));
                 let mut next = 0;
                 let walked = cursor.walk(|_, record| {
@@ -157,7 +157,7 @@ mod tests {
     fn damage_is_noticed() {
         let mut bytes = segment(1, "uncompressed");
         *bytes.last_mut().unwrap() ^= 1;
-        let error = Cursor::new(bytes.into(), Vec::new())
+        let error = RecordCursor::new(bytes.into(), Vec::new())
             .walk(|_, _| true)
             .unwrap_err();
         assert_eq!(error.to_string(), "the message at offset 5 is damaged");

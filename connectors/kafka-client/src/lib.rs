@@ -1,8 +1,8 @@
-//! A narrow Kafka client: what a stream processor needs that keeps positions and partitions itself. No consumer groups, no
-//! threads; a transaction can be ended by any process that knows its identity.
+//! A minimal Kafka client for a stream processor that manages offsets and partition assignment itself. It joins no consumer
+//! group and starts no threads. Any process that knows a transaction's producer id and epoch can commit it.
 //!
-//! The messages' code comes from the crate `kafka-protocol`. What is read and written for each row, the record batches, is
-//! done here, without a copy of a record.
+//! The crate `kafka-protocol` provides the messages. Record batches, which are on the path of every row, are encoded and
+//! decoded here without copying records.
 
 mod cluster;
 mod compression;
@@ -17,21 +17,21 @@ mod produce;
 mod read;
 mod records;
 mod sasl;
-mod security;
+mod tls;
 mod transaction;
 
-pub use cluster::{Cluster, Partition, Topic, TopicId, pause};
+pub use cluster::{KafkaCluster, Partition, RETRY_BACKOFF, TopicId, TopicMetadata};
 pub use compression::Compression;
 pub use configs::TopicConfig;
-pub use connection::Settings;
-pub use cursor::Cursor;
+pub use connection::ClientSettings;
+pub use cursor::RecordCursor;
 pub use error::Error;
-pub use groups::Committed;
-pub use holdfast_runtime::tls::{ClientTls as Tls, StoreSource as Store};
+pub use groups::CommittedOffset;
+
 pub use kafka_protocol::ResponseError;
 pub use oauth::TokenSource;
 pub use produce::{Outbound, Produced, partition_of};
-pub use read::{At, EpochEnd, FetchLimits, FetchResult, Fetched, Start};
-pub use records::{Batch, BatchBuilder, Producer, Record, batches, put_headers};
+pub use read::{At, EpochEnd, FetchLimits, FetchPosition, FetchResult, FetchedPartition};
+pub use records::{BatchBuilder, KafkaBatch, KafkaRecord, Producer, batches, put_headers};
 pub use sasl::Sasl;
-pub use transaction::Identity;
+pub use transaction::ProducerIdentity;

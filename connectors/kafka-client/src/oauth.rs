@@ -1,7 +1,7 @@
 //! Tokens for OAUTHBEARER, by OAuth's client credentials grant (RFC 6749, section 4.4).
 
 use crate::error::Error;
-use crate::security;
+use crate::tls;
 use holdfast_runtime::tls::ClientTls;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{StatusCode, Url};
@@ -10,9 +10,10 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Tokens have a few kilobytes.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// How long a token counts as good if the endpoint does not say, and at most.
-const LIFETIME_SECONDS: (u64, u64) = (60, 86_400);
+const LIFETIME_SECONDS_DEFAULT: u64 = 60;
+const LIFETIME_SECONDS_MAX: u64 = 86_400;
 
 /// Where a token comes from.
 #[derive(Clone, PartialEq, Eq)]
@@ -49,7 +50,8 @@ impl TokenSource {
             .filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.ok_or_else(|| {
             Error::Settings(
-                "'properties.sasl.oauthbearer.token.endpoint.url' is no http or https URL".to_owned(),
+                "'properties.sasl.oauthbearer.token.endpoint.url' is invalid; expected an http or https URL"
+                    .to_owned(),
             )
         })?;
         let endpoint = format!("the token endpoint at {}", url.origin().ascii_serialization());
@@ -57,7 +59,7 @@ impl TokenSource {
             let error = error.without_url();
             let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&e| e.source());
             let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-            Error::Unreachable(format!("{endpoint} does not answer: {cause}"))
+            Error::Unreachable(format!("request to {endpoint} failed: {cause}"))
         };
         // A form is spelled like a query.
         let mut form = url.clone();
@@ -66,7 +68,7 @@ impl TokenSource {
             .append_pair("grant_type", "client_credentials")
             .extend_pairs(scope.iter().map(|scope| ("scope", scope)));
         // An authorisation server has a public certificate, or one from the brokers' authority.
-        let tls = security::load(
+        let tls = tls::load(
             tls.cloned().unwrap_or_default(),
             ClientTls::load_with_system_roots,
         )
@@ -84,26 +86,28 @@ impl TokenSource {
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(form.query().unwrap_or_default().to_owned());
-        let mut response = request.send().await.map_err(failed)?;
+        let mut http_response = request.send().await.map_err(failed)?;
         let mut body = Vec::new();
-        while body.len() < ANSWER_BYTES_MAX
-            && let Some(chunk) = response.chunk().await.map_err(failed)?
+        while body.len() < RESPONSE_BYTES_MAX
+            && let Some(chunk) = http_response.chunk().await.map_err(failed)?
         {
             body.extend_from_slice(&chunk);
         }
-        let (status, answer) = (
-            response.status(),
+        let (status, response) = (
+            http_response.status(),
             serde_json::from_slice::<Value>(&body).unwrap_or_default(),
         );
-        if let Some(token) = answer["access_token"].as_str().filter(|_| status.is_success()) {
-            let seconds = answer["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS.0);
+        if let Some(token) = response["access_token"].as_str().filter(|_| status.is_success()) {
+            let seconds = response["expires_in"]
+                .as_u64()
+                .unwrap_or(LIFETIME_SECONDS_DEFAULT);
             return Ok((
                 token.to_owned(),
-                Duration::from_secs(seconds.min(LIFETIME_SECONDS.1)),
+                Duration::from_secs(seconds.min(LIFETIME_SECONDS_MAX)),
             ));
         }
-        let reason = answer["error"].as_str().unwrap_or("no access_token");
-        let text = format!("{endpoint} gives client '{client_id}' no token: {status}, {reason:.100}");
+        let reason = response["error"].as_str().unwrap_or("no access_token");
+        let text = format!("{endpoint} issued no token to client '{client_id}': {status}, {reason:.100}");
         match status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             true => Err(Error::Unreachable(text)),
             false => Err(Error::Settings(text)),

@@ -1,6 +1,6 @@
 //! Writing record batches.
 
-use crate::cluster::{Cluster, text, topic_name};
+use crate::cluster::{KafkaCluster, text, topic_name};
 use crate::error::Error;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -29,7 +29,7 @@ pub struct Produced {
     pub throttle: Duration,
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// Writes a batch to each of some partitions that one broker leads. `acks` is -1 for all in-sync replicas, 1 for the
     /// leader. `timeout` is how long the broker waits for its replicas.
     pub async fn produce(
@@ -60,17 +60,17 @@ impl Cluster {
         // From version 12 on a transaction's partitions are announced by this request alone. The extra second lets the
         // broker say that its replicas were too slow.
         let wait = timeout.saturating_sub(self.settings().request_timeout) + Duration::from_secs(1);
-        let answer = self
-            .ask_throttled(leader, &request, 11, wait, |answer| answer.throttle_time_ms)
+        let response = self
+            .request_throttled(leader, &request, 11, wait, |response| response.throttle_time_ms)
             .await;
         let outcome = |Outbound { topic, partition, .. }: &Outbound| {
-            let topics = answer.as_ref().map_err(Error::clone)?.0.responses.iter();
+            let topics = response.as_ref().map_err(Error::clone)?.0.responses.iter();
             let mut partitions = topics
                 .filter(|t| t.name.as_str() == topic)
                 .flat_map(|t| &t.partition_responses);
             let Some(found) = partitions.find(|p| p.index == *partition) else {
                 return Err(Error::Unreachable(format!(
-                    "Kafka's answer lacks topic '{topic}', partition {partition}"
+                    "Kafka's response lacks topic '{topic}', partition {partition}"
                 )));
             };
             if found.error_code == ResponseError::DuplicateSequenceNumber.code() {
@@ -79,17 +79,21 @@ impl Cluster {
             Error::check(found.error_code, || {
                 // The broker's texts about single records have times and offsets, which differ at each attempt, as
                 // does the partition of a record without a key.
-                let said = found
+                let broker_message = found
                     .error_message
                     .as_deref()
                     .filter(|_| found.record_errors.is_empty());
-                let said = said.map(|said| format!(" ({said:.300})")).unwrap_or_default();
-                format!("topic '{topic}' rejects the write{said}")
+                let broker_message = broker_message
+                    .map(|broker_message| format!(" ({broker_message:.300})"))
+                    .unwrap_or_default();
+                format!("topic '{topic}' rejects the write{broker_message}")
             })
         };
         Produced {
             outcomes: batches.iter().map(outcome).collect(),
-            throttle: answer.as_ref().map_or(Duration::ZERO, |(_, throttle)| *throttle),
+            throttle: response
+                .as_ref()
+                .map_or(Duration::ZERO, |(_, throttle)| *throttle),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Reading: where partitions and their leader epochs begin and end, and fetches.
+//! The consumer's requests: ListOffsets, OffsetForLeaderEpoch and Fetch.
 
-use crate::cluster::{Cluster, Partition, TopicId, topic_name};
-use crate::cursor::Cursor;
+use crate::cluster::{KafkaCluster, Partition, TopicId, topic_name};
+use crate::cursor::RecordCursor;
 use crate::error::Error;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -26,7 +26,7 @@ pub enum At {
 
 /// From where a partition is to be fetched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Start {
+pub struct FetchPosition {
     /// The topic.
     pub topic: String,
     /// With it the broker refuses to serve another topic of the same name.
@@ -52,14 +52,14 @@ pub struct EpochEnd {
 #[derive(Debug)]
 pub struct FetchResult {
     /// Empty if the fetch was throttled.
-    pub partitions: Vec<Fetched>,
+    pub partitions: Vec<FetchedPartition>,
     /// How long the next fetch has to wait because of a quota.
     pub throttle: Duration,
 }
 
 /// What a fetch brought of one partition.
 #[derive(Debug)]
-pub struct Fetched {
+pub struct FetchedPartition {
     /// The topic.
     pub topic: String,
     /// The partition.
@@ -67,7 +67,7 @@ pub struct Fetched {
     /// The leader epoch that was asked for, and that the broker has confirmed.
     pub leader_epoch: Option<i32>,
     /// Its records.
-    pub records: Cursor,
+    pub records: RecordCursor,
     /// The offset behind its newest record, those of open transactions included.
     pub high_watermark: i64,
     /// What the broker had to say instead.
@@ -87,7 +87,7 @@ pub struct FetchLimits {
     pub partition_bytes_max: i32,
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// The offsets of a place in some partitions of a topic.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl Cluster {
         at: At,
         committed_only: bool,
     ) -> Result<BTreeMap<i32, i64>, Error> {
-        self.patiently(async || {
+        self.with_retries(async || {
             let known = self.topics(Some(&[topic.to_owned()]), false).await?;
             let mut by_leader: BTreeMap<i32, Vec<Partition>> = BTreeMap::new();
             for partition in known.iter().flat_map(|t| &t.partitions) {
@@ -109,7 +109,7 @@ impl Cluster {
             }
             let mut found = BTreeMap::new();
             for (leader, partitions) in by_leader {
-                // The end is asked for first, so that a record that comes between the two questions lies behind it.
+                // The end is requested first, so that a record written between the two requests comes after it.
                 if matches!(at, At::Time(_)) {
                     found.extend(
                         self.offsets_of(leader, topic, &partitions, At::Latest, committed_only)
@@ -162,12 +162,12 @@ impl Cluster {
             .with_replica_id(BrokerId(-1))
             .with_isolation_level(i8::from(committed_only))
             .with_topics(vec![wanted]);
-        let answer = self.ask_broker(leader, &request, 7, Duration::ZERO).await?;
+        let response = self.request_broker(leader, &request, 7, Duration::ZERO).await?;
         let mut offsets = Vec::new();
-        for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
+        for partition in response.topics.iter().flat_map(|t| &t.partitions) {
             let index = partition.partition_index;
             Error::check(partition.error_code, || {
-                format!("the offsets of '{topic}', partition {index}")
+                format!("failed to list the offsets of '{topic}', partition {index}")
             })?;
             if partition.offset >= 0 {
                 offsets.push((index, partition.offset));
@@ -180,22 +180,22 @@ impl Cluster {
     /// leader's log. A reader beyond it has read records that the log no longer has. `None` if the broker cannot tell.
     ///
     /// # Errors
-    /// If the broker cannot be asked; for a single partition, if it does not lead it in the epoch of its [`Start`].
+    /// If the broker cannot be asked; for a single partition, if it does not lead it in the epoch of its [`FetchPosition`].
     pub async fn epoch_ends(
         &self,
         leader: i32,
-        positions: &[(Start, i32)],
+        positions: &[(FetchPosition, i32)],
     ) -> Result<Vec<Result<Option<EpochEnd>, Error>>, Error> {
         if !self.supports::<OffsetForLeaderEpochRequest>(leader).await? {
             return Ok(vec![Ok(None); positions.len()]);
         }
-        let partition = |(start, epoch): &(Start, i32)| {
+        let partition = |(start, epoch): &(FetchPosition, i32)| {
             OffsetForLeaderPartition::default()
                 .with_partition(start.partition)
                 .with_current_leader_epoch(start.leader_epoch.unwrap_or(-1))
                 .with_leader_epoch(*epoch)
         };
-        let topic = |positions: &[(Start, i32)]| {
+        let topic = |positions: &[(FetchPosition, i32)]| {
             OffsetForLeaderTopic::default()
                 .with_topic(topic_name(&positions[0].0.topic))
                 .with_partitions(positions.iter().map(partition).collect())
@@ -208,9 +208,9 @@ impl Cluster {
                     .map(topic)
                     .collect(),
             );
-        let answer = self.ask_broker(leader, &request, 4, Duration::ZERO).await?;
+        let response = self.request_broker(leader, &request, 4, Duration::ZERO).await?;
         let mut ends = BTreeMap::new();
-        for topic in &answer.topics {
+        for topic in &response.topics {
             ends.extend(
                 topic
                     .partitions
@@ -218,11 +218,11 @@ impl Cluster {
                     .map(|p| ((topic.topic.as_str(), p.partition), p)),
             );
         }
-        let end = |(Start { topic, partition, .. }, _): &(Start, i32)| {
+        let end = |(FetchPosition { topic, partition, .. }, _): &(FetchPosition, i32)| {
             let what = || format!("the leader epochs of topic '{topic}', partition {partition}");
             let found = ends.get(&(topic.as_str(), *partition));
             let found =
-                found.ok_or_else(|| Error::Unreachable(format!("Kafka's answer lacks {}", what())))?;
+                found.ok_or_else(|| Error::Unreachable(format!("Kafka's response lacks {}", what())))?;
             Error::check(found.error_code, what)?;
             let end = EpochEnd {
                 epoch: found.leader_epoch,
@@ -236,22 +236,22 @@ impl Cluster {
     /// Fetches what one broker has of some partitions. The first ones are served first.
     ///
     /// # Errors
-    /// If the broker cannot be asked. What it says of single partitions stands in the answer.
+    /// If the broker cannot be asked. What it says of single partitions is in the answer.
     pub async fn fetch(
         &self,
         leader: i32,
-        starts: &[Start],
+        starts: &[FetchPosition],
         committed_only: bool,
         limits: FetchLimits,
     ) -> Result<FetchResult, Error> {
-        let partition = |start: &Start| {
+        let partition = |start: &FetchPosition| {
             FetchPartition::default()
                 .with_partition(start.partition)
                 .with_current_leader_epoch(start.leader_epoch.unwrap_or(-1))
                 .with_fetch_offset(start.offset)
                 .with_partition_max_bytes(limits.partition_bytes_max)
         };
-        let topic = |starts: &[Start]| {
+        let topic = |starts: &[FetchPosition]| {
             FetchTopic::default()
                 .with_topic(topic_name(&starts[0].topic))
                 .with_topic_id(starts[0].topic_id.unwrap_or_default())
@@ -269,13 +269,13 @@ impl Cluster {
         // Version 13 names topics by their ids only.
         let has_ids = starts.iter().all(|start| start.topic_id.is_some());
         let newest = if has_ids { 13 } else { 12 };
-        let (answer, throttle) = self
-            .ask_throttled(leader, &request, newest, limits.wait, |answer| {
-                answer.throttle_time_ms
+        let (response, throttle) = self
+            .request_throttled(leader, &request, newest, limits.wait, |response| {
+                response.throttle_time_ms
             })
             .await?;
-        Error::check(answer.error_code, || {
-            format!("Kafka's broker {leader} gives no records")
+        Error::check(response.error_code, || {
+            format!("failed to fetch from Kafka broker {leader}")
         })?;
         let mut names = BTreeMap::new();
         let mut epochs = BTreeMap::new();
@@ -284,7 +284,7 @@ impl Cluster {
             epochs.insert((start.topic.as_str(), start.partition), start.leader_epoch);
         }
         let mut all = Vec::new();
-        for topic in answer.responses {
+        for topic in response.responses {
             let name = names
                 .get(&Some(topic.topic_id))
                 .copied()
@@ -292,11 +292,11 @@ impl Cluster {
             for partition in topic.partitions {
                 let aborted = partition.aborted_transactions.iter().flatten();
                 let aborted = aborted.map(|a| (a.producer_id.0, a.first_offset)).collect();
-                all.push(Fetched {
+                all.push(FetchedPartition {
                     topic: name.to_owned(),
                     partition: partition.partition_index,
                     leader_epoch: epochs.get(&(name, partition.partition_index)).copied().flatten(),
-                    records: Cursor::new(partition.records.unwrap_or_default(), aborted),
+                    records: RecordCursor::new(partition.records.unwrap_or_default(), aborted),
                     high_watermark: partition.high_watermark,
                     error: ResponseError::try_from_code(partition.error_code),
                 });

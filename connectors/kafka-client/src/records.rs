@@ -19,10 +19,10 @@ const LOG_APPEND_TIME: i16 = 1 << 3;
 
 /// A batch as it was fetched.
 #[derive(Debug, Clone)]
-pub struct Batch {
+pub struct KafkaBatch {
     /// Offset of its first record.
     pub base_offset: i64,
-    /// Offset behind its last record, compacted ones included: where reading goes on.
+    /// Offset behind its last record, compacted ones included: where reading continues.
     pub next_offset: i64,
     /// Epoch of the leader that took it; negative if it is not known.
     pub leader_epoch: i32,
@@ -41,10 +41,10 @@ pub struct Batch {
     records: Bytes,
 }
 
-/// A record. Its bytes lie in the batch.
+/// A record. Its bytes are in the batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Record<'a> {
-    /// Its place in the partition.
+pub struct KafkaRecord<'a> {
+    /// Its index in the partition.
     pub offset: i64,
     /// Milliseconds since 1970.
     pub timestamp_ms: i64,
@@ -52,15 +52,15 @@ pub struct Record<'a> {
     pub key: Option<&'a [u8]>,
     /// Its value; none in a tombstone.
     pub value: Option<&'a [u8]>,
-    headers: Headers<'a>,
+    headers: EncodedHeaders<'a>,
 }
 
-/// The headers of a record, read when somebody asks.
+/// The headers of a record, decoded on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Headers<'a>(&'a [u8]);
+struct EncodedHeaders<'a>(&'a [u8]);
 
 /// The whole batches in what a fetch brought. The last one may be cut off and comes again with the next fetch.
-pub fn batches(fetched: &Bytes) -> impl Iterator<Item = Result<Batch, Error>> {
+pub fn batches(fetched: &Bytes) -> impl Iterator<Item = Result<KafkaBatch, Error>> {
     let mut rest = fetched.clone();
     std::iter::from_fn(move || next_batch(&mut rest))
 }
@@ -71,9 +71,9 @@ fn first_bytes(batches: &[u8]) -> Option<usize> {
     Some(PREFIX_BYTES + usize::try_from(length).unwrap_or(0)).filter(|bytes| *bytes <= batches.len())
 }
 
-pub(crate) fn next_batch(rest: &mut Bytes) -> Option<Result<Batch, Error>> {
+pub(crate) fn next_batch(rest: &mut Bytes) -> Option<Result<KafkaBatch, Error>> {
     let bytes = first_bytes(rest)?;
-    Some(Batch::read(rest.split_to(bytes)).inspect_err(|_| rest.clear()))
+    Some(KafkaBatch::read(rest.split_to(bytes)).inspect_err(|_| rest.clear()))
 }
 
 /// Where the whole batches of a fetch end.
@@ -114,7 +114,7 @@ fn fixed<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     *bytes[at..].first_chunk().unwrap_or(&[0; N])
 }
 
-impl Batch {
+impl KafkaBatch {
     fn read(mut whole: Bytes) -> Result<Self, Error> {
         if legacy::is_legacy(&whole) {
             return legacy::convert(&whole);
@@ -198,7 +198,7 @@ impl Batch {
         Ok(builders)
     }
 
-    /// Unpacks the records, once.
+    /// Decompresses the records, once.
     ///
     /// # Errors
     /// If they are damaged.
@@ -210,13 +210,13 @@ impl Batch {
         Ok(())
     }
 
-    /// The first record from `at` on, a number of bytes in an unpacked batch, and where the next one begins. `None` behind
+    /// The first record from `at` on, a number of bytes in an decompressed batch, and where the next one begins. `None` behind
     /// the last one.
     ///
     /// # Errors
     /// If the record is damaged.
     #[inline]
-    pub fn record(&self, at: usize) -> Result<Option<(Record<'_>, usize)>, Error> {
+    pub fn record(&self, at: usize) -> Result<Option<(KafkaRecord<'_>, usize)>, Error> {
         debug_assert!(self.compression == Compression::None, "unpack comes first");
         if at >= self.records.len() {
             return Ok(None);
@@ -231,7 +231,7 @@ impl Batch {
     }
 
     #[inline]
-    fn read_record(&self, at: usize) -> Option<(Record<'_>, usize)> {
+    fn read_record(&self, at: usize) -> Option<(KafkaRecord<'_>, usize)> {
         let mut rest = &self.records[at..];
         let length = usize::try_from(varint(&mut rest)?).ok()?;
         let mut body = rest.get(..length)?;
@@ -245,12 +245,12 @@ impl Batch {
             true => self.max_timestamp,
             false => self.base_timestamp.wrapping_add(timestamp_delta),
         };
-        let record = Record {
+        let record = KafkaRecord {
             offset: self.base_offset.checked_add(offset_delta)?,
             timestamp_ms,
             key,
             value,
-            headers: Headers(body),
+            headers: EncodedHeaders(body),
         };
         Some((record, next))
     }
@@ -276,7 +276,7 @@ impl Batch {
     }
 }
 
-impl<'a> Record<'a> {
+impl<'a> KafkaRecord<'a> {
     /// The size of its encoded headers.
     #[must_use]
     pub fn header_bytes(&self) -> usize {
@@ -311,7 +311,7 @@ fn varint(bytes: &mut &[u8]) -> Option<i64> {
     None
 }
 
-/// Bytes with their length before them; a length below zero stands for none. `None` if they are damaged.
+/// Bytes with their length before them; a length below zero means none. `None` if they are damaged.
 #[allow(clippy::option_option)]
 #[inline]
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
@@ -351,7 +351,7 @@ fn field_bytes(value: Option<&[u8]>) -> usize {
     varint_bytes(length_of(value)) + value.map_or(0, <[u8]>::len)
 }
 
-/// Appends headers as they stand in a record.
+/// Appends headers as they are in a record.
 pub fn put_headers<'a>(
     out: &mut Vec<u8>,
     headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone,

@@ -1,6 +1,6 @@
-//! Logging in: PLAIN, SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
+//! SASL authentication: PLAIN, SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
 
-use crate::connection::{Access, Connection};
+use crate::connection::{BrokerConnection, ConnectionSetup};
 use crate::error::Error;
 use crate::oauth::TokenSource;
 use base64::Engine as _;
@@ -64,14 +64,18 @@ impl Sasl {
     }
 }
 
-pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl, access: &Access) -> Result<(), Error> {
+pub(crate) async fn log_in(
+    connection: &mut BrokerConnection,
+    sasl: &Sasl,
+    access: &ConnectionSetup,
+) -> Result<(), Error> {
     let handshake =
         SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(sasl.mechanism()));
-    let answer = connection.call(&handshake, 1, DEADLINE).await?;
-    if answer.error_code != 0 {
-        let known: Vec<&str> = answer.mechanisms.iter().map(StrBytes::as_str).collect();
+    let response = connection.call(&handshake, 1, DEADLINE).await?;
+    if response.error_code != 0 {
+        let known: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
         return Err(Error::Settings(format!(
-            "Kafka at {} does not take SASL {}, but {}",
+            "Kafka at {} does not support the SASL mechanism {}; it supports {}",
             connection.address(),
             sasl.mechanism(),
             known.join(", ")
@@ -80,7 +84,7 @@ pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl, access: &Ac
     match sasl {
         Sasl::Plain { user, password } => {
             let message = format!("\0{user}\0{password}");
-            say(connection, message.into_bytes()).await.map(|_| ())
+            authenticate(connection, message.into_bytes()).await.map(|_| ())
         }
         Sasl::OAuthBearer { source, extensions } => {
             let token = access.token(source).await?;
@@ -89,11 +93,11 @@ pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl, access: &Ac
                 .map(|(name, value)| format!("{name}={value}\x01"))
                 .collect();
             let message = format!("n,,\x01auth=Bearer {token}\x01{}\x01", pairs.concat());
-            let answer = say(connection, message.into_bytes()).await?;
+            let response = authenticate(connection, message.into_bytes()).await?;
             // A refusal comes as JSON in an answer without an error.
-            match answer.is_empty() {
+            match response.is_empty() {
                 true => Ok(()),
-                false => Err(refused(connection, &String::from_utf8_lossy(&answer))),
+                false => Err(refused(connection, &String::from_utf8_lossy(&response))),
             }
         }
         Sasl::Scram {
@@ -104,36 +108,69 @@ pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl, access: &Ac
     }
 }
 
-fn refused(connection: &Connection, reason: &str) -> Error {
+fn refused(connection: &BrokerConnection, reason: &str) -> Error {
     Error::Settings(format!(
-        "Kafka at {} refuses the login: {reason}",
+        "authentication with Kafka at {} failed: {reason}",
         connection.address()
     ))
 }
 
-async fn say(connection: &mut Connection, message: Vec<u8>) -> Result<Bytes, Error> {
+async fn authenticate(connection: &mut BrokerConnection, message: Vec<u8>) -> Result<Bytes, Error> {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-    let answer = connection.call(&request, 2, DEADLINE).await?;
-    if answer.error_code != 0 {
-        let reason = answer.error_message.map(|m| m.to_string()).unwrap_or_default();
+    let response = connection.call(&request, 2, DEADLINE).await?;
+    if response.error_code != 0 {
+        let reason = response.error_message.map(|m| m.to_string()).unwrap_or_default();
         return Err(refused(connection, &reason));
     }
-    if answer.session_lifetime_ms > 0 {
-        connection.login_lasts(Duration::from_millis(answer.session_lifetime_ms.cast_unsigned()));
+    if response.session_lifetime_ms > 0 {
+        connection.login_lasts(Duration::from_millis(
+            response.session_lifetime_ms.cast_unsigned(),
+        ));
     }
-    Ok(answer.auth_bytes)
+    Ok(response.auth_bytes)
 }
 
-async fn scram(connection: &mut Connection, sha512: bool, user: &str, password: &str) -> Result<(), Error> {
+async fn scram(
+    connection: &mut BrokerConnection,
+    sha512: bool,
+    user: &str,
+    password: &str,
+) -> Result<(), Error> {
     let mut nonce = [0; 24];
     SystemRandom::new()
         .fill(&mut nonce)
-        .map_err(|_| Error::Settings("the system gives no random bytes".to_owned()))?;
+        .map_err(|_| Error::Settings("failed to generate a random SCRAM nonce".to_owned()))?;
     let mut client = Scram::new(sha512, user, password, &STANDARD.encode(nonce));
-    let first = say(connection, client.first().into_bytes()).await?;
-    let last = client.last(&first).map_err(|e| refused(connection, &e))?;
-    let verdict = say(connection, last.into_bytes()).await?;
-    client.check(&verdict).map_err(|e| refused(connection, &e))
+    let first = authenticate(connection, client.first().into_bytes()).await?;
+    // Key derivation takes up to a second, which other connectors on this thread must not wait for.
+    let derived = holdfast_runtime::blocking(move || (client.last(&first), client)).await;
+    let (last, client) =
+        derived.map_err(|e| Error::Unreachable(format!("SCRAM key derivation failed: {e}")))?;
+    let last = last.map_err(|e| refused(connection, &e.to_string()))?;
+    let server_final = authenticate(connection, last.into_bytes()).await?;
+    client
+        .check(&server_final)
+        .map_err(|e| refused(connection, &e.to_string()))
+}
+
+/// Why a broker's SCRAM message is rejected.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum ScramError {
+    #[error("its SCRAM message is not UTF-8: {0}")]
+    Utf8(#[from] std::str::Utf8Error),
+    #[error("its SCRAM message '{message}' lacks '{attribute}'")]
+    MissingAttribute {
+        message: String,
+        attribute: &'static str,
+    },
+    #[error("its SCRAM nonce belongs to another login")]
+    WrongNonce,
+    #[error("invalid SCRAM salt: {0}")]
+    Salt(#[from] base64::DecodeError),
+    #[error("invalid SCRAM iteration count; expected 1 to {SCRAM_ITERATIONS_MAX}")]
+    Iterations,
+    #[error("its SCRAM signature does not prove that it knows the password: '{0}'")]
+    WrongSignature(String),
 }
 
 /// The client's side of one login. Pure.
@@ -161,21 +198,24 @@ impl Scram {
         format!("n,,{}", self.first_bare)
     }
 
-    fn last(&mut self, server_first: &[u8]) -> Result<String, String> {
-        let server_first = std::str::from_utf8(server_first).map_err(|e| e.to_string())?;
-        let part = |name: &str| {
+    fn last(&mut self, server_first: &[u8]) -> Result<String, ScramError> {
+        let server_first = std::str::from_utf8(server_first)?;
+        let part = |name: &'static str| {
             let found = server_first.split(',').find_map(|part| part.strip_prefix(name));
-            found.ok_or_else(|| format!("its answer '{server_first}' lacks '{name}'"))
+            found.ok_or_else(|| ScramError::MissingAttribute {
+                message: server_first.to_owned(),
+                attribute: name,
+            })
         };
         let nonce = part("r=")?;
         if !nonce.starts_with(&self.nonce) {
-            return Err("it answered another login".to_owned());
+            return Err(ScramError::WrongNonce);
         }
-        let salt = STANDARD.decode(part("s=")?).map_err(|e| e.to_string())?;
+        let salt = STANDARD.decode(part("s=")?)?;
         let iterations = part("i=")?.parse().ok().filter(|i| *i <= SCRAM_ITERATIONS_MAX);
         let iterations = iterations
             .and_then(NonZeroU32::new)
-            .ok_or("it wants an impossible number of iterations")?;
+            .ok_or(ScramError::Iterations)?;
         let (hash, mac, derive) = match self.sha512 {
             false => (&digest::SHA256, hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
             true => (&digest::SHA512, hmac::HMAC_SHA512, pbkdf2::PBKDF2_HMAC_SHA512),
@@ -200,15 +240,13 @@ impl Scram {
     }
 
     /// Whether the broker knows the password, too.
-    fn check(&self, verdict: &[u8]) -> Result<(), String> {
-        let verdict = String::from_utf8_lossy(verdict);
-        let signature = verdict.split(',').find_map(|part| part.strip_prefix("v="));
+    fn check(&self, server_final: &[u8]) -> Result<(), ScramError> {
+        let server_final = String::from_utf8_lossy(server_final);
+        let signature = server_final.split(',').find_map(|part| part.strip_prefix("v="));
         let known = signature.and_then(|text| STANDARD.decode(text).ok());
         match known {
             Some(known) if known == self.server_signature => Ok(()),
-            _ => Err(format!(
-                "it does not prove that it knows the password: '{verdict}'"
-            )),
+            _ => Err(ScramError::WrongSignature(server_final.to_string())),
         }
     }
 }
@@ -238,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_false_broker_is_refused() {
+    fn a_broker_without_the_password_is_rejected() {
         let mut scram = Scram::new(true, "a,b", "x", "n");
         assert_eq!(scram.first(), "n,,n=a=2Cb,r=n");
         for wrong in [

@@ -1,7 +1,7 @@
-//! Transactions of the first generation, which every broker from 0.11 to 4 speaks: partitions are announced, and the epoch
-//! stays when a transaction ends. Any process that knows a transaction's identity can end it.
+//! Transactions of protocol version 1, which every broker from 0.11 to 4 supports: partitions are added explicitly, and the
+//! epoch stays when a transaction ends. Any process that knows the producer id and epoch can end a transaction.
 
-use crate::cluster::{Cluster, Coordinated, text, topic_name};
+use crate::cluster::{CoordinatorKey, KafkaCluster, text, topic_name};
 use crate::error::Error;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
@@ -21,7 +21,7 @@ const MARK: &str = "holdfast-checkpoint=";
 
 /// Who writes: what a transaction is ended with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct ProducerIdentity {
     /// The producer's number.
     pub id: i64,
     /// How often its transactional id was initialised.
@@ -32,14 +32,14 @@ fn transactional(id: &str) -> TransactionalId {
     TransactionalId(text(id))
 }
 
-impl Cluster {
+impl KafkaCluster {
     /// An identity for batches that are known when they are repeated, outside of transactions.
     ///
     /// # Errors
     /// If no broker gives one.
-    pub async fn idempotent(&self) -> Result<Identity, Error> {
+    pub async fn idempotent(&self) -> Result<ProducerIdentity, Error> {
         let request = initialisation(None, Duration::MAX);
-        self.patiently(async || identity(&self.ask_any(&request, 4).await?, "writing"))
+        self.with_retries(async || identity(&self.request_any(&request, 4).await?, "writing"))
             .await
     }
 
@@ -48,15 +48,19 @@ impl Cluster {
     ///
     /// # Errors
     /// If the coordinator refuses.
-    pub async fn initialise(&self, transaction: &str, timeout: Duration) -> Result<Option<Identity>, Error> {
+    pub async fn initialise(
+        &self,
+        transaction: &str,
+        timeout: Duration,
+    ) -> Result<Option<ProducerIdentity>, Error> {
         let request = initialisation(Some(transaction), timeout);
-        let of = Coordinated::Transaction(transaction.to_owned());
-        self.patiently(async || {
+        let of = CoordinatorKey::Transaction(transaction.to_owned());
+        self.with_retries(async || {
             match self
-                .ask_on(self.coordinator(&of).await?, &request, 4, Duration::ZERO)
+                .request_on(self.coordinator(&of).await?, &request, 4, Duration::ZERO)
                 .await
             {
-                Ok(answer) => identity(&answer, transaction)
+                Ok(response) => identity(&response, transaction)
                     .map(Some)
                     .inspect_err(|error| self.refused_by(&of, error)),
                 Err(Error::Unreachable(_)) => Ok(None),
@@ -73,9 +77,11 @@ impl Cluster {
     pub async fn fence(&self, transaction: &str) -> Result<(), Error> {
         // Nothing is written with the new epoch; the timeout only has to be one that every broker allows.
         let request = initialisation(Some(transaction), Duration::from_secs(1));
-        let of = Coordinated::Transaction(transaction.to_owned());
-        self.coordinated(of, &request, 4, |answer| identity(&answer, transaction).map(drop))
-            .await
+        let of = CoordinatorKey::Transaction(transaction.to_owned());
+        self.request_coordinator(of, &request, 4, |response| {
+            identity(&response, transaction).map(drop)
+        })
+        .await
     }
 
     /// Announces partitions that a transaction is about to write to. The first ones begin it.
@@ -85,7 +91,7 @@ impl Cluster {
     pub async fn add_partitions(
         &self,
         transaction: &str,
-        who: Identity,
+        producer: ProducerIdentity,
         partitions: &BTreeMap<String, Vec<i32>>,
     ) -> Result<(), Error> {
         let added = partitions.iter().map(|(topic, partitions)| {
@@ -95,20 +101,17 @@ impl Cluster {
         });
         let request = AddPartitionsToTxnRequest::default()
             .with_v3_and_below_transactional_id(transactional(transaction))
-            .with_v3_and_below_producer_id(ProducerId(who.id))
-            .with_v3_and_below_producer_epoch(who.epoch)
+            .with_v3_and_below_producer_id(ProducerId(producer.id))
+            .with_v3_and_below_producer_epoch(producer.epoch)
             .with_v3_and_below_topics(added.collect());
-        let of = Coordinated::Transaction(transaction.to_owned());
-        self.coordinated(of, &request, 3, |answer| {
-            for topic in &answer.results_by_topic_v3_and_below {
+        let of = CoordinatorKey::Transaction(transaction.to_owned());
+        self.request_coordinator(of, &request, 3, |response| {
+            for topic in &response.results_by_topic_v3_and_below {
                 let codes = topic.results_by_partition.iter().map(|p| p.partition_error_code);
                 // When one partition is refused, the others only say that they were not tried.
                 for code in codes.filter(|code| *code != ResponseError::OperationNotAttempted.code()) {
                     Error::check(code, || {
-                        format!(
-                            "Kafka does not add topic '{}' to a transaction",
-                            topic.name.as_str()
-                        )
+                        format!("failed to add topic '{}' to a transaction", topic.name.as_str())
                     })?;
                 }
             }
@@ -122,16 +125,21 @@ impl Cluster {
     ///
     /// # Errors
     /// If the coordinator knows of no such transaction: it was aborted, or belongs to another epoch.
-    pub async fn end(&self, transaction: &str, who: Identity, commit: bool) -> Result<(), Error> {
+    pub async fn end(
+        &self,
+        transaction: &str,
+        producer: ProducerIdentity,
+        commit: bool,
+    ) -> Result<(), Error> {
         let request = EndTxnRequest::default()
             .with_transactional_id(transactional(transaction))
-            .with_producer_id(ProducerId(who.id))
-            .with_producer_epoch(who.epoch)
+            .with_producer_id(ProducerId(producer.id))
+            .with_producer_epoch(producer.epoch)
             .with_committed(commit);
-        let of = Coordinated::Transaction(transaction.to_owned());
-        self.coordinated(of, &request, 3, |answer| {
-            Error::check(answer.error_code, || {
-                format!("Kafka does not end transaction '{transaction}'")
+        let of = CoordinatorKey::Transaction(transaction.to_owned());
+        self.request_coordinator(of, &request, 3, |response| {
+            Error::check(response.error_code, || {
+                format!("failed to end transaction '{transaction}'")
             })
         })
         .await
@@ -141,16 +149,21 @@ impl Cluster {
     ///
     /// # Errors
     /// If the coordinator refuses.
-    pub async fn add_group(&self, transaction: &str, who: Identity, group: &str) -> Result<(), Error> {
+    pub async fn add_group(
+        &self,
+        transaction: &str,
+        producer: ProducerIdentity,
+        group: &str,
+    ) -> Result<(), Error> {
         let announce = AddOffsetsToTxnRequest::default()
             .with_transactional_id(transactional(transaction))
-            .with_producer_id(ProducerId(who.id))
-            .with_producer_epoch(who.epoch)
+            .with_producer_id(ProducerId(producer.id))
+            .with_producer_epoch(producer.epoch)
             .with_group_id(GroupId(text(group)));
-        let of = Coordinated::Transaction(transaction.to_owned());
-        self.coordinated(of, &announce, 3, |answer| {
-            Error::check(answer.error_code, || {
-                format!("transaction '{transaction}' does not take group '{group}'")
+        let of = CoordinatorKey::Transaction(transaction.to_owned());
+        self.request_coordinator(of, &announce, 3, |response| {
+            Error::check(response.error_code, || {
+                format!("failed to add group '{group}' to transaction '{transaction}'")
             })
         })
         .await
@@ -165,7 +178,7 @@ impl Cluster {
     pub async fn mark(
         &self,
         transaction: &str,
-        who: Identity,
+        producer: ProducerIdentity,
         group: &str,
         (topic, number): (&str, i64),
         as_offset: bool,
@@ -180,15 +193,15 @@ impl Cluster {
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(transactional(transaction))
             .with_group_id(GroupId(text(group)))
-            .with_producer_id(ProducerId(who.id))
-            .with_producer_epoch(who.epoch)
+            .with_producer_id(ProducerId(producer.id))
+            .with_producer_epoch(producer.epoch)
             .with_generation_id(-1)
             .with_topics(vec![topics]);
-        let of = Coordinated::Group(group.to_owned());
-        self.coordinated(of, &request, 3, |answer| {
-            for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
+        let of = CoordinatorKey::Group(group.to_owned());
+        self.request_coordinator(of, &request, 3, |response| {
+            for partition in response.topics.iter().flat_map(|t| &t.partitions) {
                 Error::check(partition.error_code, || {
-                    format!("group '{group}' takes no offset of transaction '{transaction}'")
+                    format!("failed to commit an offset of transaction '{transaction}' to group '{group}'")
                 })?;
             }
             Ok(())
@@ -218,11 +231,13 @@ impl Cluster {
         self.topics(Some(&[]), false).await?;
         let mut groups = Vec::new();
         for broker in self.brokers() {
-            let answer = self
-                .ask_broker(broker, &ListGroupsRequest::default(), 3, Duration::ZERO)
+            let response = self
+                .request_broker(broker, &ListGroupsRequest::default(), 3, Duration::ZERO)
                 .await?;
-            Error::check(answer.error_code, || "Kafka does not list its groups".to_owned())?;
-            groups.extend(answer.groups.iter().map(|group| group.group_id.0.to_string()));
+            Error::check(response.error_code, || {
+                "failed to list Kafka's consumer groups".to_owned()
+            })?;
+            groups.extend(response.groups.iter().map(|group| group.group_id.0.to_string()));
         }
         Ok(groups)
     }
@@ -233,11 +248,11 @@ impl Cluster {
         let request = ListTransactionsRequest::default()
             .with_state_filters(Vec::from_iter(open_only.then(|| text("Ongoing"))));
         let list = async |broker| {
-            let answer = self.ask_broker(broker, &request, 1, Duration::ZERO).await?;
-            Error::check(answer.error_code, || {
-                "Kafka does not list its transactions".to_owned()
+            let response = self.request_broker(broker, &request, 1, Duration::ZERO).await?;
+            Error::check(response.error_code, || {
+                "failed to list Kafka's transactions".to_owned()
             })?;
-            Ok(answer.transaction_states)
+            Ok(response.transaction_states)
         };
         let mut all = Vec::new();
         for listed in futures::future::join_all(self.brokers().into_iter().map(&list)).await {
@@ -257,14 +272,14 @@ impl Cluster {
         let request = OffsetFetchRequest::default()
             .with_group_id(GroupId(text(group)))
             .with_topics(None);
-        let of = Coordinated::Group(group.to_owned());
+        let of = CoordinatorKey::Group(group.to_owned());
         // A former coordinator that is cut off from the other brokers would answer with an old mark.
         self.forget(&of);
-        self.coordinated(of, &request, 7, |answer| {
-            Error::check(answer.error_code, || {
-                format!("Kafka does not show the offsets of group '{group}'")
+        self.request_coordinator(of, &request, 7, |response| {
+            Error::check(response.error_code, || {
+                format!("failed to fetch the offsets of group '{group}'")
             })?;
-            let partitions = answer.topics.iter().flat_map(|t| &t.partitions);
+            let partitions = response.topics.iter().flat_map(|t| &t.partitions);
             let marks = partitions.filter_map(|p| match p.committed_offset {
                 0.. => Some(p.committed_offset),
                 _ => p.metadata.as_deref()?.strip_prefix(MARK)?.parse().ok(),
@@ -283,12 +298,12 @@ fn initialisation(transaction: Option<&str>, timeout: Duration) -> InitProducerI
         .with_producer_epoch(-1)
 }
 
-fn identity(answer: &InitProducerIdResponse, purpose: &str) -> Result<Identity, Error> {
-    Error::check(answer.error_code, || {
-        format!("Kafka gives no producer id for {purpose}")
+fn identity(response: &InitProducerIdResponse, purpose: &str) -> Result<ProducerIdentity, Error> {
+    Error::check(response.error_code, || {
+        format!("failed to get a producer id for {purpose}")
     })?;
-    Ok(Identity {
-        id: answer.producer_id.0,
-        epoch: answer.producer_epoch,
+    Ok(ProducerIdentity {
+        id: response.producer_id.0,
+        epoch: response.producer_epoch,
     })
 }

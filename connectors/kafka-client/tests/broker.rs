@@ -2,25 +2,27 @@
 //! Transactions, offsets and codecs are tested through the connector.
 #![allow(clippy::unwrap_used)]
 
-use holdfast_kafka::{At, BatchBuilder, Cluster, Compression, Error, Outbound, Producer, Settings};
+use holdfast_kafka::{
+    At, BatchBuilder, ClientSettings, Compression, Error, KafkaCluster, Outbound, Producer,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
 #[tokio::test]
 #[ignore = "needs Kafka"]
-async fn a_repeated_batch_is_known_and_a_silent_address_is_passed_over() {
+async fn a_retried_batch_is_deduplicated_and_an_unresponsive_address_is_skipped() {
     let broker = std::env::var("HOLDFAST_KAFKA").expect("HOLDFAST_KAFKA names a broker");
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let settings = Settings {
+    let settings = ClientSettings {
         bootstrap: vec![silent.local_addr().unwrap().to_string(), broker],
         client_id: "test".to_owned(),
         request_timeout: Duration::from_secs(3600),
         tls: None,
         sasl: None,
     };
-    let patience = Duration::from_secs(60);
-    let cluster = Cluster::new(Arc::new(settings), patience);
-    let who = tokio::time::timeout(patience, cluster.idempotent())
+    let retry_timeout = Duration::from_secs(60);
+    let cluster = KafkaCluster::new(Arc::new(settings), retry_timeout);
+    let who = tokio::time::timeout(retry_timeout, cluster.idempotent())
         .await
         .unwrap()
         .unwrap();
@@ -45,13 +47,13 @@ async fn a_repeated_batch_is_known_and_a_silent_address_is_passed_over() {
             .pop();
         let found = found.ok_or_else(|| Error::Unreachable("no topic yet".to_owned()))?;
         cluster
-            .produce(found.partitions[0].leader, None, -1, patience, &batches)
+            .produce(found.partitions[0].leader, None, -1, retry_timeout, &batches)
             .await
             .outcomes
             .remove(0)
     };
-    cluster.patiently(&write).await.unwrap();
-    cluster.patiently(&write).await.unwrap();
+    cluster.with_retries(&write).await.unwrap();
+    cluster.with_retries(&write).await.unwrap();
     assert_eq!(
         cluster.offsets(&topic, &[0], At::Latest, false).await.unwrap()[&0],
         1

@@ -1,9 +1,9 @@
-//! A connection to either kind of database: choosing a host, connecting again, deadlines.
+//! A connection to either kind of database: host failover, reconnecting and timeouts.
 
 use crate::mysql::MySql;
 use crate::postgres::Postgres;
 use crate::tls::Mode;
-use crate::{Cause, Dialect, Error, Table};
+use crate::{Error, JdbcErrorKind, SqlDialect, TableDefinition};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,60 +11,62 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(30);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
-/// Dropping it closes the socket at once, whatever is under way.
-pub(crate) enum Connection {
+/// Dropping it closes the socket at once, whatever is in flight.
+pub(crate) enum SqlConnection {
     Postgres(Box<Postgres>),
     MySql(MySql),
 }
 
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     deadline: Duration,
     call: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let late = |_| Error::new(Cause::Passing, format!("no answer within {deadline:?}"));
+    let late = |_| Error::new(JdbcErrorKind::Transient, format!("timed out after {deadline:?}"));
     timeout(deadline, call).await.map_err(late)?
 }
 
-impl Connection {
+impl SqlConnection {
     /// Connects to the first host that answers. PostgreSQL shows `label` in its list of connections.
-    pub(crate) async fn open(table: &Table, label: &str) -> Result<Self, Error> {
+    pub(crate) async fn open(table: &TableDefinition, label: &str) -> Result<Self, Error> {
         let database = &table.database;
-        let mut result = Err(Error::new(Cause::Refused, "the URL names no host"));
+        let mut result = Err(Error::new(JdbcErrorKind::Refused, "the URL names no host"));
         for (host, port) in &database.hosts {
             let connect = async |mode| match database.dialect {
-                Dialect::Postgres => Ok(Self::Postgres(Box::new(
+                SqlDialect::Postgres => Ok(Self::Postgres(Box::new(
                     Postgres::open(database, host, *port, mode, label).await?,
                 ))),
-                Dialect::MySql => Ok(Self::MySql(MySql::open(table, host, *port, mode).await?)),
+                SqlDialect::MySql => Ok(Self::MySql(MySql::open(table, host, *port, mode).await?)),
             };
-            result = within(database.connect_timeout, connect(database.tls.mode)).await;
-            if database.tls.mode == Mode::Prefer && result.as_ref().is_err_and(|e| e.cause == Cause::Tls) {
+            result = with_timeout(database.connect_timeout, connect(database.tls.mode)).await;
+            if database.tls.mode == Mode::Prefer
+                && result.as_ref().is_err_and(|e| e.kind == JdbcErrorKind::Tls)
+            {
                 if let Err(error) = &result {
                     tracing::debug!(host, %error, "connecting without TLS, as sslmode=prefer allows");
                 }
-                result = within(database.connect_timeout, connect(Mode::Disable)).await;
+                result = with_timeout(database.connect_timeout, connect(Mode::Disable)).await;
             }
-            if !result.as_ref().is_err_and(|e| e.cause == Cause::Passing) {
+            if !result.as_ref().is_err_and(|e| e.kind == JdbcErrorKind::Transient) {
                 break;
             }
         }
-        result.map_err(|error| match error.cause {
-            cause if cause.is_of_row() => error.about("cannot connect").with_cause(Cause::Refused),
+        result.map_err(|error| match error.kind {
+            kind if kind.is_of_row() => error.about("cannot connect").with_kind(JdbcErrorKind::Refused),
             _ => error.about("cannot connect"),
         })
     }
 
     /// As [`Self::open`], but waits for a server that is away.
-    pub(crate) async fn reopen(table: &Table, label: &str) -> Result<Self, Error> {
-        let patience = table.database.reconnect_timeout;
+    pub(crate) async fn reopen(table: &TableDefinition, label: &str) -> Result<Self, Error> {
+        let retry_timeout = table.database.reconnect_timeout;
         let began = Instant::now();
         loop {
             sleep(RECONNECT_PAUSE).await;
             match Self::open(table, label).await {
-                Err(error) if error.cause == Cause::Passing => {
-                    if began.elapsed() >= patience {
-                        let away = format!("the server has been away for {patience:?}");
-                        return Err(error.about(&away).with_cause(Cause::Unreachable));
+                Err(error) if error.kind == JdbcErrorKind::Transient => {
+                    if began.elapsed() >= retry_timeout {
+                        let away = format!("the server has been unreachable for {retry_timeout:?}");
+                        return Err(error.about(&away).with_kind(JdbcErrorKind::Unreachable));
                     }
                 }
                 result => return result,

@@ -2,14 +2,14 @@
 
 /// The kind of database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
+pub enum SqlDialect {
     /// PostgreSQL.
     Postgres,
     /// MySQL and MariaDB.
     MySql,
 }
 
-impl Dialect {
+impl SqlDialect {
     fn mark(self) -> char {
         match self {
             Self::Postgres => '"',
@@ -64,7 +64,7 @@ impl Dialect {
 
 #[cfg(test)]
 mod tests {
-    use super::Dialect::{MySql, Postgres};
+    use super::SqlDialect::{MySql, Postgres};
 
     #[test]
     fn names_mean_what_they_mean_in_flink_and_stay_names() {

@@ -1,11 +1,11 @@
-//! Why a call failed, by what the caller can do about it.
+//! The client's errors, classified by what the caller can do about them.
 
 /// A failed call. Its text never holds a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Error {
     /// What callers decide by.
-    pub cause: Cause,
+    pub kind: JdbcErrorKind,
     text: String,
     /// The database's name of the NOT NULL column that got a NULL.
     pub(crate) null_column: Option<String>,
@@ -13,9 +13,9 @@ pub struct Error {
 
 /// The kinds of [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum JdbcErrorKind {
     /// No connection, or no answer in time. Another try may help; the statement may have been carried out.
-    Passing,
+    Transient,
     /// The server stayed away for as long as the table's options allow.
     Unreachable,
     /// The transaction was rolled back for the sake of another one. Another try may help.
@@ -40,14 +40,14 @@ pub enum Cause {
     Refused,
 }
 
-impl Cause {
+impl JdbcErrorKind {
     /// Whether repeating the call at once may succeed.
     #[must_use]
     pub fn is_retriable(self) -> bool {
-        matches!(self, Self::Passing | Self::Deadlock)
+        matches!(self, Self::Transient | Self::Deadlock)
     }
 
-    /// Whether the same call fails the same way until somebody changes the data, the database or the script.
+    /// Whether the same call keeps failing until the data, the database or the script changes.
     #[must_use]
     pub fn is_permanent(self) -> bool {
         !self.is_retriable() && !matches!(self, Self::Unreachable | Self::Superseded)
@@ -68,29 +68,32 @@ impl Cause {
 
 impl Error {
     /// Servers quote values in their messages; control characters among them must not reach a terminal.
-    pub(crate) fn new(cause: Cause, text: impl AsRef<str>) -> Self {
+    pub(crate) fn new(kind: JdbcErrorKind, text: impl AsRef<str>) -> Self {
         const CHARACTERS_MAX: usize = 2000;
         let characters = text.as_ref().chars().take(CHARACTERS_MAX);
         let text = characters.map(|c| if c.is_control() { ' ' } else { c }).collect();
         Self {
-            cause,
+            kind,
             text,
             null_column: None,
         }
     }
 
     pub(crate) fn about(self, what: &str) -> Self {
-        Self::new(self.cause, format!("{what}: {self}"))
+        Self::new(self.kind, format!("{what}: {self}"))
     }
 
-    pub(crate) fn with_cause(self, cause: Cause) -> Self {
-        Self { cause, ..self }
+    pub(crate) fn with_kind(self, kind: JdbcErrorKind) -> Self {
+        Self { kind, ..self }
     }
 
     pub(crate) fn of_io(error: &std::io::Error) -> Self {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(tls) => Self::new(Cause::Tls, format!("no TLS: {error}{}", crate::tls::advice(tls))),
-            None => Self::new(Cause::Passing, error.to_string()),
+            Some(tls) => Self::new(
+                JdbcErrorKind::Tls,
+                format!("TLS handshake failed: {error}{}", crate::tls::advice(tls)),
+            ),
+            None => Self::new(JdbcErrorKind::Transient, error.to_string()),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! PostgreSQL and MySQL/MariaDB behind JDBC URLs. All contact with their clients ends here.
+//! A client for PostgreSQL, MySQL and MariaDB, addressed by JDBC URLs. No other crate uses their drivers.
 //!
-//! Values cross this crate as the text that the database reads and writes, so the server converts between neighbouring
-//! types. They are always parameters of a statement. The crate knows neither Arrow nor a script's options.
+//! Values cross this crate as the text that the database reads and writes, so the server converts between similar types. They
+//! are always statement parameters. The crate knows neither Arrow nor table options.
 
 mod connection;
 mod dialect;
@@ -19,12 +19,12 @@ mod tls;
 mod url;
 mod write;
 
-pub use dialect::Dialect;
-pub use error::{Cause, Error};
-pub use fence::Seat;
-pub use lookup::{Finder, Respell};
-pub use rows::Rows;
-pub use scan::{Range, Scanner};
-pub use table::{Column, Kind, Table};
-pub use url::Database;
-pub use write::{Changes, Reporter, Warning, Writer};
+pub use dialect::SqlDialect;
+pub use error::{Error, JdbcErrorKind};
+pub use fence::WriterFence;
+pub use lookup::{LookupClient, NormalizeKey};
+pub use rows::TextRows;
+pub use scan::{Range, TableScanner};
+pub use table::{ColumnDefinition, DeclaredType, TableDefinition};
+pub use url::{DatabaseUrl, JdbcUrlError};
+pub use write::{ChangeBuffer, Reporter, TableWarning, TableWriter};

@@ -1,14 +1,14 @@
-//! Asks a table for the rows of keys, many keys in a statement, with retries.
+//! Looks up the rows of keys, with many keys per statement and with retries.
 //!
-//! The database only finds candidates. Its equality is wider than SQL's on the declared types: MySQL takes `a` for `A` and
-//! `abc` for 0, and PostgreSQL one UUID for another in capitals. A candidate belongs to the key that a scan would read from
-//! it. A key that the column's type cannot hold has no rows.
+//! The database only finds candidates. Its equality is looser than SQL's on the declared types: MySQL treats `a` as `A` and
+//! `abc` as 0, and PostgreSQL ignores the case of a UUID. A candidate belongs to the key that a scan would read from it. A
+//! key that the column's type cannot hold has no rows.
 
-use crate::connection::{Connection, within};
+use crate::connection::{SqlConnection, with_timeout};
 use crate::sql::Sql;
-use crate::stored::{Fit, StoredColumn};
+use crate::stored::{StoredColumn, ValueFit};
 use crate::table::Parameter;
-use crate::{Cause, Error, Rows, Table};
+use crate::{Error, JdbcErrorKind, TableDefinition, TextRows};
 use futures::TryStreamExt;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,71 +23,71 @@ const LABEL: &str = "lookup";
 
 /// Turns the database's text of a value in the column with this index into the text that an equal key has. `None` if the
 /// text is not of the declared type.
-pub type Respell<'a> = &'a dyn Fn(usize, &[u8]) -> Option<Vec<u8>>;
+pub type NormalizeKey<'a> = &'a dyn Fn(usize, &[u8]) -> Option<Vec<u8>>;
 
-struct Session {
-    connection: Connection,
+struct LookupSession {
+    connection: SqlConnection,
     stored: Vec<StoredColumn>,
 }
 
 /// One subtask's connection for lookups.
-pub struct Finder<'a> {
-    table: &'a Table,
+pub struct LookupClient<'a> {
+    table: &'a TableDefinition,
     /// The indexes of the columns that are compared, and of those that are read.
     key: &'a [usize],
     columns: &'a [usize],
-    respell: Respell<'a>,
+    normalize_key: NormalizeKey<'a>,
     retries_max: u32,
     /// `None` after a lost connection.
-    session: Option<Session>,
+    session: Option<LookupSession>,
 }
 
-impl<'a> Finder<'a> {
+impl<'a> LookupClient<'a> {
     /// Connects and checks the table. A statement is repeated `retries_max` times at most.
     ///
     /// # Errors
     /// At the first failure, so that a wrong address or name is reported at once.
     pub async fn open(
-        table: &'a Table,
+        table: &'a TableDefinition,
         key: &'a [usize],
         columns: &'a [usize],
-        respell: Respell<'a>,
+        normalize_key: NormalizeKey<'a>,
         retries_max: u32,
     ) -> Result<Self, Error> {
-        let mut finder = Self {
+        let mut client = Self {
             table,
             key,
             columns,
-            respell,
+            normalize_key,
             retries_max,
             session: None,
         };
-        let connection = Connection::open(table, LABEL).await?;
-        let mut session = within(finder.deadline(), finder.inspect(connection)).await?;
-        let mut nulls = Rows::new(key.len());
+        let connection = SqlConnection::open(table, LABEL).await?;
+        let mut session = with_timeout(client.deadline(), client.inspect(connection)).await?;
+        let mut nulls = TextRows::new(key.len());
         key.iter().for_each(|_| nulls.push(None));
-        within(finder.deadline(), finder.probe(&mut session, &nulls, &[0])).await?;
-        finder.session = Some(session);
-        Ok(finder)
+        with_timeout(client.deadline(), client.probe(&mut session, &nulls, &[0])).await?;
+        client.session = Some(session);
+        Ok(client)
     }
 
     fn deadline(&self) -> Duration {
         self.table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE)
     }
 
-    async fn inspect(&self, mut connection: Connection) -> Result<Session, Error> {
+    async fn inspect(&self, mut connection: SqlConnection) -> Result<LookupSession, Error> {
         let stored = match &mut connection {
-            Connection::Postgres(postgres) => postgres.key_types(self.table, self.key).await?,
-            Connection::MySql(mysql) => mysql.columns(self.table).await?,
+            SqlConnection::Postgres(postgres) => postgres.key_types(self.table, self.key).await?,
+            SqlConnection::MySql(mysql) => mysql.columns(self.table).await?,
         };
-        Ok(Session { connection, stored })
+        Ok(LookupSession { connection, stored })
     }
 
     /// The rows of each of `keys`, in their order. The keys differ from each other and have no NULL.
     ///
     /// # Errors
     /// If the database refuses or stays away, or the rows are too many.
-    pub async fn find(&mut self, keys: &Rows) -> Result<Vec<Rows>, Error> {
+    pub async fn find(&mut self, keys: &TextRows) -> Result<Vec<TextRows>, Error> {
         let mut found = Vec::with_capacity(keys.count());
         let mut retries = 0;
         let mut bytes = 0;
@@ -98,11 +98,11 @@ impl<'a> Finder<'a> {
                 .await
             {
                 Ok(rows) => {
-                    bytes += rows.iter().map(Rows::bytes).sum::<usize>();
+                    bytes += rows.iter().map(TextRows::bytes).sum::<usize>();
                     found.extend(rows);
                     retries = 0;
                 }
-                Err(error) if error.cause.is_retriable() && retries < self.retries_max => {
+                Err(error) if error.kind.is_retriable() && retries < self.retries_max => {
                     retries += 1;
                     tracing::warn!(table = self.table.name, %error, retries, "retrying a lookup on a new connection");
                 }
@@ -114,18 +114,18 @@ impl<'a> Finder<'a> {
 
     async fn try_find(
         &mut self,
-        keys: &Rows,
+        keys: &TextRows,
         asked: std::ops::Range<usize>,
-        mut room_bytes: usize,
-    ) -> Result<Vec<Rows>, Error> {
+        mut free_bytes: usize,
+    ) -> Result<Vec<TextRows>, Error> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => {
-                let connection = Connection::reopen(self.table, LABEL).await?;
-                within(self.deadline(), self.inspect(connection)).await?
+                let connection = SqlConnection::reopen(self.table, LABEL).await?;
+                with_timeout(self.deadline(), self.inspect(connection)).await?
             }
         };
-        let mut found = vec![Rows::new(self.columns.len()); asked.len()];
+        let mut found = vec![TextRows::new(self.columns.len()); asked.len()];
         let is_possible = |key: &usize| self.is_possible(&session.stored, keys, *key);
         let mut groups = vec![asked.clone().filter(is_possible).collect::<Vec<_>>()];
         while let Some(group) = groups.pop() {
@@ -145,18 +145,20 @@ impl<'a> Finder<'a> {
                     let rows = &mut found[key - asked.start];
                     let before = rows.bytes();
                     row.iter().for_each(|value| rows.push(value.as_deref()));
-                    room_bytes = room_bytes
+                    free_bytes = free_bytes
                         .checked_sub(rows.bytes() - before)
                         .ok_or_else(too_many)?;
                 }
                 Ok(())
             };
-            let Err(error) = within(self.deadline(), self.query(&mut session, keys, &group, "", keep)).await
+            let Err(error) =
+                with_timeout(self.deadline(), self.query(&mut session, keys, &group, "", keep)).await
             else {
                 continue;
             };
             // An error of a view's own expression must not become a missing row.
-            if error.cause != Cause::Value || !self.has_invalid_key(&mut session, keys, &group).await? {
+            if error.kind != JdbcErrorKind::Value || !self.has_invalid_key(&mut session, keys, &group).await?
+            {
                 return Err(error);
             }
             if group.len() > 1 {
@@ -167,14 +169,14 @@ impl<'a> Finder<'a> {
         Ok(found)
     }
 
-    fn is_possible(&self, stored: &[StoredColumn], keys: &Rows, key: usize) -> bool {
+    fn is_possible(&self, stored: &[StoredColumn], keys: &TextRows, key: usize) -> bool {
         let dialect = self.table.database.dialect;
         self.key.iter().zip(keys.row(key)).all(|(column, value)| {
             let declared = self.table.columns[*column].kind;
             stored[*column]
                 .data_type
                 .fit(value.unwrap_or_default(), declared, dialect)
-                != Fit::Impossible
+                != ValueFit::Impossible
         })
     }
 
@@ -183,36 +185,41 @@ impl<'a> Finder<'a> {
         let stored_key: Vec<Vec<u8>> = stored_key.into_iter().collect::<Option<_>>()?;
         keys.get(&stored_key).copied().or_else(|| {
             let values = self.key.iter().zip(&stored_key);
-            let respelt: Option<Vec<_>> = values
-                .map(|(column, text)| (self.respell)(*column, text))
+            let normalized: Option<Vec<_>> = values
+                .map(|(column, text)| (self.normalize_key)(*column, text))
                 .collect();
-            keys.get(&respelt?).copied()
+            keys.get(&normalized?).copied()
         })
     }
 
     /// Whether the database refuses one of the keys, as it does a text that is not among an enum's labels.
     async fn has_invalid_key(
         &self,
-        session: &mut Session,
-        keys: &Rows,
+        session: &mut LookupSession,
+        keys: &TextRows,
         group: &[usize],
     ) -> Result<bool, Error> {
-        match within(self.deadline(), self.probe(session, keys, group)).await {
-            Err(error) if error.cause == Cause::Value => Ok(true),
+        match with_timeout(self.deadline(), self.probe(session, keys, group)).await {
+            Err(error) if error.kind == JdbcErrorKind::Value => Ok(true),
             probed => probed.map(|()| false),
         }
     }
 
     /// Has the database check the statement and its keys without reading a row.
-    async fn probe(&self, session: &mut Session, keys: &Rows, group: &[usize]) -> Result<(), Error> {
+    async fn probe(
+        &self,
+        session: &mut LookupSession,
+        keys: &TextRows,
+        group: &[usize],
+    ) -> Result<(), Error> {
         self.query(session, keys, group, " LIMIT 0", |_| Ok(())).await
     }
 
     /// Gives `each` the candidates: the columns that are read, then those of the key.
     async fn query(
         &self,
-        session: &mut Session,
-        keys: &Rows,
+        session: &mut LookupSession,
+        keys: &TextRows,
         group: &[usize],
         limit: &str,
         mut each: impl FnMut(Vec<Option<Vec<u8>>>) -> Result<(), Error>,
@@ -231,8 +238,8 @@ impl<'a> Finder<'a> {
         let stored = &session.stored;
         let sql = Sql { table, stored }.lookup(self.key, &selected, count) + limit;
         match &mut session.connection {
-            Connection::Postgres(postgres) => postgres.read(&sql, &parameters, each).await,
-            Connection::MySql(mysql) => {
+            SqlConnection::Postgres(postgres) => postgres.read(&sql, &parameters, each).await,
+            SqlConnection::MySql(mysql) => {
                 let kinds = selected.iter().map(|index| table.columns[*index].kind).collect();
                 let mut rows = mysql.query(table, kinds, sql, &parameters).await?;
                 while let Some(row) = rows.try_next().await? {
@@ -249,5 +256,5 @@ fn too_many() -> Error {
         "the keys of one batch have more than {} MiB of rows; join by more columns",
         FOUND_BYTES_MAX >> 20
     );
-    Error::new(Cause::Refused, text)
+    Error::new(JdbcErrorKind::Refused, text)
 }

@@ -2,13 +2,13 @@
 
 /// Rows of equal width, filled value by value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rows {
+pub struct TextRows {
     width: usize,
     text: Vec<u8>,
     values: Vec<Option<std::ops::Range<usize>>>,
 }
 
-impl Rows {
+impl TextRows {
     /// No rows yet. A row has at least one value.
     #[must_use]
     pub fn new(width: usize) -> Self {

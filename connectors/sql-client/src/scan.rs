@@ -1,7 +1,7 @@
 //! Reads a table as a stream. The server sends no faster than the caller takes rows.
 
-use crate::connection::{Connection, within};
-use crate::{Error, Table};
+use crate::connection::{SqlConnection, with_timeout};
+use crate::{Error, TableDefinition};
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::time::Duration;
@@ -26,43 +26,43 @@ pub struct Range {
 }
 
 /// A connection for reading.
-pub struct Scanner<'a> {
-    table: &'a Table,
-    connection: Connection,
+pub struct TableScanner<'a> {
+    table: &'a TableDefinition,
+    connection: SqlConnection,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> TableScanner<'a> {
     /// Connects.
     ///
     /// # Errors
-    /// At the first failure, so that a wrong address is told at once.
-    pub async fn open(table: &'a Table) -> Result<Self, Error> {
-        let connection = Connection::open(table, LABEL).await?;
+    /// At the first failure, so that a wrong address is reported at once.
+    pub async fn open(table: &'a TableDefinition) -> Result<Self, Error> {
+        let connection = SqlConnection::open(table, LABEL).await?;
         Ok(Self { table, connection })
     }
 
-    /// Gives the connection up, with a scan that is under way, and makes another one.
+    /// Gives the connection up, with a scan that is in flight, and makes another one.
     ///
     /// # Errors
     /// If the server refuses or stays away.
     pub async fn reopen(self) -> Result<Self, Error> {
         let Self { table, connection } = self;
         drop(connection);
-        let connection = Connection::reopen(table, LABEL).await?;
+        let connection = SqlConnection::reopen(table, LABEL).await?;
         Ok(Self { table, connection })
     }
 
-    /// The values of the columns at `places`, row by row; without columns each row is one NULL. An unchanged table gives
+    /// The values of the columns at `indexes`, row by row; without columns each row is one NULL. An unchanged table gives
     /// its rows in the same order each time.
     ///
     /// # Errors
     /// If the server refuses or falls silent, here or in the stream.
-    pub async fn scan(&mut self, places: &[usize], range: Option<&Range>) -> Result<RowStream<'_>, Error> {
+    pub async fn scan(&mut self, indexes: &[usize], range: Option<&Range>) -> Result<RowStream<'_>, Error> {
         let table = self.table;
-        let columns = if places.is_empty() {
+        let columns = if indexes.is_empty() {
             "NULL".to_owned()
         } else {
-            table.column_list(places)
+            table.column_list(indexes)
         };
         let filter = range.map_or_else(String::new, |range| {
             let column = table.database.dialect.name(&range.column);
@@ -74,16 +74,18 @@ impl<'a> Scanner<'a> {
         });
         let deadline = table.database.socket_timeout.unwrap_or(ROW_DEADLINE);
         let rows = match &mut self.connection {
-            Connection::Postgres(postgres) => {
-                within(deadline, postgres.scan(table, &columns, &filter)).await?
+            SqlConnection::Postgres(postgres) => {
+                with_timeout(deadline, postgres.scan(table, &columns, &filter)).await?
             }
-            Connection::MySql(mysql) => {
-                let kinds = places.iter().map(|place| table.columns[*place].kind).collect();
-                within(deadline, mysql.scan(table, kinds, &columns, &filter)).await?
+            SqlConnection::MySql(mysql) => {
+                let kinds = indexes.iter().map(|index| table.columns[*index].kind).collect();
+                with_timeout(deadline, mysql.scan(table, kinds, &columns, &filter)).await?
             }
         };
         let timed = futures::stream::try_unfold(rows, move |mut rows| async move {
-            Ok(within(deadline, rows.try_next()).await?.map(|row| (row, rows)))
+            Ok(with_timeout(deadline, rows.try_next())
+                .await?
+                .map(|row| (row, rows)))
         });
         Ok(timed.boxed_local())
     }

@@ -1,7 +1,7 @@
 //! The statements that change a table and look rows up in it. Pure.
 
 use crate::stored::{StoredColumn, StoredType};
-use crate::{Dialect, Kind, Table};
+use crate::{DeclaredType, SqlDialect, TableDefinition};
 use std::fmt::Write;
 
 /// Fails the statement when it is evaluated: SQLSTATE 21000 in both databases. Neither has a function that raises an error.
@@ -12,7 +12,7 @@ const NUMBER_PATTERN: &str = "^[-+]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][-+]?[0-9]{
 /// Builds the statements of one table.
 #[derive(Clone, Copy)]
 pub(crate) struct Sql<'a> {
-    pub table: &'a Table,
+    pub table: &'a TableDefinition,
     /// One for each of the table's columns.
     pub stored: &'a [StoredColumn],
 }
@@ -47,7 +47,7 @@ fn list(columns: &[usize], each: impl Fn(usize) -> String, separator: &str) -> S
 }
 
 impl Sql<'_> {
-    fn dialect(self) -> Dialect {
+    fn dialect(self) -> SqlDialect {
         self.table.database.dialect
     }
 
@@ -67,8 +67,8 @@ impl Sql<'_> {
                 sql.push_str(if at == 0 { "" } else { ", " });
                 sql.push_str(&wrapper.before);
                 let _ = match self.dialect() {
-                    Dialect::Postgres => write!(sql, "${}", skipped + row * wrappers.len() + at + 1),
-                    Dialect::MySql => write!(sql, "?"),
+                    SqlDialect::Postgres => write!(sql, "${}", skipped + row * wrappers.len() + at + 1),
+                    SqlDialect::MySql => write!(sql, "?"),
                 };
                 sql.push_str(&wrapper.after);
             }
@@ -82,8 +82,8 @@ impl Sql<'_> {
         match (self.dialect(), self.table.columns[index].kind) {
             // MySQL compares a decimal with text in floating point, where two keys can be one.
             (
-                Dialect::MySql,
-                Kind::Decimal {
+                SqlDialect::MySql,
+                DeclaredType::Decimal {
                     scale: scale @ ..=30, ..
                 },
             ) => Wrapper::default().cast(&format!("DECIMAL(38, {scale})")),
@@ -98,33 +98,33 @@ impl Sql<'_> {
         let stored = &self.stored[index];
         let has_fraction = matches!(
             kind,
-            Kind::Decimal { scale: 1.., .. } | Kind::Float | Kind::Double
+            DeclaredType::Decimal { scale: 1.., .. } | DeclaredType::Float | DeclaredType::Double
         );
-        let is_typed = kind.is_number() || kind == Kind::Boolean;
+        let is_typed = kind.is_number() || kind == DeclaredType::Boolean;
         let value = self.declared(index);
         match (self.dialect(), stored.data_type) {
-            (Dialect::Postgres, Decimal { .. } | Float | Double | Time(_) | Timestamp(_)) => {
+            (SqlDialect::Postgres, Decimal { .. } | Float | Double | Time(_) | Timestamp(_)) => {
                 value.cast(&stored.type_name)
             }
-            (Dialect::Postgres, Integer { .. }) if has_fraction => value.cast("bigint"),
-            (Dialect::Postgres, Text { .. }) if is_typed => value.cast("text"),
-            (Dialect::MySql, Integer { .. }) if has_fraction => value.cast("DECIMAL(38, 0)"),
+            (SqlDialect::Postgres, Integer { .. }) if has_fraction => value.cast("bigint"),
+            (SqlDialect::Postgres, Text { .. }) if is_typed => value.cast("text"),
+            (SqlDialect::MySql, Integer { .. }) if has_fraction => value.cast("DECIMAL(38, 0)"),
             // Unlike a cast, this takes the column's collation.
-            (Dialect::MySql, Text { .. }) if is_typed => value.within("CONCAT(", ")"),
-            (Dialect::MySql, Decimal { precision, scale }) => {
+            (SqlDialect::MySql, Text { .. }) if is_typed => value.within("CONCAT(", ")"),
+            (SqlDialect::MySql, Decimal { precision, scale }) => {
                 value.cast(&format!("DECIMAL({precision}, {scale})"))
             }
-            (Dialect::MySql, Float) => value.cast("FLOAT"),
-            (Dialect::MySql, Date) => value.cast("DATE"),
-            (Dialect::MySql, Time(digits)) => value.cast(&format!("TIME({digits})")),
-            (Dialect::MySql, Timestamp(digits)) => value.cast(&format!("DATETIME({digits})")),
+            (SqlDialect::MySql, Float) => value.cast("FLOAT"),
+            (SqlDialect::MySql, Date) => value.cast("DATE"),
+            (SqlDialect::MySql, Time(digits)) => value.cast(&format!("TIME({digits})")),
+            (SqlDialect::MySql, Timestamp(digits)) => value.cast(&format!("DATETIME({digits})")),
             _ => value,
         }
     }
 
     /// Whether the database takes different strings in this column for equal.
     pub(crate) fn is_loose(self, index: usize) -> bool {
-        self.table.columns[index].kind == Kind::Text && self.stored[index].loose_collation.is_some()
+        self.table.columns[index].kind == DeclaredType::Text && self.stored[index].loose_collation.is_some()
     }
 
     /// Makes a column's strings compare byte by byte.
@@ -133,16 +133,16 @@ impl Sql<'_> {
             return value;
         }
         let text = match self.dialect() {
-            Dialect::Postgres => value.cast("text"),
-            Dialect::MySql => value.within("CONVERT(", " USING utf8mb4)"),
+            SqlDialect::Postgres => value.cast("text"),
+            SqlDialect::MySql => value.within("CONVERT(", " USING utf8mb4)"),
         };
         let text = match self.stored[index].data_type {
             StoredType::Text { is_padded: true, .. } => text.within("RTRIM(", ")"),
             _ => text,
         };
         match self.dialect() {
-            Dialect::Postgres => text.within("", " COLLATE \"C\""),
-            Dialect::MySql => text.cast("BINARY"),
+            SqlDialect::Postgres => text.within("", " COLLATE \"C\""),
+            SqlDialect::MySql => text.cast("BINARY"),
         }
     }
 
@@ -172,7 +172,7 @@ impl Sql<'_> {
         format!(
             "INSERT INTO {}{} ({}) VALUES {}",
             self.table.sql_name(),
-            if self.dialect() == Dialect::Postgres && self.key_repeats() > 1 {
+            if self.dialect() == SqlDialect::Postgres && self.key_repeats() > 1 {
                 " AS present"
             } else {
                 ""
@@ -190,8 +190,10 @@ impl Sql<'_> {
         values.retain(|index| !self.table.key.contains(index));
         match (self.table.key.first(), self.dialect()) {
             (None, _) => insert,
-            (Some(first), Dialect::MySql) => format!("{insert} {}", self.on_duplicate_key(*first, &values)),
-            (Some(first), Dialect::Postgres) => format!("{insert} {}", self.on_conflict(*first, &values)),
+            (Some(first), SqlDialect::MySql) => {
+                format!("{insert} {}", self.on_duplicate_key(*first, &values))
+            }
+            (Some(first), SqlDialect::Postgres) => format!("{insert} {}", self.on_conflict(*first, &values)),
         }
     }
 
@@ -200,7 +202,7 @@ impl Sql<'_> {
         let is_same = |index| {
             let name = self.table.column(index);
             match self.table.columns[index].kind {
-                Kind::Text => format!("CAST({name} AS BINARY) <=> CAST(VALUES({name}) AS BINARY)"),
+                DeclaredType::Text => format!("CAST({name} AS BINARY) <=> CAST(VALUES({name}) AS BINARY)"),
                 _ => format!("{name} <=> VALUES({name})"),
             }
         };
@@ -275,8 +277,8 @@ impl Sql<'_> {
             let name = self.table.column(index);
             match self.dialect() {
                 // The client takes the answer to a statement with parameters in binary, and this is the text of a scan.
-                Dialect::Postgres => format!("CASE WHEN {name} IS NOT NULL THEN concat({name}) END"),
-                Dialect::MySql => name,
+                SqlDialect::Postgres => format!("CASE WHEN {name} IS NOT NULL THEN concat({name}) END"),
+                SqlDialect::MySql => name,
             }
         };
         // Many texts are read as one number, so the column is converted and not the key.
@@ -286,8 +288,8 @@ impl Sql<'_> {
         let searched = |index: usize| {
             let name = self.table.column(index);
             match (self.table.columns[index].kind, self.stored[index].data_type) {
-                (Kind::Boolean, StoredType::Integer { .. }) => format!("({name} <> 0)"),
-                _ if self.dialect() == Dialect::Postgres && is_number_in_text(index) => {
+                (DeclaredType::Boolean, StoredType::Integer { .. }) => format!("({name} <> 0)"),
+                _ if self.dialect() == SqlDialect::Postgres && is_number_in_text(index) => {
                     format!(
                         "CASE WHEN {name}::text COLLATE \"C\" ~ '{NUMBER_PATTERN}' THEN {name}::text::numeric END"
                     )

@@ -1,6 +1,6 @@
-//! A column as the database defines it, and what becomes of a value that is stored in it. Pure.
+//! A column as the database defines it, and how it coerces the values that are stored in it. Pure.
 
-use crate::{Dialect, Kind};
+use crate::{DeclaredType, SqlDialect};
 
 /// The types whose limits and coercions matter to keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub(crate) struct StoredColumn {
 
 /// What a column makes of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fit {
+pub(crate) enum ValueFit {
     /// It is stored as it is, as far as is known.
     Exact,
     /// It is rounded, cut or respelled, so that different values can become one.
@@ -54,7 +54,7 @@ pub(crate) enum Fit {
 
 impl StoredType {
     /// Reads a name of PostgreSQL's `format_type` or of MySQL's `SHOW COLUMNS`.
-    fn parse(name: &str, dialect: Dialect) -> Self {
+    fn parse(name: &str, dialect: SqlDialect) -> Self {
         let (head, rest) = name.split_once('(').unwrap_or((name, ""));
         let arguments = rest.split(')').next().unwrap_or_default().split(',');
         let arguments: Vec<usize> = arguments.map_while(|number| number.parse().ok()).collect();
@@ -69,7 +69,7 @@ impl StoredType {
                 max: (1 << (bits - 1)) - 1,
             },
         };
-        let digits = first.unwrap_or(if dialect == Dialect::Postgres { 6 } else { 0 });
+        let digits = first.unwrap_or(if dialect == SqlDialect::Postgres { 6 } else { 0 });
         match (head.split(' ').next().unwrap_or_default(), &arguments[..]) {
             _ if name.ends_with("[]") => Self::Other,
             ("tinyint", _) => integer(8),
@@ -101,16 +101,17 @@ impl StoredType {
     }
 
     /// Whether some values of the declared kind are rejected or rounded.
-    pub(crate) fn is_narrower_than(self, declared: Kind) -> bool {
+    pub(crate) fn is_narrower_than(self, declared: DeclaredType) -> bool {
         match (self, declared) {
-            (Self::Integer { max, .. }, Kind::Integer { bits }) => max < (1 << (bits - 1)) - 1,
-            (Self::Integer { max, .. }, Kind::Decimal { precision, scale }) => {
+            (Self::Integer { max, .. }, DeclaredType::Integer { bits }) => max < (1 << (bits - 1)) - 1,
+            (Self::Integer { max, .. }, DeclaredType::Decimal { precision, scale }) => {
                 scale > 0 || u32::from(precision) > max.ilog10() + 1
             }
-            (Self::Integer { .. }, Kind::Float | Kind::Double) | (Self::Float, Kind::Double) => true,
+            (Self::Integer { .. }, DeclaredType::Float | DeclaredType::Double)
+            | (Self::Float, DeclaredType::Double) => true,
             (
                 Self::Decimal { precision, scale },
-                Kind::Decimal {
+                DeclaredType::Decimal {
                     precision: declared_precision,
                     scale: declared_scale,
                 },
@@ -119,38 +120,44 @@ impl StoredType {
                     || precision.saturating_sub(scale)
                         < declared_precision.saturating_sub(declared_scale).into()
             }
-            (Self::Text { chars_max, .. }, Kind::Text) => chars_max.is_some(),
+            (Self::Text { chars_max, .. }, DeclaredType::Text) => chars_max.is_some(),
             // A declared precision is known only in steps of three digits.
-            (Self::Timestamp(stored), Kind::Timestamp { digits, .. }) => {
+            (Self::Timestamp(stored), DeclaredType::Timestamp { digits, .. }) => {
                 stored.next_multiple_of(3) < digits.into()
             }
-            (Self::Date, Kind::Timestamp { .. }) => true,
+            (Self::Date, DeclaredType::Timestamp { .. }) => true,
             _ => false,
         }
     }
 
     /// What becomes of the text of a value of the declared kind.
-    pub(crate) fn fit(self, value: &[u8], declared: Kind, dialect: Dialect) -> Fit {
-        if dialect == Dialect::Postgres && value.contains(&0) {
-            return Fit::Impossible;
+    pub(crate) fn fit(self, value: &[u8], declared: DeclaredType, dialect: SqlDialect) -> ValueFit {
+        if dialect == SqlDialect::Postgres && value.contains(&0) {
+            return ValueFit::Impossible;
         }
         let Ok(text) = str::from_utf8(value) else {
-            return Fit::Exact;
+            return ValueFit::Exact;
         };
-        let altered_if = |is_altered| if is_altered { Fit::Altered } else { Fit::Exact };
+        let altered_if = |is_altered| {
+            if is_altered {
+                ValueFit::Altered
+            } else {
+                ValueFit::Exact
+            }
+        };
         match self {
             Self::Integer { min, max } => match text.parse::<i128>() {
-                Ok(number) if !(min..=max).contains(&number) => Fit::Impossible,
-                Ok(number) => altered_if(declared == Kind::Text && number.to_string() != text),
-                Err(_) if !is_number(text) => Fit::Impossible,
-                Err(_) => altered_if(declared == Kind::Text || fraction_digits(text) > 0),
+                Ok(number) if !(min..=max).contains(&number) => ValueFit::Impossible,
+                Ok(number) => altered_if(declared == DeclaredType::Text && number.to_string() != text),
+                Err(_) if !is_number(text) => ValueFit::Impossible,
+                Err(_) => altered_if(declared == DeclaredType::Text || fraction_digits(text) > 0),
             },
             Self::Decimal { precision, scale } => {
                 let whole = text.split('.').next().unwrap_or_default();
                 let whole_digits = whole.trim_start_matches([' ', '-', '+', '0']).len();
                 let is_plain = !text.contains(char::is_alphabetic);
                 match !is_number(text) || (is_plain && whole_digits > precision.saturating_sub(scale)) {
-                    true => Fit::Impossible,
+                    true => ValueFit::Impossible,
                     false => altered_if(!is_plain || fraction_digits(text) > scale),
                 }
             }
@@ -168,13 +175,13 @@ impl StoredType {
             Self::Date => altered_if(text.contains(':') && !text.ends_with(" 00:00:00")),
             Self::Time(digits) | Self::Timestamp(digits) => altered_if(fraction_digits(text) > digits),
             Self::Uuid => uuid_fit(value),
-            Self::Double | Self::Other => Fit::Exact,
+            Self::Double | Self::Other => ValueFit::Exact,
         }
     }
 }
 
 impl StoredColumn {
-    pub(crate) fn new(type_name: &str, dialect: Dialect) -> Self {
+    pub(crate) fn new(type_name: &str, dialect: SqlDialect) -> Self {
         Self {
             type_name: type_name.to_owned(),
             data_type: StoredType::parse(type_name, dialect),
@@ -194,33 +201,33 @@ fn fraction_digits(text: &str) -> usize {
     digits.unwrap_or_default().trim_end_matches('0').len()
 }
 
-fn uuid_fit(text: &[u8]) -> Fit {
+fn uuid_fit(text: &[u8]) -> ValueFit {
     let is_canonical = |(index, byte): (usize, &u8)| match index {
         8 | 13 | 18 | 23 => *byte == b'-',
         _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
     };
     if text.len() == 36 && text.iter().enumerate().all(is_canonical) {
-        return Fit::Exact;
+        return ValueFit::Exact;
     }
     let mut digits = text.iter().filter(|byte| !b"{-}".contains(byte));
     match digits.clone().count() == 32 && digits.all(u8::is_ascii_hexdigit) {
-        true => Fit::Altered,
-        false => Fit::Impossible,
+        true => ValueFit::Altered,
+        false => ValueFit::Impossible,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Fit::{Altered, Exact, Impossible};
+    use super::ValueFit::{Altered, Exact, Impossible};
     use super::*;
-    use Dialect::{MySql, Postgres};
+    use SqlDialect::{MySql, Postgres};
 
-    const BIGINT: Kind = Kind::Integer { bits: 64 };
-    const MONEY: Kind = Kind::Decimal {
+    const BIGINT: DeclaredType = DeclaredType::Integer { bits: 64 };
+    const MONEY: DeclaredType = DeclaredType::Decimal {
         precision: 6,
         scale: 3,
     };
-    const MILLIS: Kind = Kind::Timestamp {
+    const MILLIS: DeclaredType = DeclaredType::Timestamp {
         digits: 3,
         is_instant: false,
     };
@@ -233,27 +240,27 @@ mod tests {
             (Postgres, "integer", BIGINT, "2147483648", Impossible),
             (MySql, "int(10) unsigned", BIGINT, "4294967295", Exact),
             (MySql, "int unsigned", BIGINT, "-1", Impossible),
-            (MySql, "int(11)", Kind::Text, "07", Altered),
-            (MySql, "int(11)", Kind::Text, "7abc", Impossible),
+            (MySql, "int(11)", DeclaredType::Text, "07", Altered),
+            (MySql, "int(11)", DeclaredType::Text, "7abc", Impossible),
             (MySql, "int(11)", MONEY, "7.000", Exact),
             (Postgres, "numeric(4,2)", MONEY, "-12.340", Exact),
             (Postgres, "numeric(4,2)", MONEY, "12.345", Altered),
             (Postgres, "numeric(4,2)", MONEY, "123.000", Impossible),
             (Postgres, "numeric", MONEY, "123.456", Exact),
-            (Postgres, "real", Kind::Double, "1.1", Exact),
-            (Postgres, "real", Kind::Double, "1.100000001", Altered),
-            (Postgres, "text", Kind::Text, "a\0", Impossible),
-            (MySql, "text", Kind::Text, "a\0", Exact),
-            (Postgres, "character varying(3)", Kind::Text, "ä ", Exact),
-            (Postgres, "character(3)", Kind::Text, "ä ", Altered),
-            (Postgres, "character varying(1)[]", Kind::Array, "{a}", Exact),
+            (Postgres, "real", DeclaredType::Double, "1.1", Exact),
+            (Postgres, "real", DeclaredType::Double, "1.100000001", Altered),
+            (Postgres, "text", DeclaredType::Text, "a\0", Impossible),
+            (MySql, "text", DeclaredType::Text, "a\0", Exact),
+            (Postgres, "character varying(3)", DeclaredType::Text, "ä ", Exact),
+            (Postgres, "character(3)", DeclaredType::Text, "ä ", Altered),
+            (Postgres, "character varying(1)[]", DeclaredType::Array, "{a}", Exact),
             (Postgres, "timestamp without time zone", MILLIS, "2024-01-01 00:00:00.5", Exact),
             (Postgres, "timestamp(0) with time zone", MILLIS, "2024-01-01 00:00:00.5", Altered),
             (MySql, "datetime", MILLIS, "2024-01-01 00:00:00.5", Altered),
             (MySql, "date", MILLIS, "2024-01-01 00:00:00", Exact),
-            (Postgres, "uuid", Kind::Text, "123e4567-e89b-12d3-a456-426614174000", Exact),
-            (Postgres, "uuid", Kind::Text, "123E4567E89B12D3A456426614174000", Altered),
-            (Postgres, "uuid", Kind::Text, "", Impossible),
+            (Postgres, "uuid", DeclaredType::Text, "123e4567-e89b-12d3-a456-426614174000", Exact),
+            (Postgres, "uuid", DeclaredType::Text, "123E4567E89B12D3A456426614174000", Altered),
+            (Postgres, "uuid", DeclaredType::Text, "", Impossible),
         ];
         for (dialect, name, kind, value, expected) in cases {
             let fit = StoredType::parse(name, dialect).fit(value.as_bytes(), kind, dialect);
@@ -271,8 +278,8 @@ mod tests {
             ("decimal(6,3)", MONEY, false),
             ("datetime", MILLIS, true),
             ("datetime(3)", MILLIS, false),
-            ("varchar(9)", Kind::Text, true),
-            ("text", Kind::Text, false),
+            ("varchar(9)", DeclaredType::Text, true),
+            ("text", DeclaredType::Text, false),
         ] {
             assert_eq!(
                 StoredType::parse(name, MySql).is_narrower_than(kind),

@@ -1,10 +1,10 @@
 //! A table as a script declares it. Pure.
 
-use crate::{Database, Dialect};
+use crate::{DatabaseUrl, SqlDialect};
 
 /// What a column's text means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum DeclaredType {
     /// Written as `0` or `1`.
     Boolean,
     /// A signed integer.
@@ -40,7 +40,7 @@ pub enum Kind {
     Array,
 }
 
-impl Kind {
+impl DeclaredType {
     pub(crate) fn is_number(self) -> bool {
         matches!(
             self,
@@ -51,30 +51,30 @@ impl Kind {
 
 /// A column as a script declares it.
 #[derive(Debug, Clone)]
-pub struct Column {
+pub struct ColumnDefinition {
     /// Its name in the script.
     pub name: String,
     /// What its values are.
-    pub kind: Kind,
+    pub kind: DeclaredType,
 }
 
 /// A table as a script declares it.
 #[derive(Clone)]
-pub struct Table {
+pub struct TableDefinition {
     /// Where it is.
-    pub database: Database,
+    pub database: DatabaseUrl,
     /// `table` or `schema.table`, as the user wrote it.
     pub name: String,
     /// Its columns, or some of them.
-    pub columns: Vec<Column>,
+    pub columns: Vec<ColumnDefinition>,
     /// The indexes of the primary key's columns; empty without one.
     pub key: Vec<usize>,
 }
 
 /// A value for a placeholder; `None` is NULL.
-pub(crate) type Parameter<'a> = (&'a Column, Option<&'a [u8]>);
+pub(crate) type Parameter<'a> = (&'a ColumnDefinition, Option<&'a [u8]>);
 
-impl Table {
+impl TableDefinition {
     pub(crate) fn sql_name(&self) -> String {
         self.database.dialect.qualified(&self.name)
     }
@@ -93,8 +93,8 @@ impl Table {
         let dialect = self.database.dialect;
         let wanted = dialect.quote(stored_name);
         (0..self.columns.len()).find(|index| match dialect {
-            Dialect::Postgres => self.column(*index) == wanted,
-            Dialect::MySql => self.column(*index).to_lowercase() == wanted.to_lowercase(),
+            SqlDialect::Postgres => self.column(*index) == wanted,
+            SqlDialect::MySql => self.column(*index).to_lowercase() == wanted.to_lowercase(),
         })
     }
 
@@ -104,7 +104,7 @@ impl Table {
 
     /// What follows `FROM`. Flink passes the name on to PostgreSQL as it is, so its users put a query there.
     pub(crate) fn relation(&self) -> String {
-        match self.database.dialect == Dialect::Postgres && self.name.starts_with('(') {
+        match self.database.dialect == SqlDialect::Postgres && self.name.starts_with('(') {
             true => self.name.clone(),
             false => self.sql_name(),
         }

@@ -1,6 +1,6 @@
-//! How much a connection is protected, and the certificates for it.
+//! The `sslmode` of a connection, and its certificates.
 
-use crate::{Cause, Error};
+use crate::{Error, JdbcErrorKind};
 use holdfast_runtime::tls::{ServerCheck, client, keystore};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
@@ -19,7 +19,7 @@ pub(crate) enum Mode {
 }
 
 #[derive(Clone)]
-pub(crate) struct Tls {
+pub(crate) struct TlsSettings {
     pub mode: Mode,
     /// The file of trusted certificates; without it those of the machine count.
     pub authorities: Option<String>,
@@ -27,8 +27,11 @@ pub(crate) struct Tls {
     pub identity: Option<(String, String)>,
 }
 
-fn unusable(what: &str, why: impl std::fmt::Display) -> Error {
-    Error::new(Cause::Refused, format!("cannot use {what} for TLS: {why}"))
+fn tls_error(what: &str, why: impl std::fmt::Display) -> Error {
+    Error::new(
+        JdbcErrorKind::Refused,
+        format!("cannot use {what} for TLS: {why}"),
+    )
 }
 
 /// The remedy for a failed handshake, to be appended to its error.
@@ -49,7 +52,7 @@ pub(crate) fn advice(error: &rustls::Error) -> &'static str {
 }
 
 pub(crate) fn read(path: &str) -> Result<Vec<u8>, Error> {
-    keystore::read(path).map_err(|e| unusable(path, e))
+    keystore::read(path).map_err(|e| tls_error(path, e))
 }
 
 fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
@@ -58,10 +61,10 @@ fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
         .collect();
     found
         .filter(|found| !found.is_empty())
-        .ok_or_else(|| unusable(path, "it holds no certificates as PEM"))
+        .ok_or_else(|| tls_error(path, "it contains no PEM certificates"))
 }
 
-impl Tls {
+impl TlsSettings {
     /// Runs `read` off the IO pool: the certificate files may be on a slow mount.
     pub(crate) async fn load<T: Send + 'static>(
         &self,
@@ -69,7 +72,7 @@ impl Tls {
     ) -> Result<T, Error> {
         let settings = self.clone();
         let loaded = holdfast_runtime::blocking(move || read(&settings)).await;
-        loaded.map_err(|e| unusable("the certificates", e))?
+        loaded.map_err(|e| tls_error("the certificates", e))?
     }
 
     /// The trusted certificates; none if the mode checks nothing.
@@ -90,7 +93,7 @@ impl Tls {
         let trusted = self.trusted()?;
         let identity = self.identity.as_ref().map(|(chain, key)| identity(chain, key));
         client::config(check, trusted, identity.transpose()?)
-            .map_err(|e| unusable("the protocol versions", e))
+            .map_err(|e| tls_error("the protocol versions", e))
     }
 }
 
@@ -98,13 +101,13 @@ fn identity(chain_path: &str, key_path: &str) -> Result<CertifiedKey, Error> {
     // PostgreSQL's driver wants keys as DER, so its users have them that way.
     let bytes = read(key_path)?;
     let key = PrivateKeyDer::from_pem_slice(&bytes).or_else(|_| PrivateKeyDer::try_from(bytes));
-    let key = key.map_err(|_| unusable(key_path, "it holds no key without a password"))?;
-    let key = ring::sign::any_supported_type(&key).map_err(|e| unusable(key_path, e))?;
+    let key = key.map_err(|_| tls_error(key_path, "it contains no unencrypted private key"))?;
+    let key = ring::sign::any_supported_type(&key).map_err(|e| tls_error(key_path, e))?;
     let identity = CertifiedKey::new(certificates(chain_path)?, key);
     // The other errors are those of a certificate of version 1, which the server may well accept.
     match identity.keys_match() {
         Err(error @ rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) => {
-            Err(unusable(key_path, error))
+            Err(tls_error(key_path, error))
         }
         _ => Ok(identity),
     }

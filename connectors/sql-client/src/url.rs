@@ -2,16 +2,16 @@
 //!
 //! A URL may hold a password, so no message quotes it.
 
-use crate::Dialect;
-use crate::tls::{Mode, Tls};
+use crate::SqlDialect;
+use crate::tls::{Mode, TlsSettings};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Where a database is and how to log in. It has no `Debug`, since it holds the password.
 #[derive(Clone)]
-pub struct Database {
+pub struct DatabaseUrl {
     /// Its kind.
-    pub dialect: Dialect,
+    pub dialect: SqlDialect,
     /// For how long a lost connection is tried again.
     pub reconnect_timeout: Duration,
     /// Tried in this order.
@@ -19,17 +19,59 @@ pub struct Database {
     pub(crate) name: Option<String>,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
-    pub(crate) tls: Tls,
+    pub(crate) tls: TlsSettings,
     pub(crate) connect_timeout: Duration,
     pub(crate) socket_timeout: Option<Duration>,
-    pub(crate) parameters: Parameters,
+    pub(crate) parameters: UrlParameters,
 }
 
-/// What stands behind the `?`, by names in lower case.
-#[derive(Clone)]
-pub(crate) struct Parameters(BTreeMap<String, String>);
+/// What is wrong with a JDBC URL. The text continues a sentence whose subject is the URL, and never quotes a value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JdbcUrlError {
+    /// Another database.
+    #[error(
+        "must begin with jdbc:postgresql:, jdbc:mysql: or jdbc:mariadb:; other databases are not supported"
+    )]
+    UnsupportedScheme,
+    /// The hosts or the database cannot be parsed.
+    #[error("must look like jdbc:{scheme}://host:{port}/database?name=value&name=value")]
+    Malformed {
+        /// The URL's scheme.
+        scheme: String,
+        /// Its default port.
+        port: u16,
+    },
+    /// A parameter has an invalid value.
+    #[error("has an invalid parameter {name}; expected {expected}")]
+    InvalidParameter {
+        /// The parameter.
+        name: String,
+        /// Its valid values.
+        expected: &'static str,
+    },
+    /// A TLS parameter that would have no effect.
+    #[error(
+        "has the parameter {}, which is not supported; TLS takes sslmode and PEM files in sslrootcert, sslcert and sslkey",
+        .0.escape_debug()
+    )]
+    UnsupportedTlsParameter(String),
+    /// A client certificate without its key, or the reverse.
+    #[error("needs both of sslcert and sslkey, or neither")]
+    IncompleteIdentity,
+}
 
-impl Parameters {
+fn invalid_parameter(name: &str, expected: &'static str) -> JdbcUrlError {
+    JdbcUrlError::InvalidParameter {
+        name: name.to_owned(),
+        expected,
+    }
+}
+
+/// What follows the `?`, by names in lower case.
+#[derive(Clone)]
+pub(crate) struct UrlParameters(BTreeMap<String, String>);
+
+impl UrlParameters {
     fn parse(query: &str) -> Self {
         let pairs = query.split('&').map(|pair| {
             // URLs are often copied out of XML files.
@@ -52,26 +94,26 @@ impl Parameters {
         word.is_some_and(|word| words.contains(&word.as_str()))
     }
 
-    fn flag(&self, name: &str) -> Result<Option<bool>, String> {
+    fn flag(&self, name: &str) -> Result<Option<bool>, JdbcUrlError> {
         match self.text(name) {
             None => Ok(None),
             Some(_) if self.is(name, &["", "true", "yes", "1"]) => Ok(Some(true)),
             Some(_) if self.is(name, &["false", "no", "0"]) => Ok(Some(false)),
-            Some(_) => Err(format!("has a parameter {name} that is neither true nor false")),
+            Some(_) => Err(invalid_parameter(name, "true or false")),
         }
     }
 
     /// Zero means no limit to the drivers and the default here.
-    fn timeout(&self, name: &str, dialect: Dialect) -> Result<Option<Duration>, String> {
+    fn timeout(&self, name: &str, dialect: SqlDialect) -> Result<Option<Duration>, JdbcUrlError> {
         let number = self.text(name).unwrap_or("0").parse::<u32>();
-        let number = number.map_err(|_| format!("has a parameter {name} that is no number"))?;
+        let number = number.map_err(|_| invalid_parameter(name, "a number"))?;
         Ok((number > 0).then(|| match dialect {
-            Dialect::Postgres => Duration::from_secs(number.into()),
-            Dialect::MySql => Duration::from_millis(number.into()),
+            SqlDialect::Postgres => Duration::from_secs(number.into()),
+            SqlDialect::MySql => Duration::from_millis(number.into()),
         }))
     }
 
-    fn tls_mode(&self, scheme: &str) -> Result<Mode, String> {
+    fn tls_mode(&self, scheme: &str) -> Result<Mode, JdbcUrlError> {
         const MODES: [(&[&str], Mode); 5] = [
             (&["disable", "disabled", "false"], Mode::Disable),
             (&["allow", "prefer", "preferred"], Mode::Prefer),
@@ -82,8 +124,10 @@ impl Parameters {
         if self.text("sslmode").is_some() {
             let found = MODES.iter().find(|(words, _)| self.is("sslmode", words));
             return found.map(|(_, mode)| *mode).ok_or_else(|| {
-                "has an sslmode that is not one of disable, prefer, require, verify-ca, verify-full"
-                    .to_owned()
+                invalid_parameter(
+                    "sslmode",
+                    "one of disable, prefer, require, verify-ca, verify-full",
+                )
             });
         }
         let on = |name| self.flag(name).map(|flag| flag == Some(true));
@@ -100,8 +144,8 @@ impl Parameters {
         })
     }
 
-    fn tls(&self, scheme: &str) -> Result<Tls, String> {
-        // Drivers pass over parameters that they do not know. A wish for protection must not be lost that way.
+    fn tls(&self, scheme: &str) -> Result<TlsSettings, JdbcUrlError> {
+        // Drivers skip parameters that they do not know. A wish for protection must not be lost that way.
         const KNOWN: [&str; 7] = [
             "ssl",
             "sslmode",
@@ -113,17 +157,14 @@ impl Parameters {
         ];
         for name in self.0.keys().filter(|name| !KNOWN.contains(&name.as_str())) {
             if name.starts_with("ssl") || name.contains("keystore") || name.contains("truststore") {
-                return Err(format!(
-                    "has the parameter {}, which is not supported; TLS takes sslmode and PEM files in sslrootcert, sslcert and sslkey",
-                    name.escape_debug()
-                ));
+                return Err(JdbcUrlError::UnsupportedTlsParameter(name.clone()));
             }
         }
         let path = |name| self.text(name).map(str::to_owned);
         if path("sslcert").is_some() != path("sslkey").is_some() {
-            return Err("needs both of sslcert and sslkey, or neither".to_owned());
+            return Err(JdbcUrlError::IncompleteIdentity);
         }
-        Ok(Tls {
+        Ok(TlsSettings {
             mode: self.tls_mode(scheme)?,
             authorities: path("sslrootcert")
                 .or_else(|| path("serverSslCert"))
@@ -152,29 +193,31 @@ fn host(text: &str, default_port: u16) -> Option<(String, u16)> {
     is_name.then(|| (name.to_owned(), port))
 }
 
-impl Database {
-    /// Reads a URL, with the login that stands beside it.
+impl DatabaseUrl {
+    /// Parses a URL, with the credentials from the table's options.
     ///
     /// # Errors
     /// What is wrong, as the rest of a sentence whose subject is the URL.
-    pub fn parse(url: &str, user: Option<&str>, password: Option<&str>) -> Result<Self, String> {
+    pub fn parse(url: &str, user: Option<&str>, password: Option<&str>) -> Result<Self, JdbcUrlError> {
         let (scheme, rest) = url
             .strip_prefix("jdbc:")
             .and_then(|rest| rest.split_once(':'))
             .unwrap_or_default();
         let (dialect, port) = match scheme {
-            "postgresql" => (Dialect::Postgres, 5432),
-            "mysql" | "mariadb" => (Dialect::MySql, 3306),
-            _ => return Err("must begin with jdbc:postgresql:, jdbc:mysql: or jdbc:mariadb:; other databases are not supported".to_owned()),
+            "postgresql" => (SqlDialect::Postgres, 5432),
+            "mysql" | "mariadb" => (SqlDialect::MySql, 3306),
+            _ => return Err(JdbcUrlError::UnsupportedScheme),
         };
-        let malformed =
-            || format!("must look like jdbc:{scheme}://host:{port}/database?name=value&name=value");
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, name) = match place.split_once("//") {
+        let malformed = || JdbcUrlError::Malformed {
+            scheme: scheme.to_owned(),
+            port,
+        };
+        let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, name) = match address.split_once("//") {
             Some(("" | "loadbalance:" | "sequential:" | "replication:" | "failover:", rest)) => {
                 rest.split_once('/').unwrap_or((rest, ""))
             }
-            None if dialect == Dialect::Postgres => ("", place.trim_start_matches('/')),
+            None if dialect == SqlDialect::Postgres => ("", address.trim_start_matches('/')),
             _ => return Err(malformed()),
         };
         // A login that slipped into the name would be quoted by the server.
@@ -184,12 +227,12 @@ impl Database {
         let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (login_user, login_password) = login.split_once(':').unwrap_or((login, ""));
         let hosts: Option<_> = hosts.split(',').map(|text| host(text.trim(), port)).collect();
-        let parameters = Parameters::parse(query);
+        let parameters = UrlParameters::parse(query);
         let decoded = |text: &str| (!text.is_empty()).then(|| decode(text));
         let choose = |beside: Option<&str>, parameter, before_host| {
             let chosen = match dialect {
-                Dialect::Postgres => parameters.text(parameter).or(beside),
-                Dialect::MySql => beside.or(parameters.text(parameter)),
+                SqlDialect::Postgres => parameters.text(parameter).or(beside),
+                SqlDialect::MySql => beside.or(parameters.text(parameter)),
             };
             chosen.map(str::to_owned).or_else(|| decoded(before_host))
         };
@@ -211,7 +254,7 @@ impl Database {
 }
 
 /// `host:port/database`.
-impl std::fmt::Display for Database {
+impl std::fmt::Display for DatabaseUrl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let hosts = self.hosts.iter().map(|(host, port)| match host.contains(':') {
             true => format!("[{host}]:{port}"),
@@ -234,7 +277,7 @@ mod tests {
 
     #[test]
     fn urls_are_read_as_people_write_them() {
-        for (url, place, mode) in [
+        for (url, address, mode) in [
             ("postgresql:shop", "localhost:5432/shop", Mode::Prefer),
             (
                 "postgresql://a,[::1]:7/my%20db?ssl=true",
@@ -264,21 +307,21 @@ mod tests {
                 Mode::Require,
             ),
         ] {
-            let database = Database::parse(&format!("jdbc:{url}"), None, None).unwrap();
+            let database = DatabaseUrl::parse(&format!("jdbc:{url}"), None, None).unwrap();
             assert_eq!(
                 (database.to_string().as_str(), database.tls.mode),
-                (place, mode),
+                (address, mode),
                 "{url}"
             );
         }
-        let password = |url, beside| Database::parse(url, None, beside).unwrap().password.unwrap();
+        let password = |url, beside| DatabaseUrl::parse(url, None, beside).unwrap().password.unwrap();
         assert_eq!(password("jdbc:postgresql://a/d?password=a%26b", Some("c")), "a&b");
         assert_eq!(password("jdbc:mysql://a/d?password=a", Some("c")), "c");
         assert_eq!(password("jdbc:mysql://u:p%40q@a/d", None), "p@q");
     }
 
     #[test]
-    fn refusals_keep_the_password_to_themselves() {
+    fn errors_do_not_contain_the_password() {
         for (url, reason) in [
             ("jdbc:oracle:thin:u/sesame@a", "other databases"),
             ("jdbc:mysql://u:sesame/x@a/d", "must look like"),
@@ -287,10 +330,10 @@ mod tests {
             ("jdbc:postgresql://a/d?password=sesame&sslmod=require", "sslmod,"),
             (
                 "jdbc:postgresql://a/d?sslmode=require;password=sesame",
-                "not one of",
+                "expected one of",
             ),
         ] {
-            let error = Database::parse(url, None, None).err().unwrap();
+            let error = DatabaseUrl::parse(url, None, None).err().unwrap().to_string();
             assert!(error.contains(reason) && !error.contains("sesame"), "{error}");
         }
     }

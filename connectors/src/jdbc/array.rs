@@ -12,7 +12,7 @@ pub(super) fn quote(out: &mut Vec<u8>, element: &[u8]) {
     out.push(b'"');
 }
 
-/// The elements of the outermost dimension; inner arrays keep their text. `None` if the text is no array.
+/// The elements of the outermost dimension; inner arrays keep their text. `None` if the text is not an array.
 pub(super) fn elements(text: &[u8]) -> Option<Vec<Option<Vec<u8>>>> {
     // An array that does not count from 1 begins like `[0:2]=`.
     let start = if text.starts_with(b"[") {
@@ -45,7 +45,7 @@ pub(super) fn elements(text: &[u8]) -> Option<Vec<Option<Vec<u8>>>> {
     elements.collect()
 }
 
-/// `rest` follows an opening quote and must end with the closing one, which tells an array from a JSON object.
+/// `rest` follows an opening quote and must end with the closing one, which distinguishes an array from a JSON object.
 fn unquote(rest: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = rest.iter();
     let mut element = Vec::new();

@@ -1,9 +1,9 @@
-//! What a subtask remembers of its lookups, by Flink's options. Pure.
+//! The lookup cache of one subtask, with Flink's options. Pure.
 
 use super::table;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::Rows;
+use holdfast_jdbc::TextRows;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl CacheRule {
         Ok(Some(rule))
     }
 
-    fn keeps(&self, entry: &Entry, now_ms: u64) -> bool {
+    fn keeps(&self, entry: &CachedRows, now_ms: u64) -> bool {
         // A clock that was set back forgets early, never late.
         let within = |limit: Option<Duration>, since_ms: u64| {
             limit.is_none_or(|limit| now_ms >= since_ms && Duration::from_millis(now_ms - since_ms) < limit)
@@ -64,20 +64,20 @@ impl CacheRule {
     }
 }
 
-struct Entry {
-    rows: Arc<Rows>,
+struct CachedRows {
+    rows: Arc<TextRows>,
     written_ms: u64,
     used_ms: u64,
-    /// Its place in [`Cache::by_use`].
-    turn: u64,
+    /// Its index in [`Cache::by_use`].
+    access_order: u64,
 }
 
 /// The rows of keys. The key that was not used for longest goes first.
 pub(super) struct Cache {
     rule: CacheRule,
-    entries: HashMap<Arc<[u8]>, Entry>,
+    entries: HashMap<Arc<[u8]>, CachedRows>,
     by_use: BTreeMap<u64, Arc<[u8]>>,
-    turn: u64,
+    access_order: u64,
     bytes: usize,
 }
 
@@ -87,37 +87,37 @@ impl Cache {
             rule,
             entries: HashMap::new(),
             by_use: BTreeMap::new(),
-            turn: 0,
+            access_order: 0,
             bytes: 0,
         }
     }
 
-    pub(super) fn get(&mut self, key: &[u8], now_ms: u64) -> Option<Arc<Rows>> {
+    pub(super) fn get(&mut self, key: &[u8], now_ms: u64) -> Option<Arc<TextRows>> {
         let entry = self.entries.get_mut(key)?;
         if !self.rule.keeps(entry, now_ms) {
             self.remove(key);
             return None;
         }
-        self.turn += 1;
-        let key = self.by_use.remove(&entry.turn)?;
-        self.by_use.insert(self.turn, key);
-        (entry.turn, entry.used_ms) = (self.turn, now_ms);
+        self.access_order += 1;
+        let key = self.by_use.remove(&entry.access_order)?;
+        self.by_use.insert(self.access_order, key);
+        (entry.access_order, entry.used_ms) = (self.access_order, now_ms);
         Some(entry.rows.clone())
     }
 
-    pub(super) fn put(&mut self, key: Arc<[u8]>, rows: Arc<Rows>, now_ms: u64) {
+    pub(super) fn put(&mut self, key: Arc<[u8]>, rows: Arc<TextRows>, now_ms: u64) {
         self.remove(&key);
         if rows.count() == 0 && !self.rule.keeps_missing {
             return;
         }
-        self.turn += 1;
+        self.access_order += 1;
         self.bytes += ENTRY_BYTES + key.len() + rows.bytes();
-        self.by_use.insert(self.turn, key.clone());
-        let entry = Entry {
+        self.by_use.insert(self.access_order, key.clone());
+        let entry = CachedRows {
             rows,
             written_ms: now_ms,
             used_ms: now_ms,
-            turn: self.turn,
+            access_order: self.access_order,
         };
         self.entries.insert(key, entry);
         while let Some(oldest) = self.by_use.values().next().cloned() {
@@ -132,7 +132,7 @@ impl Cache {
 
     fn remove(&mut self, key: &[u8]) {
         if let Some(entry) = self.entries.remove(key) {
-            self.by_use.remove(&entry.turn);
+            self.by_use.remove(&entry.access_order);
             self.bytes -= ENTRY_BYTES + key.len() + entry.rows.bytes();
         }
     }
@@ -159,7 +159,7 @@ mod tests {
             if cache.get(&[key], second * 1000).is_some() {
                 return char::from(key.to_ascii_uppercase());
             }
-            let mut rows = Rows::new(1);
+            let mut rows = TextRows::new(1);
             if key != b'x' {
                 rows.push(None);
             }

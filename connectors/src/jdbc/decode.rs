@@ -1,4 +1,5 @@
-//! The text that databases write, as columns. A column of any type is read if its text is a value of the declared one. Pure.
+//! Parses the text that databases return into columns. A column of any database type is read if its text is valid for the
+//! declared type. Pure.
 
 use super::array;
 use arrow::array::{
@@ -10,34 +11,57 @@ use arrow::datatypes::{DataType, TimeUnit};
 use holdfast_dataflow::text::decimal::parse_decimal;
 use holdfast_dataflow::text::time::{self, Separator};
 use holdfast_formats::sql_name;
-use holdfast_jdbc::Dialect;
+use holdfast_jdbc::SqlDialect;
 use std::str::FromStr;
 use std::sync::Arc;
 
 /// How much of a value an error quotes.
 const QUOTED_BYTES_MAX: usize = 60;
 
-struct Texts<'a> {
+/// Why the rows of a database do not fit the declared table.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JdbcDecodeError {
+    #[error("invalid {sql_type} value {text:?}; {advice}")]
+    InvalidValue {
+        text: String,
+        sql_type: String,
+        advice: &'static str,
+    },
+    #[error("type {0} is not supported")]
+    UnsupportedType(DataType),
+    #[error("column '{0}' contains NULL, but is declared NOT NULL or PRIMARY KEY")]
+    UnexpectedNull(String),
+    #[error("column '{column}': {source}")]
+    Column { column: String, source: Box<Self> },
+    #[error(transparent)]
+    Arrow(#[from] arrow::error::ArrowError),
+}
+
+struct TextValues<'a> {
     values: &'a [Option<&'a [u8]>],
     data_type: &'a DataType,
 }
 
-impl<'a> Texts<'a> {
-    fn parse<T>(&self, parse: impl Fn(&'a [u8]) -> Option<T>) -> Result<Vec<Option<T>>, String> {
-        let one = |text| parse(text).ok_or_else(|| self.refusal(text));
+impl<'a> TextValues<'a> {
+    fn parse<T>(&self, parse: impl Fn(&'a [u8]) -> Option<T>) -> Result<Vec<Option<T>>, JdbcDecodeError> {
+        let one = |text| parse(text).ok_or_else(|| self.invalid_value(text));
         self.values
             .iter()
             .map(|value| value.map(one).transpose())
             .collect()
     }
 
-    fn refusal(&self, text: &[u8]) -> String {
+    fn invalid_value(&self, text: &[u8]) -> JdbcDecodeError {
         let advice = match text.starts_with(b"0000-00-00") {
             true => "add zeroDateTimeBehavior=convertToNull to the URL",
             false => "declare a type that holds it",
         };
         let quoted = String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)]);
-        format!("{quoted:?} is no {}; {advice}", sql_name(self.data_type))
+        JdbcDecodeError::InvalidValue {
+            text: quoted.into_owned(),
+            sql_type: sql_name(self.data_type),
+            advice,
+        }
     }
 }
 
@@ -45,9 +69,9 @@ impl<'a> Texts<'a> {
 pub(super) fn column(
     values: &[Option<&[u8]>],
     data_type: &DataType,
-    dialect: Dialect,
-) -> Result<ArrayRef, String> {
-    let texts = Texts { values, data_type };
+    dialect: SqlDialect,
+) -> Result<ArrayRef, JdbcDecodeError> {
+    let texts = TextValues { values, data_type };
     Ok(match data_type {
         DataType::Boolean => Arc::new(BooleanArray::from(texts.parse(boolean)?)),
         DataType::Int8 => Arc::new(Int8Array::from(texts.parse(integer::<i8>)?)),
@@ -61,7 +85,7 @@ pub(super) fn column(
             Arc::new(Decimal128Array::from(numbers).with_data_type(data_type.clone()))
         }
         DataType::Utf8 => Arc::new(StringArray::from(texts.parse(|text| str::from_utf8(text).ok())?)),
-        DataType::Binary if dialect == Dialect::MySql => Arc::new(BinaryArray::from(values.to_vec())),
+        DataType::Binary if dialect == SqlDialect::MySql => Arc::new(BinaryArray::from(values.to_vec())),
         DataType::Binary => Arc::new(BinaryArray::from_iter(texts.parse(bytea)?)),
         DataType::Date32 => Arc::new(Date32Array::from(texts.parse(date)?)),
         DataType::Time32(TimeUnit::Millisecond) => {
@@ -69,7 +93,7 @@ pub(super) fn column(
         }
         DataType::Timestamp(unit, _) => {
             let stamps = Int64Array::from(texts.parse(|text| timestamp(text, *unit))?);
-            arrow::compute::cast(&stamps, data_type).map_err(|e| e.to_string())?
+            arrow::compute::cast(&stamps, data_type)?
         }
         DataType::List(field) => {
             let lists = texts.parse(array::elements)?;
@@ -78,12 +102,9 @@ pub(super) fn column(
             let offsets =
                 OffsetBuffer::from_lengths(lists.iter().map(|list| list.as_ref().map_or(0, Vec::len)));
             let valid = lists.iter().map(Option::is_some).collect();
-            Arc::new(
-                ListArray::try_new(field.clone(), offsets, elements, Some(valid))
-                    .map_err(|e| e.to_string())?,
-            )
+            Arc::new(ListArray::try_new(field.clone(), offsets, elements, Some(valid))?)
         }
-        other => return Err(format!("a database has no type for {other}")),
+        other => return Err(JdbcDecodeError::UnsupportedType(other.clone())),
     })
 }
 

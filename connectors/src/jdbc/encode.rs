@@ -8,11 +8,16 @@ use arrow::datatypes::{
     TimestampNanosecondType, TimestampSecondType,
 };
 use holdfast_dataflow::text::time;
-use holdfast_jdbc::Dialect;
+use holdfast_jdbc::SqlDialect;
 use std::io::{self, Write};
 
 /// Appends a value that is not NULL.
-pub(super) fn value(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: Dialect) -> io::Result<()> {
+pub(super) fn value(
+    out: &mut Vec<u8>,
+    column: &dyn Array,
+    row: usize,
+    dialect: SqlDialect,
+) -> io::Result<()> {
     match column.data_type() {
         DataType::Boolean => out.push(b'0' + u8::from(column.as_boolean().value(row))),
         DataType::Int8 => write!(out, "{}", column.as_primitive::<Int8Type>().value(row))?,
@@ -28,7 +33,7 @@ pub(super) fn value(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: 
                 .bytes(),
         ),
         DataType::Utf8 => out.extend_from_slice(column.as_string::<i32>().value(row).as_bytes()),
-        DataType::Binary if dialect == Dialect::MySql => {
+        DataType::Binary if dialect == SqlDialect::MySql => {
             out.extend_from_slice(column.as_binary::<i32>().value(row))
         }
         DataType::Binary => {
@@ -55,7 +60,7 @@ pub(super) fn value(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: 
             time::write_timestamp(out, stamp, *unit, b' ');
         }
         DataType::List(_) => list(out, &column.as_list::<i32>().value(row))?,
-        other => return Err(io::Error::other(format!("a database has no type for {other}"))),
+        other => return Err(io::Error::other(format!("type {other} is not supported"))),
     }
     Ok(())
 }
@@ -70,10 +75,10 @@ fn list(out: &mut Vec<u8>, elements: &dyn Array) -> io::Result<()> {
         if elements.is_null(at) {
             out.extend_from_slice(b"NULL");
         } else if elements.data_type().is_nested() {
-            value(out, elements, at, Dialect::Postgres)?;
+            value(out, elements, at, SqlDialect::Postgres)?;
         } else {
             text.clear();
-            value(&mut text, elements, at, Dialect::Postgres)?;
+            value(&mut text, elements, at, SqlDialect::Postgres)?;
             array::quote(out, &text);
         }
     }

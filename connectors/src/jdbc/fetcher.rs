@@ -1,31 +1,31 @@
 //! The task that reads a subtask's splits from the database, one after the other.
 //!
-//! Rows come in the table's own order, as in Flink: a sort by other columns would make rows late for a watermark. A split
-//! goes on after an interruption by passing over as many rows as were emitted. Their checksum shows whether they are still
-//! the same rows; if not, the split is read anew and the job says so.
+//! Rows come in the table's own order, as in Flink: sorting by other columns would make rows late. After an interruption a
+//! split resumes by skipping the rows that were emitted. Their checksum shows whether they are unchanged; if not, the split
+//! is read again and the job reports a warning.
 
 use super::table::JdbcTable;
 use futures::TryStreamExt;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_jdbc::{Error, Range, Rows, Scanner};
+use holdfast_jdbc::{Error, Range, TableScanner, TextRows};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Long rows end a piece early.
-const PIECE_BYTES_MAX: usize = 4 << 20;
+/// Long rows end a batch early.
+const BATCH_BYTES_MAX: usize = 4 << 20;
 /// New connections for one split; after them the job's restart strategy decides.
 const RETRIES_MAX: u32 = 3;
 
 /// What was emitted of a split.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Position {
+pub(super) struct ScanPosition {
     rows: u64,
     /// The sum of the rows' hashes, which does not depend on their order.
     checksum: u64,
 }
 
-impl Position {
+impl ScanPosition {
     const VERSION: u8 = 1;
 
     pub(super) fn pass(&mut self, row: &[Option<Vec<u8>>]) {
@@ -56,52 +56,52 @@ impl Position {
 }
 
 #[derive(Clone)]
-pub(super) struct Split {
+pub(super) struct ScanSplit {
     pub id: String,
     /// `None` is the whole table.
     pub range: Option<Range>,
-    pub position: Position,
+    pub position: ScanPosition,
     pub finished: bool,
 }
 
-pub(super) enum Arrival {
+pub(super) enum ScanEvent {
     /// Rows of the split with this index, and its position behind each.
-    Rows(usize, Rows, Vec<Position>),
+    Rows(usize, TextRows, Vec<ScanPosition>),
     Finished(usize),
     Failed(Error),
 }
 
-enum Outcome {
+enum ScanOutcome {
     Finished,
     Changed,
 }
 
-pub(super) struct Fetcher {
+pub(super) struct JdbcFetcher {
     pub table: Arc<JdbcTable>,
-    /// The places of the columns that are read.
+    /// The indexes of the columns that are read.
     pub columns: Vec<usize>,
-    pub piece_rows: usize,
-    pub arrivals: mpsc::Sender<Arrival>,
+    pub batch_rows: usize,
+    pub arrivals: mpsc::Sender<ScanEvent>,
     pub context: SourceContext,
 }
 
-impl Fetcher {
-    pub(super) async fn run(self, splits: Vec<Split>) {
+impl JdbcFetcher {
+    pub(super) async fn run(self, splits: Vec<ScanSplit>) {
         if splits.iter().any(|split| !split.finished)
             && let Err(error) = self.read_all(splits).await
         {
-            self.send(Arrival::Failed(error)).await;
+            self.send(ScanEvent::Failed(error)).await;
         }
     }
 
-    async fn send(&self, arrival: Arrival) {
+    async fn send(&self, arrival: ScanEvent) {
         // A reader that is gone ends this task too.
         let _ = self.arrivals.send(arrival).await;
         self.context.wake.wake();
     }
 
-    async fn read_all(&self, splits: Vec<Split>) -> Result<(), Error> {
-        let mut scanner = Scanner::open(&self.table.remote).await?;
+    async fn read_all(&self, splits: Vec<ScanSplit>) -> Result<(), Error> {
+        let mut scanner = TableScanner::open(&self.table.remote).await?;
         for (index, mut split) in splits
             .into_iter()
             .enumerate()
@@ -110,61 +110,61 @@ impl Fetcher {
             let mut retries = 0;
             loop {
                 match self.read(&mut scanner, index, &mut split).await {
-                    Ok(Outcome::Finished) => break,
-                    Ok(Outcome::Changed) => {
+                    Ok(ScanOutcome::Finished) => break,
+                    Ok(ScanOutcome::Changed) => {
                         let what = "rows may be repeated: their table changed while its scan was interrupted";
                         let emitted = std::mem::take(&mut split.position).rows;
                         self.context
-                            .notes
+                            .warnings
                             .report(what, emitted, || format!("{}, {}", self.table, split.id));
                     }
-                    Err(error) if error.cause.is_retriable() && retries < RETRIES_MAX => {
+                    Err(error) if error.kind.is_retriable() && retries < RETRIES_MAX => {
                         retries += 1;
-                        tracing::warn!(table = self.table.remote.name, %error, retries, "reading on with a new connection");
+                        tracing::warn!(table = self.table.remote.name, %error, retries, "resuming the scan on a new connection");
                     }
                     Err(error) => return Err(error),
                 }
                 scanner = scanner.reopen().await?;
             }
-            self.send(Arrival::Finished(index)).await;
+            self.send(ScanEvent::Finished(index)).await;
         }
         Ok(())
     }
 
     async fn read(
         &self,
-        scanner: &mut Scanner<'_>,
+        scanner: &mut TableScanner<'_>,
         index: usize,
-        split: &mut Split,
-    ) -> Result<Outcome, Error> {
+        split: &mut ScanSplit,
+    ) -> Result<ScanOutcome, Error> {
         let mut rows = scanner.scan(&self.columns, split.range.as_ref()).await?;
-        let mut position = Position::default();
+        let mut position = ScanPosition::default();
         while position.rows < split.position.rows
             && let Some(row) = rows.try_next().await?
         {
             position.pass(&row);
         }
         if position != split.position {
-            return Ok(Outcome::Changed);
+            return Ok(ScanOutcome::Changed);
         }
-        let mut piece = Rows::new(self.columns.len());
+        let mut pending = TextRows::new(self.columns.len());
         let mut positions = Vec::new();
         while let Some(row) = rows.try_next().await? {
             position.pass(&row);
             positions.push(position);
             for value in &row {
-                piece.push(value.as_deref());
+                pending.push(value.as_deref());
             }
-            if piece.count() >= self.piece_rows || piece.bytes() >= PIECE_BYTES_MAX {
-                let full = std::mem::replace(&mut piece, Rows::new(self.columns.len()));
-                self.send(Arrival::Rows(index, full, std::mem::take(&mut positions)))
+            if pending.count() >= self.batch_rows || pending.bytes() >= BATCH_BYTES_MAX {
+                let full = std::mem::replace(&mut pending, TextRows::new(self.columns.len()));
+                self.send(ScanEvent::Rows(index, full, std::mem::take(&mut positions)))
                     .await;
                 split.position = position;
             }
         }
-        if piece.count() > 0 {
-            self.send(Arrival::Rows(index, piece, positions)).await;
+        if pending.count() > 0 {
+            self.send(ScanEvent::Rows(index, pending, positions)).await;
         }
-        Ok(Outcome::Finished)
+        Ok(ScanOutcome::Finished)
     }
 }

@@ -5,7 +5,7 @@ use super::table::JdbcTable;
 use crate::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext, Wake};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
-use holdfast_jdbc::{Changes, Error, Reporter, Seat, Warning, Writer};
+use holdfast_jdbc::{ChangeBuffer, Error, Reporter, TableWarning, TableWriter, WriterFence};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
@@ -24,23 +24,23 @@ const MERGING_STRETCH: u32 = 4;
 const MERGED_ONE_IN: u64 = 20;
 const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
 
-pub(super) enum Flush {
-    Rows(Changes),
+pub(super) enum FlushRequest {
+    Rows(ChangeBuffer),
     /// Answered when all rows before it are committed or dead-lettered.
     Barrier(Sender<()>),
 }
 
 /// What the task reports to the slot.
-pub(super) struct Progress {
+pub(super) struct FlushProgress {
     /// Flushes that were sent and are not finished.
-    pub under_way: AtomicUsize,
+    pub in_flight: AtomicUsize,
     pub failure: OnceLock<ConnectorError>,
     pub wake: Wake,
     /// The rows of a flush, if they are bounded by time.
     pub limit: Mutex<Option<BufferLimit>>,
 }
 
-impl Progress {
+impl FlushProgress {
     pub(super) fn failure(&self, table: &JdbcTable) -> ConnectorError {
         self.failure.get().cloned().unwrap_or_else(|| table.ended())
     }
@@ -50,52 +50,52 @@ impl Progress {
     }
 
     fn finish_flush(&self) {
-        self.under_way.fetch_sub(1, Ordering::SeqCst);
+        self.in_flight.fetch_sub(1, Ordering::SeqCst);
         self.wake.wake();
     }
 }
 
-struct NoteReporter<'a> {
+struct WarningReporter<'a> {
     table: &'a JdbcTable,
     context: &'a SinkContext,
 }
 
-impl Reporter for NoteReporter<'_> {
-    fn warn(&self, warning: &Warning) {
-        // All subtasks see the same table, and their notes are added up.
+impl Reporter for WarningReporter<'_> {
+    fn warn(&self, warning: &TableWarning) {
+        // All subtasks see the same table, and their warnings are added up.
         if self.context.subtask == 0 {
             tracing::warn!(table = %self.table, example = warning.example, "{}", warning.what);
             self.count(warning, 1);
         }
     }
 
-    fn count(&self, warning: &Warning, rows: u64) {
+    fn count(&self, warning: &TableWarning, rows: u64) {
         let example = || format!("{}: {}", self.table, warning.example);
-        self.context.notes.report(warning.what, rows, example);
+        self.context.warnings.report(warning.what, rows, example);
     }
 }
 
 /// Runs until the writer is dropped or the attempt has to fail, which it reports in `progress`.
 pub(super) async fn run(
     table: &JdbcTable,
-    seat: Seat,
+    fence: WriterFence,
     retries_max: u32,
     context: &SinkContext,
-    flushes: &mut UnboundedReceiver<Flush>,
-    progress: &Progress,
+    flushes: &mut UnboundedReceiver<FlushRequest>,
+    progress: &FlushProgress,
 ) {
-    let reporter = NoteReporter { table, context };
-    let mut flusher = Flusher {
+    let reporter = WarningReporter { table, context };
+    let mut flusher = JdbcFlusher {
         table,
         context,
         flushes,
         progress,
-        writer: Writer::new(&table.remote, seat, context.parallelism, retries_max, &reporter),
-        pending: Changes::new(table.remote.columns.len()),
+        writer: TableWriter::new(&table.remote, fence, context.parallelism, retries_max, &reporter),
+        pending: ChangeBuffer::new(table.remote.columns.len()),
         next: 0,
         first_ordinal: 0,
         barriers: VecDeque::new(),
-        held: None,
+        blocked_at: None,
         wait: None,
     };
     // The failure is set before the barriers are dropped, whose receivers then read it.
@@ -105,34 +105,34 @@ pub(super) async fn run(
     }
 }
 
-struct Flusher<'a> {
+struct JdbcFlusher<'a> {
     table: &'a JdbcTable,
     context: &'a SinkContext,
-    flushes: &'a mut UnboundedReceiver<Flush>,
-    progress: &'a Progress,
-    writer: Writer<'a>,
-    pending: Changes,
+    flushes: &'a mut UnboundedReceiver<FlushRequest>,
+    progress: &'a FlushProgress,
+    writer: TableWriter<'a>,
+    pending: ChangeBuffer,
     /// The index in `pending` of the first row that is neither committed nor dead-lettered.
     next: usize,
     /// How many rows the sink was given before those of `pending`.
     first_ordinal: u64,
     /// Each with the number of rows before it.
     barriers: VecDeque<(u64, Sender<()>)>,
-    /// The ordinal at which writing stands still.
-    held: Option<u64>,
-    wait: Option<Wait>,
+    /// The ordinal of the row on which the sink is blocked.
+    blocked_at: Option<u64>,
+    wait: Option<SuccessorWait>,
 }
 
 /// One wait for later changes. It counts for all rows that were pending when it began, so that many rejected rows do not
-/// each take their turn.
+/// each wait again.
 #[derive(Clone, Copy)]
-struct Wait {
+struct SuccessorWait {
     /// The time that writing takes does not count.
     left: Duration,
     ordinals_end: u64,
 }
 
-impl Flusher<'_> {
+impl JdbcFlusher<'_> {
     async fn write_all(&mut self) -> Result<(), ConnectorError> {
         while let Err(error) = self.writer.open().await {
             self.reject(&error, RecordOrigin::Table).await?;
@@ -159,10 +159,10 @@ impl Flusher<'_> {
         row_bytes * self.remaining() >= PENDING_BYTES_MAX
     }
 
-    fn accept(&mut self, flush: Flush) {
+    fn accept(&mut self, flush: FlushRequest) {
         let mut changes = match flush {
-            Flush::Rows(changes) => changes,
-            Flush::Barrier(passed) => {
+            FlushRequest::Rows(changes) => changes,
+            FlushRequest::Barrier(passed) => {
                 return self
                     .barriers
                     .push_back((self.ordinal() + self.remaining() as u64, passed));
@@ -172,7 +172,7 @@ impl Flusher<'_> {
             return self.pending.extend(&changes, 0);
         }
         if self.remaining() > 0 {
-            let mut joined = Changes::new(self.table.remote.columns.len());
+            let mut joined = ChangeBuffer::new(self.table.remote.columns.len());
             joined.extend(&self.pending, self.next);
             joined.extend(&changes, 0);
             changes = joined;
@@ -187,12 +187,12 @@ impl Flusher<'_> {
             let Err(error) = self.write_some().await else {
                 return Ok(());
             };
-            if error.cause.depends_on_other_rows()
+            if error.kind.depends_on_other_rows()
                 && (self.skip_superseded(&error) || self.wait_for_successors().await)
             {
                 continue;
             }
-            let origin = match error.cause.is_of_row() {
+            let origin = match error.kind.is_of_row() {
                 true => RecordOrigin::Row(self.ordinal()),
                 false => RecordOrigin::Table,
             };
@@ -230,7 +230,7 @@ impl Flusher<'_> {
     async fn write_some(&mut self) -> Result<(), Error> {
         let written = self.write_timed().await;
         let ordinal = self.ordinal();
-        if self.held.is_some_and(|held| held < ordinal) {
+        if self.blocked_at.is_some_and(|blocked_at| blocked_at < ordinal) {
             self.resume();
         }
         while self.barriers.front().is_some_and(|(rows, _)| *rows <= ordinal) {
@@ -251,7 +251,7 @@ impl Flusher<'_> {
             let what =
                 "changes skipped because they conflict with another row and a later change replaces them";
             self.context
-                .notes
+                .warnings
                 .report(what, 1, || self.table.failed(error).to_string());
             self.next += 1;
         }
@@ -264,7 +264,7 @@ impl Flusher<'_> {
         let before = self.remaining();
         let ordinal = self.ordinal();
         let current = self.wait.filter(|wait| ordinal < wait.ordinals_end);
-        let mut wait = current.unwrap_or(Wait {
+        let mut wait = current.unwrap_or(SuccessorWait {
             left: SUCCESSOR_TIMEOUT,
             ordinals_end: ordinal + before as u64,
         });
@@ -272,7 +272,7 @@ impl Flusher<'_> {
             return false;
         }
         let deadline = Instant::now() + wait.left;
-        // The slot flushes only while nothing is under way.
+        // The slot flushes only while nothing is in flight.
         self.progress.finish_flush();
         // Each try goes through the pending rows, so there is one for each doubling.
         while self.remaining() < 2 * before
@@ -282,23 +282,23 @@ impl Flusher<'_> {
             self.accept(flush);
             self.progress.finish_flush();
         }
-        self.progress.under_way.fetch_add(1, Ordering::SeqCst);
+        self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
         wait.left = deadline.saturating_duration_since(Instant::now());
         self.wait = Some(wait);
         true
     }
 
     fn resume(&mut self) {
-        if self.held.take().is_some() {
+        if self.blocked_at.take().is_some() {
             self.context.rejections.resume();
             self.progress.wake.wake();
         }
     }
 
-    /// Returns when writing may go on: after the dead-lettered row, or with another try of the held one.
+    /// Returns when writing may continue: after the dead-lettered row, or with another try of the held one.
     async fn reject(&mut self, error: &Error, origin: RecordOrigin) -> Result<(), ConnectorError> {
         let failure = self.table.failed(error);
-        if !error.cause.is_permanent() {
+        if !error.kind.is_permanent() {
             return Err(failure);
         }
         let row =
@@ -324,7 +324,7 @@ impl Flusher<'_> {
                 self.resume();
             }
             RejectionAction::Block => {
-                self.held = Some(self.ordinal());
+                self.blocked_at = Some(self.ordinal());
                 self.wait = None;
                 sleep(BLOCKED_RETRY_INTERVAL).await;
                 // The fix may be a changed table or a setting that only new connections see.

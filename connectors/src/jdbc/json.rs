@@ -4,11 +4,11 @@ use super::table::JdbcTable;
 use super::{array, decode};
 use arrow::datatypes::DataType;
 use base64::Engine;
-use holdfast_jdbc::{Dialect, Rows};
+use holdfast_jdbc::{SqlDialect, TextRows};
 use serde_json::Value;
 
 /// An object with the table's columns in their order.
-pub(super) fn row(table: &JdbcTable, rows: &Rows, row: usize) -> String {
+pub(super) fn row(table: &JdbcTable, rows: &TextRows, row: usize) -> String {
     let dialect = table.remote.database.dialect;
     let members = table
         .schema
@@ -23,7 +23,7 @@ pub(super) fn row(table: &JdbcTable, rows: &Rows, row: usize) -> String {
 }
 
 /// From the text that [`super::encode`] made.
-fn value(bytes: Option<&[u8]>, data_type: &DataType, dialect: Dialect) -> String {
+fn value(bytes: Option<&[u8]>, data_type: &DataType, dialect: SqlDialect) -> String {
     let Some(bytes) = bytes else {
         return "null".to_owned();
     };
@@ -38,7 +38,9 @@ fn value(bytes: Option<&[u8]>, data_type: &DataType, dialect: Dialect) -> String
             "-inf" => string("-Infinity"),
             finite => finite.to_owned(),
         },
-        DataType::Binary if dialect == Dialect::Postgres => base64(&decode::bytea(bytes).unwrap_or_default()),
+        DataType::Binary if dialect == SqlDialect::Postgres => {
+            base64(&decode::bytea(bytes).unwrap_or_default())
+        }
         DataType::Binary => base64(bytes),
         DataType::Timestamp(_, Some(_)) => string(&format!("{text}Z")),
         DataType::List(field) => {

@@ -1,5 +1,5 @@
-//! Lookups: the slot's thread finds a batch's different keys and looks into the cache, and a task asks the database for the
-//! others.
+//! Lookup joins: the slot thread deduplicates a batch's keys and checks the cache, and a task queries the database for the
+//! misses.
 
 use super::cache::{Cache, CacheRule};
 use super::source::JdbcSource;
@@ -8,7 +8,7 @@ use arrow::array::{Array, ArrayRef};
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupContext, LookupResult};
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{Dialect, Error, Finder, Rows};
+use holdfast_jdbc::{Error, LookupClient, SqlDialect, TextRows};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -32,7 +32,7 @@ impl LookupOptions {
 }
 
 /// Appends a value of a key. Equal values have the same text.
-fn key_text(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: Dialect) -> std::io::Result<()> {
+fn key_text(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: SqlDialect) -> std::io::Result<()> {
     let start = out.len();
     encode::value(out, column, row, dialect)?;
     if column.data_type().is_floating() && &out[start..] == b"-0.0" {
@@ -43,11 +43,11 @@ fn key_text(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: Dialect)
 
 /// A batch whose keys are being looked up.
 #[derive(Default)]
-struct Question {
+struct LookupRequest {
     /// Of each row the number of its key; `None` if that has a NULL.
     numbers: Vec<Option<usize>>,
     /// The rows of each different key, as far as they are known.
-    known: Vec<Option<Arc<Rows>>>,
+    known: Vec<Option<Arc<TextRows>>>,
     /// The keys that the database is asked for, with their numbers.
     missing: Vec<(usize, Arc<[u8]>)>,
 }
@@ -56,10 +56,10 @@ pub(super) struct JdbcLookup {
     source: JdbcSource,
     cache: Option<Cache>,
     clock: SharedClock,
-    question: Option<Question>,
+    request: Option<LookupRequest>,
     /// One question at a time bounds both.
-    keys: mpsc::UnboundedSender<Rows>,
-    answers: mpsc::UnboundedReceiver<Result<Vec<Rows>, Error>>,
+    keys: mpsc::UnboundedSender<TextRows>,
+    answers: mpsc::UnboundedReceiver<Result<Vec<TextRows>, Error>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -70,46 +70,47 @@ impl JdbcLookup {
         key: &[usize],
         context: LookupContext,
     ) -> Self {
-        let (keys, mut asked) = mpsc::unbounded_channel();
+        let (keys, mut requested) = mpsc::unbounded_channel();
         let (answer, answers) = mpsc::unbounded_channel();
         let (table, columns, key) = (source.table.clone(), source.columns.clone(), key.to_vec());
         let task = holdfast_runtime::io_pool::spawn_owned(move || async move {
-            let tell = |result| {
+            let reply = |result| {
                 // A subtask that is gone ends this task too.
                 let _ = answer.send(result);
                 context.wake.wake();
             };
             let dialect = table.remote.database.dialect;
-            let respell = |column: usize, stored: &[u8]| {
+            let normalize_key = |column: usize, stored: &[u8]| {
                 let value =
                     decode::column(&[Some(stored)], table.schema.field(column).data_type(), dialect).ok()?;
                 let mut text = Vec::new();
                 key_text(&mut text, &value, 0, dialect).ok().map(|()| text)
             };
             let work = async {
-                let mut finder =
-                    Finder::open(&table.remote, &key, &columns, &respell, options.retries_max).await?;
-                while let Some(keys) = asked.recv().await {
-                    tell(Ok(finder.find(&keys).await?));
+                let mut client =
+                    LookupClient::open(&table.remote, &key, &columns, &normalize_key, options.retries_max)
+                        .await?;
+                while let Some(keys) = requested.recv().await {
+                    reply(Ok(client.find(&keys).await?));
                 }
                 Ok(())
             };
-            work.await.unwrap_or_else(|error| tell(Err(error)));
+            work.await.unwrap_or_else(|error| reply(Err(error)));
         });
         Self {
             source,
             cache: options.cache.map(Cache::new),
             clock: context.clock,
-            question: None,
+            request: None,
             keys,
             answers,
             _task: task,
         }
     }
 
-    fn found(&self, question: &Question) -> Result<LookupResult, ConnectorError> {
-        let (mut all, mut ranges) = (Rows::new(self.source.columns.len()), Vec::new());
-        for rows in question.known.iter().flatten() {
+    fn found(&self, request: &LookupRequest) -> Result<LookupResult, ConnectorError> {
+        let (mut all, mut ranges) = (TextRows::new(self.source.columns.len()), Vec::new());
+        for rows in request.known.iter().flatten() {
             let first = all.count();
             (0..rows.count())
                 .flat_map(|row| rows.row(row))
@@ -119,7 +120,7 @@ impl JdbcLookup {
         let range = |number: &Option<usize>| number.map_or(0..0, |number| ranges[number].clone());
         Ok(LookupResult {
             rows: self.source.batch(&all)?,
-            ranges: question.numbers.iter().map(range).collect(),
+            ranges: request.numbers.iter().map(range).collect(),
         })
     }
 }
@@ -127,13 +128,13 @@ impl JdbcLookup {
 impl Lookup for JdbcLookup {
     fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
         let (table, now_ms) = (&self.source.table, self.clock.now_ms());
-        let (mut question, mut asked) = (Question::default(), Rows::new(keys.len()));
+        let (mut request, mut requested) = (LookupRequest::default(), TextRows::new(keys.len()));
         let mut numbers: HashMap<Arc<[u8]>, usize> = HashMap::new();
-        // A key is its values' texts, and behind them where each stands.
+        // A key is the texts of its values, followed by their offsets.
         let (mut key, mut texts) = (Vec::new(), Vec::new());
         for row in 0..keys.first().map_or(0, |column| column.len()) {
             if keys.iter().any(|column| column.is_null(row)) {
-                question.numbers.push(None);
+                request.numbers.push(None);
                 continue;
             }
             key.clear();
@@ -146,23 +147,25 @@ impl Lookup for JdbcLookup {
             }
             key.extend(texts.iter().skip(1).flat_map(|text| text.start.to_le_bytes()));
             let number = numbers.get(key.as_slice()).copied().unwrap_or_else(|| {
-                let (number, key) = (question.known.len(), Arc::<[u8]>::from(key.as_slice()));
+                let (number, key) = (request.known.len(), Arc::<[u8]>::from(key.as_slice()));
                 let cached = self.cache.as_mut().and_then(|cache| cache.get(&key, now_ms));
                 if cached.is_none() {
-                    texts.iter().for_each(|text| asked.push(Some(&key[text.clone()])));
-                    question.missing.push((number, key.clone()));
+                    texts
+                        .iter()
+                        .for_each(|text| requested.push(Some(&key[text.clone()])));
+                    request.missing.push((number, key.clone()));
                 }
-                question.known.push(cached);
+                request.known.push(cached);
                 numbers.insert(key, number);
                 number
             });
-            question.numbers.push(Some(number));
+            request.numbers.push(Some(number));
         }
-        if !question.missing.is_empty() {
+        if !request.missing.is_empty() {
             // A task that has ended has left its reason among the answers.
-            let _ = self.keys.send(asked);
+            let _ = self.keys.send(requested);
         }
-        self.question = Some(question);
+        self.request = Some(request);
         Ok(())
     }
 
@@ -172,18 +175,18 @@ impl Lookup for JdbcLookup {
             Err(TryRecvError::Empty) => Vec::new(),
             Err(TryRecvError::Disconnected) => return Err(self.source.table.ended()),
         };
-        let is_answered = |question: &mut Question| question.missing.len() == answer.len();
-        let Some(mut question) = self.question.take_if(is_answered) else {
+        let is_answered = |request: &mut LookupRequest| request.missing.len() == answer.len();
+        let Some(mut request) = self.request.take_if(is_answered) else {
             return Ok(None);
         };
         let now_ms = self.clock.now_ms();
-        for ((number, key), rows) in question.missing.drain(..).zip(answer) {
+        for ((number, key), rows) in request.missing.drain(..).zip(answer) {
             let rows = Arc::new(rows);
             if let Some(cache) = &mut self.cache {
                 cache.put(key, rows.clone(), now_ms);
             }
-            question.known[number] = Some(rows);
+            request.known[number] = Some(rows);
         }
-        self.found(&question).map(Some)
+        self.found(&request).map(Some)
     }
 }

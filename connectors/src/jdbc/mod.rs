@@ -1,5 +1,5 @@
-//! `jdbc`: tables of PostgreSQL and MySQL/MariaDB. A slot thread converts values and never waits for a server: each
-//! subtask has a task with a connection, on threads that all such tables of the process share.
+//! The `jdbc` connector: tables of PostgreSQL, MySQL and MariaDB. A slot thread converts values and never waits for a server:
+//! each subtask has a task with a connection on the IO pool.
 
 mod array;
 mod cache;

@@ -1,8 +1,8 @@
-//! The sink: gathers rows on the slot's thread, and hands them to a task that writes them. A checkpoint waits until the
-//! database has committed all rows before its barrier, so there is nothing to commit afterwards.
+//! The sink: buffers rows on the slot thread and hands them to a task that writes them. A checkpoint waits until the database
+//! has committed all rows before its barrier, so there is nothing to commit afterwards.
 
 use super::encode;
-use super::flusher::{self, Flush, Progress};
+use super::flusher::{self, FlushProgress, FlushRequest};
 use super::table::{self, JdbcTable, KEYS};
 use crate::buffer_limit::BufferLimit;
 use arrow::record_batch::RecordBatch;
@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{Changes, Seat};
+use holdfast_jdbc::{ChangeBuffer, WriterFence};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -61,24 +61,32 @@ impl Sink for JdbcSink {
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         let name = format!("{} {} {}", context.job, context.uid, context.subtask);
-        let seat = Seat {
+        let fence = WriterFence {
             id: xxhash_rust::xxh3::xxh3_64(name.as_bytes()),
             attempt: context.attempt.0,
         };
-        let progress = Arc::new(Progress {
-            under_way: AtomicUsize::new(0),
+        let progress = Arc::new(FlushProgress {
+            in_flight: AtomicUsize::new(0),
             failure: OnceLock::new(),
             wake: context.wake.clone(),
             limit: Mutex::default(),
         });
         let (flushes, mut waiting) = mpsc::unbounded_channel();
-        let (sink, told) = (self.clone(), progress.clone());
+        let (sink, task_progress) = (self.clone(), progress.clone());
         let task = holdfast_runtime::io_pool::spawn_owned(move || async move {
-            flusher::run(&sink.table, seat, sink.retries_max, &context, &mut waiting, &told).await;
+            flusher::run(
+                &sink.table,
+                fence,
+                sink.retries_max,
+                &context,
+                &mut waiting,
+                &task_progress,
+            )
+            .await;
         });
         Ok(Box::new(JdbcWriter {
             sink: self.clone(),
-            buffer: Changes::new(self.table.remote.columns.len()),
+            buffer: ChangeBuffer::new(self.table.remote.columns.len()),
             waiting_since_ms: None,
             flushes,
             progress,
@@ -109,27 +117,27 @@ impl Sink for JdbcSink {
 
 struct JdbcWriter {
     sink: JdbcSink,
-    buffer: Changes,
+    buffer: ChangeBuffer,
     waiting_since_ms: Option<u64>,
-    /// `turn` bounds it.
-    flushes: mpsc::UnboundedSender<Flush>,
-    progress: Arc<Progress>,
+    /// `access_order` bounds it.
+    flushes: mpsc::UnboundedSender<FlushRequest>,
+    progress: Arc<FlushProgress>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl JdbcWriter {
-    fn send(&self, flush: Flush) -> Result<(), ConnectorError> {
-        self.progress.under_way.fetch_add(1, Ordering::SeqCst);
+    fn send(&self, flush: FlushRequest) -> Result<(), ConnectorError> {
+        self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
         self.flushes
             .send(flush)
             .map_err(|_| self.progress.failure(&self.sink.table))
     }
 
     fn flush(&mut self) -> Result<(), ConnectorError> {
-        let empty = Changes::new(self.sink.table.remote.columns.len());
+        let empty = ChangeBuffer::new(self.sink.table.remote.columns.len());
         let changes = std::mem::replace(&mut self.buffer, empty);
         self.waiting_since_ms = None;
-        self.send(Flush::Rows(changes))
+        self.send(FlushRequest::Rows(changes))
     }
 
     fn gather(&mut self, rows: &RecordBatch, deletes: impl Fn(usize) -> bool) -> Result<(), ConnectorError> {
@@ -170,7 +178,7 @@ impl SinkWriter for JdbcWriter {
         let is_full =
             rows >= limit.unwrap_or(self.sink.rows_max()) || self.buffer.rows.bytes() >= BUFFER_BYTES_MAX;
         // While the database works on one flush the next one grows, so a slow database gets fewer statements.
-        match self.progress.under_way.load(Ordering::SeqCst) {
+        match self.progress.in_flight.load(Ordering::SeqCst) {
             0 => {}
             1 if !is_full => return Ok(Readiness::Ready(None)),
             _ => return Ok(Readiness::Full),
@@ -194,7 +202,7 @@ impl SinkWriter for JdbcWriter {
         if self.sink.changelog() == Changelog::Append {
             let table = &self.sink.table;
             return Err(ConnectorError::Definition(format!(
-                "{table} needs a PRIMARY KEY to take updates"
+                "{table} needs a PRIMARY KEY to accept updates"
             )));
         }
         self.gather(rows, |row| {
@@ -205,7 +213,7 @@ impl SinkWriter for JdbcWriter {
     fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         self.flush()?;
         let (barrier, passed) = std::sync::mpsc::channel();
-        self.send(Flush::Barrier(barrier))?;
+        self.send(FlushRequest::Barrier(barrier))?;
         let (table, progress) = (self.sink.table.clone(), self.progress.clone());
         // The wait ends: each step of the task has a deadline, and a task that ends drops the barrier.
         Ok(Box::new(move || {

@@ -1,7 +1,7 @@
-//! The source: divides a table into splits, and turns what the fetcher brings into batches on the slot's thread.
+//! The source: divides a table into splits, and converts the fetched rows into batches on the slot thread.
 
-use super::decode;
-use super::fetcher::{Arrival, Fetcher, Position, Split};
+use super::decode::{self, JdbcDecodeError};
+use super::fetcher::{JdbcFetcher, ScanEvent, ScanPosition, ScanSplit};
 use super::lookup::{JdbcLookup, LookupOptions};
 use super::table::{self, JdbcTable, KEYS};
 use arrow::array::new_null_array;
@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{Range, Rows};
+use holdfast_jdbc::{Range, TextRows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,15 +25,15 @@ const PARTITIONS_MAX: i64 = 100_000;
 /// Pieces that wait for the reader.
 const ARRIVALS_MAX: usize = 2;
 /// The reader is woken when something arrives; this is for a fetcher that has died.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(crate) struct JdbcSource {
     pub(super) table: Arc<JdbcTable>,
-    /// The places of the columns that are read, ascending.
+    /// The indexes of the columns that are read, ascending.
     pub(super) columns: Vec<usize>,
     partitions: Arc<[Option<Range>]>,
-    piece_rows: usize,
+    batch_rows: usize,
     /// They matter only to a lookup join.
     lookup: Result<LookupOptions, ConnectorError>,
 }
@@ -46,41 +46,41 @@ impl JdbcSource {
         Ok(Self {
             table: Arc::new(JdbcTable::new(spec, &options)?),
             columns: (0..spec.schema.fields().len())
-                .filter(|place| !spec.unread.contains(place))
+                .filter(|index| !spec.unread.contains(index))
                 .collect(),
             partitions: partitions(&options)?.into(),
-            piece_rows: table::rows(&options, "scan.fetch-size", 0)?
+            batch_rows: table::rows(&options, "scan.fetch-size", 0)?
                 .map_or(BATCH_ROWS, |rows| rows.min(BATCH_ROWS)),
             lookup: LookupOptions::new(&options),
         })
     }
 
     /// Rows of the columns that are read, as the table's.
-    pub(super) fn batch(&self, rows: &Rows) -> Result<RecordBatch, ConnectorError> {
+    pub(super) fn batch(&self, rows: &TextRows) -> Result<RecordBatch, ConnectorError> {
         self.decode(rows)
             .map_err(|reason| ConnectorError::Data(format!("{}: {reason}", self.table)))
     }
 
-    fn decode(&self, rows: &Rows) -> Result<RecordBatch, String> {
+    fn decode(&self, rows: &TextRows) -> Result<RecordBatch, JdbcDecodeError> {
         let mut arrays = Vec::new();
-        for (place, field) in self.table.schema.fields().iter().enumerate() {
-            let Ok(fetched) = self.columns.binary_search(&place) else {
+        for (index, field) in self.table.schema.fields().iter().enumerate() {
+            let Ok(fetched) = self.columns.binary_search(&index) else {
                 arrays.push(new_null_array(field.data_type(), rows.count()));
                 continue;
             };
             let values: Vec<_> = (0..rows.count()).map(|row| rows.value(row, fetched)).collect();
             if !field.is_nullable() && values.contains(&None) {
-                return Err(format!(
-                    "column '{}' holds a NULL, but is declared NOT NULL or PRIMARY KEY",
-                    field.name()
-                ));
+                return Err(JdbcDecodeError::UnexpectedNull(field.name().clone()));
             }
             let array = decode::column(&values, field.data_type(), self.table.remote.database.dialect);
-            arrays.push(array.map_err(|reason| format!("column '{}': {reason}", field.name()))?);
+            arrays.push(array.map_err(|error| JdbcDecodeError::Column {
+                column: field.name().clone(),
+                source: Box::new(error),
+            })?);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(rows.count()));
         RecordBatch::try_new_with_options(self.table.schema.clone(), arrays, &options)
-            .map_err(|e| e.to_string())
+            .map_err(JdbcDecodeError::Arrow)
     }
 }
 
@@ -89,7 +89,7 @@ fn partitions(options: &Options<'_>) -> Result<Vec<Option<Range>>, ConnectorErro
     if keys.iter().all(|key| options.text(key).is_none()) {
         return Ok(vec![None]);
     }
-    let required = |key| options.required(key, "the four options scan.partition.* go together");
+    let required = |key| options.required(key, "the four options scan.partition.* must be set together");
     let number = |key| {
         required(key)
             .and_then(|_| table::integer(options, key))
@@ -108,7 +108,7 @@ fn partitions(options: &Options<'_>) -> Result<Vec<Option<Range>>, ConnectorErro
         .collect())
 }
 
-/// Each range ends where the next begins, so that no fraction lies between two.
+/// Each range ends where the next begins, so that no fractional value falls between two.
 pub(super) fn ranges(column: &str, lower: i64, upper: i64, count: i64) -> impl Iterator<Item = Range> {
     let values = i128::from(upper) - i128::from(lower) + 1;
     let count = values.min(count.into());
@@ -160,16 +160,16 @@ impl Source for JdbcSource {
         {
             let id = format!("partition {number}");
             let state = restored.get(&id);
-            let position = state.map_or(Some(Position::default()), |state| {
-                Position::decode(&state.position)
+            let position = state.map_or(Some(ScanPosition::default()), |state| {
+                ScanPosition::decode(&state.position)
             });
             let unknown = || {
                 ConnectorError::Conflict(format!(
-                    "{}: the position of {id} is of a newer version",
+                    "{}: the position of {id} was written by a newer version",
                     self.table
                 ))
             };
-            splits.push(Split {
+            splits.push(ScanSplit {
                 position: position.ok_or_else(unknown)?,
                 finished: state.is_some_and(|state| state.finished),
                 range: range.clone(),
@@ -177,10 +177,10 @@ impl Source for JdbcSource {
             });
         }
         let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
-        let fetcher = Fetcher {
+        let fetcher = JdbcFetcher {
             table: self.table.clone(),
             columns: self.columns.clone(),
-            piece_rows: self.piece_rows,
+            batch_rows: self.batch_rows,
             arrivals: sender,
             context,
         };
@@ -188,7 +188,7 @@ impl Source for JdbcSource {
             source: self.clone(),
             splits: splits.clone(),
             arrivals,
-            piece: None,
+            pending: None,
             _fetcher: holdfast_runtime::io_pool::spawn_owned(move || fetcher.run(splits)),
         }))
     }
@@ -196,58 +196,58 @@ impl Source for JdbcSource {
 
 struct JdbcReader {
     source: JdbcSource,
-    splits: Vec<Split>,
-    arrivals: mpsc::Receiver<Arrival>,
-    piece: Option<Piece>,
+    splits: Vec<ScanSplit>,
+    arrivals: mpsc::Receiver<ScanEvent>,
+    pending: Option<PendingRows>,
     _fetcher: AbortOnDropHandle<()>,
 }
 
 /// Rows that have arrived, of which a poll may want only some.
-struct Piece {
+struct PendingRows {
     split: usize,
     rows: RecordBatch,
     /// The split's position behind each row.
-    positions: Vec<Position>,
+    positions: Vec<ScanPosition>,
     emitted: usize,
 }
 
 impl JdbcReader {
-    fn emit(&mut self, mut piece: Piece, max_rows: usize) -> SourcePoll {
-        let count = max_rows.max(1).min(piece.rows.num_rows() - piece.emitted);
+    fn emit(&mut self, mut pending: PendingRows, max_rows: usize) -> SourcePoll {
+        let count = max_rows.max(1).min(pending.rows.num_rows() - pending.emitted);
         let batch = SourceBatch {
-            split: piece.split,
-            rows: piece.rows.slice(piece.emitted, count),
+            split: pending.split,
+            rows: pending.rows.slice(pending.emitted, count),
         };
-        piece.emitted += count;
-        self.splits[piece.split].position = piece.positions[piece.emitted - 1];
-        self.piece = (piece.emitted < piece.rows.num_rows()).then_some(piece);
+        pending.emitted += count;
+        self.splits[pending.split].position = pending.positions[pending.emitted - 1];
+        self.pending = (pending.emitted < pending.rows.num_rows()).then_some(pending);
         SourcePoll::Batch(batch)
     }
 }
 
 impl SourceReader for JdbcReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        if let Some(piece) = self.piece.take() {
-            return Ok(self.emit(piece, max_rows));
+        if let Some(pending) = self.pending.take() {
+            return Ok(self.emit(pending, max_rows));
         }
         let table = &self.source.table;
         match self.arrivals.try_recv() {
-            Ok(Arrival::Rows(split, rows, positions)) => {
-                let piece = Piece {
+            Ok(ScanEvent::Rows(split, rows, positions)) => {
+                let pending = PendingRows {
                     split,
                     rows: self.source.batch(&rows)?,
                     positions,
                     emitted: 0,
                 };
-                Ok(self.emit(piece, max_rows))
+                Ok(self.emit(pending, max_rows))
             }
-            Ok(Arrival::Finished(split)) => {
+            Ok(ScanEvent::Finished(split)) => {
                 self.splits[split].finished = true;
                 Ok(SourcePoll::SplitFinished(split))
             }
-            Ok(Arrival::Failed(error)) => Err(table.failed(&error)),
+            Ok(ScanEvent::Failed(error)) => Err(table.failed(&error)),
             Err(_) if self.splits.iter().rev().all(|split| split.finished) => Ok(SourcePoll::End),
-            Err(TryRecvError::Empty) => Ok(SourcePoll::Pending(LOOK_AGAIN)),
+            Err(TryRecvError::Empty) => Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL)),
             Err(TryRecvError::Disconnected) => Err(table.ended()),
         }
     }
@@ -264,7 +264,7 @@ impl SourceReader for JdbcReader {
             .collect()
     }
 
-    /// A split that waits for the server or for its turn is not idle: its rows would come late.
+    /// A split that waits for the server or for an earlier split is not idle: its rows would be late.
     fn idle_time(&self, _split: usize) -> Option<Duration> {
         Some(Duration::ZERO)
     }

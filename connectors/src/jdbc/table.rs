@@ -4,7 +4,7 @@ use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{Column, Database, Dialect, Kind, Table};
+use holdfast_jdbc::{ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition};
 use std::time::Duration;
 
 /// One table can be read, written and looked up, so each side takes all options.
@@ -41,15 +41,15 @@ pub(super) struct JdbcTable {
     /// Its name in the script.
     name: String,
     pub schema: SchemaRef,
-    pub remote: Table,
+    pub remote: TableDefinition,
 }
 
 impl JdbcTable {
     pub(super) fn new(spec: &TableSpec, options: &Options<'_>) -> Result<Self, ConnectorError> {
         let url = options.required("url", "like jdbc:postgresql://localhost:5432/shop")?;
         // Not `Options::wrong`, which quotes the value: a URL may hold a password.
-        let mut database =
-            Database::parse(url, options.text("username"), options.text("password")).map_err(|reason| {
+        let mut database = DatabaseUrl::parse(url, options.text("username"), options.text("password"))
+            .map_err(|reason| {
                 ConnectorError::Definition(format!("table '{}': option 'url' {reason}", spec.name))
             })?;
         let key = "connection.max-retry-timeout";
@@ -58,21 +58,22 @@ impl JdbcTable {
             return Err(options.invalid(key, "must be at least 1 s"));
         }
         let mut columns = Vec::new();
-        for (place, field) in spec.schema.fields().iter().enumerate() {
+        for (index, field) in spec.schema.fields().iter().enumerate() {
             let name = field.name().clone();
-            if spec.metadata.contains_key(&place) {
+            if spec.metadata.contains_key(&index) {
                 return Err(options.invalid_column(&name, "is METADATA, and connector 'jdbc' has none"));
             }
             let Some(kind) = kind(field.data_type(), database.dialect) else {
-                let reason = "has a type that connector 'jdbc' does not take: it has no ROW or MAP, and ARRAY only with PostgreSQL";
+                let reason = "has a type that connector 'jdbc' does not support: ROW and MAP are not supported, and ARRAY only \
+                     with PostgreSQL";
                 return Err(options.invalid_column(&name, reason));
             };
-            columns.push(Column { name, kind });
+            columns.push(ColumnDefinition { name, kind });
         }
         Ok(Self {
             name: spec.name.clone(),
             schema: spec.schema.clone(),
-            remote: Table {
+            remote: TableDefinition {
                 database,
                 name: options
                     .required("table-name", "the table in the database")?
@@ -85,7 +86,7 @@ impl JdbcTable {
 
     pub(super) fn failed(&self, error: &holdfast_jdbc::Error) -> ConnectorError {
         let text = format!("{self}: {error}");
-        match error.cause.is_permanent() {
+        match error.kind.is_permanent() {
             true => ConnectorError::Data(text),
             false => ConnectorError::Io(text),
         }
@@ -93,7 +94,7 @@ impl JdbcTable {
 
     /// For a task that is gone without saying why.
     pub(super) fn ended(&self) -> ConnectorError {
-        ConnectorError::Io(format!("{self}: the task that talks to the database has ended"))
+        ConnectorError::Io(format!("{self}: the database task ended unexpectedly"))
     }
 }
 
@@ -107,23 +108,23 @@ impl std::fmt::Display for JdbcTable {
     }
 }
 
-fn kind(data_type: &DataType, dialect: Dialect) -> Option<Kind> {
+fn kind(data_type: &DataType, dialect: SqlDialect) -> Option<DeclaredType> {
     Some(match data_type {
-        DataType::Boolean => Kind::Boolean,
-        DataType::Int8 => Kind::Integer { bits: 8 },
-        DataType::Int16 => Kind::Integer { bits: 16 },
-        DataType::Int32 => Kind::Integer { bits: 32 },
-        DataType::Int64 => Kind::Integer { bits: 64 },
-        DataType::Float32 => Kind::Float,
-        DataType::Float64 => Kind::Double,
-        DataType::Decimal128(precision, scale) => Kind::Decimal {
+        DataType::Boolean => DeclaredType::Boolean,
+        DataType::Int8 => DeclaredType::Integer { bits: 8 },
+        DataType::Int16 => DeclaredType::Integer { bits: 16 },
+        DataType::Int32 => DeclaredType::Integer { bits: 32 },
+        DataType::Int64 => DeclaredType::Integer { bits: 64 },
+        DataType::Float32 => DeclaredType::Float,
+        DataType::Float64 => DeclaredType::Double,
+        DataType::Decimal128(precision, scale) => DeclaredType::Decimal {
             precision: *precision,
             scale: scale.unsigned_abs(),
         },
-        DataType::Utf8 => Kind::Text,
-        DataType::Binary => Kind::Bytes,
-        DataType::Date32 | DataType::Time32(TimeUnit::Millisecond) => Kind::DateOrTime,
-        DataType::Timestamp(unit, zone) => Kind::Timestamp {
+        DataType::Utf8 => DeclaredType::Text,
+        DataType::Binary => DeclaredType::Bytes,
+        DataType::Date32 | DataType::Time32(TimeUnit::Millisecond) => DeclaredType::DateOrTime,
+        DataType::Timestamp(unit, zone) => DeclaredType::Timestamp {
             digits: match unit {
                 TimeUnit::Second => 0,
                 TimeUnit::Millisecond => 3,
@@ -132,8 +133,8 @@ fn kind(data_type: &DataType, dialect: Dialect) -> Option<Kind> {
             },
             is_instant: zone.is_some(),
         },
-        DataType::List(element) if dialect == Dialect::Postgres => {
-            kind(element.data_type(), dialect).map(|_| Kind::Array)?
+        DataType::List(element) if dialect == SqlDialect::Postgres => {
+            kind(element.data_type(), dialect).map(|_| DeclaredType::Array)?
         }
         _ => return None,
     })
@@ -147,5 +148,5 @@ pub(super) fn rows(options: &Options<'_>, key: &str, default: i64) -> Result<Opt
 
 pub(super) fn integer(options: &Options<'_>, key: &str) -> Result<Option<i64>, ConnectorError> {
     let number = options.text(key).map(|text| text.trim().parse()).transpose();
-    number.map_err(|_| options.invalid(key, "is no whole number"))
+    number.map_err(|_| options.invalid(key, "is not an integer"))
 }

@@ -1,13 +1,13 @@
-//! What needs no server. The stories `jdbc_…` of the end-to-end suite have real ones.
+//! What needs no server. The tests `jdbc_…` of the end-to-end suite have real ones.
 #![allow(clippy::unwrap_used)]
 
-use super::fetcher::Position;
+use super::fetcher::ScanPosition;
 use super::{JdbcSink, JdbcSource, decode, encode, source, table};
 use crate::testing::test_table;
 use arrow::array::{Array, ListBuilder, StringBuilder};
 use arrow::datatypes::DataType;
 use holdfast_dataflow::nested;
-use holdfast_jdbc::Dialect::Postgres;
+use holdfast_jdbc::SqlDialect::Postgres;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use proptest::{collection::vec, option};
@@ -57,20 +57,21 @@ fn values_that_do_not_fit_are_refused() {
         (r#"{"a": "b"}"#, nested::array(DataType::Utf8)),
     ] {
         let error = decode::column(&[Some(text.as_bytes())], &data_type, Postgres).unwrap_err();
-        assert!(error.starts_with(&format!("{text:?} is no ")), "{error}");
+        let message = error.to_string();
+        assert!(message.contains(&format!(" value {text:?}; ")), "{message}");
     }
 }
 
 #[test]
-fn positions_read_back_and_tell_null_from_empty() {
+fn positions_round_trip_and_distinguish_null_from_empty() {
     let [null, empty] = [None, Some(Vec::new())].map(|value| {
-        let mut position = Position::default();
+        let mut position = ScanPosition::default();
         position.pass(&[value]);
         position
     });
     assert_ne!(null, empty);
-    assert_eq!(Position::decode(&null.encode()), Some(null));
-    assert_eq!(Position::decode(&[2; 17]), None);
+    assert_eq!(ScanPosition::decode(&null.encode()), Some(null));
+    assert_eq!(ScanPosition::decode(&[2; 17]), None);
 }
 
 #[test]
@@ -91,7 +92,7 @@ fn wrong_definitions_are_named() {
             ("scan.partition.column", "c"),
             "needs the option 'scan.partition.num'",
         ),
-        (("sink.buffer-flush.max-rows", "many"), "is no whole number"),
+        (("sink.buffer-flush.max-rows", "many"), "is not an integer"),
         (("connection.max-retry-timeout", "5ms"), "at least 1 s"),
     ] {
         let error = refusal(option, DataType::Int32);

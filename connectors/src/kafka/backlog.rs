@@ -1,4 +1,4 @@
-//! The bytes of records that brokers have not acknowledged, and when they are too many. Pure: the caller tells the time.
+//! Tracks unacknowledged bytes, and decides when the writer is backpressured. Pure: the caller supplies the time.
 
 use crate::buffer_limit::BufferLimit;
 use std::time::Duration;
@@ -9,7 +9,7 @@ const BYTES_MIN: usize = 16 << 10;
 /// The first limit. It doubles with each round trip.
 const BYTES_AT_START: usize = 256 << 10;
 
-/// See the module.
+/// The unacknowledged bytes of one writer.
 #[derive(Default)]
 pub(super) struct Backlog {
     bytes: usize,
@@ -18,11 +18,11 @@ pub(super) struct Backlog {
     /// A lower limit, by what the brokers take in a target time.
     limit: Option<BufferLimit>,
     is_full: bool,
-    timing: Option<Timing>,
+    timing: Option<Measurement>,
 }
 
-/// The measurement that is under way.
-enum Timing {
+/// The measurement that is in flight.
+enum Measurement {
     /// Until a full backlog is acknowledged.
     Write {
         since: Instant,
@@ -50,7 +50,7 @@ impl Backlog {
         ));
     }
 
-    /// Whether the writer waits for room.
+    /// Whether the writer is backpressured.
     pub(super) fn is_full(&self) -> bool {
         self.is_full
     }
@@ -65,12 +65,12 @@ impl Backlog {
 
     pub(super) fn add(&mut self, bytes: usize, now: Instant) {
         if self.bytes == 0 && bytes > 0 && self.wants_probe() {
-            self.timing = Some(Timing::Probe { since: now });
+            self.timing = Some(Measurement::Probe { since: now });
         }
         self.bytes += bytes;
         self.is_full |= self.bytes >= self.limit_bytes();
         if self.is_full && self.timing.is_none() && !self.wants_probe() {
-            self.timing = Some(Timing::Write {
+            self.timing = Some(Measurement::Write {
                 since: now,
                 bytes: self.bytes,
                 left: self.bytes,
@@ -82,12 +82,14 @@ impl Backlog {
     pub(super) fn remove(&mut self, acknowledged: usize, now: Instant) -> bool {
         self.bytes -= acknowledged;
         match (self.timing.take(), &mut self.limit) {
-            (Some(Timing::Write { since, bytes, left }), _) if left > acknowledged => {
+            (Some(Measurement::Write { since, bytes, left }), _) if left > acknowledged => {
                 let left = left - acknowledged;
-                self.timing = Some(Timing::Write { since, bytes, left });
+                self.timing = Some(Measurement::Write { since, bytes, left });
             }
-            (Some(Timing::Write { since, bytes, .. }), Some(limit)) => limit.on_write(bytes, now - since),
-            (Some(Timing::Probe { since }), Some(limit)) => limit.on_probe(now - since),
+            (Some(Measurement::Write { since, bytes, .. }), Some(limit)) => {
+                limit.on_write(bytes, now - since)
+            }
+            (Some(Measurement::Probe { since }), Some(limit)) => limit.on_probe(now - since),
             _ => {}
         }
         // A writer that is woken for each batch would only fall asleep again.

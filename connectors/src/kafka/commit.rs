@@ -1,15 +1,16 @@
-//! Ends transactions from any process: commits those of a complete checkpoint, and aborts those of attempts that are over.
+//! Ends transactions from any process: commits those of a complete checkpoint, and aborts those of earlier attempts.
 //!
-//! Each transaction carries a *mark*: its checkpoint's number, stored in a group that has the transaction's id for a
-//! name. The mark becomes visible with the rows, so it tells a committed transaction from a lost one when the coordinator
-//! answers "fenced" for both.
+//! Each transaction carries a *mark*: its checkpoint id, stored in a consumer group that is named after the transactional id.
+//! The mark becomes visible with the rows, so it distinguishes a committed transaction from an aborted one when the
+//! transaction coordinator answers "fenced" for both.
 
-use super::names::{JobPrefix, with_successors};
-use super::threads::wait;
+use super::errors::wait;
+use super::transactional_ids::{JobPrefix, with_successors};
 use futures::stream::{self, StreamExt};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::connector::{Committable, ConnectorError};
-use holdfast_kafka::{Cluster, Error, Identity, ResponseError, Settings};
+use holdfast_kafka::{ClientSettings, Error, KafkaCluster, ProducerIdentity, ResponseError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,21 +19,22 @@ use tokio::time::{Instant, sleep};
 
 const VERSION: u32 = 1;
 /// For one transaction, and for all. The leader waits 30 s and then asks another worker, which may reach the brokers.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const DEADLINE: Duration = Duration::from_secs(25);
 /// Transactions that are ended at the same time, each on a connection.
-const AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 /// How often, and how far apart, Kafka must call a transaction lost: a broker that has not heard yet that another one
 /// coordinates now answers from what it knew before.
-const VERDICTS: (u32, Duration) = (8, Duration::from_millis(400));
-/// Connections for commits are kept for so long. Then stores are read anew, and those of ended jobs go.
+const LOSS_CONFIRMATIONS: u32 = 8;
+const LOSS_CONFIRMATION_DELAY: Duration = Duration::from_millis(400);
+/// Connections for commits are kept for so long. Then stores are read again, and those of ended jobs go.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 /// The first and the longest pause between two searches for zombies' transactions.
-const SWEEP_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+const SWEEP_BACKOFF: Backoff = Backoff::from_millis(1_000, 10_000);
 
-/// A transaction that waits for its checkpoint. Whoever has this can end it.
+/// A transaction that waits for its checkpoint. Any process can commit it from this record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Prepared {
+pub(super) struct PreparedTransaction {
     v: u32,
     transaction: String,
     producer: i64,
@@ -42,13 +44,18 @@ pub(super) struct Prepared {
     checkpoint: u64,
 }
 
-impl Prepared {
-    pub(super) fn new(transaction: &str, who: Identity, is_marked: bool, checkpoint: CheckpointId) -> Self {
+impl PreparedTransaction {
+    pub(super) fn new(
+        transaction: &str,
+        producer_identity: ProducerIdentity,
+        is_marked: bool,
+        checkpoint: CheckpointId,
+    ) -> Self {
         Self {
             v: VERSION,
             transaction: transaction.to_owned(),
-            producer: who.id,
-            epoch: who.epoch,
+            producer: producer_identity.id,
+            epoch: producer_identity.epoch,
             group: is_marked.then(|| transaction.to_owned()),
             checkpoint: checkpoint.0,
         }
@@ -59,8 +66,9 @@ impl Prepared {
     }
 
     pub(super) fn committable(&self, subtask: u32) -> Result<Committable, ConnectorError> {
-        let data = serde_json::to_vec(self)
-            .map_err(|e| ConnectorError::Conflict(format!("cannot record a transaction: {e}")))?;
+        let data = serde_json::to_vec(self).map_err(|e| {
+            ConnectorError::Conflict(format!("failed to encode the committable of a transaction: {e}"))
+        })?;
         Ok(Committable {
             checkpoint: self.checkpoint(),
             subtask,
@@ -71,7 +79,7 @@ impl Prepared {
     fn read(committable: &Committable) -> Result<Self, ConnectorError> {
         let reason = match serde_json::from_slice::<Self>(&committable.data) {
             Ok(prepared) if prepared.v == VERSION => return Ok(prepared),
-            Ok(other) => format!("it has version {}, this build knows {VERSION}", other.v),
+            Ok(other) => format!("it has version {}, this build supports {VERSION}", other.v),
             Err(error) => error.to_string(),
         };
         Err(ConnectorError::Conflict(format!(
@@ -80,7 +88,7 @@ impl Prepared {
     }
 
     /// `false` if Kafka has aborted it.
-    async fn commit(&self, cluster: &Cluster) -> Result<bool, Error> {
+    async fn commit(&self, cluster: &KafkaCluster) -> Result<bool, Error> {
         use ResponseError as Code;
         let over = [
             Code::ProducerFenced,
@@ -89,12 +97,12 @@ impl Prepared {
             Code::InvalidProducerIdMapping,
             Code::UnknownProducerId,
         ];
-        let who = Identity {
+        let producer_identity = ProducerIdentity {
             id: self.producer,
             epoch: self.epoch,
         };
-        for _ in 0..VERDICTS.0 {
-            match cluster.end(&self.transaction, who, true).await {
+        for _ in 0..LOSS_CONFIRMATIONS {
+            match cluster.end(&self.transaction, producer_identity, true).await {
                 Err(error) if error.code().is_some_and(|code| over.contains(&code)) => {}
                 other => return other.map(|()| true),
             }
@@ -104,28 +112,28 @@ impl Prepared {
             {
                 return Ok(true);
             }
-            sleep(VERDICTS.1).await;
+            sleep(LOSS_CONFIRMATION_DELAY).await;
         }
         Ok(false)
     }
 }
 
-async fn mark(cluster: &Cluster, group: &str) -> Result<Option<CheckpointId>, Error> {
+async fn mark(cluster: &KafkaCluster, group: &str) -> Result<Option<CheckpointId>, Error> {
     Ok(cluster
         .greatest_mark(group)
         .await?
         .map(|offset| CheckpointId(offset.cast_unsigned())))
 }
 
-/// The process's connections for commits: a sink is built anew for each, and a login takes longer than the commit.
-fn kept(settings: &Arc<Settings>) -> Cluster {
-    static KEPT: Mutex<Vec<(Instant, Cluster)>> = Mutex::new(Vec::new());
+/// The process's connections for commits: a sink is built again for each, and a login takes longer than the commit.
+fn kept(settings: &Arc<ClientSettings>) -> KafkaCluster {
+    static KEPT: Mutex<Vec<(Instant, KafkaCluster)>> = Mutex::new(Vec::new());
     let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
     kept.retain(|(since, _)| since.elapsed() < KEPT_FOR);
     if let Some((_, cluster)) = kept.iter().find(|(_, cluster)| *cluster.settings() == **settings) {
         return cluster.clone();
     }
-    let cluster = Cluster::new(settings.clone(), PATIENCE);
+    let cluster = KafkaCluster::new(settings.clone(), RETRY_TIMEOUT);
     kept.push((Instant::now(), cluster.clone()));
     cluster
 }
@@ -134,22 +142,22 @@ fn kept(settings: &Arc<Settings>) -> Cluster {
 async fn all<T>(
     calls: impl Iterator<Item = impl Future<Output = Result<T, Error>>>,
 ) -> Result<Vec<T>, Error> {
-    let results: Vec<_> = stream::iter(calls).buffered(AT_ONCE).collect().await;
+    let results: Vec<_> = stream::iter(calls).buffered(CONCURRENT_REQUESTS).collect().await;
     results.into_iter().collect()
 }
 
 /// Commits all that can be committed; a lost transaction is a conflict.
 pub(super) fn commit(
-    settings: &Arc<Settings>,
+    settings: &Arc<ClientSettings>,
     committables: &[Committable],
     timeout: Duration,
 ) -> Result<(), ConnectorError> {
     let prepared = committables
         .iter()
-        .map(Prepared::read)
+        .map(PreparedTransaction::read)
         .collect::<Result<Vec<_>, _>>()?;
     let cluster = kept(settings);
-    let lost: Vec<Prepared> = wait(DEADLINE, move || async move {
+    let lost: Vec<PreparedTransaction> = wait(DEADLINE, move || async move {
         let committed = all(prepared.iter().map(|one| one.commit(&cluster))).await?;
         Ok(prepared
             .into_iter()
@@ -157,7 +165,7 @@ pub(super) fn commit(
             .filter_map(|(one, committed)| (!committed).then_some(one))
             .collect())
     })?;
-    let Some(Prepared {
+    let Some(PreparedTransaction {
         transaction,
         checkpoint,
         ..
@@ -177,7 +185,7 @@ pub(super) fn commit(
 }
 
 /// Aborts what attempts before `attempt` have open. What their checkpoints list is committed by then.
-async fn abort_older(cluster: &Cluster, job: &JobPrefix, attempt: AttemptId) -> Result<(), Error> {
+async fn abort_older(cluster: &KafkaCluster, job: &JobPrefix, attempt: AttemptId) -> Result<(), Error> {
     let (open, complete) = cluster.transactions(true).await;
     let older = open
         .iter()
@@ -190,7 +198,7 @@ async fn abort_older(cluster: &Cluster, job: &JobPrefix, attempt: AttemptId) -> 
 /// between two transactions opens no other. Brokers before 3.0 do not list transactions: there the ids are found by their
 /// marks' groups, and fencing them is what aborts.
 async fn newest_commit(
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     job: &JobPrefix,
     attempt: AttemptId,
     lists_transactions: bool,
@@ -226,7 +234,7 @@ async fn newest_commit(
 
 /// See [`holdfast_dataflow::connector::Sink::recover`].
 pub(super) fn recover(
-    settings: &Arc<Settings>,
+    settings: &Arc<ClientSettings>,
     job: JobPrefix,
     attempt: AttemptId,
     restored: Option<CheckpointId>,
@@ -242,21 +250,22 @@ pub(super) fn recover(
     match newest.filter(|_| newest > restored) {
         None => Ok(()),
         Some(newest) => Err(ConnectorError::Conflict(format!(
-            "Kafka has the rows of checkpoint {newest}, which cannot be restored, and cannot take them back: going on from an \
-             earlier one would write them twice. Submit the job again with 'scan.startup.mode' = 'group-offsets'"
+            "Kafka has the rows of checkpoint {newest}, which cannot be restored, and they cannot be retracted: \
+             restoring an earlier checkpoint would write them twice. Submit the job again with 'scan.startup.mode' \
+             = 'group-offsets'"
         ))),
     }
 }
 
 /// Runs beside an attempt. A zombie may open a transaction after the recovery and die, and readers of committed rows would wait
 /// for that one until it times out.
-pub(super) async fn sweep(settings: Arc<Settings>, job: JobPrefix, attempt: AttemptId) {
-    let mut pause = SWEEP_PAUSES.0;
+pub(super) async fn sweep(settings: Arc<ClientSettings>, job: JobPrefix, attempt: AttemptId) {
+    let mut sweeps = 0u32;
     loop {
-        sleep(pause).await;
-        pause = (pause * 2).min(SWEEP_PAUSES.1);
+        sleep(SWEEP_BACKOFF.delay(sweeps)).await;
+        sweeps = sweeps.saturating_add(1);
         if let Err(error) = abort_older(&kept(&settings), &job, attempt).await {
-            tracing::debug!(%error, "transactions of earlier attempts were not searched for");
+            tracing::debug!(%error, "failed to search for transactions of earlier attempts; retrying");
         }
     }
 }
@@ -272,13 +281,14 @@ mod tests {
     #[test]
     fn released_committables_open_and_are_still_written() {
         let name = "fix-be1bc4106bec3f98c2235dfd50c5849d-7-sink-8c5736da9370-2-0";
-        let prepared = Prepared::new(name, Identity { id: 2, epoch: 0 }, true, CheckpointId(1));
+        let prepared =
+            PreparedTransaction::new(name, ProducerIdentity { id: 2, epoch: 0 }, true, CheckpointId(1));
         let released = Committable {
             checkpoint: CheckpointId(1),
             subtask: 2,
             data: RELEASED.into(),
         };
-        assert_eq!(Prepared::read(&released).unwrap(), prepared);
+        assert_eq!(PreparedTransaction::read(&released).unwrap(), prepared);
         assert_eq!(prepared.committable(2).unwrap(), released);
     }
 }

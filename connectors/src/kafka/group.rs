@@ -1,9 +1,9 @@
 //! Commits positions to the table's consumer group, from which another job can continue.
 
-use super::position::{Place, Position};
-use super::threads;
+use super::errors;
+use super::position::{PartitionPosition, TopicPartition};
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
-use holdfast_kafka::{Cluster, Committed, Error, Settings};
+use holdfast_kafka::{ClientSettings, CommittedOffset, Error, KafkaCluster};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +14,16 @@ const DEADLINE: Duration = Duration::from_secs(25);
 
 /// Leaves out the positions in topics that were deleted: in a recreated topic they would skip records.
 pub(super) async fn commit(
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     group: &str,
-    positions: &[(Place, Position)],
+    positions: &[(TopicPartition, PartitionPosition)],
 ) -> Result<(), Error> {
-    let mut by_topic: BTreeMap<String, Vec<(i32, Position)>> = BTreeMap::new();
-    for (place, position) in positions {
+    let mut by_topic: BTreeMap<String, Vec<(i32, PartitionPosition)>> = BTreeMap::new();
+    for (topic_partition, position) in positions {
         by_topic
-            .entry(place.topic.clone())
+            .entry(topic_partition.topic.clone())
             .or_default()
-            .push((place.partition, *position));
+            .push((topic_partition.partition, *position));
     }
     if by_topic.is_empty() {
         return Ok(());
@@ -31,7 +31,7 @@ pub(super) async fn commit(
     let names: Vec<String> = by_topic.keys().cloned().collect();
     let mut result = Ok(());
     for topic in cluster
-        .patiently(async || cluster.topics(Some(&names), false).await)
+        .with_retries(async || cluster.topics(Some(&names), false).await)
         .await?
     {
         let mut offsets = BTreeMap::new();
@@ -41,7 +41,7 @@ pub(super) async fn commit(
                 .zip(topic.id)
                 .is_none_or(|(read, current)| read == current);
             if is_same_topic && (partition as usize) < topic.partitions.len() {
-                let committed = Committed {
+                let committed = CommittedOffset {
                     offset: position.next,
                     leader_epoch: position.epoch,
                     topic_id: position.topic_id,
@@ -58,18 +58,18 @@ pub(super) async fn commit(
 
 /// See [`holdfast_dataflow::connector::Source::commit_offsets`].
 pub(super) fn commit_last(
-    settings: &Arc<Settings>,
+    settings: &Arc<ClientSettings>,
     group: &str,
     splits: &[SplitState],
 ) -> Result<(), ConnectorError> {
-    let positions = Position::of_splits(splits)?;
-    let cluster = Cluster::new(settings.clone(), REQUEST_TIMEOUT);
+    let positions = PartitionPosition::of_splits(splits)?;
+    let cluster = KafkaCluster::new(settings.clone(), REQUEST_TIMEOUT);
     let group = group.to_owned();
-    let committed = threads::wait(DEADLINE, move || async move {
+    let committed = errors::wait(DEADLINE, move || async move {
         Ok(commit(&cluster, &group, &positions).await)
     })?;
     // A missing right, or a group that has members, must not keep the job from ending.
-    committed.map_err(|error| match error.is_passing() {
+    committed.map_err(|error| match error.is_retriable() {
         true => ConnectorError::Io(error.to_string()),
         false => ConnectorError::Conflict(error.to_string()),
     })

@@ -8,7 +8,7 @@ use arrow::util::display::FormatOptions;
 use holdfast_dataflow::nested;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Metadata {
+pub(super) enum KafkaMetadata {
     Topic,
     Partition,
     Headers,
@@ -20,43 +20,50 @@ pub(super) enum Metadata {
 }
 
 /// Name, meaning, type in SQL, and whether it can be written.
-const ALL: [(&str, Metadata, &str, bool); 8] = [
-    ("topic", Metadata::Topic, "STRING", true),
-    ("partition", Metadata::Partition, "INT", false),
-    ("headers", Metadata::Headers, "MAP<STRING, BYTES>", true),
+const ALL: [(&str, KafkaMetadata, &str, bool); 8] = [
+    ("topic", KafkaMetadata::Topic, "STRING", true),
+    ("partition", KafkaMetadata::Partition, "INT", false),
+    ("headers", KafkaMetadata::Headers, "MAP<STRING, BYTES>", true),
     (
         "header-list",
-        Metadata::HeaderList,
+        KafkaMetadata::HeaderList,
         "ARRAY<ROW<key STRING, value BYTES>>",
         true,
     ),
-    ("leader-epoch", Metadata::LeaderEpoch, "INT", false),
-    ("offset", Metadata::Offset, "BIGINT", false),
-    ("timestamp", Metadata::Timestamp, "TIMESTAMP_LTZ(3)", true),
-    ("timestamp-type", Metadata::TimestampType, "STRING", false),
+    ("leader-epoch", KafkaMetadata::LeaderEpoch, "INT", false),
+    ("offset", KafkaMetadata::Offset, "BIGINT", false),
+    ("timestamp", KafkaMetadata::Timestamp, "TIMESTAMP_LTZ(3)", true),
+    ("timestamp-type", KafkaMetadata::TimestampType, "STRING", false),
 ];
 
-impl Metadata {
+/// Why a METADATA column is invalid. The text continues a sentence whose subject is the column.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MetadataColumnError {
+    #[error("uses the unknown metadata '{0}'; Kafka has {known}", known = ALL.map(|known| known.0).join(", "))]
+    Unknown(String),
+    #[error("has the metadata '{0}', which cannot be written; declare it VIRTUAL")]
+    ReadOnly(String),
+    #[error("has a type that does not fit the metadata '{name}'; declare it as {sql_type}")]
+    WrongType { name: String, sql_type: &'static str },
+}
+
+impl KafkaMetadata {
     /// The metadata of a name, or why a column cannot have it.
-    pub(super) fn find(name: &str, declared: &DataType, is_sink: bool) -> Result<Self, String> {
+    pub(super) fn find(name: &str, declared: &DataType, is_sink: bool) -> Result<Self, MetadataColumnError> {
         let Some(&(_, metadata, sql, writable)) = ALL.iter().find(|known| known.0 == name) else {
-            return Err(format!(
-                "asks for the metadata '{name}'; Kafka has {}",
-                ALL.map(|known| known.0).join(", ")
-            ));
+            return Err(MetadataColumnError::Unknown(name.to_owned()));
         };
         if is_sink && !writable {
-            return Err(format!(
-                "has the metadata '{name}', which cannot be written; declare it VIRTUAL"
-            ));
+            return Err(MetadataColumnError::ReadOnly(name.to_owned()));
         }
         let own = &metadata.data_type();
         let (from, to) = if is_sink { (declared, own) } else { (own, declared) };
         match can_cast_types(from, to) && own.is_nested() == declared.is_nested() {
             true => Ok(metadata),
-            false => Err(format!(
-                "has a type that does not fit the metadata '{name}'; declare it as {sql}"
-            )),
+            false => Err(MetadataColumnError::WrongType {
+                name: name.to_owned(),
+                sql_type: sql,
+            }),
         }
     }
 

@@ -1,30 +1,31 @@
-//! `kafka` and `upsert-kafka`: topics as tables. A slot thread never waits for a broker: reading and writing go on in tasks of
-//! their own, on threads that all Kafka tables of the process share.
+//! The `kafka` and `upsert-kafka` connectors. A slot thread never waits for a broker: requests run in tasks on the IO pool.
 //!
-//! Reading: `source` (options), `start` (first offsets), `fetcher` (task), `reader` (slot), `rows` (records to columns), `group`
-//! (committed offsets).
-//! Writing: `sink` (options), `writer` (slot), `outbox`, `sender` (task), and for transactions `names` and `commit`.
+//! Reading: `source` (options), `start` (starting offsets), `fetcher` (task), `reader` (slot thread), `rows` (records to
+//! columns), `group` (committed offsets).
+//!
+//! Writing: `sink` (options), `writer` (slot thread), `sender` (task), `sender_status` (shared by the two), and for
+//! transactions `transactional_ids` and `commit`.
 
 mod backlog;
-mod client;
 mod commit;
+mod errors;
 mod factory;
 mod fetcher;
 mod group;
 mod metadata;
-mod names;
-mod outbox;
 mod outgoing;
 mod position;
+mod properties;
 mod reader;
 mod replay;
 mod rows;
 mod sender;
+mod sender_status;
 mod sink;
 mod source;
 mod start;
 mod table;
-mod threads;
+mod transactional_ids;
 mod writer;
 
 pub(crate) use factory::{KafkaFactory, UpsertKafkaFactory};

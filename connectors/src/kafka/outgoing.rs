@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-/// A record whose bytes lie in an [`Outgoing`].
+/// A record whose bytes are in an [`EncodedRecords`].
 #[derive(Debug, Clone)]
-pub(super) struct Entry {
+pub(super) struct EncodedRecord {
     /// Topics are numbered in the order in which the writer has met them.
     pub(super) topic: usize,
     /// How many rows the writer was given before this one.
@@ -16,7 +16,7 @@ pub(super) struct Entry {
     pub(super) headers: Range<usize>,
 }
 
-impl Entry {
+impl EncodedRecord {
     /// What it counts against `buffer.memory`; more than it takes in a batch.
     pub(super) fn charge(&self) -> usize {
         let length = |range: &Option<Range<usize>>| range.as_ref().map_or(0, Range::len);
@@ -26,23 +26,23 @@ impl Entry {
 
 /// Records in their order, in two allocations.
 #[derive(Debug, Default)]
-pub(super) struct Outgoing {
+pub(super) struct EncodedRecords {
     pub(super) bytes: Vec<u8>,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<EncodedRecord>,
 }
 
-impl Outgoing {
+impl EncodedRecords {
     pub(super) fn get(&self, range: &Option<Range<usize>>) -> Option<&[u8]> {
         range.clone().map(|range| &self.bytes[range])
     }
 
-    fn copy(&mut self, from: &Self, entry: &Entry) {
+    fn copy(&mut self, from: &Self, entry: &EncodedRecord) {
         let mut copy = |range: Range<usize>| {
             let begin = self.bytes.len();
             self.bytes.extend_from_slice(&from.bytes[range]);
             begin..self.bytes.len()
         };
-        self.entries.push(Entry {
+        self.entries.push(EncodedRecord {
             key: entry.key.clone().map(&mut copy),
             value: entry.value.clone().map(&mut copy),
             headers: copy(entry.headers.clone()),
@@ -54,29 +54,29 @@ impl Outgoing {
 /// The last record of each topic and key (`sink.buffer-flush.*`).
 #[derive(Default)]
 pub(super) struct LastByKey {
-    places: HashMap<Vec<u8>, usize>,
+    indexes: HashMap<Vec<u8>, usize>,
     /// One record each, in the order in which their keys first came.
-    records: Vec<Outgoing>,
+    records: Vec<EncodedRecords>,
     bytes: usize,
     scratch: Vec<u8>,
 }
 
 impl LastByKey {
-    pub(super) fn put(&mut self, from: &Outgoing, entry: &Entry) {
+    pub(super) fn put(&mut self, from: &EncodedRecords, entry: &EncodedRecord) {
         self.scratch.clear();
         self.scratch.extend_from_slice(&entry.topic.to_le_bytes());
         self.scratch
             .extend_from_slice(from.get(&entry.key).unwrap_or_default());
-        let place = self
-            .places
+        let index = self
+            .indexes
             .get(&self.scratch)
             .copied()
             .unwrap_or(self.records.len());
-        if place == self.records.len() {
-            self.places.insert(self.scratch.clone(), place);
-            self.records.push(Outgoing::default());
+        if index == self.records.len() {
+            self.indexes.insert(self.scratch.clone(), index);
+            self.records.push(EncodedRecords::default());
         }
-        let record = &mut self.records[place];
+        let record = &mut self.records[index];
         self.bytes -= record.entries.pop().map_or(0, |before| before.charge());
         self.bytes += entry.charge();
         record.bytes.clear();
@@ -91,8 +91,8 @@ impl LastByKey {
         self.bytes
     }
 
-    pub(super) fn take(&mut self) -> Outgoing {
-        let mut all = Outgoing::default();
+    pub(super) fn take(&mut self) -> EncodedRecords {
+        let mut all = EncodedRecords::default();
         for record in std::mem::take(self).records {
             all.copy(&record, &record.entries[0]);
         }

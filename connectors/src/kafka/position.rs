@@ -1,4 +1,4 @@
-//! Where a partition goes on. Pure.
+//! The checkpointed position of a partition. Pure.
 
 use bytes::Buf;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
@@ -11,18 +11,18 @@ const WITH_TOPIC_ID: u8 = 2;
 
 /// A topic's partition, as split and in messages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct TopicPartition {
     pub(super) topic: String,
     pub(super) partition: i32,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "topic '{}', partition {}", self.topic, self.partition)
     }
 }
 
-impl Place {
+impl TopicPartition {
     /// The split's name: Kafka's own way to write a partition.
     pub(super) fn id(&self) -> String {
         format!("{}-{}", self.topic, self.partition)
@@ -49,7 +49,7 @@ impl Place {
 
 /// The next offset to emit, and the first that is not read any more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Position {
+pub(super) struct PartitionPosition {
     pub(super) next: i64,
     /// `i64::MAX` if reading never ends.
     pub(super) stop: i64,
@@ -61,7 +61,7 @@ pub(super) struct Position {
     pub(super) epoch_start: Option<i64>,
 }
 
-impl Position {
+impl PartitionPosition {
     pub(super) fn new(next: i64, stop: i64) -> Self {
         Self {
             next,
@@ -130,18 +130,19 @@ impl Position {
     }
 
     /// The positions in a checkpoint.
-    pub(super) fn of_splits(splits: &[SplitState]) -> Result<Vec<(Place, Self)>, ConnectorError> {
-        let places = splits
+    pub(super) fn of_splits(splits: &[SplitState]) -> Result<Vec<(TopicPartition, Self)>, ConnectorError> {
+        let topic_partitions = splits
             .iter()
-            .filter_map(|split| Some((Place::parse(&split.split_id)?, split)));
-        let decode = |(place, split): (Place, &SplitState)| match Self::decode(&split.position) {
-            Some(position) => Ok((place, position)),
-            None => Err(ConnectorError::Conflict(format!(
-                "position of split '{}': written by another version, or damaged",
-                split.split_id
-            ))),
-        };
-        places.map(decode).collect()
+            .filter_map(|split| Some((TopicPartition::parse(&split.split_id)?, split)));
+        let decode =
+            |(topic_partition, split): (TopicPartition, &SplitState)| match Self::decode(&split.position) {
+                Some(position) => Ok((topic_partition, position)),
+                None => Err(ConnectorError::Conflict(format!(
+                    "position of split '{}': written by another version, or damaged",
+                    split.split_id
+                ))),
+            };
+        topic_partitions.map(decode).collect()
     }
 
     pub(super) fn is_at_end(self) -> bool {
@@ -156,12 +157,15 @@ mod tests {
 
     #[test]
     fn partitions_go_round_and_read_back() {
-        let place = |partition| Place {
+        let topic_partition = |partition| TopicPartition {
             topic: "a-b.c".to_owned(),
             partition,
         };
-        assert_eq!(Place::parse(&place(7).id()).unwrap(), place(7));
-        let owners: Vec<u32> = (0..6).map(|p| place(p).owner(3)).collect();
+        assert_eq!(
+            TopicPartition::parse(&topic_partition(7).id()).unwrap(),
+            topic_partition(7)
+        );
+        let owners: Vec<u32> = (0..6).map(|p| topic_partition(p).owner(3)).collect();
         assert_eq!(owners[..3], owners[3..]);
         let mut three = owners[..3].to_vec();
         three.sort_unstable();
@@ -171,7 +175,7 @@ mod tests {
     #[test]
     fn only_an_epoch_whose_records_were_read_can_be_missing() {
         let end = |epoch, offset| EpochEnd { epoch, offset };
-        let mut position = Position::new(7, i64::MAX);
+        let mut position = PartitionPosition::new(7, i64::MAX);
         position.assume_epoch(Some(2));
         assert_eq!(position.divergence(end(1, 7)), None);
         position.read_in_epoch(2, 7, Some(2));
@@ -189,9 +193,9 @@ mod tests {
 
     #[test]
     fn released_positions_open_and_are_written_below_level_3() {
-        let offsets = Position::new(5, i64::MAX);
-        assert_eq!(Position::decode(RELEASED), Some(offsets));
-        let full = Position {
+        let offsets = PartitionPosition::new(5, i64::MAX);
+        assert_eq!(PartitionPosition::decode(RELEASED), Some(offsets));
+        let full = PartitionPosition {
             topic_id: Some(TopicId::from_u128(0x0102_0304)),
             epoch: Some(0),
             epoch_start: Some(3),
@@ -201,9 +205,9 @@ mod tests {
         assert_eq!(full.encode(2), RELEASED);
         for position in [offsets, full] {
             let bytes = position.encode(3);
-            assert_eq!(Position::decode(&bytes), Some(position));
-            assert_eq!(Position::decode(&bytes[..RELEASED.len()]), None);
+            assert_eq!(PartitionPosition::decode(&bytes), Some(position));
+            assert_eq!(PartitionPosition::decode(&bytes[..RELEASED.len()]), None);
         }
-        assert_eq!(Position::decode(&[&[3], &RELEASED[1..]].concat()), None);
+        assert_eq!(PartitionPosition::decode(&[&[3], &RELEASED[1..]].concat()), None);
     }
 }

@@ -1,18 +1,19 @@
-//! Turns what was fetched into rows, on the slot's thread, and keeps the positions of what it has emitted.
+//! Converts fetched records into rows on the slot thread, and tracks the positions of what it has emitted.
 
-use super::fetcher::{Arrival, Fetcher, Portion, Progress};
-use super::position::{Place, Position};
-use super::rows::{Pushed, Rows};
-use super::source::Reading;
+use super::errors;
+use super::fetcher::{CheckpointedPositions, FetcherEvent, KafkaFetcher, PartitionFetch};
+use super::position::{PartitionPosition, TopicPartition};
+use super::rows::{PushOutcome, RowAssembler};
+use super::source::SourceConfig;
+use super::start;
 use super::table::Topics;
-use super::{start, threads};
 use holdfast_common::CheckpointId;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowOrigins};
-use holdfast_kafka::{Cluster, Record};
+use holdfast_kafka::{KafkaCluster, KafkaRecord};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -23,9 +24,9 @@ const ARRIVALS_MAX: usize = 1;
 /// Keys and values in one batch of rows, so that large records make short batches.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The reader is woken when something arrives; this is for a ring that was missed.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// For each question at a job's first start, when somebody waits to hear of a wrong address, and for all of them.
-const START_PATIENCE: Duration = Duration::from_secs(5);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// For each request at a job's first start, so that a wrong address is reported soon, and for all of them.
+const STARTUP_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const START_DEADLINE: Duration = Duration::from_secs(120);
 /// How long checkpoints keep the deleted partitions of a `topic-pattern`, whose topics may come and go for ever.
 const DELETED_KEPT_FOR: Duration = Duration::from_secs(3600);
@@ -40,111 +41,114 @@ enum Status {
     Replaced,
 }
 
-struct Split {
-    place: Arc<Place>,
-    position: Position,
+struct PartitionSplit {
+    topic_partition: Arc<TopicPartition>,
+    position: PartitionPosition,
     status: Status,
     /// The last answer that was not silent, or the first of all, and the last answer.
-    silent: Option<(Instant, Instant)>,
+    idle: Option<(Instant, Instant)>,
 }
 
 pub(super) struct KafkaReader {
     context: SourceContext,
-    rows: Rows,
-    arrivals: mpsc::Receiver<Arrival>,
-    progress: watch::Sender<Progress>,
-    splits: Vec<Split>,
+    rows: RowAssembler,
+    arrivals: mpsc::Receiver<FetcherEvent>,
+    progress: watch::Sender<CheckpointedPositions>,
+    splits: Vec<PartitionSplit>,
     /// What is left of the last answer.
-    portions: Vec<Portion>,
+    fetch_results: Vec<PartitionFetch>,
     /// Splits at their end that were not reported yet.
     finished: Vec<usize>,
     /// Whether the table is known to have partitions.
     listed: bool,
-    reading: Arc<Reading>,
+    reading: Arc<SourceConfig>,
     continued_from: Option<String>,
     /// The split of the last batch, and the offset of each of its rows.
     last_batch: Option<(usize, Arc<Vec<i64>>)>,
     /// Waits until the rows before its record are emitted.
     failure: Option<ConnectorError>,
     /// What the last snapshot had, for when its checkpoint is complete.
-    saved: Progress,
+    saved: CheckpointedPositions,
 }
 
 impl KafkaReader {
     /// Without a checkpoint this waits for the first offsets, so that a job that shows as running misses no later record.
     pub(super) fn new(
-        reading: &Arc<Reading>,
-        rows: Rows,
+        reading: &Arc<SourceConfig>,
+        rows: RowAssembler,
         context: SourceContext,
         restored: &[SplitState],
     ) -> Result<Self, ConnectorError> {
-        let cluster = Cluster::new(reading.settings.clone(), START_PATIENCE);
+        let cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
         let is_restored = !restored.is_empty();
-        let mut splits = Position::of_splits(restored)?;
-        splits.retain(|(place, _)| place.owner(context.parallelism) == context.subtask);
+        let mut splits = PartitionPosition::of_splits(restored)?;
+        splits.retain(|(topic_partition, _)| topic_partition.owner(context.parallelism) == context.subtask);
         let mut continued_from = None;
         if !is_restored {
             // Connections belong to the thread that opened them, so the fetcher gets its own.
-            let cluster = Cluster::new(reading.settings.clone(), START_PATIENCE);
+            let cluster = KafkaCluster::new(reading.settings.clone(), STARTUP_RETRY_TIMEOUT);
             let (reading, context) = (reading.clone(), context.clone());
-            let beginning = threads::wait(START_DEADLINE, move || async move {
+            let beginning = errors::wait(START_DEADLINE, move || async move {
                 Ok(start::positions(&cluster, &reading, &context).await)
             })?;
-            let beginning = beginning.map_err(|error| threads::classify(&error))?;
+            let beginning = beginning.map_err(|error| errors::classify(&error))?;
             splits = beginning.positions;
             continued_from = beginning.continued_from;
         }
         let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
-        let (progress, progress_out) = watch::channel(Progress::new());
-        let fetcher = Fetcher::new(cluster, reading.clone(), context.clone(), arrivals_in);
-        let followed = splits.clone();
-        holdfast_runtime::io_pool::spawn(move || fetcher.run(followed, is_restored, progress_out));
+        let (progress, progress_out) = watch::channel(CheckpointedPositions::new());
+        let fetcher = KafkaFetcher::new(cluster, reading.clone(), context.clone(), arrivals_in);
+        let partition_state = splits.clone();
+        holdfast_runtime::io_pool::spawn(move || fetcher.run(partition_state, is_restored, progress_out));
         let mut reader = Self {
             context,
             rows,
             arrivals,
             progress,
             splits: Vec::new(),
-            portions: Vec::new(),
+            fetch_results: Vec::new(),
             finished: Vec::new(),
             listed: false,
             reading: reading.clone(),
             continued_from,
             last_batch: None,
             failure: None,
-            saved: Progress::new(),
+            saved: CheckpointedPositions::new(),
         };
         reader.add(splits);
         Ok(reader)
     }
 
-    fn add(&mut self, splits: Vec<(Place, Position)>) {
+    fn add(&mut self, splits: Vec<(TopicPartition, PartitionPosition)>) {
         for split in self
             .splits
             .iter_mut()
             .filter(|split| matches!(split.status, Status::Deleted { .. }))
         {
-            if splits.iter().any(|(place, _)| *place == *split.place) {
+            if splits
+                .iter()
+                .any(|(topic_partition, _)| *topic_partition == *split.topic_partition)
+            {
                 split.status = Status::Replaced;
             }
         }
-        for (place, position) in splits {
+        for (topic_partition, position) in splits {
             if position.is_at_end() {
                 self.finished.push(self.splits.len());
             }
-            self.splits.push(Split {
-                place: Arc::new(place),
+            self.splits.push(PartitionSplit {
+                topic_partition: Arc::new(topic_partition),
                 position,
                 status: Status::Exists,
-                silent: None,
+                idle: None,
             });
         }
     }
 
-    fn take(&mut self, arrival: Arrival) -> Result<(), ConnectorError> {
+    fn take(&mut self, arrival: FetcherEvent) -> Result<(), ConnectorError> {
         match arrival {
-            Arrival::Failed(error) => return Err(threads::classify(&error)),
-            Arrival::Deleted(splits) => {
+            FetcherEvent::Failed(error) => return Err(errors::classify(&error)),
+            FetcherEvent::Deleted(splits) => {
                 self.listed = true;
                 for split in splits {
                     self.splits[split].status = Status::Deleted {
@@ -153,26 +157,26 @@ impl KafkaReader {
                     self.finished.push(split);
                 }
             }
-            Arrival::Partitions(splits) => {
+            FetcherEvent::Partitions(splits) => {
                 self.listed = true;
                 self.add(splits);
             }
-            Arrival::Portions(portions) => {
-                for portion in portions {
-                    let split = &mut self.splits[portion.split];
+            FetcherEvent::Fetched(fetch_results) => {
+                for fetch_result in fetch_results {
+                    let split = &mut self.splits[fetch_result.split];
                     let since = split
-                        .silent
-                        .filter(|_| portion.is_silent)
-                        .map_or(portion.at, |(since, _)| since);
-                    split.silent = Some((since, portion.at));
-                    if portion.to.next == split.position.next
-                        && portion.records.bytes() == 0
-                        && !portion.to.is_at_end()
+                        .idle
+                        .filter(|_| fetch_result.is_idle)
+                        .map_or(fetch_result.at, |(since, _)| since);
+                    split.idle = Some((since, fetch_result.at));
+                    if fetch_result.to.next == split.position.next
+                        && fetch_result.records.bytes() == 0
+                        && !fetch_result.to.is_at_end()
                     {
-                        split.position = portion.to;
+                        split.position = fetch_result.to;
                     } else {
-                        split.position = portion.from;
-                        self.portions.push(portion);
+                        split.position = fetch_result.from;
+                        self.fetch_results.push(fetch_result);
                     }
                 }
             }
@@ -182,12 +186,16 @@ impl KafkaReader {
 
     /// Reads on in a portion, across its record batches, until there are enough rows.
     fn read(&mut self, index: usize, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        let portion = &mut self.portions[index];
-        let split = portion.split;
-        let Split { place, position, .. } = &mut self.splits[split];
-        let end = portion.to;
+        let fetch_result = &mut self.fetch_results[index];
+        let split = fetch_result.split;
+        let PartitionSplit {
+            topic_partition,
+            position,
+            ..
+        } = &mut self.splits[split];
+        let end = fetch_result.to;
         let (mut work, mut bytes, mut waits) = (0, 0, false);
-        let walked = portion.records.walk(|batch, record| {
+        let walked = fetch_result.records.walk(|batch, record| {
             if !(position.next..position.stop).contains(&record.offset) {
                 return true;
             }
@@ -195,13 +203,13 @@ impl KafkaReader {
                 return false;
             }
             let rows = match self.rows.push(batch, record) {
-                Ok(Pushed::Rows(rows)) => rows,
-                Ok(Pushed::AwaitsSchema) => {
+                Ok(PushOutcome::Rows(rows)) => rows,
+                Ok(PushOutcome::AwaitsSchema) => {
                     waits = true;
                     return false;
                 }
                 Err(error) => {
-                    self.failure = reject(&self.context, place, record, error).err();
+                    self.failure = reject(&self.context, topic_partition, record, error).err();
                     if self.failure.is_some() {
                         return false;
                     }
@@ -223,28 +231,28 @@ impl KafkaReader {
                 position.next = position.next.max(end.next.min(position.stop));
                 position.epoch = end.epoch;
                 position.epoch_start = end.epoch_start;
-                self.portions.swap_remove(index);
+                self.fetch_results.swap_remove(index);
                 if position.is_at_end() {
                     self.finished.push(split);
                 }
             }
             Ok(false) => {}
-            Err(error) => self.failure = Some(ConnectorError::Data(format!("{place}: {error}"))),
+            Err(error) => self.failure = Some(ConnectorError::Data(format!("{topic_partition}: {error}"))),
         }
-        let (rows, kinds) = self.rows.flush(place, position.next, &self.context)?;
+        let (rows, kinds) = self.rows.flush(topic_partition, position.next, &self.context)?;
         self.last_batch = Some((split, Arc::new(self.rows.take_offsets())));
         if rows.num_rows() == 0 {
             self.failure.clone().map_or(Ok(()), Err)?;
         }
         Ok(match waits && rows.num_rows() == 0 {
-            true => SourcePoll::Pending(LOOK_AGAIN),
+            true => SourcePoll::Pending(FALLBACK_POLL_INTERVAL),
             false if kinds.is_empty() => SourcePoll::Batch(SourceBatch { split, rows }),
             false => SourcePoll::Changes(SourceBatch { split, rows }, kinds),
         })
     }
 
     /// What a checkpoint keeps of a split.
-    fn stored_position(&self, split: &Split) -> Option<Position> {
+    fn stored_position(&self, split: &PartitionSplit) -> Option<PartitionPosition> {
         let Status::Deleted { since } = split.status else {
             return (split.status == Status::Exists).then_some(split.position);
         };
@@ -265,15 +273,15 @@ impl KafkaReader {
 #[cold]
 fn reject(
     context: &SourceContext,
-    place: &Place,
-    record: &Record<'_>,
+    topic_partition: &TopicPartition,
+    record: &KafkaRecord<'_>,
     error: ConnectorError,
 ) -> Result<(), ConnectorError> {
     // Any other error, such as a schema registry that is away, is not the record's fault.
     let ConnectorError::Data(reason) = error else {
         return Err(error);
     };
-    let origin = format!("{place}, offset {}", record.offset);
+    let origin = format!("{topic_partition}, offset {}", record.offset);
     let message = format!("{origin}: {reason}");
     let verdict = context.rejections.reject(Rejected {
         reason,
@@ -302,8 +310,8 @@ impl SourceReader for KafkaReader {
             if let Some(split) = self.finished.pop() {
                 return Ok(SourcePoll::SplitFinished(split));
             }
-            if let Some(index) =
-                (0..self.portions.len()).min_by_key(|index| event_time_ms(self.portions[*index].split))
+            if let Some(index) = (0..self.fetch_results.len())
+                .min_by_key(|index| event_time_ms(self.fetch_results[*index].split))
             {
                 return self.read(index, max_rows.max(1));
             }
@@ -312,10 +320,12 @@ impl SourceReader for KafkaReader {
             }
             match self.arrivals.try_recv() {
                 Ok(arrival) => self.take(arrival)?,
-                Err(mpsc::error::TryRecvError::Empty) => return Ok(SourcePoll::Pending(LOOK_AGAIN)),
+                Err(mpsc::error::TryRecvError::Empty) => {
+                    return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL));
+                }
                 Err(mpsc::error::TryRecvError::Disconnected) => {
                     return Err(ConnectorError::Io(
-                        "the task that reads from Kafka has ended".to_owned(),
+                        "the Kafka fetcher ended unexpectedly".to_owned(),
                     ));
                 }
             }
@@ -324,10 +334,10 @@ impl SourceReader for KafkaReader {
 
     fn origins(&self) -> Option<RowOrigins> {
         let (split, offsets) = self.last_batch.clone()?;
-        let place = self.splits[split].place.clone();
+        let topic_partition = self.splits[split].topic_partition.clone();
         Some(Arc::new(move |row| match offsets.get(row) {
-            Some(offset) => format!("{place}, offset {offset}"),
-            None => place.to_string(),
+            Some(offset) => format!("{topic_partition}, offset {offset}"),
+            None => topic_partition.to_string(),
         }))
     }
 
@@ -343,7 +353,7 @@ impl SourceReader for KafkaReader {
         self.splits
             .iter()
             .skip(first)
-            .map(|split| split.place.id())
+            .map(|split| split.topic_partition.id())
             .collect()
     }
 
@@ -355,7 +365,7 @@ impl SourceReader for KafkaReader {
         Some(
             self.splits
                 .get(split)?
-                .silent
+                .idle
                 .map_or(Duration::ZERO, |(since, until)| until - since),
         )
     }
@@ -367,9 +377,10 @@ impl SourceReader for KafkaReader {
             let Some(position) = self.stored_position(split) else {
                 continue;
             };
-            self.saved.push((Place::clone(&split.place), position));
+            self.saved
+                .push((TopicPartition::clone(&split.topic_partition), position));
             states.push(SplitState {
-                split_id: split.place.id(),
+                split_id: split.topic_partition.id(),
                 position: position.encode(self.context.feature_level),
                 finished: position.is_at_end(),
             });
@@ -386,7 +397,7 @@ impl SourceReader for KafkaReader {
     }
 
     fn notify_checkpoint_complete(&mut self, _: CheckpointId) {
-        // Only one checkpoint is under way at a time.
+        // Only one checkpoint is in flight at a time.
         self.progress.send_replace(std::mem::take(&mut self.saved));
     }
 }

@@ -1,10 +1,10 @@
 //! Whether a topic still has the records that a job would read again.
 
-use super::position::Position;
-use super::source::{Edge, Reading};
-use super::threads;
+use super::errors;
+use super::position::PartitionPosition;
+use super::source::{OffsetSpec, SourceConfig};
 use holdfast_dataflow::connector::{ConnectorError, Replay};
-use holdfast_kafka::{At, Cluster, Error, TopicId};
+use holdfast_kafka::{At, Error, KafkaCluster, TopicId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ struct TopicStart {
 }
 
 /// See [`holdfast_dataflow::connector::Source::check_replay`].
-pub(super) fn check(reading: &Reading, replay: &Replay) -> Result<(), ConnectorError> {
+pub(super) fn check(reading: &SourceConfig, replay: &Replay) -> Result<(), ConnectorError> {
     let starts = starts(reading, replay)?;
     let is_end_known = replay.to.is_some();
-    let cluster = Cluster::new(reading.settings.clone(), REQUEST_TIMEOUT);
-    let obstacle = threads::wait(DEADLINE, move || async move {
+    let cluster = KafkaCluster::new(reading.settings.clone(), REQUEST_TIMEOUT);
+    let obstacle = errors::wait(DEADLINE, move || async move {
         for (name, start) in starts {
             if let Some(obstacle) = obstacle(&cluster, &name, start, is_end_known).await? {
                 return Ok(Some(format!("topic '{name}'{obstacle}")));
@@ -38,7 +38,7 @@ pub(super) fn check(reading: &Reading, replay: &Replay) -> Result<(), ConnectorE
 
 /// Why a topic may lack records that were read, as the rest of a sentence about it.
 async fn obstacle(
-    cluster: &Cluster,
+    cluster: &KafkaCluster,
     name: &str,
     mut start: TopicStart,
     is_end_known: bool,
@@ -73,14 +73,14 @@ async fn obstacle(
     })
 }
 
-fn starts(reading: &Reading, replay: &Replay) -> Result<BTreeMap<String, TopicStart>, ConnectorError> {
+fn starts(reading: &SourceConfig, replay: &Replay) -> Result<BTreeMap<String, TopicStart>, ConnectorError> {
     let newest = match &replay.from {
         Some(_) => replay.to.as_deref().unwrap_or_default(),
-        None if reading.begin != Edge::At(At::Earliest) => {
+        None if reading.begin != OffsetSpec::At(At::Earliest) => {
             let reason = "its 'scan.startup.mode' is not 'earliest-offset'";
             return Err(ConnectorError::Conflict(reason.to_owned()));
         }
-        None if matches!(reading.end, Some(Edge::Group | Edge::At(At::Latest))) => {
+        None if matches!(reading.end, Some(OffsetSpec::Group | OffsetSpec::At(At::Latest))) => {
             let reason = "its 'scan.bounded.mode' would end at other offsets";
             return Err(ConnectorError::Conflict(reason.to_owned()));
         }
@@ -89,12 +89,12 @@ fn starts(reading: &Reading, replay: &Replay) -> Result<BTreeMap<String, TopicSt
     let mut starts: BTreeMap<String, TopicStart> = BTreeMap::new();
     let restored = replay.from.as_deref().unwrap_or_default();
     for (splits, is_restored) in [(newest, false), (restored, true)] {
-        for (place, position) in Position::of_splits(splits)? {
-            let start = starts.entry(place.topic).or_default();
+        for (topic_partition, position) in PartitionPosition::of_splits(splits)? {
+            let start = starts.entry(topic_partition.topic).or_default();
             start.ids.extend(position.topic_id);
             // A partition that the restored checkpoint does not know was read from its beginning.
             let offset = if is_restored { position.next } else { 0 };
-            start.offsets.insert(place.partition, offset);
+            start.offsets.insert(topic_partition.partition, offset);
         }
     }
     Ok(starts)

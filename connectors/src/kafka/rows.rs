@@ -1,8 +1,8 @@
 //! Records of one partition become columns: keys and values by their formats, and metadata beside them.
 
-use super::metadata::{Metadata, cast};
-use super::position::Place;
-use super::table::{Part, RecordLayout};
+use super::metadata::{KafkaMetadata, cast};
+use super::position::TopicPartition;
+use super::table::{RecordLayout, RecordPart};
 use crate::snapshot_rows::SnapshotWarning;
 use arrow::array::{
     ArrayBuilder, ArrayRef, BinaryBuilder, Int32Array, Int64Array, ListArray, MapArray, StringArray,
@@ -16,7 +16,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SourceContext, Wake};
 use holdfast_dataflow::nested;
 use holdfast_formats::MessageDecoder;
-use holdfast_kafka::{Batch, Record};
+use holdfast_kafka::{KafkaBatch, KafkaRecord};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ const PAIRS_MAX: usize = 1 << 20;
 const HEADER_BYTES_MAX: usize = 256 << 20;
 
 /// The record that a row comes from.
-struct Origin {
+struct RowSource {
     key_row: usize,
     /// `None` of a record that deletes its key.
     value_row: Option<usize>,
@@ -38,46 +38,50 @@ struct Origin {
 }
 
 /// What became of a record.
-pub(super) enum Pushed {
+pub(super) enum PushOutcome {
     /// It has so many rows.
     Rows(usize),
     /// A format has to fetch its schema first, and will wake the slot.
     AwaitsSchema,
 }
 
-/// See the module.
-pub(super) struct Rows {
+/// Builds the rows of fetched records.
+pub(super) struct RowAssembler {
     layout: RecordLayout,
     key: Option<MessageDecoder>,
     value: MessageDecoder,
     /// Of each row; empty if values are all that the table has.
-    origins: Vec<Origin>,
+    origins: Vec<RowSource>,
     /// Of each row.
     offsets: Vec<i64>,
     /// By column.
-    headers: BTreeMap<usize, Headers>,
+    headers: BTreeMap<usize, HeaderColumn>,
     /// Records that gave no row since their key gave none, as in Flink.
     keyless: u64,
     snapshot_warning: SnapshotWarning,
 }
 
-impl Rows {
+impl RowAssembler {
     pub(super) fn new(
         layout: &RecordLayout,
         unread: &[usize],
         wake: &Wake,
         snapshot_warning: SnapshotWarning,
     ) -> Self {
-        let decoder = |part: &Part| {
-            let places = (0..part.columns.len()).filter(|place| unread.contains(&part.columns[*place]));
-            part.format.decoder(&places.collect::<Vec<_>>(), wake.clone())
+        let decoder = |part: &RecordPart| {
+            let indexes = (0..part.columns.len()).filter(|index| unread.contains(&part.columns[*index]));
+            part.format.decoder(&indexes.collect::<Vec<_>>(), wake.clone())
         };
         let headers = layout
             .metadata
             .iter()
-            .filter(|(_, m)| matches!(m, Metadata::Headers | Metadata::HeaderList));
-        let headers =
-            headers.map(|(column, _)| (*column, Headers::new(layout.schema.field(*column).data_type())));
+            .filter(|(_, m)| matches!(m, KafkaMetadata::Headers | KafkaMetadata::HeaderList));
+        let headers = headers.map(|(column, _)| {
+            (
+                *column,
+                HeaderColumn::new(layout.schema.field(*column).data_type()),
+            )
+        });
         Self {
             layout: layout.clone(),
             key: layout.key.as_ref().map(decoder),
@@ -95,10 +99,14 @@ impl Rows {
     }
 
     /// Takes a record. One that fails adds no row.
-    pub(super) fn push(&mut self, batch: &Batch, record: &Record<'_>) -> Result<Pushed, ConnectorError> {
+    pub(super) fn push(
+        &mut self,
+        batch: &KafkaBatch,
+        record: &KafkaRecord<'_>,
+    ) -> Result<PushOutcome, ConnectorError> {
         let key_is_ready = self.key.as_mut().map_or(Ok(true), |key| key.ready(record.key))?;
         if !(self.value.ready(record.value)? && key_is_ready) {
-            return Ok(Pushed::AwaitsSchema);
+            return Ok(PushOutcome::AwaitsSchema);
         }
         let deletes = self.layout.changelog == Changelog::Upsert && record.value.is_none();
         let values = match deletes {
@@ -110,7 +118,7 @@ impl Rows {
         };
         if self.has_values_only() || values == 0 {
             self.offsets.extend(std::iter::repeat_n(record.offset, values));
-            return Ok(Pushed::Rows(values));
+            return Ok(PushOutcome::Rows(values));
         }
         let key_rows = match &mut self.key {
             Some(key) => {
@@ -137,7 +145,7 @@ impl Rows {
         for from_last in (1..=values).rev() {
             let value_row = (!deletes).then(|| self.value.rows() - from_last);
             for key_row in key_rows.clone() {
-                self.origins.push(Origin {
+                self.origins.push(RowSource {
                     key_row,
                     value_row,
                     offset: record.offset,
@@ -150,7 +158,7 @@ impl Rows {
                 }
             }
         }
-        Ok(Pushed::Rows(rows))
+        Ok(PushOutcome::Rows(rows))
     }
 
     /// The offset of each row since the last call.
@@ -162,22 +170,22 @@ impl Rows {
     /// The rows since the last call, with their kinds if the table has changes. They come from before the offset `next`.
     pub(super) fn flush(
         &mut self,
-        place: &Place,
+        topic_partition: &TopicPartition,
         next: i64,
         context: &SourceContext,
     ) -> Result<(RecordBatch, Vec<RowKind>), ConnectorError> {
-        let here = |what: &str| format!("{place}, before offset {next}: {what}");
+        let here = |what: &str| format!("{topic_partition}, before offset {next}: {what}");
         let flush = |decoder: &mut MessageDecoder| -> Result<RecordBatch, ConnectorError> {
             let (rows, skipped) = decoder.flush()?;
             context.bad_records.fetch_add(skipped, Ordering::Relaxed);
             for warning in decoder.take_warnings() {
                 context
-                    .notes
+                    .warnings
                     .report(warning.what, warning.count, || here(&warning.example));
             }
             Ok(rows)
         };
-        let origin = || format!("{place}, before offset {next}");
+        let origin = || format!("{topic_partition}, before offset {next}");
         self.snapshot_warning
             .count(self.value.take_snapshot_rows(), context, origin);
         let kinds = self.value.take_kinds();
@@ -186,15 +194,15 @@ impl Rows {
             return Ok((values, kinds));
         }
         let keys = self.key.as_mut().map(flush).transpose()?;
-        context.notes.report(
-            "records left out since they have no key",
+        context.warnings.report(
+            "records skipped because they have no key",
             std::mem::take(&mut self.keyless),
             || here("a table of connector 'kafka' without 'key.format' reads them"),
         );
-        let rows = self.assemble(keys.as_ref(), &values, place);
+        let rows = self.assemble(keys.as_ref(), &values, topic_partition);
         let rows =
             rows.map_err(|e| ConnectorError::Data(here(&format!("metadata do not fit their column: {e}"))));
-        let kind = |origin: Origin| match (self.layout.changelog, origin.value_row) {
+        let kind = |origin: RowSource| match (self.layout.changelog, origin.value_row) {
             (Changelog::Append, _) => None,
             (_, None) => Some(RowKind::Delete),
             (Changelog::Upsert, Some(_)) => Some(RowKind::UpdateAfter),
@@ -207,50 +215,57 @@ impl Rows {
         &mut self,
         keys: Option<&RecordBatch>,
         values: &RecordBatch,
-        place: &Place,
+        topic_partition: &TopicPartition,
     ) -> Result<RecordBatch, ArrowError> {
         let origins = || self.origins.iter();
-        let lined_up =
-            |rows: &RecordBatch, row: fn(&Origin) -> usize| match origins().map(row).eq(0..rows.num_rows()) {
-                true => Ok(rows.columns().to_vec()),
-                false => take_arrays(
-                    rows.columns(),
-                    &UInt64Array::from_iter_values(origins().map(|o| row(o) as u64)),
-                    None,
-                ),
-            };
+        let lined_up = |rows: &RecordBatch, row: fn(&RowSource) -> usize| match origins()
+            .map(row)
+            .eq(0..rows.num_rows())
+        {
+            true => Ok(rows.columns().to_vec()),
+            false => take_arrays(
+                rows.columns(),
+                &UInt64Array::from_iter_values(origins().map(|o| row(o) as u64)),
+                None,
+            ),
+        };
         let mut columns: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         if let Some((part, keys)) = self.layout.key.as_ref().zip(keys) {
             columns.extend(part.columns.iter().copied().zip(lined_up(keys, |o| o.key_row)?));
         }
-        // A column that stands in both is the value's, as in Flink.
-        let places = self.layout.value.columns.iter().copied();
+        // A column in both key and value is read from the value, as in Flink.
+        let indexes = self.layout.value.columns.iter().copied();
         if origins().all(|o| o.value_row.is_some()) {
-            columns.extend(places.zip(lined_up(values, |o| o.value_row.unwrap_or_default())?));
+            columns.extend(indexes.zip(lined_up(values, |o| o.value_row.unwrap_or_default())?));
         } else {
-            let source = |(row, o): (usize, &Origin)| o.value_row.map_or((1, row), |row| (0, row));
+            let source = |(row, o): (usize, &RowSource)| o.value_row.map_or((1, row), |row| (0, row));
             let sources: Vec<_> = origins().enumerate().map(source).collect();
-            for (place, values) in places.zip(values.columns()) {
-                let deleted = match columns.get(&place) {
+            for (index, values) in indexes.zip(values.columns()) {
+                let deleted = match columns.get(&index) {
                     Some(key) => key.clone(),
-                    None => blank(self.layout.schema.field(place), sources.len())?,
+                    None => blank(self.layout.schema.field(index), sources.len())?,
                 };
-                columns.insert(place, interleave(&[values, &deleted], &sources)?);
+                columns.insert(index, interleave(&[values, &deleted], &sources)?);
             }
         }
         for (column, metadata) in &self.layout.metadata {
             let own: ArrayRef = match metadata {
-                Metadata::Topic => Arc::new(StringArray::from_iter_values(origins().map(|_| &place.topic))),
-                Metadata::Partition => Arc::new(Int32Array::from_value(place.partition, self.origins.len())),
-                Metadata::Offset => Arc::new(Int64Array::from_iter_values(origins().map(|o| o.offset))),
-                Metadata::LeaderEpoch => Arc::new(Int32Array::from_iter(
+                KafkaMetadata::Topic => Arc::new(StringArray::from_iter_values(
+                    origins().map(|_| &topic_partition.topic),
+                )),
+                KafkaMetadata::Partition => Arc::new(Int32Array::from_value(
+                    topic_partition.partition,
+                    self.origins.len(),
+                )),
+                KafkaMetadata::Offset => Arc::new(Int64Array::from_iter_values(origins().map(|o| o.offset))),
+                KafkaMetadata::LeaderEpoch => Arc::new(Int32Array::from_iter(
                     origins().map(|o| (o.leader_epoch >= 0).then_some(o.leader_epoch)),
                 )),
-                Metadata::Timestamp => Arc::new(TimestampMillisecondArray::from_iter_values(
+                KafkaMetadata::Timestamp => Arc::new(TimestampMillisecondArray::from_iter_values(
                     origins().map(|o| o.timestamp_ms),
                 )),
-                Metadata::TimestampType => {
-                    let name = |o: &Origin| {
+                KafkaMetadata::TimestampType => {
+                    let name = |o: &RowSource| {
                         if o.log_append_time {
                             "LogAppendTime"
                         } else {
@@ -259,7 +274,7 @@ impl Rows {
                     };
                     Arc::new(StringArray::from_iter_values(origins().map(name)))
                 }
-                Metadata::Headers | Metadata::HeaderList => {
+                KafkaMetadata::Headers | KafkaMetadata::HeaderList => {
                     self.headers.entry(*column).or_default().finish()?
                 }
             };
@@ -283,16 +298,16 @@ fn blank(field: &Field, rows: usize) -> Result<ArrayRef, ArrowError> {
 
 /// A column of headers.
 #[derive(Default)]
-struct Headers {
+struct HeaderColumn {
     is_map: bool,
-    /// Values are declared as STRING: bytes that are no UTF-8 become U+FFFD, as in Flink's cast.
+    /// Values are declared as STRING: bytes that are not UTF-8 become U+FFFD, as in Flink's cast.
     as_text: bool,
     names: StringBuilder,
     values: BinaryBuilder,
     counts: Vec<usize>,
 }
 
-impl Headers {
+impl HeaderColumn {
     fn new(declared: &DataType) -> Self {
         let map = nested::map_types(declared);
         Self {
@@ -302,7 +317,7 @@ impl Headers {
         }
     }
 
-    fn push(&mut self, record: &Record<'_>) {
+    fn push(&mut self, record: &KafkaRecord<'_>) {
         let before = self.names.len();
         let mut rest = record.headers();
         while let Some((name, value)) = rest.next() {

@@ -1,16 +1,17 @@
-//! A `kafka` or `upsert-kafka` table that is written: its options, checked.
+//! The sink of a `kafka` or `upsert-kafka` table, and the validation of its options.
 
-use super::metadata::Metadata;
-use super::names::JobPrefix;
-use super::table::{self, Part, RecordLayout, Topics};
+use super::commit;
+use super::metadata::KafkaMetadata;
+use super::properties;
+use super::table::{self, RecordLayout, RecordPart, Topics};
+use super::transactional_ids::JobPrefix;
 use super::writer::KafkaWriter;
-use super::{client, commit};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_formats::MessageCodec;
-use holdfast_kafka::{Compression, Settings};
+use holdfast_kafka::{ClientSettings, Compression};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Which partition a record goes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Partitioner {
+pub(super) enum KafkaPartitioner {
     /// By the hash of its key; sticky without one.
     ByKey,
     /// All to one until its batch is sent or full, then to the next.
@@ -45,10 +46,10 @@ pub(super) enum Partitioner {
 }
 
 /// What writers and their senders need to know.
-pub(super) struct Target {
-    pub(super) settings: Arc<Settings>,
+pub(super) struct SinkConfig {
+    pub(super) settings: Arc<ClientSettings>,
     pub(super) topics: Topics,
-    pub(super) partitioner: Partitioner,
+    pub(super) partitioner: KafkaPartitioner,
     /// Reported for a topic with several partitions.
     pub(super) partitioning_warning: Option<&'static str>,
     /// If not, a key only chooses the partition.
@@ -72,7 +73,7 @@ pub(super) struct Target {
 
 /// A checked table.
 pub(crate) struct KafkaSink {
-    target: Arc<Target>,
+    target: Arc<SinkConfig>,
     layout: RecordLayout,
 }
 
@@ -82,20 +83,20 @@ impl KafkaSink {
         let topics = Topics::new(&options)?;
         let mut layout = RecordLayout::new(table, &options, &topics, true)?;
         let has = |metadata| layout.column_of(metadata).is_some();
-        if topics.single().is_none() && !has(Metadata::Topic) {
+        if topics.single().is_none() && !has(KafkaMetadata::Topic) {
             return Err(table::refuse(
                 table,
                 "a sink with several topics needs a column `topic` STRING METADATA that chooses one",
             ));
         }
-        if has(Metadata::Headers) && has(Metadata::HeaderList) {
+        if has(KafkaMetadata::Headers) && has(KafkaMetadata::HeaderList) {
             return Err(table::refuse(
                 table,
                 "only one of 'headers' and 'header-list' can be written; declare the other VIRTUAL",
             ));
         }
         let millis =
-            |key, default| Ok::<_, ConnectorError>(client::millis(&options, key)?.unwrap_or(default));
+            |key, default| Ok::<_, ConnectorError>(properties::millis(&options, key)?.unwrap_or(default));
         let bytes = |key| -> Result<Option<usize>, ConnectorError> {
             let set = options.value::<u64>(key)?;
             Ok(set.map(|set| usize::try_from(set).unwrap_or(usize::MAX).max(1)))
@@ -112,13 +113,16 @@ impl KafkaSink {
             Changelog::Append => (chosen, None),
             _ => change_partitioner(table, &mut layout, chosen),
         };
-        let target = Target {
-            settings: Arc::new(client::settings(&options, &format!("holdfast-{}", table.name))?),
+        let target = SinkConfig {
+            settings: Arc::new(properties::settings(
+                &options,
+                &format!("holdfast-{}", table.name),
+            )?),
             topics,
             partitioner,
             partitioning_warning,
             writes_keys,
-            compression: client::compression(&options)?,
+            compression: properties::compression(&options)?,
             acks,
             // A new leader may lack what only the old one had, and would refuse the next sequence number.
             idempotent: options.value("properties.enable.idempotence")?.unwrap_or(true) && acks == -1,
@@ -168,32 +172,32 @@ fn transaction_prefix(options: &Options<'_>) -> Result<Option<String>, Connector
     }
     match options.required(
         "sink.transactional-id-prefix",
-        "how the names of its transactions begin",
+        "the prefix of its transactional ids",
     ) {
         Err(_) if is_old => Ok(Some("holdfast".to_owned())),
         prefix => Ok(Some(prefix?.to_owned())),
     }
 }
 
-fn partitioner(options: &Options<'_>, has_key: bool) -> Result<Partitioner, ConnectorError> {
+fn partitioner(options: &Options<'_>, has_key: bool) -> Result<KafkaPartitioner, ConnectorError> {
     let key = "sink.partitioner";
     let class = options
         .text("properties.partitioner.class")
         .and_then(|class| class.trim().rsplit('.').next());
     match (options.choice(key, &["default", "fixed", "round-robin"]), class) {
-        (Ok("fixed"), _) => Ok(Partitioner::Fixed),
+        (Ok("fixed"), _) => Ok(KafkaPartitioner::Fixed),
         (Ok("round-robin"), _) if has_key => Err(options.invalid(key, "works only without 'key.fields'")),
-        (Ok("round-robin"), _) | (Ok(_), Some("RoundRobinPartitioner")) => Ok(Partitioner::RoundRobin),
-        (Ok(_), Some("UniformStickyPartitioner")) => Ok(Partitioner::Sticky),
-        (Ok(_), None) if options.flag("properties.partitioner.ignore.keys")? => Ok(Partitioner::Sticky),
-        (Ok(_), None | Some("DefaultPartitioner")) => Ok(Partitioner::ByKey),
+        (Ok("round-robin"), _) | (Ok(_), Some("RoundRobinPartitioner")) => Ok(KafkaPartitioner::RoundRobin),
+        (Ok(_), Some("UniformStickyPartitioner")) => Ok(KafkaPartitioner::Sticky),
+        (Ok(_), None) if options.flag("properties.partitioner.ignore.keys")? => Ok(KafkaPartitioner::Sticky),
+        (Ok(_), None | Some("DefaultPartitioner")) => Ok(KafkaPartitioner::ByKey),
         (Ok(_), Some(_)) => Err(options.invalid(
             "properties.partitioner.class",
-            "is a class in Java, which cannot be loaded; see 'sink.partitioner'",
+            "names a Java class, which is not supported; see 'sink.partitioner'",
         )),
         (Err(_), _) => Err(options.invalid(
             key,
-            "is not one of default, fixed, round-robin; classes in Java cannot be loaded",
+            "is not one of default, fixed, round-robin; Java classes are not supported",
         )),
     }
 }
@@ -203,15 +207,15 @@ fn partitioner(options: &Options<'_>, has_key: bool) -> Result<Partitioner, Conn
 fn change_partitioner(
     table: &TableSpec,
     layout: &mut RecordLayout,
-    chosen: Partitioner,
-) -> (Partitioner, Option<&'static str>) {
+    chosen: KafkaPartitioner,
+) -> (KafkaPartitioner, Option<&'static str>) {
     if layout.key.is_none() {
         layout.key = primary_key_as_json(table);
     }
     let Some(key) = &layout.key else {
         let warning =
             "all changes go to partition 0 to keep their order; a PRIMARY KEY or 'key.fields' spreads them";
-        return (Partitioner::First, Some(warning));
+        return (KafkaPartitioner::First, Some(warning));
     };
     let primary_key = &table.primary_key;
     let warning = if !primary_key.is_empty() && key.columns.iter().any(|column| !primary_key.contains(column))
@@ -219,18 +223,18 @@ fn change_partitioner(
         Some(
             "'key.fields' has columns outside the PRIMARY KEY; an update of them moves the row to another partition",
         )
-    } else if chosen != Partitioner::ByKey {
+    } else if chosen != KafkaPartitioner::ByKey {
         Some(
             "changes are partitioned by their key to keep their order; the table's partitioner has no effect",
         )
     } else {
         None
     };
-    (Partitioner::ByChangeKey, warning)
+    (KafkaPartitioner::ByChangeKey, warning)
 }
 
 /// The PRIMARY KEY as `upsert-kafka` writes it in JSON, if there is one that JSON can hold.
-fn primary_key_as_json(table: &TableSpec) -> Option<Part> {
+fn primary_key_as_json(table: &TableSpec) -> Option<RecordPart> {
     let columns = Some(table.primary_key.clone()).filter(|key| !key.is_empty())?;
     let with_json_key = TableSpec {
         options: [("key.format".to_owned(), "json".to_owned())].into(),
@@ -238,7 +242,7 @@ fn primary_key_as_json(table: &TableSpec) -> Option<Part> {
     };
     let schema = Arc::new(table.schema.project(&columns).ok()?);
     let format = MessageCodec::new(&with_json_key, "key.", schema, None).ok()?;
-    Some(Part { columns, format })
+    Some(RecordPart { columns, format })
 }
 
 fn buffer_flush(

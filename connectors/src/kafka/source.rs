@@ -1,16 +1,17 @@
-//! A `kafka` or `upsert-kafka` table that is read: its options, checked.
+//! The source of a `kafka` or `upsert-kafka` table, and the validation of its options.
 
+use super::group;
+use super::properties;
 use super::reader::KafkaReader;
-use super::rows::Rows;
+use super::rows::RowAssembler;
 use super::table::{self, RecordLayout, Topics};
-use super::{client, group};
 use crate::snapshot_rows::SnapshotRisk;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_kafka::{At, FetchLimits, Settings};
+use holdfast_kafka::{At, ClientSettings, FetchLimits};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ const ON_EVENT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Where reading begins or ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Edge {
+pub(super) enum OffsetSpec {
     At(At),
     /// What the group has committed.
     Group,
@@ -44,11 +45,11 @@ pub(super) enum Discovery {
 }
 
 /// What is read, by all subtasks alike.
-pub(super) struct Reading {
-    pub(super) settings: Arc<Settings>,
+pub(super) struct SourceConfig {
+    pub(super) settings: Arc<ClientSettings>,
     pub(super) topics: Topics,
-    pub(super) begin: Edge,
-    pub(super) end: Option<Edge>,
+    pub(super) begin: OffsetSpec,
+    pub(super) end: Option<OffsetSpec>,
     /// `auto.offset.reset`
     pub(super) reset: Option<At>,
     pub(super) discovery: Discovery,
@@ -60,7 +61,7 @@ pub(super) struct Reading {
     pub(super) fingerprint: u32,
 }
 
-impl Reading {
+impl SourceConfig {
     /// The group that offsets are committed to.
     pub(super) fn commit_group(&self) -> Option<&str> {
         self.group.as_deref().filter(|_| self.commits_offsets)
@@ -69,7 +70,7 @@ impl Reading {
 
 /// A checked table.
 pub(crate) struct KafkaSource {
-    pub(super) reading: Arc<Reading>,
+    pub(super) reading: Arc<SourceConfig>,
     pub(super) layout: RecordLayout,
     unread: Vec<usize>,
     snapshot_risk: SnapshotRisk,
@@ -99,11 +100,14 @@ impl KafkaSource {
             "timestamp",
             "specific-offsets",
         ];
-        let settings = Arc::new(client::settings(&options, &format!("holdfast-{}", table.name))?);
+        let settings = Arc::new(properties::settings(
+            &options,
+            &format!("holdfast-{}", table.name),
+        )?);
         let begin = match table::is_upsert(table) {
             // A key's last row may be anywhere in the topic.
-            true => Edge::At(At::Earliest),
-            false => edge(
+            true => OffsetSpec::At(At::Earliest),
+            false => offset_spec(
                 &options,
                 &topics,
                 "scan.startup",
@@ -112,18 +116,18 @@ impl KafkaSource {
         };
         let end = match options.choice("scan.bounded.mode", &ends)? {
             "unbounded" => None,
-            mode => Some(edge(&options, &topics, "scan.bounded", mode)?),
+            mode => Some(offset_spec(&options, &topics, "scan.bounded", mode)?),
         };
         let reset = match options.choice("properties.auto.offset.reset", &["none", "earliest", "latest"]) {
             Ok("none") => None,
             Ok("latest") => Some(At::Latest),
             Ok(_) => Some(At::Earliest),
-            Err(error) if begin == Edge::Group => return Err(error),
+            Err(error) if begin == OffsetSpec::Group => return Err(error),
             // Flink does not look at it in the other modes, so scripts have all sorts of words there.
             Err(_) => None,
         };
         let interval = options.value("scan.topic-partition-discovery.interval")?;
-        let property = client::millis(&options, "properties.partition.discovery.interval.ms");
+        let property = properties::millis(&options, "properties.partition.discovery.interval.ms");
         let discovery = match interval.or(property.ok().flatten()) {
             None => Discovery::Continuous,
             Some(Duration::ZERO) => Discovery::Off,
@@ -134,8 +138,8 @@ impl KafkaSource {
             &["read_uncommitted", "read_committed"],
         )?;
         let layout = RecordLayout::new(table, &options, &topics, false)?;
-        let reading = Reading {
-            fingerprint: crc32c::crc32c(format!("{} {begin:?} {reset:?}", table.name).as_bytes()),
+        let reading = SourceConfig {
+            fingerprint: crc32c::crc32c(start_signature(&table.name, &begin, reset).as_bytes()),
             settings,
             topics,
             begin,
@@ -151,7 +155,7 @@ impl KafkaSource {
                 .value("properties.commit.offsets.on.checkpoint")?
                 .unwrap_or(true),
             limits: FetchLimits {
-                wait: client::millis(&options, "properties.fetch.max.wait.ms")?.unwrap_or(FETCH_WAIT),
+                wait: properties::millis(&options, "properties.fetch.max.wait.ms")?.unwrap_or(FETCH_WAIT),
                 bytes_min: size("properties.fetch.min.bytes", 1)?,
                 bytes_max: size("properties.fetch.max.bytes", FETCH_BYTES)?,
                 partition_bytes_max: size("properties.max.partition.fetch.bytes", PARTITION_BYTES)?,
@@ -207,7 +211,7 @@ impl Source for KafkaSource {
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
         let snapshot_warning = self.snapshot_risk.warning(&context, !restored.is_empty());
-        let rows = Rows::new(&self.layout, &self.unread, &context.wake, snapshot_warning);
+        let rows = RowAssembler::new(&self.layout, &self.unread, &context.wake, snapshot_warning);
         Ok(Box::new(KafkaReader::new(
             &self.reading,
             rows,
@@ -218,10 +222,15 @@ impl Source for KafkaSource {
 }
 
 /// The edge of a mode, from the options that begin with `side`.
-fn edge(options: &Options<'_>, topics: &Topics, side: &str, mode: &str) -> Result<Edge, ConnectorError> {
+fn offset_spec(
+    options: &Options<'_>,
+    topics: &Topics,
+    side: &str,
+    mode: &str,
+) -> Result<OffsetSpec, ConnectorError> {
     match mode {
-        "earliest-offset" => Ok(Edge::At(At::Earliest)),
-        "latest-offset" => Ok(Edge::At(At::Latest)),
+        "earliest-offset" => Ok(OffsetSpec::At(At::Earliest)),
+        "latest-offset" => Ok(OffsetSpec::At(At::Latest)),
         "timestamp" => {
             let key = format!("{side}.timestamp-millis");
             let time = options
@@ -229,8 +238,8 @@ fn edge(options: &Options<'_>, topics: &Topics, side: &str, mode: &str) -> Resul
                 .parse()
                 .ok()
                 .filter(|ms| *ms >= 0);
-            time.map(|ms| Edge::At(At::Time(ms)))
-                .ok_or_else(|| options.invalid(&key, "is no number of milliseconds"))
+            time.map(|ms| OffsetSpec::At(At::Time(ms)))
+                .ok_or_else(|| options.invalid(&key, "is invalid; expected a number of milliseconds"))
         }
         "specific-offsets" => {
             let key = format!("{side}.specific-offsets");
@@ -247,15 +256,60 @@ fn edge(options: &Options<'_>, topics: &Topics, side: &str, mode: &str) -> Resul
             };
             let pairs: Option<_> = items.iter().map(pair).collect();
             pairs
-                .map(Edge::Offsets)
-                .ok_or_else(|| options.invalid(&key, &format!("is not {example}")))
+                .map(OffsetSpec::Offsets)
+                .ok_or_else(|| options.invalid(&key, &format!("is invalid; expected offsets {example}")))
         }
         _ => {
             let meaning =
                 format!("the group for 'group-offsets'; or set another '{side}.mode', like 'latest-offset'");
             options
                 .required("properties.group.id", &meaning)
-                .map(|_| Edge::Group)
+                .map(|_| OffsetSpec::Group)
+        }
+    }
+}
+
+/// The text whose checksum is part of a consumer group's name ([`super::start::start_offsets_group`]). It must never change:
+/// a job that is upgraded before its first checkpoint would lose its starting offsets.
+fn start_signature(table: &str, begin: &OffsetSpec, reset: Option<At>) -> String {
+    let spell = |at: At| match at {
+        At::Earliest => "Earliest".to_owned(),
+        At::Latest => "Latest".to_owned(),
+        At::Time(ms) => format!("Time({ms})"),
+    };
+    let begin = match begin {
+        OffsetSpec::At(at) => format!("At({})", spell(*at)),
+        OffsetSpec::Group => "Group".to_owned(),
+        OffsetSpec::Offsets(offsets) => {
+            let pairs: Vec<_> = offsets
+                .iter()
+                .map(|(partition, offset)| format!("{partition}: {offset}"))
+                .collect();
+            format!("Offsets({{{}}})", pairs.join(", "))
+        }
+    };
+    let reset = reset.map_or_else(|| "None".to_owned(), |at| format!("Some({})", spell(at)));
+    format!("{table} {begin} {reset}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_start_signature_stays_as_released() {
+        let offsets = OffsetSpec::Offsets([(0, 42), (1, 300)].into());
+        for (begin, reset, released) in [
+            (OffsetSpec::At(At::Latest), None, "t At(Latest) None"),
+            (
+                OffsetSpec::At(At::Time(5)),
+                Some(At::Latest),
+                "t At(Time(5)) Some(Latest)",
+            ),
+            (OffsetSpec::Group, Some(At::Earliest), "t Group Some(Earliest)"),
+            (offsets, None, "t Offsets({0: 42, 1: 300}) None"),
+        ] {
+            assert_eq!(start_signature("t", &begin, reset), released);
         }
     }
 }

@@ -1,21 +1,22 @@
-//! Which partitions there are, and where reading begins and ends when a job has no checkpoint.
+//! Discovers the partitions, and their starting and stopping offsets, for a job without a checkpoint.
 
-use super::position::{Place, Position};
-use super::source::{Edge, Reading};
+use super::position::{PartitionPosition, TopicPartition};
+use super::source::{OffsetSpec, SourceConfig};
 use super::table::Topics;
+use holdfast_common::JobId;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_kafka::{At, Cluster, Committed, Error, Topic};
+use holdfast_kafka::{At, CommittedOffset, Error, KafkaCluster, TopicMetadata};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// For a group's coordinator: a new cluster makes the topic of offsets when the first group is asked for.
-const GROUP_PATIENCE: Duration = Duration::from_secs(20);
+const GROUP_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// By partition.
-type Offsets = BTreeMap<i32, Committed>;
+type PartitionOffsets = BTreeMap<i32, CommittedOffset>;
 
 /// The table's topics that exist.
-async fn discover(cluster: &Cluster, topics: &Topics) -> Result<Vec<Topic>, Error> {
+async fn discover(cluster: &KafkaCluster, topics: &Topics) -> Result<Vec<TopicMetadata>, Error> {
     let mut found = match topics {
         Topics::Named(names) => cluster.topics(Some(names), false).await?,
         Topics::Pattern(_) => cluster.topics(None, false).await?,
@@ -24,8 +25,8 @@ async fn discover(cluster: &Cluster, topics: &Topics) -> Result<Vec<Topic>, Erro
     Ok(found)
 }
 
-/// What the table names and Kafka does not have, for people.
-pub(super) fn missing(topics: &Topics, found: &[Topic]) -> Option<String> {
+/// What the table names and Kafka does not have, for messages.
+pub(super) fn missing(topics: &Topics, found: &[TopicMetadata]) -> Option<String> {
     match topics {
         Topics::Named(names) => {
             let absent = names
@@ -35,65 +36,69 @@ pub(super) fn missing(topics: &Topics, found: &[Topic]) -> Option<String> {
         }
         Topics::Pattern(_) => found
             .is_empty()
-            .then(|| "Kafka has no topic that fits 'topic-pattern'".to_owned()),
+            .then(|| "Kafka has no topic that matches 'topic-pattern'".to_owned()),
     }
 }
 
 /// The partitions of a topic that a subtask reads.
-pub(super) fn own_places(topic: &Topic, context: &SourceContext) -> Vec<Place> {
-    let places = topic.partitions.iter().map(|p| Place {
+pub(super) fn assigned_partitions(topic: &TopicMetadata, context: &SourceContext) -> Vec<TopicPartition> {
+    let topic_partitions = topic.partitions.iter().map(|p| TopicPartition {
         topic: topic.name.clone(),
         partition: p.index,
     });
-    places
-        .filter(|place| place.owner(context.parallelism) == context.subtask)
+    topic_partitions
+        .filter(|topic_partition| topic_partition.owner(context.parallelism) == context.subtask)
         .collect()
 }
 
 /// The group that keeps the first offsets until a checkpoint has them, if they depend on when one asks. Without it a
 /// restart before the first checkpoint would begin at a later "latest" and skip what came in between.
-pub(super) fn keeper(reading: &Reading, context: &SourceContext) -> Option<String> {
+pub(super) fn start_offsets_group(reading: &SourceConfig, context: &SourceContext) -> Option<String> {
     let prefix = reading.group.as_deref().unwrap_or("holdfast");
-    (reading.begin != Edge::At(At::Earliest))
-        .then(|| format!("{prefix}-start-{}-{:08x}", context.job, reading.fingerprint))
+    (reading.begin != OffsetSpec::At(At::Earliest))
+        .then(|| start_group_name(prefix, context.job, reading.fingerprint))
+}
+
+fn start_group_name(prefix: &str, job: JobId, fingerprint: u32) -> String {
+    format!("{prefix}-start-{job}-{fingerprint:08x}")
 }
 
 /// How a subtask without a checkpoint begins.
 #[derive(Default)]
-pub(super) struct Beginning {
-    pub(super) positions: Vec<(Place, Position)>,
+pub(super) struct StartingPositions {
+    pub(super) positions: Vec<(TopicPartition, PartitionPosition)>,
     /// See [`holdfast_dataflow::connector::SourceReader::continued_from`].
     pub(super) continued_from: Option<String>,
 }
 
 /// A subtask's partitions with their first positions.
 pub(super) async fn positions(
-    cluster: &Cluster,
-    reading: &Reading,
+    cluster: &KafkaCluster,
+    reading: &SourceConfig,
     context: &SourceContext,
-) -> Result<Beginning, Error> {
+) -> Result<StartingPositions, Error> {
     let topics = cluster
-        .patiently(async || discover(cluster, &reading.topics).await)
+        .with_retries(async || discover(cluster, &reading.topics).await)
         .await?;
     if let Some(missing) = missing(&reading.topics, &topics).filter(|_| reading.end.is_some()) {
         return Err(Error::Settings(format!(
             "{missing}, and a table with 'scan.bounded.mode' does not wait for it"
         )));
     }
-    let mut beginning = Beginning::default();
+    let mut beginning = StartingPositions::default();
     for topic in &topics {
-        let places = own_places(topic, context);
-        if places.is_empty() {
+        let topic_partitions = assigned_partitions(topic, context);
+        if topic_partitions.is_empty() {
             continue;
         }
-        let asking = Asking {
+        let query = OffsetQuery {
             cluster,
             reading,
             topic,
-            partitions: places.iter().map(|p| p.partition).collect(),
+            partitions: topic_partitions.iter().map(|p| p.partition).collect(),
         };
-        let mut starts = asking.offsets(&reading.begin).await?;
-        if let (Edge::Group, Some(group)) = (&reading.begin, &reading.group)
+        let mut starts = query.offsets(&reading.begin).await?;
+        if let (OffsetSpec::Group, Some(group)) = (&reading.begin, &reading.group)
             && let Some((partition, start)) = starts.iter().find(|(_, start)| start.offset > 0)
         {
             beginning.continued_from = Some(format!(
@@ -102,63 +107,68 @@ pub(super) async fn positions(
                 topic.name, start.offset
             ));
         }
-        asking.complete(&mut starts).await?;
-        if let Some(group) = keeper(reading, context) {
-            match asking.keep(&group, &mut starts).await {
+        query.complete(&mut starts).await?;
+        if let Some(group) = start_offsets_group(reading, context) {
+            match query.keep(&group, &mut starts).await {
                 // Flink needs no right to such a group, so its scripts must run without one.
                 Err(error @ Error::Refused { .. }) => {
                     let what = "topics whose start moves if the job restarts before its first checkpoint";
-                    context.notes.report(what, 1, || error.to_string());
+                    context.warnings.report(what, 1, || error.to_string());
                 }
                 other => other?,
             }
         }
         let stops = match &reading.end {
-            Some(end) => Some(asking.offsets(end).await?),
+            Some(end) => Some(query.offsets(end).await?),
             None => None,
         };
-        for place in places {
+        for topic_partition in topic_partitions {
             let start = starts
-                .get(&place.partition)
+                .get(&topic_partition.partition)
                 .copied()
-                .unwrap_or(Committed::from(0));
-            let partition = topic.partitions.iter().find(|p| p.index == place.partition);
+                .unwrap_or(CommittedOffset::from(0));
+            let partition = topic
+                .partitions
+                .iter()
+                .find(|p| p.index == topic_partition.partition);
             let current_epoch = partition.and_then(|p| p.leader_epoch);
             // As in Flink a partition without an end is not read.
             let stop = stops.as_ref().map_or(i64::MAX, |stops| {
-                stops.get(&place.partition).map_or(0, |stop| stop.offset)
+                stops
+                    .get(&topic_partition.partition)
+                    .map_or(0, |stop| stop.offset)
             });
-            let position = Position {
+            let position = PartitionPosition {
                 topic_id: topic.id,
                 // Offsets that were copied from another cluster may have its epochs.
                 epoch: start.leader_epoch.filter(|epoch| Some(*epoch) <= current_epoch),
-                ..Position::new(start.offset, stop)
+                ..PartitionPosition::new(start.offset, stop)
             };
-            beginning.positions.push((place, position));
+            beginning.positions.push((topic_partition, position));
         }
     }
     Ok(beginning)
 }
 
 /// Questions about some partitions of one topic.
-struct Asking<'a> {
-    cluster: &'a Cluster,
-    reading: &'a Reading,
-    topic: &'a Topic,
+struct OffsetQuery<'a> {
+    cluster: &'a KafkaCluster,
+    reading: &'a SourceConfig,
+    topic: &'a TopicMetadata,
     partitions: Vec<i32>,
 }
 
-impl Asking<'_> {
+impl OffsetQuery<'_> {
     /// Of those partitions that the edge says something about.
-    async fn offsets(&self, edge: &Edge) -> Result<Offsets, Error> {
+    async fn offsets(&self, offset_spec: &OffsetSpec) -> Result<PartitionOffsets, Error> {
         let Self {
             cluster,
             reading,
             topic,
             partitions,
         } = self;
-        match (edge, &reading.group) {
-            (Edge::At(at), _) => {
+        match (offset_spec, &reading.group) {
+            (OffsetSpec::At(at), _) => {
                 let offsets = cluster
                     .offsets(&topic.name, partitions, *at, reading.committed_only)
                     .await?;
@@ -167,11 +177,12 @@ impl Asking<'_> {
                     .map(|(partition, offset)| (partition, offset.into()))
                     .collect())
             }
-            (Edge::Group, Some(group)) => {
-                let cluster = cluster.with_patience(GROUP_PATIENCE);
+            (OffsetSpec::Group, Some(group)) => {
+                let cluster = cluster.with_retry_timeout(GROUP_RETRY_TIMEOUT);
                 let mut offsets = cluster.committed(group, &topic.name, partitions).await?;
                 // Kafka deletes a topic's offsets with it, but a commit may arrive after that.
-                let is_stale = |c: &Committed| c.topic_id.zip(topic.id).is_some_and(|(of, id)| of != id);
+                let is_stale =
+                    |c: &CommittedOffset| c.topic_id.zip(topic.id).is_some_and(|(of, id)| of != id);
                 if offsets.values().any(is_stale) {
                     let oldest = cluster
                         .offsets(&topic.name, partitions, At::Earliest, false)
@@ -182,23 +193,23 @@ impl Asking<'_> {
                 }
                 Ok(offsets)
             }
-            (Edge::Group, None) => Ok(Offsets::new()),
-            (Edge::Offsets(given), _) => Ok(partitions
+            (OffsetSpec::Group, None) => Ok(PartitionOffsets::new()),
+            (OffsetSpec::Offsets(given), _) => Ok(partitions
                 .iter()
-                .filter_map(|p| Some((*p, Committed::from(*given.get(p)?))))
+                .filter_map(|p| Some((*p, CommittedOffset::from(*given.get(p)?))))
                 .collect()),
         }
     }
 
     /// Adds the partitions that the startup mode says nothing about.
-    async fn complete(&self, starts: &mut Offsets) -> Result<(), Error> {
+    async fn complete(&self, starts: &mut PartitionOffsets) -> Result<(), Error> {
         let fallbacks = match &self.reading.begin {
-            Edge::Offsets(_) => vec![Edge::Group, Edge::At(At::Earliest)],
-            _ => Vec::from_iter(self.reading.reset.map(Edge::At)),
+            OffsetSpec::Offsets(_) => vec![OffsetSpec::Group, OffsetSpec::At(At::Earliest)],
+            _ => Vec::from_iter(self.reading.reset.map(OffsetSpec::At)),
         };
-        for edge in fallbacks {
+        for offset_spec in fallbacks {
             if starts.len() < self.partitions.len() {
-                for (partition, offset) in self.offsets(&edge).await? {
+                for (partition, offset) in self.offsets(&offset_spec).await? {
                     starts.entry(partition).or_insert(offset);
                 }
             }
@@ -210,7 +221,7 @@ impl Asking<'_> {
         {
             None => Ok(()),
             Some(partition) => Err(Error::Settings(format!(
-                "group '{}' has committed no offset of '{}', partition {partition}; say where to begin with \
+                "group '{}' has committed no offset of '{}', partition {partition}; choose where to start with \
                  'scan.startup.mode' = 'earliest-offset' or 'latest-offset', or set 'properties.auto.offset.reset'",
                 self.reading.group.as_deref().unwrap_or_default(),
                 self.topic.name
@@ -219,13 +230,24 @@ impl Asking<'_> {
     }
 
     /// Takes the offsets that an earlier attempt has left in the group, and leaves the others there.
-    async fn keep(&self, group: &str, starts: &mut Offsets) -> Result<(), Error> {
-        let cluster = self.cluster.with_patience(GROUP_PATIENCE);
+    async fn keep(&self, group: &str, starts: &mut PartitionOffsets) -> Result<(), Error> {
+        let cluster = self.cluster.with_retry_timeout(GROUP_RETRY_TIMEOUT);
         starts.extend(
             cluster
                 .committed(group, &self.topic.name, &self.partitions)
                 .await?,
         );
         cluster.commit(group, &self.topic.name, starts).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_start_group_name_stays_as_released() {
+        let name = start_group_name("shop", JobId(0xab), 0x1f);
+        assert_eq!(name, "shop-start-000000000000000000000000000000ab-0000001f");
     }
 }

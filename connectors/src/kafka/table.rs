@@ -1,8 +1,8 @@
-//! What both sides of a table have in common: its options' names, its topics, and which columns stand in the key, in the value
-//! and beside them. Pure.
+//! What source and sink share: the option keys, the topics, and which columns are in the key, the value and the metadata.
+//! Pure.
 
-use super::client;
-use super::metadata::Metadata;
+use super::metadata::KafkaMetadata;
+use super::properties;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
@@ -76,7 +76,7 @@ pub(super) fn options(table: &TableSpec) -> Result<Options<'_>, ConnectorError> 
     };
     let mut known: Vec<String> = KEYS.iter().chain(own).map(|key| (*key).to_owned()).collect();
     known.extend(
-        client::properties(table.options.keys().cloned()).map_err(|e| refuse(table, &e.to_string()))?,
+        properties::properties(table.options.keys().cloned()).map_err(|e| refuse(table, &e.to_string()))?,
     );
     known.extend(MessageCodec::option_keys(table, value_prefix(table))?);
     if has("key.format") {
@@ -109,15 +109,20 @@ impl Topics {
             }
             return Regex::new(&format!("^(?:{pattern})$"))
                 .map(Self::Pattern)
-                .map_err(|e| options.invalid("topic-pattern", &format!("is no regular expression: {e}")));
+                .map_err(|e| {
+                    options.invalid(
+                        "topic-pattern",
+                        &format!("is not a valid regular expression: {e}"),
+                    )
+                });
         }
-        let mut names = list(options.required("topic", "the topic; several as a;b")?);
+        let mut names = list(options.required("topic", "the topic, or a list like a;b")?);
         names.sort();
         names.dedup();
         if names.is_empty() || !names.iter().all(|name| is_topic_name(name)) {
             return Err(options.invalid(
                 "topic",
-                "is no topic: names have letters, digits, '.', '_' and '-'; several stand as a;b",
+                "is not a valid topic name; expected letters, digits, '.', '_' and '-', or a list like a;b",
             ));
         }
         Ok(Self::Named(names))
@@ -147,21 +152,21 @@ fn is_topic_name(name: &str) -> bool {
 
 /// A record's key or value.
 #[derive(Clone)]
-pub(super) struct Part {
-    /// Its columns, by their places in the table.
+pub(super) struct RecordPart {
+    /// Its columns, by their indexes in the table.
     pub(super) columns: Vec<usize>,
     pub(super) format: MessageCodec,
 }
 
-/// Where a table's columns stand in a record.
+/// Where a table's columns are in a record.
 #[derive(Clone)]
 pub(super) struct RecordLayout {
     pub(super) schema: SchemaRef,
-    /// With upserts a record without a value deletes its key. Other changes stand in the values.
+    /// With upserts a record without a value deletes its key. Other changes are in the values.
     pub(super) changelog: Changelog,
-    pub(super) key: Option<Part>,
-    pub(super) value: Part,
-    pub(super) metadata: Vec<(usize, Metadata)>,
+    pub(super) key: Option<RecordPart>,
+    pub(super) value: RecordPart,
+    pub(super) metadata: Vec<(usize, KafkaMetadata)>,
 }
 
 impl RecordLayout {
@@ -192,7 +197,7 @@ impl RecordLayout {
                     options_prefix: &str,
                     name_prefix: &str,
                     role: &str|
-         -> Result<Part, ConnectorError> {
+         -> Result<RecordPart, ConnectorError> {
             let field = |column: &usize| {
                 let field = table.schema.field(*column);
                 match field.name().strip_prefix(name_prefix) {
@@ -207,13 +212,13 @@ impl RecordLayout {
             let subject = topics.single().map(|topic| format!("{topic}-{role}"));
             let mut format =
                 MessageCodec::new(table, options_prefix, Arc::new(Schema::new(fields)), subject)?;
-            for (place, column) in columns.iter().enumerate() {
+            for (index, column) in columns.iter().enumerate() {
                 let read = match of_value(column) {
                     Some(name) if is_sink => Err(format!(
                         "has the metadata 'value.{name}', which cannot be written; declare it VIRTUAL"
                     )),
                     Some(name) => format
-                        .read_metadata(place, name)
+                        .read_metadata(index, name)
                         .map_err(|error| error.to_string()),
                     None => Ok(()),
                 };
@@ -222,7 +227,7 @@ impl RecordLayout {
             if is_sink {
                 format.check_sink(&Options::with_prefix(table, options_prefix))?;
             }
-            Ok(Part { columns, format })
+            Ok(RecordPart { columns, format })
         };
         let mut metadata = Vec::new();
         for (column, name) in table
@@ -231,10 +236,10 @@ impl RecordLayout {
             .filter(|(column, _)| of_value(column).is_none())
         {
             let field = table.schema.field(*column);
-            let found = Metadata::find(name, field.data_type(), is_sink);
+            let found = KafkaMetadata::find(name, field.data_type(), is_sink);
             metadata.push((
                 *column,
-                found.map_err(|reason| options.invalid_column(field.name(), &reason))?,
+                found.map_err(|error| options.invalid_column(field.name(), &error.to_string()))?,
             ));
         }
         Ok(Self {
@@ -249,7 +254,7 @@ impl RecordLayout {
     }
 
     /// The place of the column that has some metadata.
-    pub(super) fn column_of(&self, wanted: Metadata) -> Option<usize> {
+    pub(super) fn column_of(&self, wanted: KafkaMetadata) -> Option<usize> {
         self.metadata
             .iter()
             .find(|(_, metadata)| *metadata == wanted)
@@ -261,13 +266,17 @@ fn changelog(table: &TableSpec, options: &Options<'_>) -> Result<Changelog, Conn
     if MessageCodec::is_changelog(table, "key.") {
         return Err(options.invalid(
             "key.format",
-            "carries changes, which a key cannot; take json or avro-confluent",
+            "is a changelog format, which is not supported for keys; use json or avro-confluent",
         ));
     }
-    match (is_upsert(table), MessageCodec::is_changelog(table, value_prefix(table))) {
+    match (
+        is_upsert(table),
+        MessageCodec::is_changelog(table, value_prefix(table)),
+    ) {
         (true, true) => Err(options.invalid(
             "value.format",
-            "carries changes, and connector 'upsert-kafka' takes plain rows; connector 'kafka' takes this format",
+            "is a changelog format, but connector 'upsert-kafka' needs an insert-only format; use connector \
+             'kafka'",
         )),
         (true, false) => Ok(Changelog::Upsert),
         (false, true) => Ok(Changelog::Retract),
@@ -293,7 +302,8 @@ fn key_columns(
     if changelog == Changelog::Append && !table.primary_key.is_empty() {
         return Err(refuse(
             table,
-            "connector 'kafka' only appends in this format and cannot keep a PRIMARY KEY; use 'upsert-kafka' or a format like debezium-json, or name the records' key in 'key.fields'",
+            "connector 'kafka' is append-only with this format and does not support a PRIMARY KEY; use \
+             'upsert-kafka' or a format like debezium-json, or name the records' key in 'key.fields'",
         ));
     }
     let names = list(options.text("key.fields").unwrap_or_default());
@@ -311,7 +321,7 @@ fn key_columns(
         found.ok_or_else(|| {
             options.invalid(
                 "key.fields",
-                &format!("names '{name}', which is no physical column; several stand as a;b"),
+                &format!("names '{name}', which is not a physical column; separate columns like a;b"),
             )
         })
     };

@@ -2,13 +2,16 @@
 #![allow(clippy::unwrap_used)]
 
 mod broker;
+mod harness;
 mod mock;
 mod reading;
-mod world;
 mod writing;
 
-use super::source::{Discovery, Edge};
-use super::{KafkaSink, KafkaSource, client, table};
+use super::KafkaSink;
+use super::KafkaSource;
+use super::properties;
+use super::source::{Discovery, OffsetSpec};
+use super::table;
 use crate::testing::test_table;
 use arrow::datatypes::DataType;
 use holdfast_dataflow::graph::TableSpec;
@@ -38,7 +41,10 @@ fn upsert(table: TableSpec) -> TableSpec {
 #[test]
 fn options_are_flinks() {
     let reading = |more| KafkaSource::new(&spec(more)).unwrap().reading;
-    assert_eq!(reading("value.json.ignore-parse-errors=true").begin, Edge::Group);
+    assert_eq!(
+        reading("value.json.ignore-parse-errors=true").begin,
+        OffsetSpec::Group
+    );
     assert_eq!(
         reading("properties.auto.offset.reset=EARLIEST").reset,
         Some(At::Earliest)
@@ -49,12 +55,12 @@ fn options_are_flinks() {
     );
     assert_eq!(
         reading("scan.bounded.mode=timestamp|scan.bounded.timestamp-millis=7").end,
-        Some(Edge::At(At::Time(7)))
+        Some(OffsetSpec::At(At::Time(7)))
     );
     let specific = reading(
         "scan.startup.mode=specific-offsets|scan.startup.specific-offsets=partition:0,offset:42; partition:1,offset:3",
     );
-    assert_eq!(specific.begin, Edge::Offsets([(0, 42), (1, 3)].into()));
+    assert_eq!(specific.begin, OffsetSpec::Offsets([(0, 42), (1, 3)].into()));
     for carried in [
         "ssl.keystore.type",
         "client.rack",
@@ -95,25 +101,25 @@ fn wrong_tables_are_refused_with_the_reason() {
         (spec("topic-pattern=a.*"), "together with 'topic'"),
         (spec("topic=a,b"), "a;b"),
         (spec("key.fields=id"), "'key.format'"),
-        (spec("key.format=json|key.fields=x"), "no physical column"),
+        (spec("key.format=json|key.fields=x"), "not a physical column"),
         (
             spec("key.format=json|key.fields=id|key.fields-prefix=i"),
             "EXCEPT_KEY",
         ),
         (
             upsert(spec("key.format=json|value.format=canal-json")),
-            "takes plain rows",
+            "needs an insert-only format",
         ),
         (
             spec("key.format=debezium-json|key.fields=id"),
-            "which a key cannot",
+            "not supported for keys",
         ),
         (
             TableSpec {
                 primary_key: vec![0],
                 ..spec("")
             },
-            "cannot keep a PRIMARY KEY",
+            "does not support a PRIMARY KEY",
         ),
         (
             spec("value.format=debezium-json|value.debezium-json.schema-include=true"),
@@ -133,7 +139,7 @@ fn wrong_tables_are_refused_with_the_reason() {
             spec("sink.delivery-guarantee=exactly-once"),
             "sink.transactional-id-prefix",
         ),
-        (spec("properties.partitioner.class=my.Own"), "cannot be loaded"),
+        (spec("properties.partitioner.class=my.Own"), "names a Java class"),
         (
             upsert(spec("key.format=json|sink.buffer-flush.max-rows=5")),
             "or neither",
@@ -188,7 +194,14 @@ fn logins_are_read_as_people_paste_them() {
 #[test]
 fn the_manual_names_every_option() {
     let page = include_str!("../../../docs/reference/connectors/kafka.md");
-    for key in [table::KEYS, table::APPEND_KEYS, table::UPSERT_KEYS, client::KNOWN].concat() {
+    for key in [
+        table::KEYS,
+        table::APPEND_KEYS,
+        table::UPSERT_KEYS,
+        properties::KNOWN,
+    ]
+    .concat()
+    {
         assert!(page.contains(&format!("{key}`")), "the manual lacks {key}");
     }
 }

@@ -1,13 +1,13 @@
 //! Encodes rows as records, on the slot's thread, and hands them to its sender.
 
 use super::commit;
-use super::metadata::{Metadata, cast};
-use super::names::{JobPrefix, Names};
-use super::outbox::Outbox;
-use super::outgoing::{Entry, LastByKey, Outgoing};
-use super::sender::{Order, Sender};
-use super::sink::Target;
-use super::table::{Part, RecordLayout};
+use super::metadata::{KafkaMetadata, cast};
+use super::outgoing::{EncodedRecord, EncodedRecords, LastByKey};
+use super::sender::{KafkaSender, SenderCommand};
+use super::sender_status::SenderStatus;
+use super::sink::SinkConfig;
+use super::table::{RecordLayout, RecordPart};
+use super::transactional_ids::{JobPrefix, TransactionalIds};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::TimestampMillisecondType;
 use arrow::record_batch::RecordBatch;
@@ -29,7 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 const TOPICS_MAX: usize = 10_000;
 
 pub(super) struct KafkaWriter {
-    target: Arc<Target>,
+    target: Arc<SinkConfig>,
     layout: RecordLayout,
     context: SinkContext,
     key: Option<MessageEncoder>,
@@ -40,22 +40,22 @@ pub(super) struct KafkaWriter {
     /// Rows that were encoded or rejected.
     rows: u64,
     /// A row cannot be encoded, and so no later row or checkpoint of this attempt is written.
-    is_held: bool,
+    is_blocked: bool,
     buffer: LastByKey,
     buffered_since_ms: Option<u64>,
-    orders: UnboundedSender<Order>,
-    outbox: Arc<Outbox>,
-    settled: CheckpointId,
+    commands: UnboundedSender<SenderCommand>,
+    status: Arc<SenderStatus>,
+    completed: CheckpointId,
     _sweep: Option<AbortOnDropHandle<()>>,
 }
 
 impl KafkaWriter {
     pub(super) fn new(
-        target: &Arc<Target>,
+        target: &Arc<SinkConfig>,
         layout: &RecordLayout,
         context: SinkContext,
     ) -> Result<Self, ConnectorError> {
-        let encoder = |part: &Part| part.format.encoder(context.wake.clone());
+        let encoder = |part: &RecordPart| part.format.encoder(context.wake.clone());
         let (key, value) = (
             layout.key.as_ref().map(encoder).transpose()?,
             encoder(&layout.value)?,
@@ -72,23 +72,23 @@ impl KafkaWriter {
             .map(|prefix| JobPrefix::new(prefix, job));
         let names = job
             .as_ref()
-            .map(|job| Names::new(job, attempt, &context.uid, subtask));
+            .map(|job| TransactionalIds::new(job, attempt, &context.uid, subtask));
         let sweep = job.filter(|_| subtask == 0).map(|job| {
             let settings = target.settings.clone();
             io_pool::spawn_owned(move || commit::sweep(settings, job, attempt))
         });
-        let outbox = Arc::new(Outbox::new(
+        let status = Arc::new(SenderStatus::new(
             target.buffer_bytes,
             context.wake.clone(),
             context.rejections.clone(),
         ));
-        let (orders, orders_out) = unbounded_channel();
+        let (commands, commands_out) = unbounded_channel();
         if let Some(topic) = target.topics.single() {
-            let _ = orders.send(Order::Topic(topic.to_owned()));
+            let _ = commands.send(SenderCommand::Topic(topic.to_owned()));
         }
-        let shared = (target.clone(), outbox.clone(), context.clone());
+        let shared = (target.clone(), status.clone(), context.clone());
         // The sender outlives this writer by the time that it takes to abort.
-        io_pool::spawn(move || Sender::new(shared.0, shared.1, shared.2, names).run(orders_out));
+        io_pool::spawn(move || KafkaSender::new(shared.0, shared.1, shared.2, names).run(commands_out));
         Ok(Self {
             target: target.clone(),
             layout: layout.clone(),
@@ -98,25 +98,25 @@ impl KafkaWriter {
             topics: HashMap::new(),
             record_bytes: 0,
             rows: 0,
-            is_held: false,
+            is_blocked: false,
             buffer: LastByKey::default(),
             buffered_since_ms: None,
-            orders,
-            outbox,
-            settled: CheckpointId::default(),
+            commands,
+            status,
+            completed: CheckpointId::default(),
             _sweep: sweep,
         })
     }
 
-    fn order(&self, order: Order) {
-        // A sender that has ended has left its reason in the outbox, for the next turn and the next checkpoint.
-        let _ = self.orders.send(order);
+    fn command(&self, command: SenderCommand) {
+        // A sender that has ended has left its error in the status, for the next poll and the next checkpoint.
+        let _ = self.commands.send(command);
     }
 
-    fn send(&self, records: Outgoing) {
-        self.outbox
-            .charge(records.entries.iter().map(Entry::charge).sum());
-        self.order(Order::Records(records));
+    fn send(&self, records: EncodedRecords) {
+        self.status
+            .charge(records.entries.iter().map(EncodedRecord::charge).sum());
+        self.command(SenderCommand::Records(records));
     }
 
     fn flush_buffer(&mut self) {
@@ -126,7 +126,11 @@ impl KafkaWriter {
         }
     }
 
-    fn metadata(&self, rows: &RecordBatch, metadata: Metadata) -> Result<Option<ArrayRef>, ConnectorError> {
+    fn metadata(
+        &self,
+        rows: &RecordBatch,
+        metadata: KafkaMetadata,
+    ) -> Result<Option<ArrayRef>, ConnectorError> {
         let own = |column| {
             cast(rows.column(column), &metadata.data_type()).map_err(|e| {
                 ConnectorError::Data(format!(
@@ -141,7 +145,7 @@ impl KafkaWriter {
     /// The number of each row's topic. Empty for a table with one topic, whose column `topic` does not count, as in Flink.
     fn topics_of(&mut self, rows: &RecordBatch) -> Result<Vec<usize>, ConnectorError> {
         let Some(names) = self
-            .metadata(rows, Metadata::Topic)?
+            .metadata(rows, KafkaMetadata::Topic)?
             .filter(|_| self.target.topics.single().is_none())
         else {
             return Ok(Vec::new());
@@ -161,7 +165,7 @@ impl KafkaWriter {
                     "rows name more than {TOPICS_MAX} topics, the last is '{name}'"
                 )));
             }
-            self.order(Order::Topic(name.to_owned()));
+            self.command(SenderCommand::Topic(name.to_owned()));
             self.topics.insert(name.to_owned(), self.topics.len());
             Ok(self.topics.len() - 1)
         };
@@ -173,16 +177,16 @@ impl KafkaWriter {
         rows: &RecordBatch,
         kinds: &[RowKind],
         now_ms: u64,
-    ) -> Result<Outgoing, ConnectorError> {
+    ) -> Result<EncodedRecords, ConnectorError> {
         let topics = self.topics_of(rows)?;
-        let times = self.metadata(rows, Metadata::Timestamp)?;
+        let times = self.metadata(rows, KafkaMetadata::Timestamp)?;
         let times = times
             .as_ref()
             .map(|times| times.as_primitive::<TimestampMillisecondType>());
         let headers = self
-            .metadata(rows, Metadata::Headers)?
-            .or(self.metadata(rows, Metadata::HeaderList)?);
-        let project = |part: &Part| {
+            .metadata(rows, KafkaMetadata::Headers)?
+            .or(self.metadata(rows, KafkaMetadata::HeaderList)?);
+        let project = |part: &RecordPart| {
             rows.project(&part.columns)
                 .map_err(|e| ConnectorError::Data(e.to_string()))
         };
@@ -216,14 +220,14 @@ impl KafkaWriter {
                 .map_or(now_ms.cast_signed(), |times| times.value(row));
             if timestamp_ms < 0 {
                 return Err(ConnectorError::Data(format!(
-                    "a row's timestamp lies before 1970 ({timestamp_ms} ms), which Kafka does not take"
+                    "a row's timestamp is before 1970 ({timestamp_ms} ms), which Kafka does not accept"
                 )));
             }
             let headers = match headers.as_ref().filter(|headers| headers.is_valid(row)) {
                 Some(headers) => write_headers(&mut bytes, headers, row),
                 None => no_headers.clone(),
             };
-            entries.push(Entry {
+            entries.push(EncodedRecord {
                 topic: topics.get(row).copied().unwrap_or(0),
                 row: self.rows + row as u64,
                 timestamp_ms,
@@ -235,7 +239,7 @@ impl KafkaWriter {
         self.record_bytes = bytes.len() / count.max(1);
         // The outbox counts lengths.
         bytes.shrink_to(bytes.len() * 2);
-        Ok(Outgoing { bytes, entries })
+        Ok(EncodedRecords { bytes, entries })
     }
 
     /// Writes the halves of rows that cannot be encoded, until the row at fault is alone.
@@ -264,7 +268,7 @@ impl KafkaWriter {
             value: as_json(rows),
         };
         self.rows += count as u64;
-        match self.outbox.reject(rejected, &mut self.is_held) {
+        match self.status.reject(rejected, &mut self.is_blocked) {
             RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
             RejectionAction::Block => self.flush_buffer(),
             RejectionAction::DeadLettered => {}
@@ -309,12 +313,12 @@ impl SinkWriter for KafkaWriter {
     fn debloat(&mut self, target: Duration) {
         // Records that are meant to linger for longer need the whole buffer.
         if self.target.linger < target {
-            self.outbox.debloat(target);
+            self.status.debloat(target);
         }
     }
 
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
-        if !(self.outbox.has_room()?
+        if !(self.status.has_room()?
             && self.value.ready()?
             && self.key.as_mut().map_or(Ok(true), MessageEncoder::ready)?)
         {
@@ -336,7 +340,7 @@ impl SinkWriter for KafkaWriter {
     }
 
     fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        if self.is_held {
+        if self.is_blocked {
             return Ok(());
         }
         let now_ms = self.context.clock.now_ms();
@@ -361,15 +365,15 @@ impl SinkWriter for KafkaWriter {
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         self.flush_buffer();
-        if !self.is_held {
-            self.order(Order::Barrier {
+        if !self.is_blocked {
+            self.command(SenderCommand::Barrier {
                 checkpoint,
-                settled: self.settled,
+                completed: self.completed,
             });
         }
-        let (outbox, subtask) = (self.outbox.clone(), self.context.subtask);
+        let (status, subtask) = (self.status.clone(), self.context.subtask);
         Ok(Box::new(move || {
-            outbox
+            status
                 .wait(checkpoint)?
                 .iter()
                 .map(|prepared| prepared.committable(subtask))
@@ -378,6 +382,6 @@ impl SinkWriter for KafkaWriter {
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
-        self.settled = self.settled.max(checkpoint);
+        self.completed = self.completed.max(checkpoint);
     }
 }

@@ -131,7 +131,7 @@ impl OperatorDescription {
     /// Whether it keeps state, or is a sink.
     #[must_use]
     pub fn has_state(&self) -> bool {
-        crate::adopt::keeps(&OperatorIdentity {
+        crate::adopt::is_stateful(&OperatorIdentity {
             uid: self.uid.clone(),
             state: self.state.clone(),
             about: String::new(),

@@ -2,7 +2,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use holdfast_kafka::{Batch, BatchBuilder, Compression, batches};
+use holdfast_kafka::{BatchBuilder, Compression, KafkaBatch, batches};
 use libfuzzer_sys::{Corpus, fuzz_target};
 
 const CHECKED_FROM: usize = 21;
@@ -38,7 +38,7 @@ fn sound(input: &[u8]) -> Option<Bytes> {
 }
 
 /// What was read is written and read again.
-fn read(batch: &Batch) {
+fn read(batch: &KafkaBatch) {
     let (mut at, mut builder, mut records) = (0, BatchBuilder::default(), Vec::new());
     while let Ok(Some((record, next))) = batch.record(at) {
         assert!(next > at);

@@ -5,12 +5,12 @@
 use holdfast_machine::{Proposal, State};
 use holdfast_storage::{manifest_decode, manifest_encode};
 
-#[path = "../../../connectors/src/file/position.rs"]
+#[path = "../../../connectors/src/filesystem/source/position.rs"]
 mod file_position;
 #[path = "../../../connectors/src/kafka/position.rs"]
 mod kafka_position;
-#[path = "../../../connectors/src/file/pieces.rs"]
-mod pieces;
+#[path = "../../../connectors/src/filesystem/source/segments.rs"]
+mod segments;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let Some((choice, rest)) = input.split_first() else {
@@ -33,15 +33,15 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
             }
         }
         3 => {
-            if let Ok(position) = file_position::Position::decode("x", rest) {
+            if let Ok(position) = file_position::FilePosition::decode("x", rest) {
                 assert_eq!(
-                    file_position::Position::decode("x", &position.encode()).expect("written"),
+                    file_position::FilePosition::decode("x", &position.encode()).expect("written"),
                     position
                 );
             }
         }
         _ => {
-            if let Ok(position) = kafka_position::Position::decode("x", rest) {
+            if let Ok(position) = kafka_position::PartitionPosition::decode("x", rest) {
                 assert_eq!(position.encode(), rest);
             }
         }

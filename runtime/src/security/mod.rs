@@ -1,6 +1,6 @@
-//! Who may connect to this process: its certificates and tokens, kept up to date with their files.
+//! The certificates and tokens of this process, reloaded when their files change.
 //!
-//! [`Security::install`] switches the whole process. Without it, as in the simulators, every connection is plain.
+//! [`Security::install`] applies to the whole process. Without it, as in the simulators, every connection is plaintext.
 
 mod tokens;
 
@@ -121,12 +121,12 @@ impl SecurityError {
 pub struct Security {
     contexts: Vec<Arc<TlsContext>>,
     tokens: Option<Tokens>,
-    /// Strangers can make this one thread busy with handshakes, and no other.
+    /// Unauthenticated peers can occupy only this one thread with handshakes.
     runtime: Runtime,
 }
 
 impl Security {
-    /// Reads what the settings name and puts it in force, if they ask for anything. Call it once, outside of a runtime.
+    /// Loads the certificates and tokens that the configuration names, if any. Call it once, outside of a runtime.
     ///
     /// # Errors
     /// If a file cannot be used.
@@ -186,14 +186,14 @@ impl Security {
         let mut warnings: Vec<String> = renewals
             .chain(self.tokens.iter().map(Tokens::reload))
             .filter_map(Result::err)
-            .map(|error| format!("{error}; what was read before stays in force"))
+            .map(|error| format!("{error}; the previously loaded contents stay in use"))
             .collect();
         warnings.extend(expiries().filter_map(|(endpoint, at_ms)| expiry_warning(endpoint, at_ms, now_ms)));
         warnings
     }
 }
 
-/// This process's TLS at a door; `None` if that is plain.
+/// This process's TLS at an endpoint; `None` if that is plain.
 #[must_use]
 pub fn tls(endpoint: Endpoint) -> Option<Arc<TlsContext>> {
     INSTALLED
@@ -224,7 +224,7 @@ pub fn expiries() -> impl Iterator<Item = (Endpoint, u64)> {
     contexts.filter_map(|tls| Some((tls.endpoint, tls.expires_ms()?)))
 }
 
-/// What people are told of a certificate that has expired or soon will.
+/// The warning for a certificate that has expired or soon will.
 #[must_use]
 pub fn expiry_warning(endpoint: Endpoint, expires_ms: u64, now_ms: u64) -> Option<String> {
     let verb = match expires_ms.checked_sub(now_ms).map(Duration::from_millis) {
@@ -250,7 +250,7 @@ pub(crate) fn warn_if_open(endpoint: Endpoint, address: SocketAddr) {
         keys.push(format!("'{}'", options::REST_ADMIN_TOKENS.info.key));
     }
     if !keys.is_empty() && !address.ip().to_canonical().is_loopback() {
-        tracing::warn!(%address, "this port is open to the network: close it with {}", keys.join(" and "));
+        tracing::warn!(%address, "this port is open to the network: secure it with {}", keys.join(" and "));
     }
 }
 
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_is_told_from_two_weeks_before() {
+    fn an_expiry_is_reported_two_weeks_ahead() {
         let day_ms = 86_400_000;
         let on = |day: u64| expiry_warning(Endpoint::Rest, 20 * day_ms, day * day_ms).unwrap_or_default();
         assert_eq!(on(5), "");

@@ -1,4 +1,5 @@
-//! The tokens of REST, from files with one a line. Must not know which request needs which right.
+//! The read-only and admin tokens of the REST interface, from files with one token per line. Does not know which request
+//! needs which role.
 
 use super::{SecurityError, SecurityFileError};
 use crate::tls::keystore;
@@ -85,7 +86,7 @@ impl Tokens {
     }
 }
 
-/// The tokens of the file that `key` names. Empty lines and those that begin with `#` are passed over.
+/// The tokens of the file that `key` names. Empty lines and those that begin with `#` are skipped.
 ///
 /// # Errors
 /// If it cannot be read, or a line is no token.

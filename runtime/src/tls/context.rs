@@ -1,4 +1,5 @@
-//! One door's TLS, for listening and for dialling: from the settings over the files to rustls.
+//! The TLS context of one endpoint, for both accepting and connecting: reads the stores that the options name, and builds the
+//! rustls configurations.
 
 use super::keystore::{self, KeyStoreContents};
 use super::verifier::CertificateVerifier;
@@ -20,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// The log takes one failed handshake in this time, so that strangers cannot fill it.
+/// At most one failed handshake is logged per interval, so that unauthenticated peers cannot flood the log.
 const HANDSHAKE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 type StringOption = &'static ConfigOption<String>;
@@ -157,7 +158,7 @@ impl LoadedConfig {
                 store.open(&password, None)?.certificates,
                 endpoint == Endpoint::Rest && config.get(&options::SSL_REST_VERIFY_HOST)?,
             ),
-            // Anybody gets a certificate from a public authority: it admits no client, and a server only by its name.
+            // Public authorities issue certificates to everyone: they admit no client, and a server only by its host name.
             None if is_mutual => {
                 return Err(SecurityError::MissingTruststore(keys.truststore.info.key));
             }
@@ -202,7 +203,7 @@ impl LoadedConfig {
     }
 }
 
-/// The certificate that is shown at a door, and those that are accepted there.
+/// The certificate that is shown at an endpoint, and those that are accepted there.
 pub struct TlsContext {
     pub(crate) endpoint: Endpoint,
     pub(crate) is_mutual: bool,
@@ -212,7 +213,7 @@ pub struct TlsContext {
 }
 
 impl TlsContext {
-    /// Reads the files that the settings name for a door.
+    /// Reads the files that the settings name for an endpoint.
     ///
     /// # Errors
     /// If one cannot be used, or the own certificate is not valid now.
@@ -228,7 +229,7 @@ impl TlsContext {
         }))
     }
 
-    /// As [`Self::load`], if the settings switch the door's TLS on.
+    /// As [`Self::load`], if the settings switch the endpoint's TLS on.
     ///
     /// # Errors
     /// As there.
@@ -248,7 +249,7 @@ impl TlsContext {
         if self.loaded.lock().stores != stores {
             let renewed = LoadedConfig::new(self.endpoint, self.is_mutual, &self.config, stores)?;
             *self.loaded.lock() = renewed;
-            tracing::info!("renewed {} certificates are in force", self.endpoint.name());
+            tracing::info!("reloaded the {} certificates", self.endpoint.name());
         }
         Ok(())
     }
@@ -268,7 +269,7 @@ impl TlsContext {
         let connector = TlsConnector::from(self.loaded.lock().client.clone());
         let stream = tokio::time::timeout(CONNECT_DEADLINE, connector.connect(name, tcp))
             .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer to the TLS handshake"))?
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out"))?
             .inspect_err(|error| self.log_failed_handshake(host, error))?;
         Ok(NetStream::Tls(Box::new(stream.into())))
     }

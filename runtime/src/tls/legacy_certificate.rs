@@ -166,7 +166,7 @@ impl LegacyCertificate {
         Err(CertificateError::UnknownIssuer.into())
     }
 
-    /// Compares the host with the subject's first common name, in which `*.` stands for one label, as libpq does.
+    /// Compares the host with the subject's first common name, in which `*.` means one label, as libpq does.
     pub(super) fn verify_common_name(&self, server: &ServerName<'_>) -> Result<(), Error> {
         let subject = &self.0.tbs_certificate.subject;
         let mut attributes = subject.0.iter().flat_map(|part| part.0.iter());

@@ -1,8 +1,8 @@
-//! A listener that hands a connection on only after its TLS handshake.
+//! A listener that yields a connection only after its TLS handshake.
 //!
-//! Handshakes run side by side on a thread of their own, each with a deadline. When there are too many the oldest gives way,
-//! so that silent connections keep nobody out. The port accepts and holds plain connections as it does without TLS: followers
-//! watch the leader's process by one.
+//! Handshakes run concurrently on a dedicated thread, each with a timeout. At the limit the oldest is dropped, so idle
+//! connections cannot lock clients out. The port still accepts and keeps plain TCP connections: followers use one to monitor
+//! the leader's process.
 
 use super::TlsContext;
 use crate::security::{self, Endpoint};
@@ -103,7 +103,7 @@ async fn handshake(tls: &TlsContext, mut tcp: TcpStream, peer: SocketAddr) -> Op
             }
         }
     } else {
-        tls.log_failed_handshake(&peer.to_string(), &"the peer speaks without TLS");
+        tls.log_failed_handshake(&peer.to_string(), &"the peer does not use TLS");
         if tls.endpoint == Endpoint::Rest {
             tcp.write_all(USE_HTTPS).await.ok()?;
         }

@@ -1,9 +1,8 @@
 //! The certificate verifier. webpki checks chains and signatures; a policy adds what each kind of peer needs.
 //!
-//! | peer | also accepted | also required |
-//! |---|---|---|
-//! | cluster process, REST client | a certificate that is itself in the truststore or is this process's own | a pinned fingerprint |
-//! | external server | what libpq accepts (`legacy_certificate.rs`) | |
+//! - A cluster process or REST client may also present a certificate that is itself in the truststore, or this
+//!   process's own. Its fingerprint must match, if one is pinned.
+//! - An external server may also present what libpq accepts (`legacy_certificate.rs`).
 
 use super::keystore;
 use super::legacy_certificate::LegacyCertificate;

@@ -147,20 +147,17 @@ fn keys_of_one_source_are_not_mixed_with_a_token_of_another() {
 
 #[test]
 fn an_endpoint_without_a_scheme_is_reached_with_tls() {
+    assert_eq!(with_scheme("store:9000", true).unwrap(), "https://store:9000");
     assert_eq!(
-        with_scheme("store:9000", true),
-        Ok("https://store:9000".to_owned())
-    );
-    assert_eq!(
-        with_scheme("http://store:9000/", true),
-        Ok("http://store:9000".to_owned())
+        with_scheme("http://store:9000/", true).unwrap(),
+        "http://store:9000"
     );
     for bad in ["store:port", "ftp://store", "http://", "a b"] {
         assert!(with_scheme(bad, true).is_err(), "{bad}");
     }
 }
 
-/// S3's answer while another call for the same name is under way.
+/// S3's answer while another call for the same name is in flight.
 #[tokio::test]
 async fn a_put_that_meets_another_is_tried_once_more() {
     let (address, seen) = store(|number, method| match (number, method) {

@@ -207,7 +207,7 @@ pub async fn probe(store: &SnapshotStore, url: &str) -> Result<(), SavepointErro
 pub async fn discard(store: &SnapshotStore, url: &str) -> Result<(), SavepointError> {
     let target = open_store(url, &store.s3, false).await?;
     let refused = |error| SavepointError::from_storage(url, error);
-    // Without its metadata nobody takes the rest for a savepoint.
+    // The metadata go first: without them the rest is not a savepoint.
     target
         .delete(vec![layout::SAVEPOINT_METADATA.to_owned()])
         .await

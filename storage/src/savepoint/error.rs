@@ -2,17 +2,18 @@
 
 use crate::StorageError;
 
-/// See the module.
+/// Why a savepoint cannot be written, read or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SavepointError {
-    /// The location is no URL that Holdfast opens.
+    /// The location is not a URL that Holdfast opens.
     #[error(
         "invalid savepoint location '{0}'; expected an absolute path, file:///absolute/path or s3://bucket/prefix"
     )]
     InvalidUrl(String),
     /// The directory, the metadata or an object is not there.
     #[error(
-        "'{0}' does not exist; name the savepoint's own directory, savepoint-…, and check that all of it is where every coordinator reaches it"
+        "'{0}' does not exist; name the savepoint's own directory, savepoint-…, and check that every coordinator \
+         can reach all of it"
     )]
     Missing(String),
     /// An object is not as it was written.
@@ -36,7 +37,7 @@ pub enum SavepointError {
         /// Which version it has.
         reason: String,
     },
-    /// It is no savepoint.
+    /// It is not a savepoint.
     #[error(
         "'{0}' is a checkpoint, which shares its objects with others; only savepoints can be disposed of"
     )]
@@ -44,7 +45,7 @@ pub enum SavepointError {
     /// The storage does not answer, or refuses for now.
     #[error("{0}")]
     Unavailable(String),
-    /// The storage refuses for good.
+    /// The storage refuses permanently.
     #[error("{0}")]
     Refused(String),
 }

@@ -38,7 +38,7 @@ pub struct Savepoint {
     pub sha256: [u8; 32],
 }
 
-/// The URL of a directory as people and Flink write it: also `/path`, `file:/path`, `s3a://` and `s3p://`.
+/// Normalises the URL of a directory. Also accepts `/path`, `file:/path`, `s3a://` and `s3p://`, as Flink does.
 ///
 /// # Errors
 /// For a relative path or another scheme.
@@ -71,7 +71,7 @@ async fn open_store(url: &str, s3: &S3Settings, creates: bool) -> Result<Snapsho
         holdfast_runtime::blocking(open),
     )
     .await;
-    let opened = opened.map_err(|_| SavepointError::Unavailable(format!("'{url}' does not answer")))?;
+    let opened = opened.map_err(|_| SavepointError::Unavailable(format!("opening '{url}' timed out")))?;
     opened.map_err(|panic| SavepointError::Unavailable(format!("cannot open '{url}': {panic}")))?
 }
 
@@ -172,7 +172,7 @@ impl Savepoint {
         })
     }
 
-    /// Whether it lies among a job's checkpoints, which share their objects.
+    /// Whether it is one of a job's checkpoints, which share their objects.
     #[must_use]
     pub fn is_checkpoint(&self) -> bool {
         layout::split_checkpoint_url(&self.url).is_some()

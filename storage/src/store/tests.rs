@@ -42,7 +42,7 @@ async fn an_object_is_created_once() {
 }
 
 #[tokio::test]
-async fn what_came_damaged_once_is_whole_where_it_lies() {
+async fn a_read_that_is_damaged_in_transit_is_retried() {
     let reads = std::cell::Cell::new(0);
     let damaged = || StorageError::Damaged {
         path: "a".into(),
@@ -66,7 +66,7 @@ async fn what_came_damaged_once_is_whole_where_it_lies() {
 }
 
 #[tokio::test]
-async fn missing_and_damaged_objects_are_told_apart() {
+async fn missing_and_damaged_objects_are_distinguished() {
     let (dir, stores) = stores();
     for store in &stores {
         let error = store.get_by_path("a/nothing").await.unwrap_err();
@@ -122,7 +122,7 @@ async fn memory_is_shared_by_name_within_the_process() {
 }
 
 #[tokio::test]
-async fn a_place_that_cannot_be_written_is_unavailable() {
+async fn an_unwritable_directory_is_unavailable() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("file"), "").unwrap();
     let url = format!("file://{}/file/store", dir.path().display());

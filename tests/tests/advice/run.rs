@@ -92,7 +92,7 @@ impl Table {
             }
         }
         let context = context();
-        let notes = context.notes.clone();
+        let warnings = context.warnings.clone();
         let source = registry.source(table.unwrap()).unwrap();
         let mut reader = source.reader(context, Vec::new()).unwrap();
         let mut values = Vec::new();
@@ -108,7 +108,7 @@ impl Table {
             let added = texts.filter(|(row, _)| kinds.get(*row).copied().is_none_or(RowKind::is_accumulate));
             values.extend(added.map(|(_, text)| text.unwrap_or("null").to_owned()));
         }
-        let examples: Vec<String> = notes.list().into_iter().map(|note| note.example).collect();
+        let examples: Vec<String> = warnings.list().into_iter().map(|note| note.example).collect();
         Ok(Read {
             values,
             warnings: examples.join("; "),
@@ -131,7 +131,7 @@ fn context() -> SourceContext {
         parallelism: 1,
         clock: Arc::new(SystemClock),
         bad_records: Arc::default(),
-        notes: Arc::default(),
+        warnings: Arc::default(),
         wake: Wake::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),

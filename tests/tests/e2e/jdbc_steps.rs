@@ -113,7 +113,7 @@ pub fn context(job: JobId, attempt: u64) -> SinkContext {
         clock: Arc::new(SystemClock),
         tmp_dir: std::env::temp_dir(),
         wake: Wake::default(),
-        notes: Arc::default(),
+        warnings: Arc::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),
     }
@@ -339,7 +339,7 @@ pub fn reader(
     table: &TableSpec,
     (subtask, parallelism): (u32, u32),
     restored: &[SplitState],
-    notes: &Arc<Warnings>,
+    warnings: &Arc<Warnings>,
 ) -> Result<Box<dyn SourceReader>> {
     let context = SourceContext {
         job: JobId(1),
@@ -347,7 +347,7 @@ pub fn reader(
         parallelism,
         clock: Arc::new(SystemClock),
         bad_records: Arc::default(),
-        notes: notes.clone(),
+        warnings: warnings.clone(),
         wake: Wake::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),
@@ -387,13 +387,13 @@ fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
         ids.sort_unstable();
         ids.into_iter().eq((0..4000).map(|at| at / 2))
     };
-    let notes = Arc::default();
+    let warnings = Arc::default();
 
     let mut wide = reader(
         &table(server, &[("table-name", "wide"), ("scan.fetch-size", "50")]),
         (0, 1),
         &[],
-        &notes,
+        &warnings,
     )?;
     let before = read(&mut wide, 100)?;
     server.kill_9()?;
@@ -411,14 +411,14 @@ fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
             ("scan.partition.upper-bound", "1999"),
         ],
     );
-    let mut first = reader(&parted, (0, 1), &[], &notes)?;
+    let mut first = reader(&parted, (0, 1), &[], &warnings)?;
     let before = read(&mut first, 2000)?;
     let saved = first.snapshot()?;
     drop(first);
     server.sql(server.either("VACUUM ANALYZE heap", "ANALYZE TABLE heap"))?;
-    let rest = |share| read(&mut reader(&parted, share, &saved, &notes)?, ALL);
+    let rest = |share| read(&mut reader(&parted, share, &saved, &warnings)?, ALL);
     assert!(is_exact([before.clone(), rest((0, 2))?, rest((1, 2))?].concat()));
-    assert_eq!(notes.list(), []);
+    assert_eq!(warnings.list(), []);
 
     // Passing over a number of rows would now lose one: the second partition is read anew.
     server.sql(&format!("DELETE FROM heap WHERE id = {}", before[1999]))?;
@@ -426,12 +426,12 @@ fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
         rest((0, 1))?.len().to_string(),
         server.sql("SELECT COUNT(*) FROM heap WHERE id >= 666")?
     );
-    assert!(notes.list()[0].to_string().contains("partition 1"));
+    assert!(warnings.list()[0].to_string().contains("partition 1"));
 
     let name = server.either("(SELECT * FROM spelt WHERE id = 2) AS s", "spelt");
     assert_eq!(
         read(
-            &mut reader(&table(server, &[("table-name", name)]), (0, 1), &[], &notes)?,
+            &mut reader(&table(server, &[("table-name", name)]), (0, 1), &[], &warnings)?,
             ALL
         )?,
         [2]

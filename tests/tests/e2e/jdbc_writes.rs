@@ -73,9 +73,9 @@ impl Sink {
         put(&mut self.writer, &[])
     }
 
-    fn notes(&self) -> String {
-        let notes = self.context.notes.list();
-        notes.iter().map(|note| format!("{note}\n")).collect()
+    fn warnings(&self) -> String {
+        let warnings = self.context.warnings.list();
+        warnings.iter().map(|note| format!("{note}\n")).collect()
     }
 
     /// The ordinals of the rows that were dead-lettered.
@@ -114,7 +114,7 @@ fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
         ])?;
         sink.apply(&[(Delete, 4, ""), (Delete, 3, "")])?;
         assert_eq!(contents(server, name)?, "2=NULL");
-        assert_eq!(sink.notes(), "");
+        assert_eq!(sink.warnings(), "");
     }
     let context = SinkContext {
         parallelism: 2,
@@ -122,7 +122,7 @@ fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
     };
     let sink = holdfast_connectors::registry().sink(&table(server, &[("table-name", "cascading")]))?;
     put(&mut sink.writer(context.clone())?, &[])?;
-    assert!(context.notes.list()[0].what.contains("several subtasks"));
+    assert!(context.warnings.list()[0].what.contains("several subtasks"));
     Ok(())
 }
 
@@ -157,9 +157,9 @@ fn replayed_changes_converge(server: &mut Server) -> Result<()> {
     earlier()?;
     assert_eq!(contents(server, "ahead")?, "2=x 3=y");
     assert!(
-        sink.notes().contains("a later change replaces them: 2"),
+        sink.warnings().contains("a later change replaces them: 2"),
         "{}",
-        sink.notes()
+        sink.warnings()
     );
     Ok(())
 }
@@ -221,7 +221,7 @@ fn a_delete_before_an_insert_arrives(server: &mut Server) -> Result<()> {
         server.sql("SELECT * FROM plain ORDER BY id")?,
         "1\tb\tNULL\n2\tb\tkept"
     );
-    assert_eq!(sink.notes(), "");
+    assert_eq!(sink.warnings(), "");
     Ok(())
 }
 
@@ -339,9 +339,9 @@ fn another_unique_index_overwrites_nothing(server: &mut Server) -> Result<()> {
     );
     assert_eq!(contents(server, "phones")?, "1=desk");
     assert!(
-        sink.notes().contains("unique index 'one_each'"),
+        sink.warnings().contains("unique index 'one_each'"),
         "{}",
-        sink.notes()
+        sink.warnings()
     );
     if server.product == Product::MariaDb {
         server.sql(
@@ -390,7 +390,7 @@ fn keys_that_collate_equal_overwrite_nothing(server: &mut Server) -> Result<()> 
             ("4=a", vec![1]),
             "{stored}"
         );
-        assert!(sink.notes().contains("collation"), "{}", sink.notes());
+        assert!(sink.warnings().contains("collation"), "{}", sink.warnings());
         sink.apply(&[(Delete, 4, "a"), (Insert, 5, other)])?;
         assert_eq!(server.sql("SELECT id FROM names")?, "5");
 
@@ -426,7 +426,7 @@ fn keys_that_are_rounded_are_reported_and_deleted(server: &mut Server) -> Result
         let mut sink = Sink::new(server, "coarse", &[1], RejectionPolicy::default())?;
         sink.apply(&[(Insert, 1, key), (Delete, 1, impossible)])?;
         assert_eq!(server.sql("SELECT id FROM coarse")?, "1", "{stored}");
-        assert!(sink.notes().contains("truncates or respells"), "{}", sink.notes());
+        assert!(sink.warnings().contains("truncates or normalises"), "{}", sink.warnings());
         sink.apply(&[(Delete, 1, key)])?;
         assert_eq!(server.sql("SELECT id FROM coarse")?, "", "{stored}");
     }
@@ -451,7 +451,7 @@ fn tables_of_mariadb_without_index_or_transactions(server: &mut Server) -> Resul
         (Insert, 4, "a"),
     ])?;
     assert_eq!(contents(server, "totals")?, "1=b 2=a 4=a");
-    assert!(sink.notes().contains("no unique index"), "{}", sink.notes());
+    assert!(sink.warnings().contains("no unique index"), "{}", sink.warnings());
 
     server.sql("CREATE TABLE old (id int, word varchar(5)) ENGINE = MyISAM")?;
     let mut sink = Sink::new(server, "old", &[], DEAD_LETTERS)?;
@@ -467,10 +467,10 @@ fn tables_of_mariadb_without_index_or_transactions(server: &mut Server) -> Resul
         RejectionPolicy::default(),
     )?;
     put(&mut sink.writer, &[])?;
-    let notes = sink.notes();
+    let warnings = sink.warnings();
     assert!(
-        notes.contains("strict sql_mode") && notes.contains("narrower"),
-        "{notes}"
+        warnings.contains("strict sql_mode") && warnings.contains("narrower"),
+        "{warnings}"
     );
     Ok(())
 }

@@ -375,7 +375,7 @@ impl TaskBuilder<'_> {
             parallelism: vertex.parallelism,
             clock: self.site.clock.clone(),
             bad_records: counters.bad.clone(),
-            notes: counters.notes.clone(),
+            warnings: counters.notes.clone(),
             wake: cell.wake(),
             feature_level: self.d.feature_level,
             rejections: Arc::clone(rejections),
@@ -429,7 +429,7 @@ impl TaskBuilder<'_> {
             clock: self.site.clock.clone(),
             tmp_dir: self.site.tmp_dir.clone(),
             wake: cell.wake(),
-            notes: cell.counters.notes.clone(),
+            warnings: cell.counters.notes.clone(),
             feature_level: self.d.feature_level,
             rejections,
         }

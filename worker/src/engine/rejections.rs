@@ -140,7 +140,7 @@ impl TaskRejections {
             schema: Arc::clone(&target.schema),
             rejections: Arc::clone(rejections),
             tracer: self.tracer.clone(),
-            notes: Arc::clone(&context.notes),
+            notes: Arc::clone(&context.warnings),
             clock: context.clock.clone(),
         }
     }

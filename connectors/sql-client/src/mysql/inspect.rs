@@ -2,14 +2,14 @@
 
 use super::MySql;
 use crate::stored::StoredColumn;
-use crate::write::target::{Target, UniqueIndex};
-use crate::{Dialect, Error, Table};
+use crate::write::target::{TargetTable, UniqueIndex};
+use crate::{Error, SqlDialect, TableDefinition};
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
-pub(super) struct Index {
+pub(super) struct MySqlIndex {
     is_unique: bool,
     /// It holds only the first characters of a column.
     is_prefix: bool,
@@ -34,11 +34,11 @@ fn is_bytewise(collation: &str) -> bool {
         || collation.ends_with("_0900_bin")
 }
 
-fn stored_columns(table: &Table, shown: &[Row]) -> Vec<StoredColumn> {
+fn stored_columns(table: &TableDefinition, shown: &[Row]) -> Vec<StoredColumn> {
     let mut columns = vec![StoredColumn::default(); table.columns.len()];
     for row in shown {
         if let Some(index) = table.index_of(&field(row, "Field")) {
-            let mut column = StoredColumn::new(&field(row, "Type"), Dialect::MySql);
+            let mut column = StoredColumn::new(&field(row, "Type"), SqlDialect::MySql);
             let collation = field(row, "Collation");
             column.loose_collation =
                 (column.data_type.is_text() && !is_bytewise(&collation)).then_some(collation);
@@ -54,10 +54,10 @@ fn is_auto_increment(column: &Row) -> bool {
 }
 
 impl MySql {
-    /// The rows of a query; none if the server refuses it for good, as for a missing privilege.
+    /// The rows of a query; none if the server refuses it permanently, as for a missing privilege.
     async fn shown(&mut self, sql: String) -> Result<Vec<Row>, Error> {
         match self.connection()?.query(sql).await.map_err(Error::from) {
-            Err(error) if error.cause.is_permanent() => {
+            Err(error) if error.kind.is_permanent() => {
                 tracing::debug!(%error, "cannot read a table's definition");
                 Ok(Vec::new())
             }
@@ -66,8 +66,11 @@ impl MySql {
     }
 
     /// A table's indexes by name; none for a view, or if the server does not show them.
-    pub(super) async fn indexes(&mut self, table: &Table) -> Result<BTreeMap<String, Index>, Error> {
-        let mut indexes = BTreeMap::<String, Index>::new();
+    pub(super) async fn indexes(
+        &mut self,
+        table: &TableDefinition,
+    ) -> Result<BTreeMap<String, MySqlIndex>, Error> {
+        let mut indexes = BTreeMap::<String, MySqlIndex>::new();
         for row in self
             .shown(format!("SHOW INDEX FROM {}", table.sql_name()))
             .await?
@@ -80,19 +83,19 @@ impl MySql {
         Ok(indexes)
     }
 
-    async fn shown_columns(&mut self, table: &Table) -> Result<Vec<Row>, Error> {
+    async fn shown_columns(&mut self, table: &TableDefinition) -> Result<Vec<Row>, Error> {
         self.shown(format!("SHOW FULL COLUMNS FROM {}", table.sql_name()))
             .await
     }
 
     /// One for each declared column.
-    pub(crate) async fn columns(&mut self, table: &Table) -> Result<Vec<StoredColumn>, Error> {
+    pub(crate) async fn columns(&mut self, table: &TableDefinition) -> Result<Vec<StoredColumn>, Error> {
         Ok(stored_columns(table, &self.shown_columns(table).await?))
     }
 
     /// Reads the table's definition and has the server prepare a write, which finds what is missing before the first row.
-    pub(crate) async fn inspect(&mut self, table: &Table) -> Result<Target, Error> {
-        let mut target = Target::unknown(table);
+    pub(crate) async fn inspect(&mut self, table: &TableDefinition) -> Result<TargetTable, Error> {
+        let mut target = TargetTable::unknown(table);
         let shown = self.shown_columns(table).await?;
         target.columns = stored_columns(table, &shown);
         self.connection()?.prep(target.sql(table).put(1)).await?;
@@ -131,12 +134,12 @@ impl MySql {
         Ok(target)
     }
 
-    async fn read_effects(&mut self, table: &Table, target: &mut Target) -> Result<(), Error> {
-        let parts = Dialect::MySql.parts(&table.name);
+    async fn read_effects(&mut self, table: &TableDefinition, target: &mut TargetTable) -> Result<(), Error> {
+        let parts = SqlDialect::MySql.parts(&table.name);
         let mut literals = parts
             .iter()
             .rev()
-            .map(|part| literal(&Dialect::MySql.unquote(part)));
+            .map(|part| literal(&SqlDialect::MySql.unquote(part)));
         let name = literals.next().unwrap_or_default();
         let schema = literals.next().unwrap_or_else(|| "DATABASE()".to_owned());
         let sql = format!(
@@ -165,7 +168,7 @@ impl MySql {
     }
 
     /// The table's `CREATE TABLE`, if the server shows it.
-    async fn definition(&mut self, table: &Table) -> Result<Option<String>, Error> {
+    async fn definition(&mut self, table: &TableDefinition) -> Result<Option<String>, Error> {
         let rows = self
             .shown(format!("SHOW CREATE TABLE {}", table.sql_name()))
             .await?;

@@ -6,8 +6,8 @@ mod inspect;
 use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
-use crate::tls::{self, Mode, Tls};
-use crate::{Cause, Dialect, Error, Kind, Table};
+use crate::tls::{self, Mode, TlsSettings};
+use crate::{DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
@@ -31,7 +31,7 @@ impl Drop for MySql {
     }
 }
 
-fn ssl_options(tls: &Tls) -> Result<SslOpts, Error> {
+fn ssl_options(tls: &TlsSettings) -> Result<SslOpts, Error> {
     let verifies = tls.mode >= Mode::VerifyCa;
     let identity = match &tls.identity {
         Some((chain, key)) => Some(ClientIdentity::new(
@@ -48,7 +48,7 @@ fn ssl_options(tls: &Tls) -> Result<SslOpts, Error> {
 }
 
 /// The statements that set a session up.
-fn setup(table: &Table) -> Vec<String> {
+fn setup(table: &TableDefinition) -> Vec<String> {
     let parameters = &table.database.parameters;
     let mut settings = vec!["NAMES utf8mb4"];
     settings.extend(parameters.text("sessionVariables"));
@@ -60,7 +60,7 @@ fn setup(table: &Table) -> Vec<String> {
     if table
         .columns
         .iter()
-        .any(|column| matches!(column.kind, Kind::Timestamp { is_instant: true, .. }))
+        .any(|column| matches!(column.kind, DeclaredType::Timestamp { is_instant: true, .. }))
     {
         settings.push("time_zone = '+00:00'");
     }
@@ -73,8 +73,8 @@ fn parameter((column, value): &Parameter<'_>) -> Result<Value, Error> {
     };
     let text = || String::from_utf8_lossy(bytes);
     let value = match column.kind {
-        Kind::Boolean | Kind::Integer { .. } => text().parse().ok().map(Value::Int),
-        Kind::Float | Kind::Double => text()
+        DeclaredType::Boolean | DeclaredType::Integer { .. } => text().parse().ok().map(Value::Int),
+        DeclaredType::Float | DeclaredType::Double => text()
             .parse()
             .ok()
             .filter(|n| f64::is_finite(*n))
@@ -83,7 +83,7 @@ fn parameter((column, value): &Parameter<'_>) -> Result<Value, Error> {
     };
     value.ok_or_else(|| {
         Error::new(
-            Cause::Value,
+            JdbcErrorKind::Value,
             format!("column '{}': MySQL cannot store {}", column.name, text()),
         )
     })
@@ -94,7 +94,7 @@ fn values(parameters: &[Parameter<'_>]) -> Result<Vec<Value>, Error> {
 }
 
 /// A value as text. The server's own text has only six digits of a FLOAT.
-fn text(value: Value, stored: ColumnType, wanted: Kind, zero_is_null: bool) -> Option<Vec<u8>> {
+fn text(value: Value, stored: ColumnType, wanted: DeclaredType, zero_is_null: bool) -> Option<Vec<u8>> {
     let fraction = |micros| {
         if micros == 0 {
             String::new()
@@ -104,7 +104,7 @@ fn text(value: Value, stored: ColumnType, wanted: Kind, zero_is_null: bool) -> O
     };
     let text = match value {
         Value::NULL => return None,
-        Value::Bytes(bits) if stored == ColumnType::MYSQL_TYPE_BIT && wanted != Kind::Bytes => bits
+        Value::Bytes(bits) if stored == ColumnType::MYSQL_TYPE_BIT && wanted != DeclaredType::Bytes => bits
             .iter()
             .fold(0, |number, byte| (number << 8) | u64::from(*byte))
             .to_string(),
@@ -133,7 +133,12 @@ fn text(value: Value, stored: ColumnType, wanted: Kind, zero_is_null: bool) -> O
 }
 
 impl MySql {
-    pub(crate) async fn open(table: &Table, host: &str, port: u16, mode: Mode) -> Result<Self, Error> {
+    pub(crate) async fn open(
+        table: &TableDefinition,
+        host: &str,
+        port: u16,
+        mode: Mode,
+    ) -> Result<Self, Error> {
         let database = &table.database;
         let ssl = match mode {
             Mode::Disable => None,
@@ -159,7 +164,7 @@ impl MySql {
     fn connection(&mut self) -> Result<&mut Conn, Error> {
         self.0
             .as_mut()
-            .ok_or_else(|| Error::new(Cause::Passing, "the connection is closed"))
+            .ok_or_else(|| Error::new(JdbcErrorKind::Transient, "the connection is closed"))
     }
 
     /// Returns the number of rows that the statement found.
@@ -182,8 +187,8 @@ impl MySql {
 
     pub(crate) async fn scan(
         &mut self,
-        table: &Table,
-        kinds: Vec<Kind>,
+        table: &TableDefinition,
+        kinds: Vec<DeclaredType>,
         columns: &str,
         filter: &str,
     ) -> Result<RowStream<'_>, Error> {
@@ -194,7 +199,7 @@ impl MySql {
                 let names: Vec<_> = key
                     .columns
                     .iter()
-                    .map(|name| Dialect::MySql.quote(name))
+                    .map(|name| SqlDialect::MySql.quote(name))
                     .collect();
                 format!("{filter} ORDER BY {}", names.join(", "))
             }
@@ -209,8 +214,8 @@ impl MySql {
     /// The rows of a query whose columns are wanted as these `kinds`.
     pub(crate) async fn query(
         &mut self,
-        table: &Table,
-        kinds: Vec<Kind>,
+        table: &TableDefinition,
+        kinds: Vec<DeclaredType>,
         sql: String,
         parameters: &[Parameter<'_>],
     ) -> Result<RowStream<'_>, Error> {

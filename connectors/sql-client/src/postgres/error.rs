@@ -1,26 +1,28 @@
 //! Classifies PostgreSQL's errors by SQLSTATE (appendix A of its manual). Pure.
 
-use crate::{Cause, Error};
+use crate::{Error, JdbcErrorKind};
 use std::error::Error as _;
 
-fn cause(state: &str, routine: Option<&str>) -> Cause {
+fn kind(state: &str, routine: Option<&str>) -> JdbcErrorKind {
     match (state.get(..2).unwrap_or_default(), state) {
-        (_, "40001" | "40P01") => Cause::Deadlock,
+        (_, "40001" | "40P01") => JdbcErrorKind::Deadlock,
         // Connections, transactions (among them a primary that has become a replica), resources, shutdowns and timeouts,
         // the server's own failures, and locks.
-        ("08" | "25" | "40" | "53" | "57" | "58" | "72" | "XX", _) | (_, "55P03" | "55006") => Cause::Passing,
-        ("21", _) => Cause::SameKey,
+        ("08" | "25" | "40" | "53" | "57" | "58" | "72" | "XX", _) | (_, "55P03" | "55006") => {
+            JdbcErrorKind::Transient
+        }
+        ("21", _) => JdbcErrorKind::SameKey,
         // 54000 is a value that is too large for an index.
-        ("22", _) | (_, "54000") => Cause::Value,
-        (_, "23001" | "23503" | "23505" | "23P01") => Cause::Conflict,
+        ("22", _) | (_, "54000") => JdbcErrorKind::Value,
+        (_, "23001" | "23503" | "23505" | "23P01") => JdbcErrorKind::Conflict,
         // Row-level security shares its code with a missing privilege.
-        (_, "42501") if routine == Some("ExecWithCheckOptions") => Cause::Constraint,
-        ("0A" | "3F" | "42" | "55", _) => Cause::Schema,
+        (_, "42501") if routine == Some("ExecWithCheckOptions") => JdbcErrorKind::Constraint,
+        ("0A" | "3F" | "42" | "55", _) => JdbcErrorKind::Schema,
         ("03" | "0B" | "0L" | "0P" | "26" | "28" | "2D" | "34" | "3D" | "54" | "F0" | "HV", _) => {
-            Cause::Refused
+            JdbcErrorKind::Refused
         }
         // Integrity constraints, check options, and whatever code a trigger raises.
-        _ => Cause::Constraint,
+        _ => JdbcErrorKind::Constraint,
     }
 }
 
@@ -41,22 +43,22 @@ impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
         let Some(refusal) = error.as_db_error() else {
             return match error.source() {
-                None => Self::new(Cause::Passing, error.to_string()),
+                None => Self::new(JdbcErrorKind::Transient, error.to_string()),
                 Some(source) => match source.downcast_ref() {
                     Some(io) => Self::of_io(io),
-                    None => Self::new(Cause::Refused, format!("{error}: {source}")),
+                    None => Self::new(JdbcErrorKind::Refused, format!("{error}: {source}")),
                 },
             };
         };
         let state = refusal.code().code();
-        let cause = cause(state, refusal.routine());
+        let kind = kind(state, refusal.routine());
         let message = format!("{} (SQLSTATE {state})", refusal.message());
         // These details quote the row with its defaults, such as times and serial numbers, which differ in each try.
         let detail = refusal
             .detail()
             .filter(|_| !matches!(state, "23502" | "23514" | "44000"));
-        let advice = match (state, cause) {
-            ("42501", Cause::Schema) => Some("grant the privilege to the user"),
+        let advice = match (state, kind) {
+            ("42501", JdbcErrorKind::Schema) => Some("grant the privilege to the user"),
             _ => advice(state),
         };
         let parts: Vec<&str> = [
@@ -67,7 +69,7 @@ impl From<tokio_postgres::Error> for Error {
         .into_iter()
         .flatten()
         .collect();
-        let mut error = Self::new(cause, parts.join("; "));
+        let mut error = Self::new(kind, parts.join("; "));
         error.null_column = refusal.column().filter(|_| state == "23502").map(str::to_owned);
         error
     }
@@ -82,17 +84,17 @@ mod tests {
         for (states, expected) in [
             (
                 "08006 25006 53100 53300 55P03 57014 57P01 57P03 58030",
-                Cause::Passing,
+                JdbcErrorKind::Transient,
             ),
-            ("40001 40P01", Cause::Deadlock),
-            ("22001 22003 22021 22P02 54000", Cause::Value),
-            ("23502 23514 44000 P0001 U0001", Cause::Constraint),
-            ("42501 42703 42804 42P01 42P10 55000", Cause::Schema),
-            ("23503 23505 23P01", Cause::Conflict),
-            ("28P01 3D000", Cause::Refused),
+            ("40001 40P01", JdbcErrorKind::Deadlock),
+            ("22001 22003 22021 22P02 54000", JdbcErrorKind::Value),
+            ("23502 23514 44000 P0001 U0001", JdbcErrorKind::Constraint),
+            ("42501 42703 42804 42P01 42P10 55000", JdbcErrorKind::Schema),
+            ("23503 23505 23P01", JdbcErrorKind::Conflict),
+            ("28P01 3D000", JdbcErrorKind::Refused),
         ] {
             for state in states.split(' ') {
-                assert_eq!(cause(state, None), expected, "{state}");
+                assert_eq!(kind(state, None), expected, "{state}");
             }
         }
     }

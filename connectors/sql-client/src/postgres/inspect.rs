@@ -4,8 +4,8 @@ use super::{Postgres, literal};
 use crate::sql::Sql;
 use crate::stored::StoredColumn;
 use crate::table::Parameter;
-use crate::write::target::{Target, UniqueIndex};
-use crate::{Cause, Dialect, Error, Kind, Table};
+use crate::write::target::{TargetTable, UniqueIndex};
+use crate::{DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition};
 
 /// Name, type and nondeterministic collation of each column. A domain counts as its base type, and the collation may be that
 /// of a unique index. `to_jsonb` reads a column that versions before 12 lack.
@@ -56,31 +56,31 @@ impl Postgres {
     }
 
     /// Reads the table's definition and has the server plan a write, which finds what is missing before the first row.
-    pub(crate) async fn inspect(&self, table: &Table) -> Result<Target, Error> {
+    pub(crate) async fn inspect(&self, table: &TableDefinition) -> Result<TargetTable, Error> {
         let target = match self.definition(table).await {
-            Err(error) if error.cause.is_permanent() => {
+            Err(error) if error.kind.is_permanent() => {
                 // A missing table is reported below. Servers that only speak the protocol have other catalogs.
                 tracing::warn!(table = table.name, %error, "cannot read the table's definition");
-                Target::unknown(table)
+                TargetTable::unknown(table)
             }
             target => target?,
         };
         let nulls: Vec<Parameter<'_>> = table.columns.iter().map(|column| (column, None)).collect();
         let explain = format!("EXPLAIN {}", target.sql(table).put(1));
         match self.read(&explain, &nulls, |_| Ok(())).await {
-            Err(error) if error.cause == Cause::Schema || error.cause.is_retriable() => Err(error),
+            Err(error) if error.kind == JdbcErrorKind::Schema || error.kind.is_retriable() => Err(error),
             // A domain may refuse the NULL.
             _ => Ok(target),
         }
     }
 
-    async fn definition(&self, table: &Table) -> Result<Target, Error> {
+    async fn definition(&self, table: &TableDefinition) -> Result<TargetTable, Error> {
         let with = format!(
             "WITH RECURSIVE root(id) AS (SELECT {}::regclass::oid), tree(id) AS (SELECT id FROM root
                 UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.id)",
             literal(&table.sql_name())
         );
-        let mut target = Target::unknown(table);
+        let mut target = TargetTable::unknown(table);
         for row in self.texts(&format!("{with} {COLUMNS}")).await? {
             if let [name, type_name, collation] = &row[..]
                 && let Some(index) = table.index_of(name)
@@ -91,7 +91,7 @@ impl Postgres {
                 ];
                 target.columns[index] = StoredColumn {
                     loose_collation: loose.into_iter().find(|name| !name.is_empty()).map(str::to_owned),
-                    ..StoredColumn::new(type_name, Dialect::Postgres)
+                    ..StoredColumn::new(type_name, SqlDialect::Postgres)
                 };
             }
         }
@@ -121,7 +121,11 @@ impl Postgres {
     }
 
     /// The types of the columns `key`, also of a query; nothing is known of the other columns.
-    pub(crate) async fn key_types(&self, table: &Table, key: &[usize]) -> Result<Vec<StoredColumn>, Error> {
+    pub(crate) async fn key_types(
+        &self,
+        table: &TableDefinition,
+        key: &[usize],
+    ) -> Result<Vec<StoredColumn>, Error> {
         // `COALESCE` turns a domain into its base type.
         let type_of = |index: &usize| {
             let value = format!(
@@ -138,7 +142,7 @@ impl Postgres {
             .concat();
         let mut columns = vec![StoredColumn::default(); table.columns.len()];
         for (index, name) in key.iter().zip(names) {
-            columns[*index] = StoredColumn::new(&name, Dialect::Postgres);
+            columns[*index] = StoredColumn::new(&name, SqlDialect::Postgres);
         }
         Ok(columns)
     }
@@ -154,19 +158,19 @@ impl Postgres {
         if let Some((_, (column, _))) = values.iter().find(has_nul) {
             let name = &column.name;
             let advice = match column.kind {
-                Kind::Text => format!("; REPLACE(`{name}`, CHR(0), '') removes it"),
+                DeclaredType::Text => format!("; REPLACE(`{name}`, CHR(0), '') removes it"),
                 _ => String::new(),
             };
             let text = format!("column '{name}': PostgreSQL cannot store the character NUL (0x00){advice}");
-            return Ok(Some(Error::new(Cause::Value, text)));
+            return Ok(Some(Error::new(JdbcErrorKind::Value, text)));
         }
         for (index, value) in values {
             let explain = format!("EXPLAIN {}", sql.insert(&[index], 1));
             match self.read(&explain, &[value], |_| Ok(())).await {
-                Err(error) if error.cause == Cause::Value => {
+                Err(error) if error.kind == JdbcErrorKind::Value => {
                     return Ok(Some(error.about(&format!("column '{}'", value.0.name))));
                 }
-                Err(error) if error.cause == Cause::Passing => return Err(error),
+                Err(error) if error.kind == JdbcErrorKind::Transient => return Err(error),
                 _ => {}
             }
         }

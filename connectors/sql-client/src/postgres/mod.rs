@@ -10,8 +10,8 @@ mod inspect;
 use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
-use crate::tls::{Mode, Tls};
-use crate::{Database, Error, Kind, Table};
+use crate::tls::{Mode, TlsSettings};
+use crate::{DatabaseUrl, DeclaredType, Error, TableDefinition};
 use bytes::BytesMut;
 use futures::{StreamExt, TryStreamExt, future};
 use tokio_postgres::config::{ChannelBinding, SslMode, TargetSessionAttrs};
@@ -39,9 +39,9 @@ pub(crate) struct Postgres {
 
 /// A parameter that the server parses.
 #[derive(Debug)]
-struct Text<'a>(Option<&'a [u8]>);
+struct TextParameter<'a>(Option<&'a [u8]>);
 
-impl ToSql for Text<'_> {
+impl ToSql for TextParameter<'_> {
     fn to_sql(
         &self,
         _: &Type,
@@ -63,29 +63,32 @@ impl ToSql for Text<'_> {
 }
 
 /// The server casts a typed parameter as in an assignment, and reads an unknown one as its column's type.
-fn type_of(kind: Kind) -> Type {
+fn type_of(kind: DeclaredType) -> Type {
     match kind {
-        Kind::Boolean => Type::BOOL,
-        Kind::Integer { .. } => Type::INT8,
-        Kind::Float => Type::FLOAT4,
-        Kind::Double => Type::FLOAT8,
-        Kind::Decimal { .. } => Type::NUMERIC,
-        Kind::Bytes => Type::BYTEA,
-        Kind::Text | Kind::DateOrTime | Kind::Timestamp { .. } | Kind::Array => Type::UNKNOWN,
+        DeclaredType::Boolean => Type::BOOL,
+        DeclaredType::Integer { .. } => Type::INT8,
+        DeclaredType::Float => Type::FLOAT4,
+        DeclaredType::Double => Type::FLOAT8,
+        DeclaredType::Decimal { .. } => Type::NUMERIC,
+        DeclaredType::Bytes => Type::BYTEA,
+        DeclaredType::Text
+        | DeclaredType::DateOrTime
+        | DeclaredType::Timestamp { .. }
+        | DeclaredType::Array => Type::UNKNOWN,
     }
 }
 
-fn typed<'a>(parameters: &[Parameter<'a>]) -> impl Iterator<Item = (Text<'a>, Type)> {
+fn typed<'a>(parameters: &[Parameter<'a>]) -> impl Iterator<Item = (TextParameter<'a>, Type)> {
     parameters
         .iter()
-        .map(|(column, value)| (Text(*value), type_of(column.kind)))
+        .map(|(column, value)| (TextParameter(*value), type_of(column.kind)))
 }
 
 fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 
-fn config(database: &Database, mode: Mode, label: &str) -> Config {
+fn config(database: &DatabaseUrl, mode: Mode, label: &str) -> Config {
     let parameters = &database.parameters;
     let mut config = Config::new();
     // The server keeps 63 bytes of the name, and the label must be among them.
@@ -128,13 +131,13 @@ fn config(database: &Database, mode: Mode, label: &str) -> Config {
 
 impl Postgres {
     pub(crate) async fn open(
-        database: &Database,
+        database: &DatabaseUrl,
         host: &str,
         port: u16,
         mode: Mode,
         label: &str,
     ) -> Result<Self, Error> {
-        let tls = MakeRustlsConnect::new(database.tls.load(Tls::config).await?);
+        let tls = MakeRustlsConnect::new(database.tls.load(TlsSettings::config).await?);
         let (client, socket) = config(database, mode, label)
             .host(host)
             .port(port)
@@ -202,7 +205,7 @@ impl Postgres {
 
     pub(crate) async fn scan(
         &self,
-        table: &Table,
+        table: &TableDefinition,
         columns: &str,
         filter: &str,
     ) -> Result<RowStream<'_>, Error> {

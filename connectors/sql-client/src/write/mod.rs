@@ -5,18 +5,18 @@ mod plan;
 pub(crate) mod target;
 mod transaction;
 
-pub use plan::Changes;
-pub use target::Warning;
+pub use plan::ChangeBuffer;
+pub use target::TableWarning;
 
-use crate::connection::{Connection, within};
-use crate::stored::Fit;
-use crate::{Cause, Error, Seat, Table};
-use plan::Planner;
+use crate::connection::{SqlConnection, with_timeout};
+use crate::stored::ValueFit;
+use crate::{Error, JdbcErrorKind, TableDefinition, WriterFence};
+use plan::StatementPlanner;
 use std::ops::Range;
 use std::time::Duration;
-use target::Target;
+use target::TargetTable;
 use tokio::time::Instant;
-use transaction::Transaction;
+use transaction::WriteTransaction;
 
 /// Longer than InnoDB waits for a lock, so that its own error comes first.
 const STATEMENT_DEADLINE: Duration = Duration::from_secs(60);
@@ -29,34 +29,34 @@ const DEFERRED_STEPS_MAX: usize = 16;
 /// Longer ones are not tried: each row that is rejected in the end costs twice as many writes.
 const DEFERRED_CHANGES_MAX: usize = 16_384;
 
-/// What a [`Writer`] reports besides errors.
+/// What a [`TableWriter`] reports besides errors.
 pub trait Reporter {
     /// Something is amiss with the table. Each warning comes once.
-    fn warn(&self, warning: &Warning);
+    fn warn(&self, warning: &TableWarning);
     /// So many written rows have this flaw.
-    fn count(&self, warning: &Warning, rows: u64);
+    fn count(&self, warning: &TableWarning, rows: u64);
 }
 
-struct Session {
-    connection: Connection,
+struct WriteSession {
+    connection: SqlConnection,
     /// Whether the database can keep older attempts out.
     is_fenced: bool,
-    target: Target,
+    target: TargetTable,
     inspected: Option<Instant>,
 }
 
 /// One subtask's connection for writing.
-pub struct Writer<'a> {
-    table: &'a Table,
-    seat: Seat,
+pub struct TableWriter<'a> {
+    table: &'a TableDefinition,
+    fence: WriterFence,
     /// The sink's number of subtasks.
     parallelism: u32,
     retries_max: u32,
     deadline: Duration,
     reporter: &'a dyn Reporter,
-    warned: Vec<Warning>,
+    warned: Vec<TableWarning>,
     /// `None` at first, and after a lost connection.
-    session: Option<Session>,
+    session: Option<WriteSession>,
     /// A server that was reached once is waited for. A wrong address is reported at once.
     was_connected: bool,
     /// The most changes in the next transaction. It halves with each refusal and doubles with each commit.
@@ -64,19 +64,19 @@ pub struct Writer<'a> {
     merged_changes: u64,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> TableWriter<'a> {
     /// Does not connect yet. A transaction is repeated `retries_max` times at most.
     #[must_use]
     pub fn new(
-        table: &'a Table,
-        seat: Seat,
+        table: &'a TableDefinition,
+        fence: WriterFence,
         parallelism: u32,
         retries_max: u32,
         reporter: &'a dyn Reporter,
     ) -> Self {
         Self {
             table,
-            seat,
+            fence,
             parallelism,
             retries_max,
             deadline: table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE),
@@ -106,9 +106,9 @@ impl<'a> Writer<'a> {
     /// Commits the changes from the index `next` on, and moves `next` past those that are committed.
     ///
     /// # Errors
-    /// If the database refuses or stays away. If [`Cause::is_of_row`], the change at `next` is the one that it refuses.
+    /// If the database refuses or stays away. If [`JdbcErrorKind::is_of_row`], the change at `next` is the one that it refuses.
     /// It may be called again.
-    pub async fn write(&mut self, changes: &Changes, next: &mut usize) -> Result<(), Error> {
+    pub async fn write(&mut self, changes: &ChangeBuffer, next: &mut usize) -> Result<(), Error> {
         self.write_until(changes, next, changes.rows.count()).await
     }
 
@@ -124,7 +124,7 @@ impl<'a> Writer<'a> {
     /// As [`Self::write`].
     pub async fn write_until(
         &mut self,
-        changes: &Changes,
+        changes: &ChangeBuffer,
         next: &mut usize,
         count: usize,
     ) -> Result<(), Error> {
@@ -140,17 +140,17 @@ impl<'a> Writer<'a> {
                 }
                 Err(error) => error,
             };
-            if range.len() > 1 && (error.cause.is_of_row() || error.cause == Cause::Deadlock) {
+            if range.len() > 1 && (error.kind.is_of_row() || error.kind == JdbcErrorKind::Deadlock) {
                 self.window = range.len() / 2;
                 continue;
             }
-            if error.cause == Cause::DeferredConstraint
+            if error.kind == JdbcErrorKind::DeferredConstraint
                 && let Some(end) = self.commit_with_successors(changes, *next).await?
             {
                 *next = end;
                 continue;
             }
-            if error.cause == Cause::SameKey && self.collisions().is_empty() {
+            if error.kind == JdbcErrorKind::SameKey && self.collisions().is_empty() {
                 // An index may have been added since the last inspection.
                 self.disconnect();
                 self.open().await?;
@@ -164,7 +164,7 @@ impl<'a> Writer<'a> {
     /// changes that were committed together.
     async fn commit_with_successors(
         &mut self,
-        changes: &Changes,
+        changes: &ChangeBuffer,
         first: usize,
     ) -> Result<Option<usize>, Error> {
         let available = DEFERRED_CHANGES_MAX.min(changes.rows.count() - first);
@@ -178,8 +178,8 @@ impl<'a> Writer<'a> {
             let mut range = first..first + length;
             match self.commit(changes, &mut range).await {
                 Ok(()) => return Ok(Some(range.end)),
-                Err(error) if error.cause == Cause::DeferredConstraint => {}
-                Err(error) if error.cause.is_of_row() => break,
+                Err(error) if error.kind == JdbcErrorKind::DeferredConstraint => {}
+                Err(error) if error.kind.is_of_row() => break,
                 Err(error) => return Err(error),
             }
         }
@@ -197,26 +197,27 @@ impl<'a> Writer<'a> {
     /// The database's own message for a collision of keys names no cause.
     fn explained(&self, error: Error) -> Error {
         let collisions = self.collisions().join("; ");
-        if error.cause != Cause::SameKey || collisions.is_empty() {
+        if error.kind != JdbcErrorKind::SameKey || collisions.is_empty() {
             return error;
         }
         let text = format!(
-            "the row would overwrite a row with another key, which a unique index takes for a duplicate: {collisions}"
+            "the row would overwrite a row with another key, which a unique index treats as a duplicate: \
+             {collisions}"
         );
-        Error::new(error.cause, text)
+        Error::new(error.kind, text)
     }
 
     /// Commits the changes of `range`, which it may shorten, with retries.
-    async fn commit(&mut self, changes: &Changes, range: &mut Range<usize>) -> Result<(), Error> {
+    async fn commit(&mut self, changes: &ChangeBuffer, range: &mut Range<usize>) -> Result<(), Error> {
         let mut retries = 0;
         loop {
             let Err(error) = self.try_commit(changes, range).await else {
                 return Ok(());
             };
-            let is_repeated = match error.cause {
-                Cause::Passing => true,
+            let is_repeated = match error.kind {
+                JdbcErrorKind::Transient => true,
                 // The caller tries fewer changes, which take fewer locks.
-                Cause::Deadlock => range.len() == 1,
+                JdbcErrorKind::Deadlock => range.len() == 1,
                 _ => false,
             };
             if !is_repeated || retries >= self.retries_max {
@@ -227,19 +228,19 @@ impl<'a> Writer<'a> {
         }
     }
 
-    async fn try_commit(&mut self, changes: &Changes, range: &mut Range<usize>) -> Result<(), Error> {
+    async fn try_commit(&mut self, changes: &ChangeBuffer, range: &mut Range<usize>) -> Result<(), Error> {
         let table = self.table;
         let mut session = self.inspected_session().await?;
         let target = &session.target;
         if target.needs_single_rows(table) {
             range.end = range.start + 1;
         }
-        let planner = Planner {
+        let planner = StatementPlanner {
             table,
             target,
             changes,
         };
-        let altered_key = |row| Some((row, planner.key_column_with(Fit::Altered, row)?));
+        let altered_key = |row| Some((row, planner.key_column_with(ValueFit::Altered, row)?));
         let mut altered: Vec<_> = range.clone().filter_map(altered_key).collect();
         // Keys that differ here and are equal there must not be reordered.
         let keeps_order = target.observes_order(table) || !altered.is_empty();
@@ -248,7 +249,7 @@ impl<'a> Writer<'a> {
             range.end = first_left.rows[0];
             batches.truncate(ORDERED_STATEMENTS_MAX);
         }
-        let transaction = Transaction {
+        let transaction = WriteTransaction {
             table,
             target,
             changes,
@@ -256,11 +257,11 @@ impl<'a> Writer<'a> {
             deadline: self.deadline,
         };
         let result = match &mut session.connection {
-            Connection::Postgres(postgres) => {
-                let seat = session.is_fenced.then_some(self.seat);
-                transaction.on_postgres(postgres, seat).await
+            SqlConnection::Postgres(postgres) => {
+                let fence = session.is_fenced.then_some(self.fence);
+                transaction.on_postgres(postgres, fence).await
             }
-            Connection::MySql(mysql) => transaction.on_mysql(mysql).await,
+            SqlConnection::MySql(mysql) => transaction.on_mysql(mysql).await,
         };
         if result.is_ok() {
             let sent: usize = batches.iter().map(|batch| batch.rows.len()).sum();
@@ -268,8 +269,9 @@ impl<'a> Writer<'a> {
         }
         altered.retain(|(row, _)| range.contains(row) && !changes.deletes[*row]);
         if let (Ok(()), Some((row, column))) = (&result, altered.first()) {
-            let warning = Warning {
-                what: "rows whose key the database rounds, truncates or respells; different keys can collide in one row",
+            let warning = TableWarning {
+                what: "rows whose key the database rounds, truncates or normalises; different keys can collide in one \
+                     row",
                 example: format!(
                     "{:?} in column '{}', which is {}; widen the column, or normalise the key in the query",
                     String::from_utf8_lossy(changes.rows.value(*row, *column).unwrap_or_default()),
@@ -279,15 +281,15 @@ impl<'a> Writer<'a> {
             };
             self.reporter.count(&warning, altered.len() as u64);
         }
-        let cause = result.as_ref().err().map(|error| error.cause);
-        if cause.is_none_or(|cause| cause.is_of_row() || cause == Cause::Deadlock) {
+        let kind = result.as_ref().err().map(|error| error.kind);
+        if kind.is_none_or(|kind| kind.is_of_row() || kind == JdbcErrorKind::Deadlock) {
             self.session = Some(session);
         }
         result
     }
 
     /// Takes the session out of `self`, so that one that fails is dropped.
-    async fn inspected_session(&mut self) -> Result<Session, Error> {
+    async fn inspected_session(&mut self) -> Result<WriteSession, Error> {
         let mut session = match self.session.take() {
             Some(session) => session,
             None => self.connect().await?,
@@ -299,8 +301,10 @@ impl<'a> Writer<'a> {
             return Ok(session);
         }
         session.target = match &mut session.connection {
-            Connection::Postgres(postgres) => within(self.deadline, postgres.inspect(self.table)).await?,
-            Connection::MySql(mysql) => within(self.deadline, mysql.inspect(self.table)).await?,
+            SqlConnection::Postgres(postgres) => {
+                with_timeout(self.deadline, postgres.inspect(self.table)).await?
+            }
+            SqlConnection::MySql(mysql) => with_timeout(self.deadline, mysql.inspect(self.table)).await?,
         };
         session.inspected = Some(Instant::now());
         for warning in session.target.warnings(self.table, self.parallelism) {
@@ -312,17 +316,17 @@ impl<'a> Writer<'a> {
         Ok(session)
     }
 
-    async fn connect(&mut self) -> Result<Session, Error> {
-        let label = self.seat.label();
+    async fn connect(&mut self) -> Result<WriteSession, Error> {
+        let label = self.fence.label();
         let mut connection = match self.was_connected {
-            true => Connection::reopen(self.table, &label).await?,
-            false => Connection::open(self.table, &label).await?,
+            true => SqlConnection::reopen(self.table, &label).await?,
+            false => SqlConnection::open(self.table, &label).await?,
         };
         self.was_connected = true;
-        Ok(Session {
-            is_fenced: within(self.deadline, self.seat.take(&mut connection)).await?,
+        Ok(WriteSession {
+            is_fenced: with_timeout(self.deadline, self.fence.take(&mut connection)).await?,
             connection,
-            target: Target::unknown(self.table),
+            target: TargetTable::unknown(self.table),
             inspected: None,
         })
     }

@@ -3,9 +3,9 @@
 //! Where the database can observe the order of changes, only neighbours share a statement. Elsewhere each key needs no more
 //! than one delete and its last row, and all deletes go first.
 
-use super::target::Target;
-use crate::stored::Fit;
-use crate::{Dialect, Rows, Table};
+use super::target::TargetTable;
+use crate::stored::ValueFit;
+use crate::{SqlDialect, TableDefinition, TextRows};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
@@ -19,19 +19,19 @@ const VALUE_OVERHEAD_BYTES: usize = 64;
 
 /// Rows with all columns of a table, in the order in which they happened.
 #[derive(Debug)]
-pub struct Changes {
+pub struct ChangeBuffer {
     /// The values.
-    pub rows: Rows,
+    pub rows: TextRows,
     /// For each row, whether it deletes its key. Never true for a table without a key.
     pub deletes: Vec<bool>,
 }
 
-impl Changes {
+impl ChangeBuffer {
     /// None yet, for a table of `width` columns.
     #[must_use]
     pub fn new(width: usize) -> Self {
         Self {
-            rows: Rows::new(width),
+            rows: TextRows::new(width),
             deletes: Vec::new(),
         }
     }
@@ -60,19 +60,19 @@ impl Changes {
 
 /// The changes that one statement applies.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Batch {
+pub(crate) struct StatementBatch {
     pub deletes: bool,
     pub rows: Vec<usize>,
 }
 
-/// See the module.
-pub(super) struct Planner<'a> {
-    pub table: &'a Table,
-    pub target: &'a Target,
-    pub changes: &'a Changes,
+/// Groups the changes of one transaction into statements.
+pub(super) struct StatementPlanner<'a> {
+    pub table: &'a TableDefinition,
+    pub target: &'a TargetTable,
+    pub changes: &'a ChangeBuffer,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> StatementPlanner<'a> {
     fn key(&self, row: usize) -> Vec<Option<&'a [u8]>> {
         let columns = self.table.key.iter();
         columns
@@ -81,7 +81,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The first key column that makes this of the row's value.
-    pub(super) fn key_column_with(&self, fit: Fit, row: usize) -> Option<usize> {
+    pub(super) fn key_column_with(&self, fit: ValueFit, row: usize) -> Option<usize> {
         self.table.key.iter().copied().find(|column| {
             let stored = self.target.columns[*column].data_type;
             let declared = self.table.columns[*column].kind;
@@ -91,13 +91,14 @@ impl<'a> Planner<'a> {
     }
 
     /// The statements for these changes. With `keeps_order` the database sees each change, in order.
-    pub(super) fn batches(&self, range: Range<usize>, keeps_order: bool) -> Vec<Batch> {
+    pub(super) fn batches(&self, range: Range<usize>, keeps_order: bool) -> Vec<StatementBatch> {
         if self.table.key.is_empty() {
             return self.split(false, &range.collect::<Vec<_>>()).collect();
         }
         // There is no such row, and the database would refuse the key or coerce it to another.
-        let is_void =
-            |row: usize| self.changes.deletes[row] && self.key_column_with(Fit::Impossible, row).is_some();
+        let is_void = |row: usize| {
+            self.changes.deletes[row] && self.key_column_with(ValueFit::Impossible, row).is_some()
+        };
         let rows: Vec<usize> = range.filter(|row| !is_void(*row)).collect();
         match keeps_order {
             true => self.in_order(&rows),
@@ -105,7 +106,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn reduced(&self, rows: &[usize]) -> Vec<Batch> {
+    fn reduced(&self, rows: &[usize]) -> Vec<StatementBatch> {
         let mut deletes = Vec::new();
         let mut puts = Vec::new();
         let mut is_deleted = HashMap::with_capacity(rows.len());
@@ -127,9 +128,9 @@ impl<'a> Planner<'a> {
     }
 
     /// Both databases insert the rows of a statement in their order, and delete rows in an order of their own.
-    fn in_order(&self, rows: &[usize]) -> Vec<Batch> {
+    fn in_order(&self, rows: &[usize]) -> Vec<StatementBatch> {
         let takes_key_twice =
-            self.table.database.dialect == Dialect::MySql && !self.target.lacks_key_index(self.table);
+            self.table.database.dialect == SqlDialect::MySql && !self.target.lacks_key_index(self.table);
         let mut batches = Vec::new();
         let mut rest = rows;
         while let Some(first) = rest.first() {
@@ -147,7 +148,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Divides rows by the limits of a statement.
-    fn split(&self, deletes: bool, mut rows: &[usize]) -> impl Iterator<Item = Batch> {
+    fn split(&self, deletes: bool, mut rows: &[usize]) -> impl Iterator<Item = StatementBatch> {
         let key_repeats = self.target.sql(self.table).key_repeats();
         let width = self.table.columns.len();
         let parameters = match deletes {
@@ -167,7 +168,7 @@ impl<'a> Planner<'a> {
             });
             let (now, later) = rows.split_at_checked(fitting.count().max(1))?;
             rows = later;
-            Some(Batch {
+            Some(StatementBatch {
                 deletes,
                 rows: now.to_vec(),
             })
@@ -179,16 +180,16 @@ impl<'a> Planner<'a> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{Column, Database, Kind};
+    use crate::{ColumnDefinition, DatabaseUrl, DeclaredType};
     use std::collections::BTreeMap;
 
-    fn table(width: usize, key: &[usize]) -> Table {
-        let column = Column {
+    fn table(width: usize, key: &[usize]) -> TableDefinition {
+        let column = ColumnDefinition {
             name: "c".to_owned(),
-            kind: Kind::Text,
+            kind: DeclaredType::Text,
         };
-        Table {
-            database: Database::parse("jdbc:postgresql:d", None, None).unwrap(),
+        TableDefinition {
+            database: DatabaseUrl::parse("jdbc:postgresql:d", None, None).unwrap(),
             name: "t".to_owned(),
             columns: vec![column; width],
             key: key.to_vec(),
@@ -196,7 +197,10 @@ mod tests {
     }
 
     /// For each key: the change that wrote its row, and whether the row that was there before survives.
-    fn apply(changes: &Changes, rows: impl Iterator<Item = usize>) -> BTreeMap<&[u8], (Option<usize>, bool)> {
+    fn apply(
+        changes: &ChangeBuffer,
+        rows: impl Iterator<Item = usize>,
+    ) -> BTreeMap<&[u8], (Option<usize>, bool)> {
         let mut table = BTreeMap::new();
         for row in rows {
             let state = table
@@ -214,15 +218,15 @@ mod tests {
     #[test]
     fn statements_leave_what_single_changes_leave() {
         let table = table(1, &[0]);
-        let target = Target::unknown(&table);
+        let target = TargetTable::unknown(&table);
         // Every history of five changes to three keys.
         for history in 0..6usize.pow(5) {
-            let mut changes = Changes::new(1);
+            let mut changes = ChangeBuffer::new(1);
             for step in (0..5).map(|at| history / 6usize.pow(at) % 6) {
                 changes.rows.push(Some([&b""[..], b"a", b"b"][step % 3]));
                 changes.deletes.push(step >= 3);
             }
-            let planner = Planner {
+            let planner = StatementPlanner {
                 table: &table,
                 target: &target,
                 changes: &changes,
@@ -239,7 +243,7 @@ mod tests {
                 assert_eq!(keys.len(), batch.rows.len());
             }
             assert!(reduced.len() <= 2);
-            let rows = |batches: Vec<Batch>| batches.into_iter().flat_map(|batch| batch.rows);
+            let rows = |batches: Vec<StatementBatch>| batches.into_iter().flat_map(|batch| batch.rows);
             assert_eq!(apply(&changes, rows(reduced)), apply(&changes, 0..5));
             assert!(rows(ordered).eq(0..5));
         }
@@ -254,14 +258,14 @@ mod tests {
             (1, 1984, 1000, 1 << 20, 256),
         ] {
             let table = table(width, &[]);
-            let target = Target {
+            let target = TargetTable {
                 packet_bytes_max,
-                ..Target::unknown(&table)
+                ..TargetTable::unknown(&table)
             };
-            let mut changes = Changes::new(width);
+            let mut changes = ChangeBuffer::new(width);
             (0..rows * width).for_each(|_| changes.rows.push(Some(&vec![b'a'; value_bytes])));
             changes.deletes.resize(rows, false);
-            let planner = Planner {
+            let planner = StatementPlanner {
                 table: &table,
                 target: &target,
                 changes: &changes,

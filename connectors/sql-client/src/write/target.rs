@@ -2,11 +2,11 @@
 
 use crate::sql::Sql;
 use crate::stored::{StoredColumn, StoredType};
-use crate::{Dialect, Kind, Table};
+use crate::{DeclaredType, SqlDialect, TableDefinition};
 
-/// Something that the people who run a job should know about its target.
+/// Something that the job's operators should know about its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning {
+pub struct TableWarning {
     /// Its kind, as a plural that a number can follow.
     pub what: &'static str,
     /// The case, and what to do about it.
@@ -25,7 +25,7 @@ pub(crate) struct UniqueIndex {
 
 /// The database's side of a sink.
 #[derive(Debug, Clone)]
-pub(crate) struct Target {
+pub(crate) struct TargetTable {
     /// One for each declared column.
     pub columns: Vec<StoredColumn>,
     /// Without those on a generated number that the job does not write.
@@ -44,20 +44,20 @@ pub(crate) struct Target {
 }
 
 impl UniqueIndex {
-    fn is_within_key(&self, table: &Table) -> bool {
+    fn is_within_key(&self, table: &TableDefinition) -> bool {
         let is_key = |column: &Option<usize>| column.is_some_and(|index| table.key.contains(&index));
         self.columns.iter().all(is_key)
     }
 
     /// Rows with different keys cannot collide in it.
-    fn contains_key(&self, table: &Table) -> bool {
+    fn contains_key(&self, table: &TableDefinition) -> bool {
         !self.is_partial && table.key.iter().all(|index| self.columns.contains(&Some(*index)))
     }
 }
 
-impl Target {
+impl TargetTable {
     /// What is assumed of a table whose definition cannot be read.
-    pub(crate) fn unknown(table: &Table) -> Self {
+    pub(crate) fn unknown(table: &TableDefinition) -> Self {
         Self {
             columns: vec![StoredColumn::default(); table.columns.len()],
             unique_indexes: Vec::new(),
@@ -70,7 +70,7 @@ impl Target {
         }
     }
 
-    pub(crate) fn sql<'a>(&'a self, table: &'a Table) -> Sql<'a> {
+    pub(crate) fn sql<'a>(&'a self, table: &'a TableDefinition) -> Sql<'a> {
         Sql {
             table,
             stored: &self.columns,
@@ -78,27 +78,27 @@ impl Target {
     }
 
     /// Whether the result can depend on the order of changes to different keys, or on a key's intermediate values.
-    pub(crate) fn observes_order(&self, table: &Table) -> bool {
+    pub(crate) fn observes_order(&self, table: &TableDefinition) -> bool {
         self.has_side_effects || self.other_indexes(table).next().is_some()
     }
 
     /// Whether an upsert would append: no unique index finds the row of a key. PostgreSQL refuses such an upsert.
-    pub(crate) fn lacks_key_index(&self, table: &Table) -> bool {
-        table.database.dialect == Dialect::MySql
+    pub(crate) fn lacks_key_index(&self, table: &TableDefinition) -> bool {
+        table.database.dialect == SqlDialect::MySql
             && !table.key.is_empty()
             && !self.unique_indexes.iter().any(|index| index.is_within_key(table))
     }
 
     /// The indexes in which rows with different keys can collide.
-    fn other_indexes<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a UniqueIndex> {
+    fn other_indexes<'a>(&'a self, table: &'a TableDefinition) -> impl Iterator<Item = &'a UniqueIndex> {
         self.unique_indexes
             .iter()
             .filter(|index| !index.contains_key(table))
     }
 
     /// The reasons for which the database can take rows with different keys for duplicates, each with its remedy.
-    pub(crate) fn collisions(&self, table: &Table) -> Vec<Warning> {
-        let by_index = self.other_indexes(table).map(|index| Warning {
+    pub(crate) fn collisions(&self, table: &TableDefinition) -> Vec<TableWarning> {
+        let by_index = self.other_indexes(table).map(|index| TableWarning {
             what: "unique indexes that differ from the PRIMARY KEY; a row that collides with another key's row is rejected",
             example: format!(
                 "unique index '{}' {} the PRIMARY KEY ({}); drop it, or keep its values unique",
@@ -108,11 +108,11 @@ impl Target {
             ),
         });
         let binary = match table.database.dialect {
-            Dialect::Postgres => "the type text and a deterministic collation",
-            Dialect::MySql => "the collation utf8mb4_nopad_bin (MariaDB) or utf8mb4_0900_bin (MySQL)",
+            SqlDialect::Postgres => "the type text and a deterministic collation",
+            SqlDialect::MySql => "the collation utf8mb4_nopad_bin (MariaDB) or utf8mb4_0900_bin (MySQL)",
         };
         let loose = table.key.iter().filter(|index| self.sql(table).is_loose(**index));
-        let by_collation = loose.map(|index| Warning {
+        let by_collation = loose.map(|index| TableWarning {
             what: "key columns whose collation ignores case, accents or trailing blanks; a key that collides with another is rejected",
             example: format!(
                 "column '{}' compares by {}; give it {binary}",
@@ -127,9 +127,9 @@ impl Target {
     }
 
     /// For a sink with so many subtasks.
-    pub(crate) fn warnings(&self, table: &Table, parallelism: u32) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, table: &TableDefinition, parallelism: u32) -> Vec<TableWarning> {
         let mut warnings = self.collisions(table);
-        let mut warn = |what, example| warnings.push(Warning { what, example });
+        let mut warn = |what, example| warnings.push(TableWarning { what, example });
         if self.lacks_key_index(table) {
             warn(
                 "tables that show no unique index on the PRIMARY KEY; each row is searched for and updated, which is slow",
@@ -139,7 +139,7 @@ impl Target {
         for (index, (column, stored)) in table.columns.iter().zip(&self.columns).enumerate() {
             let described = format!("column '{}' is {}", column.name, stored.type_name);
             let is_padded = matches!(stored.data_type, StoredType::Text { is_padded: true, .. });
-            if is_padded && column.kind == Kind::Text && table.key.contains(&index) {
+            if is_padded && column.kind == DeclaredType::Text && table.key.contains(&index) {
                 warn(
                     "key columns that drop trailing blanks; keys that differ only in those share one row",
                     format!("{described}; make it varchar if keys can end in blanks"),
@@ -174,7 +174,7 @@ impl Target {
     }
 
     /// Whether a statement that fails halfway could be neither rolled back nor repeated.
-    pub(crate) fn needs_single_rows(&self, table: &Table) -> bool {
+    pub(crate) fn needs_single_rows(&self, table: &TableDefinition) -> bool {
         !self.is_transactional && (table.key.is_empty() || self.observes_order(table))
     }
 }

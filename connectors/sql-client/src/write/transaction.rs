@@ -1,12 +1,12 @@
 //! Applies the statements of some changes, all or none where the table allows it.
 
-use super::plan::{Batch, Changes};
-use super::target::Target;
-use crate::connection::within;
+use super::plan::{ChangeBuffer, StatementBatch};
+use super::target::TargetTable;
+use crate::connection::with_timeout;
 use crate::mysql::MySql;
 use crate::postgres::Postgres;
 use crate::table::Parameter;
-use crate::{Cause, Error, Seat, Table};
+use crate::{Error, JdbcErrorKind, TableDefinition, WriterFence};
 use futures::{StreamExt, stream};
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ const PIPELINED_MAX: usize = 256;
 /// More than MySQL's protocol adds to each value of a packet, and to the packet.
 const PACKET_OVERHEAD_BYTES: usize = 16;
 
-pub(super) struct Transaction<'a> {
-    pub table: &'a Table,
-    pub target: &'a Target,
-    pub changes: &'a Changes,
-    pub batches: &'a [Batch],
+pub(super) struct WriteTransaction<'a> {
+    pub table: &'a TableDefinition,
+    pub target: &'a TargetTable,
+    pub changes: &'a ChangeBuffer,
+    pub batches: &'a [StatementBatch],
     /// For each statement.
     pub deadline: Duration,
 }
 
-impl<'a> Transaction<'a> {
+impl<'a> WriteTransaction<'a> {
     fn values(&self, rows: &[usize], columns: &[usize]) -> Vec<Parameter<'a>> {
         let (table, changes) = (self.table, self.changes);
         let of_row = |row: usize| {
@@ -39,7 +39,7 @@ impl<'a> Transaction<'a> {
         self.values(rows, &self.table.key).repeat(repeats)
     }
 
-    fn statement(&self, batch: &Batch) -> (String, Vec<Parameter<'a>>) {
+    fn statement(&self, batch: &StatementBatch) -> (String, Vec<Parameter<'a>>) {
         let sql = self.target.sql(self.table);
         match batch.deletes {
             true => (sql.delete(batch.rows.len()), self.keys(&batch.rows)),
@@ -50,27 +50,33 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// With a seat, the transaction first checks that no newer attempt is connected.
-    pub(super) async fn on_postgres(&self, postgres: &Postgres, seat: Option<Seat>) -> Result<(), Error> {
-        let Err(error) = self.before_commit(postgres, seat).await else {
-            let committed = within(self.deadline, postgres.batch("COMMIT")).await;
-            return committed.map_err(|error| match error.cause {
-                Cause::Constraint | Cause::Conflict => error.with_cause(Cause::DeferredConstraint),
+    /// With a fence id, the transaction first checks that no newer attempt is connected.
+    pub(super) async fn on_postgres(
+        &self,
+        postgres: &Postgres,
+        fence: Option<WriterFence>,
+    ) -> Result<(), Error> {
+        let Err(error) = self.before_commit(postgres, fence).await else {
+            let committed = with_timeout(self.deadline, postgres.batch("COMMIT")).await;
+            return committed.map_err(|error| match error.kind {
+                JdbcErrorKind::Constraint | JdbcErrorKind::Conflict => {
+                    error.with_kind(JdbcErrorKind::DeferredConstraint)
+                }
                 _ => error,
             });
         };
-        if error.cause == Cause::Passing {
+        if error.kind == JdbcErrorKind::Transient {
             return Err(error);
         }
-        within(self.deadline, postgres.batch("ROLLBACK")).await?;
+        with_timeout(self.deadline, postgres.batch("ROLLBACK")).await?;
         let is_undeclared = |name: &String| self.table.index_of(name).is_none();
         // Every row fails for a column that the job does not write, unless a trigger or a cascade is the cause.
         if !self.target.has_side_effects && error.null_column.as_ref().is_some_and(is_undeclared) {
             let text = format!("{error}; declare the column in the script, or give it a default");
-            return Err(Error::new(Cause::Schema, text));
+            return Err(Error::new(JdbcErrorKind::Schema, text));
         }
         match self.batches {
-            [batch] if batch.rows.len() == 1 && error.cause == Cause::Value => {
+            [batch] if batch.rows.len() == 1 && error.kind == JdbcErrorKind::Value => {
                 let columns = if batch.deletes {
                     self.table.key.clone()
                 } else {
@@ -78,21 +84,21 @@ impl<'a> Transaction<'a> {
                 };
                 let values = columns.iter().copied().zip(self.values(&batch.rows, &columns));
                 let named = postgres.name_column(self.target.sql(self.table), values.collect());
-                Err(within(self.deadline, named).await?.unwrap_or(error))
+                Err(with_timeout(self.deadline, named).await?.unwrap_or(error))
             }
             _ => Err(error),
         }
     }
 
-    async fn before_commit(&self, postgres: &Postgres, seat: Option<Seat>) -> Result<(), Error> {
+    async fn before_commit(&self, postgres: &Postgres, fence: Option<WriterFence>) -> Result<(), Error> {
         let mut begin = postgres.begin().to_owned();
         if self.target.has_deferrable_constraints {
             // Values that are swapped violate a constraint until both rows are written.
             begin.push_str("; SET CONSTRAINTS ALL DEFERRED");
         }
-        match seat {
-            Some(seat) => within(self.deadline, seat.begin(postgres, &begin)).await?,
-            None => within(self.deadline, postgres.batch(&begin)).await?,
+        match fence {
+            Some(fence) => with_timeout(self.deadline, fence.begin(postgres, &begin)).await?,
+            None => with_timeout(self.deadline, postgres.batch(&begin)).await?,
         }
         // A statement is sent when its future is first polled, which `buffered` does in order.
         let statements = stream::iter(self.batches).map(async |batch| {
@@ -100,7 +106,7 @@ impl<'a> Transaction<'a> {
             postgres.execute(&sql, &parameters).await
         });
         let mut answers = std::pin::pin!(statements.buffered(PIPELINED_MAX));
-        while within(self.deadline, async { answers.next().await.transpose() })
+        while with_timeout(self.deadline, async { answers.next().await.transpose() })
             .await?
             .is_some()
         {}
@@ -121,14 +127,14 @@ impl<'a> Transaction<'a> {
         if !needs_transaction {
             return self.apply(mysql, lacks_key_index).await;
         }
-        within(self.deadline, mysql.number("START TRANSACTION")).await?;
+        with_timeout(self.deadline, mysql.number("START TRANSACTION")).await?;
         let applied = self.apply(mysql, lacks_key_index).await;
         let end = match &applied {
             Ok(()) => "COMMIT",
-            Err(error) if error.cause == Cause::Passing => return applied,
+            Err(error) if error.kind == JdbcErrorKind::Transient => return applied,
             Err(_) => "ROLLBACK",
         };
-        within(self.deadline, mysql.number(end)).await?;
+        with_timeout(self.deadline, mysql.number(end)).await?;
         applied
     }
 
@@ -138,7 +144,7 @@ impl<'a> Transaction<'a> {
             self.check_packet(&parameters)?;
             match lacks_key_index && !batch.deletes {
                 true => self.update_or_insert(mysql, &batch.rows).await?,
-                false => drop(within(self.deadline, mysql.execute(&sql, &parameters)).await?),
+                false => drop(with_timeout(self.deadline, mysql.execute(&sql, &parameters)).await?),
             }
         }
         Ok(())
@@ -155,21 +161,21 @@ impl<'a> Transaction<'a> {
         let text = format!(
             "the row needs {bytes} bytes, and the server's max_allowed_packet is {limit}; raise that setting"
         );
-        Err(Error::new(Cause::Value, text))
+        Err(Error::new(JdbcErrorKind::Value, text))
     }
 
     /// An upsert without a unique index. The rows have different keys.
     async fn update_or_insert(&self, mysql: &mut MySql, rows: &[usize]) -> Result<(), Error> {
         let sql = self.target.sql(self.table);
         let all = self.table.all();
-        if !within(
+        if !with_timeout(
             self.deadline,
             mysql.has_row(&sql.exists(rows.len()), &self.keys(rows)),
         )
         .await?
         {
             let insert = sql.insert(&all, rows.len());
-            within(self.deadline, mysql.execute(&insert, &self.values(rows, &all))).await?;
+            with_timeout(self.deadline, mysql.execute(&insert, &self.values(rows, &all))).await?;
             return Ok(());
         }
         let update = sql.update();
@@ -177,8 +183,8 @@ impl<'a> Transaction<'a> {
         for row in rows.chunks(1) {
             let values = self.values(row, &all);
             let with_key = [values.clone(), self.keys(row)].concat();
-            if within(self.deadline, mysql.execute(&update, &with_key)).await? == 0 {
-                within(self.deadline, mysql.execute(&insert, &values)).await?;
+            if with_timeout(self.deadline, mysql.execute(&update, &with_key)).await? == 0 {
+                with_timeout(self.deadline, mysql.execute(&insert, &values)).await?;
             }
         }
         Ok(())

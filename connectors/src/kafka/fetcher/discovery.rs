@@ -1,19 +1,19 @@
 //! Polls the metadata: finds new partitions and topics, follows leaders, and notices topics that were deleted or recreated.
 
-use super::followed::Change;
-use super::{Arrival, Fetcher};
-use crate::kafka::position::{Place, Position};
+use super::partition_state::TopicChange;
+use super::{FetcherEvent, KafkaFetcher};
+use crate::kafka::position::{PartitionPosition, TopicPartition};
 use crate::kafka::source::Discovery;
 use crate::kafka::start;
 use crate::kafka::table::Topics;
-use holdfast_kafka::{At, Error, Topic, TopicId};
+use holdfast_kafka::{At, Error, TopicId, TopicMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Between two requests while a partition has no leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Between two requests at most. A former leader that is cut off from the other brokers goes on answering "nothing new".
+/// Between two requests at most. A former leader that is cut off from the other brokers continues answering "nothing new".
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The default discovery interval. Rows of a new partition are late if the others move the watermark past them first.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// What earlier metadata have shown.
 #[derive(Default)]
-struct Known {
+struct DiscoveredTopics {
     /// The table's topics.
     topics: BTreeMap<String, Option<TopicId>>,
     partitions: usize,
@@ -35,12 +35,12 @@ struct Known {
     discovered: Option<Instant>,
     /// The reader knows that the table has partitions.
     is_announced: bool,
-    has_looked: bool,
+    has_refreshed: bool,
 }
 
-impl Fetcher {
+impl KafkaFetcher {
     pub(super) async fn watch_cluster(&self) -> Error {
-        let mut known = Known::default();
+        let mut known = DiscoveredTopics::default();
         loop {
             if let Err(error) = self.tolerate(self.refresh(&mut known).await) {
                 return error;
@@ -70,7 +70,7 @@ impl Fetcher {
         }
     }
 
-    async fn refresh(&self, known: &mut Known) -> Result<(), Error> {
+    async fn refresh(&self, known: &mut DiscoveredTopics) -> Result<(), Error> {
         let names = self.topic_names(known).await?;
         let topics = self.cluster.topics(Some(&names), false).await?;
         let has_new_topic = topics
@@ -88,7 +88,7 @@ impl Fetcher {
                 .tolerate(added)?
                 .filter(|()| missing.is_none())
                 .map(|()| Instant::now());
-            let is_first = !std::mem::replace(&mut known.has_looked, true);
+            let is_first = !std::mem::replace(&mut known.has_refreshed, true);
             if let Some(missing) = missing.filter(|_| is_first && self.context.subtask == 0) {
                 self.warn("topics that the job had to wait for", missing);
             }
@@ -102,7 +102,7 @@ impl Fetcher {
     }
 
     /// The topics to ask for. A pattern needs a list of all topics now and then.
-    async fn topic_names(&self, known: &mut Known) -> Result<Vec<String>, Error> {
+    async fn topic_names(&self, known: &mut DiscoveredTopics) -> Result<Vec<String>, Error> {
         let mut names: BTreeSet<String> = known.topics.keys().cloned().collect();
         let is_due = |(at, partitions): (Instant, usize)| at.elapsed() >= self.interval(partitions);
         match &self.reading.topics {
@@ -122,98 +122,110 @@ impl Fetcher {
             Topics::Pattern(_) => {}
         }
         let partitions = self.partitions.borrow();
-        let followed = partitions.iter().filter(|(_, followed)| !followed.is_deleted);
-        names.extend(followed.map(|(place, _)| place.topic.clone()));
+        let partition_state = partitions
+            .iter()
+            .filter(|(_, partition_state)| !partition_state.is_deleted);
+        names.extend(partition_state.map(|(topic_partition, _)| topic_partition.topic.clone()));
         Ok(Vec::from_iter(names))
     }
 
     /// Takes up the partitions that have appeared; all of their records are new.
-    async fn add_partitions(&self, topics: &[Topic], known: &mut Known) -> Result<(), Error> {
+    async fn add_partitions(
+        &self,
+        topics: &[TopicMetadata],
+        known: &mut DiscoveredTopics,
+    ) -> Result<(), Error> {
         let mut added = Vec::new();
         for topic in topics {
-            let mut places = start::own_places(topic, &self.context);
-            places.retain(|place| !self.partitions.borrow().contains_key(place));
-            if places.is_empty() {
+            let mut topic_partitions = start::assigned_partitions(topic, &self.context);
+            topic_partitions
+                .retain(|topic_partition| !self.partitions.borrow().contains_key(topic_partition));
+            if topic_partitions.is_empty() {
                 continue;
             }
-            let numbers: Vec<i32> = places.iter().map(|place| place.partition).collect();
+            let numbers: Vec<i32> = topic_partitions
+                .iter()
+                .map(|topic_partition| topic_partition.partition)
+                .collect();
             // A single try: the other partitions wait for their leaders meanwhile.
-            let cluster = self.cluster.with_patience(Duration::ZERO);
+            let cluster = self.cluster.with_retry_timeout(Duration::ZERO);
             let oldest = self.tolerate(cluster.offsets(&topic.name, &numbers, At::Earliest, false).await)?;
-            for place in places {
+            for topic_partition in topic_partitions {
                 // A partition that has no leader yet is empty, and must hold the watermark from now on.
-                let oldest = oldest.as_ref().and_then(|offsets| offsets.get(&place.partition));
-                let position = Position {
+                let oldest = oldest
+                    .as_ref()
+                    .and_then(|offsets| offsets.get(&topic_partition.partition));
+                let position = PartitionPosition {
                     topic_id: topic.id,
-                    ..Position::new(oldest.copied().unwrap_or(0), i64::MAX)
+                    ..PartitionPosition::new(oldest.copied().unwrap_or(0), i64::MAX)
                 };
-                added.push((place, position));
+                added.push((topic_partition, position));
             }
         }
         if !added.is_empty() || !(known.is_announced || topics.is_empty()) {
             known.is_announced = true;
-            self.send(Arrival::Partitions(added.clone())).await;
+            self.send(FetcherEvent::Partitions(added.clone())).await;
             self.follow(added, true);
         }
         Ok(())
     }
 
     /// Applies metadata to the partitions that are read.
-    async fn observe(&self, topics: &[Topic]) -> Result<(), Error> {
-        let by_name: BTreeMap<&str, &Topic> =
+    async fn observe(&self, topics: &[TopicMetadata]) -> Result<(), Error> {
+        let by_name: BTreeMap<&str, &TopicMetadata> =
             topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
         let now = Instant::now();
         let mut deleted = Vec::new();
         let mut returned = Vec::new();
-        for (place, followed) in self.partitions.borrow_mut().iter_mut() {
-            if followed.position.is_at_end() {
+        for (topic_partition, partition_state) in self.partitions.borrow_mut().iter_mut() {
+            if partition_state.position.is_at_end() {
                 continue;
             }
-            let found = by_name.get(place.topic.as_str()).and_then(|topic| {
+            let found = by_name.get(topic_partition.topic.as_str()).and_then(|topic| {
                 let index = topic
                     .partitions
-                    .binary_search_by_key(&place.partition, |p| p.index);
+                    .binary_search_by_key(&topic_partition.partition, |p| p.index);
                 Some((topic.id, topic.partitions[index.ok()?]))
             });
-            let was_deleted = followed.is_deleted;
-            if let Some(change) = followed.observe(found, now) {
-                self.report(place, change)?;
-                deleted.extend((change == Change::Deleted).then_some(followed.split));
+            let was_deleted = partition_state.is_deleted;
+            if let Some(change) = partition_state.observe(found, now) {
+                self.report(topic_partition, change)?;
+                deleted.extend((change == TopicChange::Deleted).then_some(partition_state.split));
             }
-            if was_deleted && !followed.is_deleted {
+            if was_deleted && !partition_state.is_deleted {
                 // Not fetched before the reader knows the split.
-                followed.busy = true;
-                followed.split = self.next_split();
-                returned.push((place.clone(), followed.position));
+                partition_state.busy = true;
+                partition_state.split = self.next_split();
+                returned.push((topic_partition.clone(), partition_state.position));
             }
         }
         if !returned.is_empty() {
-            self.send(Arrival::Partitions(returned.clone())).await;
+            self.send(FetcherEvent::Partitions(returned.clone())).await;
         }
-        for (place, _) in &returned {
-            self.update(place, |followed| followed.busy = false)?;
+        for (topic_partition, _) in &returned {
+            self.update(topic_partition, |partition_state| partition_state.busy = false)?;
         }
         self.leaders_found.notify_one();
         if !deleted.is_empty() {
-            self.send(Arrival::Deleted(deleted)).await;
+            self.send(FetcherEvent::Deleted(deleted)).await;
         }
         Ok(())
     }
 
-    fn report(&self, place: &Place, change: Change) -> Result<(), Error> {
+    fn report(&self, topic_partition: &TopicPartition, change: TopicChange) -> Result<(), Error> {
         if self.reading.end.is_some() {
             return Err(Error::DataLoss(format!(
-                "{place} was deleted or recreated before the job had read it up to 'scan.bounded.mode'; submit the job again"
+                "{topic_partition} was deleted or recreated before the job had read it up to 'scan.bounded.mode'; submit the job again"
             )));
         }
         match change {
-            Change::Deleted => self.warn(
+            TopicChange::Deleted => self.warn(
                 "partitions that were deleted",
-                format!("{place}; it no longer holds the watermark back, and is read again if the topic is recreated"),
+                format!("{topic_partition}; it no longer holds the watermark back, and is read again if the topic is recreated"),
             ),
-            Change::Recreated { read_to } => self.warn(
+            TopicChange::Recreated { read_to } => self.warn(
                 "partitions of recreated topics, read from their beginning",
-                format!("{place}; the old topic was read up to offset {read_to}, and any later records of it are lost"),
+                format!("{topic_partition}; the old topic was read up to offset {read_to}, and any later records of it are lost"),
             ),
         }
         Ok(())
@@ -224,21 +236,24 @@ impl Fetcher {
         let mut partitions = self.partitions.borrow_mut();
         let mut is_urgent = false;
         let mut unheard = None;
-        for (place, followed) in partitions.iter_mut() {
-            is_urgent |= followed.needs_metadata();
-            if followed.is_live() && !followed.busy && followed.unheard_since.elapsed() >= REPORT_AFTER {
-                followed.unheard_since = Instant::now();
-                unheard = Some(place);
+        for (topic_partition, partition_state) in partitions.iter_mut() {
+            is_urgent |= partition_state.needs_metadata();
+            if partition_state.is_live()
+                && !partition_state.busy
+                && partition_state.unanswered_since.elapsed() >= REPORT_AFTER
+            {
+                partition_state.unanswered_since = Instant::now();
+                unheard = Some(topic_partition);
             }
         }
-        if let Some(place) = unheard {
+        if let Some(topic_partition) = unheard {
             let why = self
                 .last_error
                 .take()
                 .map_or_else(|| "it has no leader".to_owned(), |e| e.to_string());
             self.warn(
-                "times that Kafka could not be read for 10 s",
-                format!("{place}: {why}"),
+                "periods of 10 s in which Kafka could not be read",
+                format!("{topic_partition}: {why}"),
             );
         }
         is_urgent

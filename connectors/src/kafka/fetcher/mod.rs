@@ -1,19 +1,19 @@
-//! Fetches a subtask's partitions, on the threads for Kafka, and hands whole answers to its reader through a short queue.
-//! Brokers may be away for as long as they like.
+//! Fetches a subtask's partitions on the IO pool, and hands whole responses to its reader through a short queue. It retries
+//! for as long as brokers are unavailable.
 //!
-//! `discovery` polls the metadata, `followed` says what they mean for a partition, and `fetch` reads the records.
+//! `discovery` polls the metadata, `partition_state` applies them to a partition, and `fetch` reads the records.
 
 mod discovery;
 mod fetch;
-mod followed;
+mod partition_state;
 
-use super::position::{Place, Position};
-use super::source::{Edge, Reading};
+use super::position::{PartitionPosition, TopicPartition};
+use super::source::{OffsetSpec, SourceConfig};
 use super::{group, start};
-use followed::Followed;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_kafka::{At, Cluster, Cursor, Error, ResponseError};
+use holdfast_kafka::{At, Error, KafkaCluster, RecordCursor, ResponseError};
+use partition_state::PartitionState;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,22 +21,22 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 /// What a fetch brought of one partition.
-pub(super) struct Portion {
+pub(super) struct PartitionFetch {
     pub(super) split: usize,
-    pub(super) records: Cursor,
+    pub(super) records: RecordCursor,
     /// The position that was asked for, and the one that is asked for next.
-    pub(super) from: Position,
-    pub(super) to: Position,
+    pub(super) from: PartitionPosition,
+    pub(super) to: PartitionPosition,
     /// Whether the partition had nothing to read, and no open transaction either.
-    pub(super) is_silent: bool,
+    pub(super) is_idle: bool,
     pub(super) at: Instant,
 }
 
 /// What the reader gets.
-pub(super) enum Arrival {
+pub(super) enum FetcherEvent {
     /// The table has partitions. These are the subtask's next splits.
-    Partitions(Vec<(Place, Position)>),
-    Portions(Vec<Portion>),
+    Partitions(Vec<(TopicPartition, PartitionPosition)>),
+    Fetched(Vec<PartitionFetch>),
     /// The partitions of these splits no longer exist. One that comes back is a new split.
     Deleted(Vec<usize>),
     /// Nothing more can be had.
@@ -44,15 +44,15 @@ pub(super) enum Arrival {
 }
 
 /// The positions of a complete checkpoint.
-pub(super) type Progress = Vec<(Place, Position)>;
+pub(super) type CheckpointedPositions = Vec<(TopicPartition, PartitionPosition)>;
 
 /// The parts of [`Self::run`] share it on one thread; none holds a borrow while it waits.
-pub(super) struct Fetcher {
-    cluster: Cluster,
-    reading: Arc<Reading>,
+pub(super) struct KafkaFetcher {
+    cluster: KafkaCluster,
+    reading: Arc<SourceConfig>,
     context: SourceContext,
-    arrivals: mpsc::Sender<Arrival>,
-    partitions: RefCell<BTreeMap<Place, Followed>>,
+    arrivals: mpsc::Sender<FetcherEvent>,
+    partitions: RefCell<BTreeMap<TopicPartition, PartitionState>>,
     /// How many splits the reader was given.
     splits: Cell<usize>,
     last_error: RefCell<Option<Error>>,
@@ -61,12 +61,12 @@ pub(super) struct Fetcher {
     leaders_found: Notify,
 }
 
-impl Fetcher {
+impl KafkaFetcher {
     pub(super) fn new(
-        cluster: Cluster,
-        reading: Arc<Reading>,
+        cluster: KafkaCluster,
+        reading: Arc<SourceConfig>,
         context: SourceContext,
-        arrivals: mpsc::Sender<Arrival>,
+        arrivals: mpsc::Sender<FetcherEvent>,
     ) -> Self {
         Self {
             cluster,
@@ -85,13 +85,13 @@ impl Fetcher {
     /// Runs until the reader is gone. `splits` are those that the reader begins with.
     pub(super) async fn run(
         self,
-        splits: Vec<(Place, Position)>,
+        splits: Vec<(TopicPartition, PartitionPosition)>,
         is_restored: bool,
-        progress: watch::Receiver<Progress>,
+        progress: watch::Receiver<CheckpointedPositions>,
     ) {
         self.follow(
             splits,
-            !is_restored && self.reading.begin == Edge::At(At::Earliest),
+            !is_restored && self.reading.begin == OffsetSpec::At(At::Earliest),
         );
         let read = async {
             let error = tokio::select! {
@@ -99,12 +99,12 @@ impl Fetcher {
                 error = self.fetch_all() => error,
                 () = self.arrivals.closed() => return,
             };
-            self.send(Arrival::Failed(error)).await;
+            self.send(FetcherEvent::Failed(error)).await;
         };
         tokio::join!(read, Box::pin(self.commit_progress(progress)));
     }
 
-    async fn send(&self, arrival: Arrival) {
+    async fn send(&self, arrival: FetcherEvent) {
         // A reader that is gone ends this task.
         let _ = self.arrivals.send(arrival).await;
         self.context.wake.wake();
@@ -114,23 +114,26 @@ impl Fetcher {
         self.splits.replace(self.splits.get() + 1)
     }
 
-    fn follow(&self, splits: Vec<(Place, Position)>, wants_oldest: bool) {
+    fn follow(&self, splits: Vec<(TopicPartition, PartitionPosition)>, wants_oldest: bool) {
         let mut partitions = self.partitions.borrow_mut();
-        for (place, position) in splits {
-            partitions.insert(place, Followed::new(self.next_split(), position, wants_oldest));
+        for (topic_partition, position) in splits {
+            partitions.insert(
+                topic_partition,
+                PartitionState::new(self.next_split(), position, wants_oldest),
+            );
         }
     }
 
     fn warn(&self, what: &str, example: String) {
         tracing::warn!("{example}");
-        self.context.notes.report(what, 1, || example);
+        self.context.warnings.report(what, 1, || example);
     }
 
     /// Remembers a retriable error, and fails with any other.
     fn tolerate<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             // Reading can always be repeated, so an error that the broker cannot explain is retried too.
-            Err(error) if error.is_passing() || error.code() == Some(ResponseError::UnknownServerError) => {
+            Err(error) if error.is_retriable() || error.code() == Some(ResponseError::UnknownServerError) => {
                 *self.last_error.borrow_mut() = Some(error);
                 Ok(None)
             }
@@ -139,8 +142,9 @@ impl Fetcher {
     }
 
     /// Commits the positions of complete checkpoints to the table's group. A restart uses the checkpoint.
-    async fn commit_progress(&self, mut progress: watch::Receiver<Progress>) {
-        let mut keeper = start::keeper(&self.reading, &self.context).filter(|_| self.context.subtask == 0);
+    async fn commit_progress(&self, mut progress: watch::Receiver<CheckpointedPositions>) {
+        let mut start_offsets_group =
+            start::start_offsets_group(&self.reading, &self.context).filter(|_| self.context.subtask == 0);
         // The leader has the last offsets committed once the reader is gone, and older ones must not overwrite them.
         let ends_with_reader = self.context.feature_level >= KAFKA_TOPIC_IDS;
         while progress.changed().await.is_ok() {
@@ -152,11 +156,11 @@ impl Fetcher {
                     committed = group::commit(&self.cluster, group, &positions) => committed,
                 };
                 if let Err(error) = committed {
-                    let what = "offsets that Kafka did not take for the group";
-                    self.context.notes.report(what, 1, || error.to_string());
+                    let what = "failed offset commits to the consumer group";
+                    self.context.warnings.report(what, 1, || error.to_string());
                 }
             }
-            if let Some(group) = keeper.take() {
+            if let Some(group) = start_offsets_group.take() {
                 // If it stays, the broker forgets it after a week.
                 let _ = self.cluster.delete_group(&group).await;
             }

@@ -1,13 +1,13 @@
-//! Sends batches to their leaders, and handles the answers. A batch that a broker rejects for its content is split in halves
-//! until the record at fault is alone; that one is dead-lettered, held, or fails the attempt.
+//! Sends batches to their leaders and handles the responses. A batch that a broker rejects for its content is bisected until
+//! the bad record is alone; that record is dead-lettered, blocks the sink, or fails the attempt.
 
-use super::route::REQUEST_OVERHEAD;
-use super::transactions::Transaction;
-use super::{Event, LOOK_INTERVAL, LOOK_PAUSE, LaneId, Sender, table_rejection};
-use crate::kafka::threads::{classify, with_advice};
+use super::queues::REQUEST_OVERHEAD;
+use super::transactions::OpenTransaction;
+use super::{KafkaSender, METADATA_MAX_AGE, METADATA_RETRY_DELAY, QueueId, SenderEvent, table_rejection};
+use crate::kafka::errors::{classify, with_advice};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
-use holdfast_kafka::{Error, Outbound, Produced, ResponseError as Code, pause};
+use holdfast_kafka::{Error, Outbound, Produced, RETRY_BACKOFF, ResponseError as Code};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -15,53 +15,54 @@ use tokio::time::Instant;
 /// Every so many failures of a partition in a row are logged: about ten seconds.
 const FAILURES_LOGGED: u32 = 25;
 
-impl Sender {
-    /// Sends a request to each free leader for which a parcel is due, and says when the next parcel is.
-    pub(super) fn send_parcels(&mut self, now: Instant) -> Result<Instant, ConnectorError> {
-        let mut next = now + LOOK_INTERVAL;
-        let mut waiting: BTreeMap<i32, Vec<(u64, Instant, LaneId)>> = BTreeMap::new();
+impl KafkaSender {
+    /// Sends a request to each free leader for which a batch is due, and says when the next batch is.
+    pub(super) fn send_batches(&mut self, now: Instant) -> Result<Instant, ConnectorError> {
+        let mut next = now + METADATA_MAX_AGE;
+        let mut waiting: BTreeMap<i32, Vec<(u64, Instant, QueueId)>> = BTreeMap::new();
         let mut due = BTreeSet::new();
-        let last_hold = self.outbox.last_hold(now);
-        let held_row = last_hold.and_then(|_| self.first_held_row());
-        for (topic, route) in self.routes.iter().enumerate() {
-            for (partition, lane) in route.lanes.iter().enumerate() {
-                let Some(parcel) = lane.queue.front().filter(|_| !lane.busy) else {
+        let last_blocked = self.status.last_blocked(now);
+        let blocked_row = last_blocked.and_then(|_| self.first_blocked_row());
+        for (topic, topic_queues) in self.queues_by_topic.iter().enumerate() {
+            for (partition, partition_queue) in topic_queues.queues.iter().enumerate() {
+                let Some(pending) = partition_queue.queue.front().filter(|_| !partition_queue.busy) else {
                     continue;
                 };
-                if held_row.is_some_and(|held| parcel.rows[0] > held) {
+                if blocked_row.is_some_and(|held| pending.rows[0] > held) {
                     continue;
                 }
-                let is_stuck = lane.failures > 0 || lane.leader.is_none();
+                let is_stuck = partition_queue.failures > 0 || partition_queue.leader.is_none();
                 if is_stuck {
-                    self.look_at = self.look_at.map(|at| at.min(now + LOOK_PAUSE));
+                    self.refresh_at = self.refresh_at.map(|at| at.min(now + METADATA_RETRY_DELAY));
                 }
-                let may_send = self.may_send(parcel.interval, (topic, partition));
+                let may_send = self.may_send(pending.interval, (topic, partition));
                 let waited = now
-                    - last_hold
-                        .map_or(parcel.since, |held| held.max(parcel.since))
+                    - last_blocked
+                        .map_or(pending.since, |held| held.max(pending.since))
                         .min(now);
                 if (is_stuck || !may_send) && waited > self.target.delivery_timeout {
                     return Err(ConnectorError::Io(format!(
-                        "topic '{}', partition {partition} took no rows for {} s ('properties.delivery.timeout.ms'): {}",
-                        route.topic,
+                        "topic '{}', partition {partition} has not accepted writes for {} s \
+                         ('properties.delivery.timeout.ms'): {}",
+                        topic_queues.topic,
                         waited.as_secs(),
                         self.last_error.as_ref().map_or_else(
-                            || "its leader or Kafka's coordinator is away".to_owned(),
+                            || "its leader or the transaction coordinator is unavailable".to_owned(),
                             Error::to_string
                         )
                     )));
                 }
-                let Some(leader) = lane
+                let Some(leader) = partition_queue
                     .leader
                     .filter(|leader| may_send && !self.asked.contains(leader))
                 else {
                     continue;
                 };
-                let may_grow = parcel.interval == self.open
-                    && lane.queue.len() == 1
-                    && parcel.charge < route.batch_bytes;
-                let at = lane.retry_at.unwrap_or(if may_grow {
-                    parcel.since + self.target.linger
+                let may_grow = pending.interval == self.open
+                    && partition_queue.queue.len() == 1
+                    && pending.charge < topic_queues.batch_bytes;
+                let at = partition_queue.retry_at.unwrap_or(if may_grow {
+                    pending.since + self.target.linger
                 } else {
                     now
                 });
@@ -70,106 +71,112 @@ impl Sender {
                 } else {
                     next = next.min(at);
                 }
-                // A parcel that could still linger rides along.
-                if at <= now || lane.retry_at.is_none() {
+                // A batch that could still linger rides along.
+                if at <= now || partition_queue.retry_at.is_none() {
                     waiting.entry(leader).or_default().push((
-                        parcel.interval,
-                        parcel.since,
+                        pending.interval,
+                        pending.since,
                         (topic, partition),
                     ));
                 }
             }
         }
-        for (leader, mut parcels) in waiting.into_iter().filter(|(leader, _)| due.contains(leader)) {
-            parcels.sort_unstable();
+        for (leader, mut pending_batches) in waiting.into_iter().filter(|(leader, _)| due.contains(leader)) {
+            pending_batches.sort_unstable();
             // A request belongs to one transaction.
-            let interval = parcels[0].0;
-            let lanes = parcels
+            let interval = pending_batches[0].0;
+            let queues = pending_batches
                 .iter()
-                .filter(|parcel| parcel.0 == interval)
-                .map(|parcel| parcel.2);
-            self.send(leader, interval, lanes)
+                .filter(|pending| pending.0 == interval)
+                .map(|pending| pending.2);
+            self.send(leader, interval, queues)
                 .map_err(|error| classify(&error))?;
         }
         Ok(next)
     }
 
-    fn first_held_row(&self) -> Option<u64> {
+    fn first_blocked_row(&self) -> Option<u64> {
         let held = self
-            .routes
+            .queues_by_topic
             .iter()
-            .flat_map(|route| &route.lanes)
-            .filter(|lane| lane.is_held);
-        held.filter_map(|lane| lane.queue.front()?.rows.first().copied())
+            .flat_map(|topic_queues| &topic_queues.queues)
+            .filter(|partition_queue| partition_queue.is_blocked);
+        held.filter_map(|partition_queue| partition_queue.queue.front()?.rows.first().copied())
             .min()
     }
 
-    fn transaction(&self, interval: u64) -> Option<&Transaction> {
+    fn transaction(&self, interval: u64) -> Option<&OpenTransaction> {
         self.intervals.get(&interval)?.transaction.as_ref()
     }
 
-    fn may_send(&self, interval: u64, lane: LaneId) -> bool {
+    fn may_send(&self, interval: u64, partition_queue: QueueId) -> bool {
         match self.names {
             Some(_) => self
                 .transaction(interval)
-                .is_some_and(|transaction| transaction.announced.contains(&lane)),
+                .is_some_and(|transaction| transaction.announced.contains(&partition_queue)),
             None => self.identity.is_some() || !self.target.idempotent,
         }
     }
 
-    /// Sends the first parcels of as many lanes as fit a request, and at least one.
-    fn send(&mut self, leader: i32, interval: u64, lanes: impl Iterator<Item = LaneId>) -> Result<(), Error> {
+    /// Sends the first batches of as many partition queues as fit a request, and at least one.
+    fn send(
+        &mut self,
+        leader: i32,
+        interval: u64,
+        queues: impl Iterator<Item = QueueId>,
+    ) -> Result<(), Error> {
         let name = self
             .transaction(interval)
             .map(|transaction| transaction.name.clone());
-        let who = self
+        let producer_identity = self
             .transaction(interval)
-            .map(|transaction| transaction.who)
+            .map(|transaction| transaction.producer_identity)
             .or(self.identity);
         let mut sent = Vec::new();
         let mut batches = Vec::new();
         let mut bytes = REQUEST_OVERHEAD;
         let mut too_large = None;
-        for (topic, partition) in lanes {
-            let route = &mut self.routes[topic];
-            let overhead = route.overhead();
-            let lane = &mut route.lanes[partition];
-            let batch = lane.seal(who, name.is_some(), self.target.compression)?;
+        for (topic, partition) in queues {
+            let topic_queues = &mut self.queues_by_topic[topic];
+            let overhead = topic_queues.overhead();
+            let partition_queue = &mut topic_queues.queues[partition];
+            let batch = partition_queue.seal(producer_identity, name.is_some(), self.target.compression)?;
             bytes += batch.len() + overhead;
-            if bytes > route.request_bytes && !sent.is_empty() {
+            if bytes > topic_queues.request_bytes && !sent.is_empty() {
                 break;
             }
             // The broker would close the connection without a reason. A held record is sent all the same, in case its limit
             // was raised.
-            if let Some(limit) = route
+            if let Some(limit) = topic_queues
                 .broker_request_bytes
-                .filter(|limit| bytes > *limit && !lane.is_held)
+                .filter(|limit| bytes > *limit && !partition_queue.is_blocked)
             {
                 too_large = Some(Error::TooLarge(format!(
-                    "topic '{}' is on a broker that takes requests of {limit} bytes; raise its socket.request.max.bytes",
-                    route.topic
+                    "topic '{}' is on a broker that limits requests to {limit} bytes; raise its \
+                     socket.request.max.bytes",
+                    topic_queues.topic
                 )));
             } else if let Some(limit) = self.target.request_bytes.filter(|limit| batch.len() > *limit) {
-                self.context.notes.report(
+                self.context.warnings.report(
                     "records larger than 'properties.max.request.size', sent alone",
                     1,
                     || {
                         format!(
                             "{} bytes for topic '{}', where the limit is {limit}",
                             batch.len(),
-                            route.topic
+                            topic_queues.topic
                         )
                     },
                 );
             }
-            lane.busy = true;
+            partition_queue.busy = true;
             sent.push((topic, partition));
             batches.push(Outbound {
-                topic: route.topic.clone(),
+                topic: topic_queues.topic.clone(),
                 partition: partition as i32,
                 batch,
             });
-            if bytes >= route.request_bytes {
+            if bytes >= topic_queues.request_bytes {
                 break;
             }
         }
@@ -187,7 +194,7 @@ impl Sender {
                         .await
                 }
             };
-            Ok(Event::Delivered {
+            Ok(SenderEvent::Delivered {
                 leader,
                 outcomes: sent.into_iter().zip(produced.outcomes).collect(),
                 throttle: produced.throttle,
@@ -198,18 +205,18 @@ impl Sender {
 
     pub(super) fn delivered(
         &mut self,
-        id: LaneId,
+        id: QueueId,
         outcome: Result<(), Error>,
         now: Instant,
     ) -> Result<(), ConnectorError> {
-        let lane = &mut self.routes[id.0].lanes[id.1];
-        lane.busy = false;
-        let failures = std::mem::take(&mut lane.failures);
-        lane.retry_at = None;
+        let partition_queue = &mut self.queues_by_topic[id.0].queues[id.1];
+        partition_queue.busy = false;
+        let failures = std::mem::take(&mut partition_queue.failures);
+        partition_queue.retry_at = None;
         let Err(error) = outcome else {
-            self.outbox.resume(&mut lane.is_held);
-            if let Some(parcel) = lane.queue.pop_front() {
-                self.finish_parcel(parcel.interval, parcel.charge);
+            self.status.resume(&mut partition_queue.is_blocked);
+            if let Some(pending) = partition_queue.queue.pop_front() {
+                self.finish_batch(pending.interval, pending.charge);
             }
             return Ok(());
         };
@@ -225,75 +232,80 @@ impl Sender {
             }
             // In a transaction the earlier records would be missing from what is committed.
             Some(Code::OutOfOrderSequenceNumber | Code::UnknownProducerId)
-                if self.identity.is_some() && lane.epoch_bumps < i16::MAX - 1 =>
+                if self.identity.is_some() && partition_queue.epoch_bumps < i16::MAX - 1 =>
             {
-                lane.split(1).map_err(|error| classify(&error))?;
-                lane.epoch_bumps += 1;
-                self.context.notes.report("times that Kafka had lost the writer's last records", 1, || {
-                    format!("{error}; the log was truncated or emptied, or the topic recreated, and writing goes on")
+                partition_queue.split(1).map_err(|error| classify(&error))?;
+                partition_queue.epoch_bumps += 1;
+                self.context.warnings.report("times that Kafka had lost the writer's last records", 1, || {
+                    format!("{error}; the log was truncated or emptied, or the topic recreated, and writing continues")
                 });
             }
-            _ if error.is_passing() => {}
+            _ if error.is_retriable() => {}
             _ => {
-                let verdict =
-                    table_rejection(&error).map(|rejected| self.outbox.reject(rejected, &mut lane.is_held));
-                lane.retry_at = Some(now + BLOCKED_RETRY_INTERVAL);
+                let verdict = table_rejection(&error)
+                    .map(|rejected| self.status.reject(rejected, &mut partition_queue.is_blocked));
+                partition_queue.retry_at = Some(now + BLOCKED_RETRY_INTERVAL);
                 return (verdict == Some(RejectionAction::Block))
                     .then_some(())
                     .ok_or_else(|| classify(&error));
             }
         }
-        lane.retry_at = Some(
-            now + if lane.is_held {
+        partition_queue.retry_at = Some(
+            now + if partition_queue.is_blocked {
                 BLOCKED_RETRY_INTERVAL
             } else {
-                pause(failures)
+                RETRY_BACKOFF.delay(failures)
             },
         );
-        lane.failures = failures + 1;
-        if lane.failures.is_multiple_of(FAILURES_LOGGED) {
+        partition_queue.failures = failures + 1;
+        if partition_queue.failures.is_multiple_of(FAILURES_LOGGED) {
             tracing::warn!(%error, "Kafka is not accepting writes; retrying");
         }
         self.last_error = Some(error);
         Ok(())
     }
 
-    fn finish_parcel(&mut self, interval: u64, charge: usize) {
+    fn finish_batch(&mut self, interval: u64, charge: usize) {
         if let Some(interval) = self.intervals.get_mut(&interval) {
             interval.left -= 1;
         }
-        self.outbox.release(charge);
+        self.status.release(charge);
     }
 
-    /// The broker has rejected a lane's first parcel for its content.
+    /// The broker has rejected a partition queue's first batch for its content.
     fn find_bad_record(
         &mut self,
-        (topic, partition): LaneId,
+        (topic, partition): QueueId,
         error: &Error,
         now: Instant,
     ) -> Result<(), ConnectorError> {
-        let route = &mut self.routes[topic];
-        let lane = &mut route.lanes[partition];
-        let Some(parcel) = lane.queue.front() else {
+        let topic_queues = &mut self.queues_by_topic[topic];
+        let partition_queue = &mut topic_queues.queues[partition];
+        let Some(pending) = partition_queue.queue.front() else {
             return Ok(());
         };
-        let (interval, charge) = (parcel.interval, parcel.charge);
-        let [row] = parcel.rows[..] else {
+        let (interval, charge) = (pending.interval, pending.charge);
+        let [row] = pending.rows[..] else {
             // It was held for the table's sake, and that cause is gone.
-            self.outbox.resume(&mut lane.is_held);
-            let added = lane.split(2).map_err(|error| classify(&error))?;
+            self.status.resume(&mut partition_queue.is_blocked);
+            let added = partition_queue.split(2).map_err(|error| classify(&error))?;
             self.intervals.entry(interval).or_default().left += added;
             if matches!(
                 error.code(),
                 Some(Code::MessageTooLarge | Code::RecordListTooLarge)
             ) {
                 // The limit is below this batch's size, so later ones are not made smaller than half the limit.
-                let rejected_bytes: usize = lane.queue.iter().take(2).map(|half| half.batch.bytes()).sum();
-                route.batch_bytes = route.batch_bytes.min(rejected_bytes / 2);
+                let rejected_bytes: usize = partition_queue
+                    .queue
+                    .iter()
+                    .take(2)
+                    .map(|half| half.batch.bytes())
+                    .sum();
+                topic_queues.batch_bytes = topic_queues.batch_bytes.min(rejected_bytes / 2);
             }
             return Ok(());
         };
-        let batch = parcel.records().map_err(|error| classify(&error))?;
+        let batch = pending.records().map_err(|error| classify(&error))?;
         let record = batch.record(0).ok().flatten().map(|(record, _)| record);
         let key = record.and_then(|record| record.key).map(<[u8]>::to_vec);
         let value = record.and_then(|record| record.value).map(<[u8]>::to_vec);
@@ -308,13 +320,13 @@ impl Sender {
             key,
             value,
         };
-        match self.outbox.reject(rejected, &mut lane.is_held) {
+        match self.status.reject(rejected, &mut partition_queue.is_blocked) {
             RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
-            RejectionAction::Block => lane.retry_at = Some(now + BLOCKED_RETRY_INTERVAL),
+            RejectionAction::Block => partition_queue.retry_at = Some(now + BLOCKED_RETRY_INTERVAL),
             RejectionAction::DeadLettered => {
-                self.outbox.resume(&mut lane.is_held);
-                lane.pop_rejected();
-                self.finish_parcel(interval, charge);
+                self.status.resume(&mut partition_queue.is_blocked);
+                partition_queue.pop_rejected();
+                self.finish_batch(interval, charge);
             }
         }
         Ok(())

@@ -1,73 +1,74 @@
-//! Sends a writer's records, on the threads for Kafka. A partition has one batch under way, which is repeated unchanged until
-//! the broker has it, while the next one grows. With exactly-once the records between two barriers are one transaction.
+//! Sends a writer's records on the IO pool. A partition has one batch in flight, which is retried unchanged until the broker
+//! acknowledges it, while the next one grows. With exactly-once, the records between two barriers are one transaction.
 //!
-//! `route` has the queues, `delivery` sends them and handles what brokers reject, `transactions` begins and prepares.
+//! `queues` holds the batches, `delivery` sends them and handles rejections, and `transactions` begins and prepares
+//! transactions.
 //!
-//! The loop never waits for a broker: [`Sender::step`] starts calls, and their results come back as [`Event`]s.
+//! The loop never waits for a broker: [`KafkaSender::step`] starts requests, and their results come back as [`SenderEvent`]s.
 
 mod delivery;
-mod route;
+mod queues;
 mod transactions;
 
-use super::names::Names;
-use super::outbox::Outbox;
-use super::outgoing::Outgoing;
-use super::sink::{Partitioner, Target};
-use super::threads::{classify, report_throttle};
+use super::errors::{classify, report_throttle};
+use super::outgoing::EncodedRecords;
+use super::sender_status::SenderStatus;
+use super::sink::{KafkaPartitioner, SinkConfig};
+use super::transactional_ids::TransactionalIds;
 use futures::future::{LocalBoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
-use holdfast_kafka::{Cluster, Error, Identity, Topic, TopicConfig};
-use route::{Parcel, Route};
+use holdfast_kafka::{Error, KafkaCluster, ProducerIdentity, TopicConfig, TopicMetadata};
+use queues::{ProducerBatch, TopicQueues};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, sleep_until};
-use transactions::Transaction;
+use transactions::OpenTransaction;
 
 /// How often partitions are counted again, and the least time between two looks at their leaders.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
-/// For a topic's first metadata: somebody waits to hear of a wrong address or name.
-const START_PATIENCE: Duration = Duration::from_secs(10);
+const METADATA_MAX_AGE: Duration = Duration::from_secs(60);
+const METADATA_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// For a topic's first metadata, so that a wrong address or name is reported soon.
+const STARTUP_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a writer asks, in its order. The [`Outbox`] bounds how much waits.
-pub(super) enum Order {
+/// What a writer asks, in its order. The [`SenderStatus`] bounds how much waits.
+pub(super) enum SenderCommand {
     /// The topic with the next number.
     Topic(String),
-    Records(Outgoing),
+    Records(EncodedRecords),
     Barrier {
         checkpoint: CheckpointId,
-        settled: CheckpointId,
+        completed: CheckpointId,
     },
 }
 
 /// A topic's number and a partition.
-type LaneId = (usize, usize);
+type QueueId = (usize, usize);
 
 /// The records between two barriers.
 #[derive(Default)]
-struct Interval {
+struct BarrierInterval {
     /// The barrier behind it, once it has passed.
     checkpoint: Option<CheckpointId>,
-    /// Parcels that brokers do not have yet.
+    /// Batches that brokers do not have yet.
     left: usize,
-    lanes: BTreeSet<LaneId>,
-    transaction: Option<Transaction>,
+    queues: BTreeSet<QueueId>,
+    transaction: Option<OpenTransaction>,
 }
 
-enum Event {
-    Found(Topic, TopicConfig),
+enum SenderEvent {
+    Found(TopicMetadata, TopicConfig),
     ListsTransactions(bool),
-    Looked(Result<Vec<Topic>, Error>),
-    Identified(Identity),
-    Initialised(String, Option<Identity>),
+    MetadataRefreshed(Result<Vec<TopicMetadata>, Error>),
+    Identified(ProducerIdentity),
+    Initialised(String, Option<ProducerIdentity>),
     Announced {
         interval: u64,
-        lanes: BTreeSet<LaneId>,
+        queues: BTreeSet<QueueId>,
         has_group: bool,
     },
     Marked {
@@ -75,7 +76,7 @@ enum Event {
     },
     Delivered {
         leader: i32,
-        outcomes: Vec<(LaneId, Result<(), Error>)>,
+        outcomes: Vec<(QueueId, Result<(), Error>)>,
         throttle: Duration,
     },
     Unthrottled {
@@ -83,53 +84,53 @@ enum Event {
     },
 }
 
-pub(super) struct Sender {
-    target: Arc<Target>,
-    outbox: Arc<Outbox>,
-    cluster: Cluster,
+pub(super) struct KafkaSender {
+    target: Arc<SinkConfig>,
+    status: Arc<SenderStatus>,
+    cluster: KafkaCluster,
     context: SinkContext,
-    calls: FuturesUnordered<LocalBoxFuture<'static, Result<Event, Error>>>,
+    calls: FuturesUnordered<LocalBoxFuture<'static, Result<SenderEvent, Error>>>,
     /// A new topic is being looked up; the orders behind it wait.
     finding: bool,
-    orders: VecDeque<Order>,
-    routes: Vec<Route>,
+    commands: VecDeque<SenderCommand>,
+    queues_by_topic: Vec<TopicQueues>,
     /// When leaders are asked for next; `None` while they are.
-    look_at: Option<Instant>,
-    /// Leaders with a request under way, or that throttle this client.
+    refresh_at: Option<Instant>,
+    /// Leaders with a request in flight, or that throttle this client.
     asked: BTreeSet<i32>,
     last_error: Option<Error>,
-    intervals: BTreeMap<u64, Interval>,
+    intervals: BTreeMap<u64, BarrierInterval>,
     /// The number of the interval that takes records.
     open: u64,
     /// Who writes outside of transactions.
-    identity: Option<Identity>,
+    identity: Option<ProducerIdentity>,
     /// With exactly-once.
-    names: Option<Names>,
+    names: Option<TransactionalIds>,
     /// The next transaction, initialised ahead of need.
-    spare: Option<(String, Identity, Instant)>,
+    spare: Option<(String, ProducerIdentity, Instant)>,
     initialising: bool,
     may_mark: bool,
     /// When the prepared transactions began that are not known to be committed.
-    unsettled: Vec<(CheckpointId, Instant)>,
+    uncommitted: Vec<(CheckpointId, Instant)>,
 }
 
-impl Sender {
+impl KafkaSender {
     pub(super) fn new(
-        target: Arc<Target>,
-        outbox: Arc<Outbox>,
+        target: Arc<SinkConfig>,
+        status: Arc<SenderStatus>,
         context: SinkContext,
-        names: Option<Names>,
+        names: Option<TransactionalIds>,
     ) -> Self {
         Self {
-            cluster: Cluster::new(target.settings.clone(), target.delivery_timeout),
+            cluster: KafkaCluster::new(target.settings.clone(), target.delivery_timeout),
             target,
-            outbox,
+            status,
             context,
             calls: FuturesUnordered::new(),
             finding: false,
-            orders: VecDeque::new(),
-            routes: Vec::new(),
-            look_at: Some(Instant::now() + LOOK_INTERVAL),
+            commands: VecDeque::new(),
+            queues_by_topic: Vec::new(),
+            refresh_at: Some(Instant::now() + METADATA_MAX_AGE),
             asked: BTreeSet::new(),
             last_error: None,
             intervals: BTreeMap::new(),
@@ -139,17 +140,17 @@ impl Sender {
             spare: None,
             initialising: false,
             may_mark: true,
-            unsettled: Vec::new(),
+            uncommitted: Vec::new(),
         }
     }
 
     /// Runs until it fails or the writer is gone. Then it aborts the transactions that no checkpoint can have.
-    pub(super) async fn run(mut self, orders: UnboundedReceiver<Order>) {
-        let error = self.deliver(orders).await.err();
-        self.outbox.fail(error.unwrap_or_else(ended));
+    pub(super) async fn run(mut self, commands: UnboundedReceiver<SenderCommand>) {
+        let error = self.deliver(commands).await.err();
+        self.status.fail(error.unwrap_or_else(ended));
         self.calls.clear();
-        self.routes.clear();
-        self.orders.clear();
+        self.queues_by_topic.clear();
+        self.commands.clear();
         let open = self
             .intervals
             .values()
@@ -161,24 +162,27 @@ impl Sender {
         }
     }
 
-    async fn deliver(&mut self, mut orders: UnboundedReceiver<Order>) -> Result<(), ConnectorError> {
+    async fn deliver(
+        &mut self,
+        mut commands: UnboundedReceiver<SenderCommand>,
+    ) -> Result<(), ConnectorError> {
         if self.names.is_none() && self.target.idempotent {
-            self.call_or_hold(async |cluster| cluster.idempotent().await.map(Event::Identified));
+            self.call_or_block(async |cluster| cluster.idempotent().await.map(SenderEvent::Identified));
         }
         if self.names.is_some() && self.context.subtask == 0 {
             self.call(async |cluster| {
                 let lists = cluster
-                    .patiently(async || cluster.lists_transactions().await)
+                    .with_retries(async || cluster.lists_transactions().await)
                     .await;
                 // Other calls report a broker that cannot be asked.
-                Ok(Event::ListsTransactions(lists.unwrap_or(true)))
+                Ok(SenderEvent::ListsTransactions(lists.unwrap_or(true)))
             });
         }
         loop {
             let due = self.step(Instant::now())?;
             tokio::select! {
-                order = orders.recv() => match order {
-                    Some(order) => self.orders.push_back(order),
+                command = commands.recv() => match command {
+                    Some(command) => self.commands.push_back(command),
                     None => return Ok(()),
                 },
                 Some(event) = self.calls.next() => self.handle(event.map_err(|error| classify(&error))?, Instant::now())?,
@@ -187,27 +191,27 @@ impl Sender {
         }
     }
 
-    fn call(&self, call: impl AsyncFnOnce(Cluster) -> Result<Event, Error> + 'static) {
+    fn call(&self, call: impl AsyncFnOnce(KafkaCluster) -> Result<SenderEvent, Error> + 'static) {
         let cluster = self.cluster.clone();
         self.calls.push(Box::pin(async move { call(cluster).await }));
     }
 
     /// As [`Self::call`]. After an error that only another setting or permission fixes, the sink may hold and try again.
-    fn call_or_hold(&self, call: impl AsyncFn(Cluster) -> Result<Event, Error> + 'static) {
-        let outbox = self.outbox.clone();
+    fn call_or_block(&self, call: impl AsyncFn(KafkaCluster) -> Result<SenderEvent, Error> + 'static) {
+        let status = self.status.clone();
         self.call(async move |cluster| {
-            let mut is_held = false;
+            let mut is_blocked = false;
             loop {
                 let error = match call(cluster.clone()).await {
                     Ok(event) => {
-                        outbox.resume(&mut is_held);
+                        status.resume(&mut is_blocked);
                         return Ok(event);
                     }
                     Err(error) => error,
                 };
                 let rejected = table_rejection(&error);
                 if rejected
-                    .is_none_or(|rejected| outbox.reject(rejected, &mut is_held) != RejectionAction::Block)
+                    .is_none_or(|rejected| status.reject(rejected, &mut is_blocked) != RejectionAction::Block)
                 {
                     return Err(error);
                 }
@@ -219,17 +223,20 @@ impl Sender {
     /// Does all that can be done now, and says when more is due.
     fn step(&mut self, now: Instant) -> Result<Instant, ConnectorError> {
         while !self.finding
-            && let Some(order) = self.orders.pop_front()
+            && let Some(command) = self.commands.pop_front()
         {
-            match order {
-                Order::Topic(name) => self.find(name),
-                Order::Records(records) => self.sort(&records, now),
-                Order::Barrier { checkpoint, settled } => {
+            match command {
+                SenderCommand::Topic(name) => self.find(name),
+                SenderCommand::Records(records) => self.sort(&records, now),
+                SenderCommand::Barrier {
+                    checkpoint,
+                    completed,
+                } => {
                     self.intervals.entry(self.open).or_default().checkpoint = Some(checkpoint);
                     self.open += 1;
-                    self.unsettled.retain(|(prepared, _)| *prepared > settled);
+                    self.uncommitted.retain(|(prepared, _)| *prepared > completed);
                     if let Some(names) = &mut self.names {
-                        names.barrier(settled);
+                        names.barrier(completed);
                     }
                 }
             }
@@ -239,43 +246,55 @@ impl Sender {
             self.drive_transaction(number);
         }
         self.finish_intervals(now)?;
-        let due = self.send_parcels(now)?;
-        if self.look_at.take_if(|at| *at <= now).is_some() {
-            let names: Vec<String> = self.routes.iter().map(|route| route.topic.clone()).collect();
-            self.call(async move |cluster| Ok(Event::Looked(cluster.topics(Some(&names), true).await)));
+        let due = self.send_batches(now)?;
+        if self.refresh_at.take_if(|at| *at <= now).is_some() {
+            let names: Vec<String> = self
+                .queues_by_topic
+                .iter()
+                .map(|topic_queues| topic_queues.topic.clone())
+                .collect();
+            self.call(async move |cluster| {
+                Ok(SenderEvent::MetadataRefreshed(
+                    cluster.topics(Some(&names), true).await,
+                ))
+            });
         }
-        Ok(self.look_at.map_or(due, |at| at.min(due)))
+        Ok(self.refresh_at.map_or(due, |at| at.min(due)))
     }
 
     fn find(&mut self, name: String) {
         self.finding = true;
-        self.call_or_hold(async move |cluster| {
+        self.call_or_block(async move |cluster| {
             let absent = Error::Unreachable(format!(
-                "Kafka has no topic '{name}' and does not make it by itself; create it"
+                "Kafka has no topic '{name}' and does not create topics automatically; create it"
             ));
             let look = async || {
                 let mut topics = cluster.topics(Some(std::slice::from_ref(&name)), true).await?;
                 let topic = topics.pop().filter(|topic| !topic.partitions.is_empty());
                 topic.ok_or_else(|| absent.clone())
             };
-            let topic = match cluster.with_patience(START_PATIENCE).patiently(look).await {
+            let topic = match cluster
+                .with_retry_timeout(STARTUP_RETRY_TIMEOUT)
+                .with_retries(look)
+                .await
+            {
                 Err(error) if error == absent => return Err(Error::Settings(error.to_string())),
                 found => found?,
             };
             let config = cluster.topic_config(&topic).await;
-            Ok(Event::Found(topic, config))
+            Ok(SenderEvent::Found(topic, config))
         });
     }
 
     /// Has one subtask report what all of them find.
     fn warn_once(&self, what: &str, example: impl FnOnce() -> String) {
         if self.context.subtask == 0 {
-            self.context.notes.report(what, 1, example);
+            self.context.warnings.report(what, 1, example);
         }
     }
 
     /// Compares a topic's settings with the table's.
-    fn check_topic(&self, topic: &Topic, config: TopicConfig) {
+    fn check_topic(&self, topic: &TopicMetadata, config: TopicConfig) {
         let name = &topic.name;
         if config.is_compacted == Some(true) && !self.target.writes_keys {
             self.warn_once("compacted topics written without a key", || {
@@ -317,23 +336,23 @@ impl Sender {
     }
 
     /// Puts records into the batches of their partitions.
-    fn sort(&mut self, records: &Outgoing, now: Instant) {
+    fn sort(&mut self, records: &EncodedRecords, now: Instant) {
         let open = self.open;
         let interval = self.intervals.entry(open).or_default();
         for entry in &records.entries {
-            let route = &mut self.routes[entry.topic];
+            let topic_queues = &mut self.queues_by_topic[entry.topic];
             let (key, charge) = (records.get(&entry.key), entry.charge());
-            let partition = route.partition(self.target.partitioner, key, open, charge);
-            let lane = &mut route.lanes[partition];
-            if !lane.takes(open, charge, route.batch_bytes) {
+            let partition = topic_queues.partition(self.target.partitioner, key, open, charge);
+            let partition_queue = &mut topic_queues.queues[partition];
+            if !partition_queue.takes(open, charge, topic_queues.batch_bytes) {
                 interval.left += 1;
-                interval.lanes.insert((entry.topic, partition));
-                lane.queue.push_back(Parcel::new(open, now));
+                interval.queues.insert((entry.topic, partition));
+                partition_queue.queue.push_back(ProducerBatch::new(open, now));
             }
-            if let Some(parcel) = lane.queue.back_mut() {
-                parcel.charge += charge;
-                parcel.rows.push(entry.row);
-                parcel.batch.push_encoded(
+            if let Some(pending) = partition_queue.queue.back_mut() {
+                pending.charge += charge;
+                pending.rows.push(entry.row);
+                pending.batch.push_encoded(
                     entry.timestamp_ms,
                     key.filter(|_| self.target.writes_keys),
                     records.get(&entry.value),
@@ -343,53 +362,53 @@ impl Sender {
         }
     }
 
-    fn handle(&mut self, event: Event, now: Instant) -> Result<(), ConnectorError> {
+    fn handle(&mut self, event: SenderEvent, now: Instant) -> Result<(), ConnectorError> {
         match event {
-            Event::Found(topic, config) => {
+            SenderEvent::Found(topic, config) => {
                 self.check_topic(&topic, config);
                 let subtask = self.context.subtask as usize;
-                self.routes
-                    .push(Route::new(&topic, config, &self.target, subtask));
+                self.queues_by_topic
+                    .push(TopicQueues::new(&topic, config, &self.target, subtask));
                 self.finding = false;
             }
-            Event::Looked(result) => {
-                self.look_at = Some(now + LOOK_INTERVAL);
+            SenderEvent::MetadataRefreshed(result) => {
+                self.refresh_at = Some(now + METADATA_MAX_AGE);
                 match result {
                     Ok(topics) => topics.iter().try_for_each(|topic| self.learn(topic))?,
                     // Writes meet the same error, unless they do not need the metadata.
                     Err(error) => self.last_error = Some(error),
                 }
             }
-            Event::ListsTransactions(false) => {
+            SenderEvent::ListsTransactions(false) => {
                 self.warn_once("exactly-once sinks on brokers older than Kafka 3.0", || {
                     "they cannot list transactions, so a restart finds those of the failed attempt by their groups; one that \
                      it misses blocks read_committed readers until 'properties.transaction.timeout.ms'"
                         .to_owned()
                 });
             }
-            Event::ListsTransactions(true) => {}
-            Event::Unthrottled { leader } => _ = self.asked.remove(&leader),
-            Event::Identified(who) => self.identity = Some(who),
-            Event::Initialised(name, who) => {
+            SenderEvent::ListsTransactions(true) => {}
+            SenderEvent::Unthrottled { leader } => _ = self.asked.remove(&leader),
+            SenderEvent::Identified(producer_identity) => self.identity = Some(producer_identity),
+            SenderEvent::Initialised(name, producer_identity) => {
                 self.initialising = false;
-                self.spare = who.map(|who| (name, who, now));
+                self.spare = producer_identity.map(|producer_identity| (name, producer_identity, now));
             }
-            Event::Announced {
+            SenderEvent::Announced {
                 interval,
-                lanes,
+                queues,
                 has_group,
             } => {
                 self.may_mark &= has_group;
                 if let Some(transaction) = self.answered(interval) {
-                    (transaction.announced, transaction.has_group) = (lanes, has_group);
+                    (transaction.announced, transaction.has_group) = (queues, has_group);
                 }
             }
-            Event::Marked { interval } => {
+            SenderEvent::Marked { interval } => {
                 if let Some(transaction) = self.answered(interval) {
                     transaction.is_marked = true;
                 }
             }
-            Event::Delivered {
+            SenderEvent::Delivered {
                 leader,
                 outcomes,
                 throttle,
@@ -397,40 +416,44 @@ impl Sender {
                 if throttle.is_zero() {
                     self.asked.remove(&leader);
                 } else {
-                    report_throttle(&self.context.notes, leader, "producer_byte_rate");
+                    report_throttle(&self.context.warnings, leader, "producer_byte_rate");
                     self.call(async move |_| {
                         sleep(throttle).await;
-                        Ok(Event::Unthrottled { leader })
+                        Ok(SenderEvent::Unthrottled { leader })
                     });
                 }
-                for (lane, outcome) in outcomes {
-                    self.delivered(lane, outcome, now)?;
+                for (partition_queue, outcome) in outcomes {
+                    self.delivered(partition_queue, outcome, now)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn answered(&mut self, interval: u64) -> Option<&mut Transaction> {
+    fn answered(&mut self, interval: u64) -> Option<&mut OpenTransaction> {
         let transaction = self.intervals.get_mut(&interval)?.transaction.as_mut()?;
         transaction.busy = false;
         Some(transaction)
     }
 
-    fn learn(&mut self, topic: &Topic) -> Result<(), ConnectorError> {
-        let Some(route) = self.routes.iter_mut().find(|route| route.topic == topic.name) else {
+    fn learn(&mut self, topic: &TopicMetadata) -> Result<(), ConnectorError> {
+        let Some(topic_queues) = self
+            .queues_by_topic
+            .iter_mut()
+            .find(|topic_queues| topic_queues.topic == topic.name)
+        else {
             return Ok(());
         };
-        let before = route.lanes.len();
-        if topic.id != route.topic_id && topic.partitions.len() < before {
+        let before = topic_queues.queues.len();
+        if topic.id != topic_queues.topic_id && topic.partitions.len() < before {
             return Err(ConnectorError::Io(format!(
                 "topic '{}' was recreated with fewer partitions",
                 topic.name
             )));
         }
-        route.learn(topic);
-        if route.lanes.len() > before && self.target.partitioner == Partitioner::ByChangeKey {
-            self.warn_once("topics of changes that have gained partitions", || {
+        topic_queues.learn(topic);
+        if topic_queues.queues.len() > before && self.target.partitioner == KafkaPartitioner::ByChangeKey {
+            self.warn_once("changelog topics that have gained partitions", || {
                 format!(
                     "topic '{}' had {before}; keys keep their partitions until the job restarts, and then move, so that a \
                      reader that lags can see their changes out of order",
@@ -442,10 +465,10 @@ impl Sender {
     }
 }
 
-/// Nobody waits for a sender that has panicked.
-impl Drop for Sender {
+/// Fails the writer if the sender panics, so that no checkpoint waits for it.
+impl Drop for KafkaSender {
     fn drop(&mut self) {
-        self.outbox.fail(ended());
+        self.status.fail(ended());
     }
 }
 
@@ -463,5 +486,5 @@ fn table_rejection(error: &Error) -> Option<Rejected> {
 }
 
 fn ended() -> ConnectorError {
-    ConnectorError::Io("the task that writes to Kafka has ended".to_owned())
+    ConnectorError::Io("the Kafka sender ended unexpectedly".to_owned())
 }

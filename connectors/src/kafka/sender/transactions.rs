@@ -1,10 +1,10 @@
 //! The transactions of an exactly-once sender: one for each interval between two barriers that has records.
 
-use super::{Event, Interval, LOOK_PAUSE, LaneId, Sender};
-use crate::kafka::commit::Prepared;
+use super::{BarrierInterval, KafkaSender, METADATA_RETRY_DELAY, QueueId, SenderEvent};
+use crate::kafka::commit::PreparedTransaction;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_kafka::{Error, Identity, ResponseError};
+use holdfast_kafka::{Error, ProducerIdentity, ResponseError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,19 +12,19 @@ use tokio::time::Instant;
 /// An identity that has waited for so long is replaced: brokers forget idle ones.
 const SPARE_AGE_MAX: Duration = Duration::from_secs(3600);
 
-pub(super) struct Transaction {
+pub(super) struct OpenTransaction {
     pub(super) name: String,
-    pub(super) who: Identity,
+    pub(super) producer_identity: ProducerIdentity,
     since: Instant,
-    pub(super) announced: BTreeSet<LaneId>,
-    /// A call about it is under way; its coordinator takes one at a time.
+    pub(super) announced: BTreeSet<QueueId>,
+    /// A call about it is in flight; its coordinator takes one at a time.
     pub(super) busy: bool,
     /// Whether it has announced the group for a mark (see `commit.rs`), and has written the mark.
     pub(super) has_group: bool,
     pub(super) is_marked: bool,
 }
 
-impl Sender {
+impl KafkaSender {
     /// Gives the spare transaction to the first interval with records that has none, and gets the next one ready.
     pub(super) fn begin_transactions(&mut self, now: Instant) {
         let Some(names) = &mut self.names else { return };
@@ -35,11 +35,11 @@ impl Sender {
             .intervals
             .values_mut()
             .find(|i| i.left > 0 && i.transaction.is_none())
-            && let Some((name, who, _)) = self.spare.take()
+            && let Some((name, producer_identity, _)) = self.spare.take()
         {
-            interval.transaction = Some(Transaction {
+            interval.transaction = Some(OpenTransaction {
                 name,
-                who,
+                producer_identity,
                 since: now,
                 announced: BTreeSet::new(),
                 busy: false,
@@ -51,21 +51,21 @@ impl Sender {
             self.initialising = true;
             // A new epoch for each use: a late commit of the id's last transaction must not end this one.
             let (name, timeout) = (names.take(), self.target.transaction_timeout);
-            self.call_or_hold(async move |cluster| {
-                let who = cluster.initialise(&name, timeout).await?;
-                if who.is_none() {
-                    tokio::time::sleep(LOOK_PAUSE).await;
+            self.call_or_block(async move |cluster| {
+                let producer_identity = cluster.initialise(&name, timeout).await?;
+                if producer_identity.is_none() {
+                    tokio::time::sleep(METADATA_RETRY_DELAY).await;
                 }
-                Ok(Event::Initialised(name.clone(), who))
+                Ok(SenderEvent::Initialised(name.clone(), producer_identity))
             });
         }
     }
 
-    /// Announces a transaction's new partitions. After its barrier it writes the mark, while the last batches are under way.
+    /// Announces a transaction's new partitions. After its barrier it writes the mark, while the last batches are in flight.
     pub(super) fn drive_transaction(&mut self, interval: u64) {
-        let Some(Interval {
+        let Some(BarrierInterval {
             checkpoint,
-            lanes,
+            queues,
             transaction: Some(transaction),
             ..
         }) = self.intervals.get_mut(&interval)
@@ -75,30 +75,32 @@ impl Sender {
         if transaction.busy {
             return;
         }
-        let who = transaction.who;
-        if transaction.announced.len() < lanes.len() {
+        let producer_identity = transaction.producer_identity;
+        if transaction.announced.len() < queues.len() {
             let mut partitions: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-            for (topic, partition) in lanes.difference(&transaction.announced) {
+            for (topic, partition) in queues.difference(&transaction.announced) {
                 partitions
-                    .entry(self.routes[*topic].topic.clone())
+                    .entry(self.queues_by_topic[*topic].topic.clone())
                     .or_default()
                     .push(*partition as i32);
             }
             transaction.busy = true;
-            let (name, lanes, had_group) = (transaction.name.clone(), lanes.clone(), transaction.has_group);
+            let (name, queues, had_group) = (transaction.name.clone(), queues.clone(), transaction.has_group);
             let wants_group = self.may_mark && !had_group;
-            self.call_or_hold(async move |cluster| {
+            self.call_or_block(async move |cluster| {
                 let mut has_group = had_group;
                 if wants_group {
-                    match cluster.add_group(&name, who, &name).await {
+                    match cluster.add_group(&name, producer_identity, &name).await {
                         Ok(()) => has_group = true,
                         Err(error) => do_without_marks(error)?,
                     }
                 }
-                cluster.add_partitions(&name, who, &partitions).await?;
-                Ok(Event::Announced {
+                cluster
+                    .add_partitions(&name, producer_identity, &partitions)
+                    .await?;
+                Ok(SenderEvent::Announced {
                     interval,
-                    lanes: lanes.clone(),
+                    queues: queues.clone(),
                     has_group,
                 })
             });
@@ -107,18 +109,26 @@ impl Sender {
             && !transaction.is_marked
         {
             transaction.busy = true;
-            let topic = self.routes[lanes.first().map_or(0, |lane| lane.0)].topic.clone();
-            let (name, lanes) = (transaction.name.clone(), lanes.clone());
+            let topic = self.queues_by_topic[queues.first().map_or(0, |partition_queue| partition_queue.0)]
+                .topic
+                .clone();
+            let (name, queues) = (transaction.name.clone(), queues.clone());
             let as_offset = self.context.feature_level < KAFKA_TOPIC_IDS;
             self.call(async move |cluster| {
                 match cluster
-                    .mark(&name, who, &name, (&topic, checkpoint.0.cast_signed()), as_offset)
+                    .mark(
+                        &name,
+                        producer_identity,
+                        &name,
+                        (&topic, checkpoint.0.cast_signed()),
+                        as_offset,
+                    )
                     .await
                 {
-                    Ok(()) => Ok(Event::Marked { interval }),
-                    Err(error) => do_without_marks(error).map(|()| Event::Announced {
+                    Ok(()) => Ok(SenderEvent::Marked { interval }),
+                    Err(error) => do_without_marks(error).map(|()| SenderEvent::Announced {
                         interval,
-                        lanes,
+                        queues,
                         has_group: false,
                     }),
                 }
@@ -129,7 +139,7 @@ impl Sender {
     /// Hands the intervals that are whole to their checkpoints, oldest first.
     pub(super) fn finish_intervals(&mut self, now: Instant) -> Result<(), ConnectorError> {
         while let Some(first) = self.intervals.first_entry()
-            && let Interval {
+            && let BarrierInterval {
                 checkpoint: Some(checkpoint),
                 left: 0,
                 ref transaction,
@@ -137,22 +147,23 @@ impl Sender {
             } = *first.get()
             && transaction.as_ref().is_none_or(|transaction| !transaction.busy)
         {
-            self.unsettled.extend(
+            self.uncommitted.extend(
                 transaction
                     .as_ref()
                     .map(|transaction| (checkpoint, transaction.since)),
             );
             // A restart replays these rows. If the checkpoint completed and the broker aborted them, they would be lost.
             let (age, timeout) = (
-                self.unsettled
+                self.uncommitted
                     .first()
                     .map_or(Duration::ZERO, |(_, since)| now - *since),
                 self.target.transaction_timeout,
             );
             if age > timeout / 10 * 9 {
                 return Err(ConnectorError::Io(format!(
-                    "a transaction has waited {} s for a complete checkpoint, and Kafka aborts it after {} s; its rows are written \
-                     again. 'properties.transaction.timeout.ms' must lie well above 'execution.checkpointing.interval'",
+                    "a transaction has waited {} s for a complete checkpoint, and Kafka aborts it after {} s; its \
+                     rows are written again. 'properties.transaction.timeout.ms' must be well above \
+                     'execution.checkpointing.interval'",
                     age.as_secs(),
                     timeout.as_secs()
                 )));
@@ -162,16 +173,16 @@ impl Sender {
                 .transaction
                 .zip(self.names.as_mut())
                 .map(|(transaction, names)| {
-                    let prepared = Prepared::new(
+                    let prepared = PreparedTransaction::new(
                         &transaction.name,
-                        transaction.who,
+                        transaction.producer_identity,
                         transaction.is_marked,
                         checkpoint,
                     );
                     names.prepared(transaction.name, checkpoint);
                     prepared
                 });
-            self.outbox.flushed(checkpoint, prepared);
+            self.status.flushed(checkpoint, prepared);
         }
         Ok(())
     }
@@ -185,6 +196,7 @@ fn do_without_marks(error: Error) -> Result<(), Error> {
     ) {
         return Err(error);
     }
-    tracing::warn!(%error, "transactions go without their checkpoint's number: a damaged checkpoint would double rows");
+    tracing::warn!(%error, "not authorized to record checkpoint ids in transactions; recovery from a damaged checkpoint would duplicate \
+         rows");
     Ok(())
 }

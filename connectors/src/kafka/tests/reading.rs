@@ -1,8 +1,8 @@
 //! Readers whose topic is recreated, truncated or deleted, against the mock broker.
 
 use super::KafkaSource;
+use super::harness::{KafkaHarness, until};
 use super::mock::{Log, Mock};
-use super::world::{World, until};
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{ConnectorError, Replay, Source, SourcePoll, SourceReader, SplitState};
@@ -12,8 +12,8 @@ use holdfast_kafka::ResponseError;
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
 
-fn open(world: &World, restored: Vec<SplitState>) -> Box<dyn SourceReader> {
-    world.restored_reader(&world.table(EARLIEST), restored)
+fn open(harness: &KafkaHarness, restored: Vec<SplitState>) -> Box<dyn SourceReader> {
+    harness.restored_reader(&harness.table(EARLIEST), restored)
 }
 
 fn read(reader: &mut Box<dyn SourceReader>, count: usize) -> Vec<i64> {
@@ -47,18 +47,18 @@ fn after(fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
 /// As [`after`], where the records from `second_epoch_start` on have been written after an election.
 fn after_epochs(second_epoch_start: i64, fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
     for restores in [false, true] {
-        let (world, mock) = World::mocked(1);
+        let (harness, mock) = KafkaHarness::mocked(1);
         mock.state().append(0, 0..second_epoch_start);
         mock.state().epoch += i32::from(second_epoch_start < 5);
         mock.state().append(0, second_epoch_start..5);
-        let mut reader = open(&world, Vec::new());
+        let mut reader = open(&harness, Vec::new());
         assert_eq!(read(&mut reader, 5), [0, 1, 2, 3, 4]);
         let checkpoint = reader.snapshot().unwrap();
         let running = (!restores).then_some(reader);
         fault(&mock);
-        let mut reader = running.unwrap_or_else(|| open(&world, checkpoint));
+        let mut reader = running.unwrap_or_else(|| open(&harness, checkpoint));
         assert_eq!(read(&mut reader, expected.len()), expected);
-        let warnings = world.warnings();
+        let warnings = harness.warnings();
         assert!(
             warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
             "{warnings}"
@@ -117,11 +117,11 @@ fn a_log_without_the_epoch_that_was_read_is_read_from_where_that_epoch_began() {
 
 #[test]
 fn the_end_of_a_bounded_read_is_not_taken_from_a_broker_that_has_missed_an_election() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().append(0, 0..5);
-    let table = world.table(&format!("{EARLIEST}|scan.bounded.mode=latest-offset"));
+    let table = harness.table(&format!("{EARLIEST}|scan.bounded.mode=latest-offset"));
     mock.state().stale_end = Some(2);
-    assert_eq!(read(&mut world.reader(&table), 5), [0, 1, 2, 3, 4]);
+    assert_eq!(read(&mut harness.reader(&table), 5), [0, 1, 2, 3, 4]);
 }
 
 #[test]
@@ -139,12 +139,12 @@ fn snapshot_rows_are_counted_where_they_could_count_twice() {
         (ttl(hour_ms), true, Some("table.exec.state.ttl")),
         (ttl(0), false, Some("table.exec.state.ttl")),
     ] {
-        let (world, mock) = World::mocked(1);
-        let mut table = world.table(&format!("{EARLIEST}|value.format=debezium-json"));
+        let (harness, mock) = KafkaHarness::mocked(1);
+        let mut table = harness.table(&format!("{EARLIEST}|value.format=debezium-json"));
         table.repeated_rows = repeated_rows;
-        let mut reader = world.reader(&table);
+        let mut reader = harness.reader(&table);
         if is_restored {
-            reader = world.restored_reader(&table, reader.snapshot().unwrap());
+            reader = harness.restored_reader(&table, reader.snapshot().unwrap());
         }
         for op in ["r", "c", "r"] {
             mock.state()
@@ -157,7 +157,7 @@ fn snapshot_rows_are_counted_where_they_could_count_twice() {
             }
             rows == 3
         });
-        let warnings = world.warnings();
+        let warnings = harness.warnings();
         match remedy {
             Some(remedy) => assert!(
                 warnings.contains("sent again: 2") && warnings.contains(remedy),
@@ -191,9 +191,9 @@ fn throttling_and_unknown_errors_are_waited_out() {
 
 #[test]
 fn an_offset_out_of_range_fails_although_the_log_has_grown_since() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().append(0, 0..5);
-    let mut reader = open(&world, Vec::new());
+    let mut reader = open(&harness, Vec::new());
     read(&mut reader, 5);
     let mut state = mock.state();
     state.fetch_errors.push(ResponseError::OffsetOutOfRange);
@@ -205,10 +205,10 @@ fn an_offset_out_of_range_fails_although_the_log_has_grown_since() {
 #[test]
 fn a_deleted_topic_holds_no_watermark_and_is_read_again_when_it_returns() {
     for feature_level in [2, 3] {
-        let (mut world, mock) = World::mocked(1);
-        world.feature_level = feature_level;
+        let (mut harness, mock) = KafkaHarness::mocked(1);
+        harness.feature_level = feature_level;
         mock.state().append(0, 0..5);
-        let mut reader = open(&world, Vec::new());
+        let mut reader = open(&harness, Vec::new());
         read(&mut reader, 5);
         mock.state().logs.clear();
         until("the split's end", || {
@@ -218,7 +218,7 @@ fn a_deleted_topic_holds_no_watermark_and_is_read_again_when_it_returns() {
         let checkpoint = reader.snapshot().unwrap();
         mock.state().recreate(1);
         mock.state().append(0, 10..17);
-        for reader in [&mut open(&world, checkpoint), &mut reader] {
+        for reader in [&mut open(&harness, checkpoint), &mut reader] {
             assert_eq!(read(reader, 7), Vec::from_iter(10..17));
             assert!(!reader.has_no_assigned_splits());
             assert_eq!(reader.snapshot().unwrap().len(), 1);
@@ -228,47 +228,47 @@ fn a_deleted_topic_holds_no_watermark_and_is_read_again_when_it_returns() {
 
 #[test]
 fn a_bounded_read_of_a_recreated_topic_fails() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().append(0, 0..5);
-    let table = world.table(&format!("{EARLIEST}|scan.bounded.mode=latest-offset"));
-    let checkpoint = world.reader(&table).snapshot().unwrap();
+    let table = harness.table(&format!("{EARLIEST}|scan.bounded.mode=latest-offset"));
+    let checkpoint = harness.reader(&table).snapshot().unwrap();
     mock.state().recreate(1);
     mock.state().append(0, 0..5);
-    assert!(failure(&mut world.restored_reader(&table, checkpoint)).contains("recreated"));
+    assert!(failure(&mut harness.restored_reader(&table, checkpoint)).contains("recreated"));
 }
 
 #[test]
 fn new_partitions_are_found_by_default() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().append(0, [0]);
-    let mut reader = open(&world, Vec::new());
+    let mut reader = open(&harness, Vec::new());
     read(&mut reader, 1);
     mock.state().logs.push(Log::default());
     mock.state().append(1, [1]);
     assert_eq!(read(&mut reader, 1), [1]);
     assert_eq!(
         reader.splits(),
-        [0, 1].map(|partition| format!("t{}-{partition}", world.job))
+        [0, 1].map(|partition| format!("t{}-{partition}", harness.job))
     );
 }
 
 #[test]
 fn a_bad_record_fails_after_the_rows_before_it_or_is_dead_lettered() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().append(0, [0, 1]);
     mock.state().append_value(0, "no JSON");
     mock.state().append(0, [3]);
-    let origin = |offset| format!("topic 't{}', partition 0, offset {offset}", world.job);
+    let origin = |offset| format!("topic 't{}', partition 0, offset {offset}", harness.job);
     let (bad, last) = (origin(2), origin(3));
-    let mut reader = open(&world, Vec::new());
+    let mut reader = open(&harness, Vec::new());
     assert_eq!(read(&mut reader, 2), [0, 1]);
     assert!(failure(&mut reader).starts_with(&bad));
 
-    let world = world.with_dead_letters();
-    let mut reader = open(&world, Vec::new());
+    let harness = harness.with_dead_letters();
+    let mut reader = open(&harness, Vec::new());
     assert_eq!(read(&mut reader, 3), [0, 1, 3]);
     assert_eq!(reader.origins().unwrap()(2), last);
-    let [letter] = &world.rejections.take_dead_letters(u64::MAX)[..] else {
+    let [letter] = &harness.rejections.take_dead_letters(u64::MAX)[..] else {
         panic!("not one dead letter");
     };
     assert_eq!(letter.origin, RecordOrigin::Position(bad));
@@ -278,15 +278,15 @@ fn a_bad_record_fails_after_the_rows_before_it_or_is_dead_lettered() {
 
 #[test]
 fn a_compacted_or_recreated_topic_cannot_be_replayed() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().append(0, 0..5);
-    let mut reader = open(&world, Vec::new());
+    let mut reader = open(&harness, Vec::new());
     read(&mut reader, 5);
     let replay = Replay {
         from: None,
         to: Some(reader.snapshot().unwrap()),
     };
-    let source = KafkaSource::new(&world.table(EARLIEST)).unwrap();
+    let source = KafkaSource::new(&harness.table(EARLIEST)).unwrap();
     let obstacle = |policy| {
         mock.state().cleanup_policy = policy;
         source.check_replay(&replay).err().map(|error| error.to_string())

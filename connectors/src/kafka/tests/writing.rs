@@ -1,7 +1,7 @@
 //! Writers whose batches are rejected, and the partitions of changes, against the mock broker.
 
+use super::harness::{KafkaHarness, prepare, rows, until};
 use super::mock::Mock;
-use super::world::{World, prepare, rows, until};
 use super::{KafkaSink, upsert};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, Readiness, RowKind};
@@ -33,31 +33,31 @@ fn ids(mock: &Mock) -> Vec<i64> {
 #[test]
 fn batches_that_are_too_large_are_split_and_keep_their_order() {
     for codec in ["none", "lz4"] {
-        let (world, mock) = World::mocked(1);
+        let (harness, mock) = KafkaHarness::mocked(1);
         mock.state().batch_bytes_max = Some(1000);
         let all = Vec::from_iter(0..2000);
-        let mut writer = world.writer(&world.sink(&format!("properties.compression.type={codec}")), 1);
+        let mut writer = harness.writer(&harness.sink(&format!("properties.compression.type={codec}")), 1);
         prepare(&mut writer, 1, &all[..1000]);
         prepare(&mut writer, 2, &all[1000..]);
         assert_eq!(ids(&mock), all);
-        assert_eq!(world.warnings(), "");
+        assert_eq!(harness.warnings(), "");
     }
 }
 
 #[test]
 fn max_request_size_bounds_requests() {
-    let (world, mock) = World::mocked(8);
-    let sink = world.sink("properties.max.request.size=5000|sink.partitioner=round-robin");
-    prepare(&mut world.writer(&sink, 1), 1, &Vec::from_iter(0..3000));
+    let (harness, mock) = KafkaHarness::mocked(8);
+    let sink = harness.sink("properties.max.request.size=5000|sink.partitioner=round-robin");
+    prepare(&mut harness.writer(&sink, 1), 1, &Vec::from_iter(0..3000));
     assert_eq!(ids(&mock).len(), 3000);
     assert!(mock.state().largest_request <= 5000);
 }
 
 #[test]
 fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
-    let (world, mock) = World::mocked(1);
+    let (harness, mock) = KafkaHarness::mocked(1);
     mock.state().batch_bytes_max = Some(LIMIT);
-    let mut writer = world.writer(&world.sink(""), 1);
+    let mut writer = harness.writer(&harness.sink(""), 1);
     writer.write(&rows(&[1, LARGE, 3])).unwrap();
     let error = writer.prepare(CheckpointId(1)).unwrap()().unwrap_err();
     assert!(
@@ -65,14 +65,14 @@ fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
         "{error}"
     );
 
-    let (world, mock) = World::mocked(1);
-    let world = world.with_dead_letters();
+    let (harness, mock) = KafkaHarness::mocked(1);
+    let harness = harness.with_dead_letters();
     mock.state().batch_bytes_max = Some(LIMIT);
-    let mut writer = world.writer(&world.sink(""), 1);
+    let mut writer = harness.writer(&harness.sink(""), 1);
     prepare(&mut writer, 1, &[0]);
     prepare(&mut writer, 2, &[1, LARGE, 3, 4, LARGE]);
     assert_eq!(ids(&mock), [0, 1, 3, 4]);
-    let letters = world.rejections.take_dead_letters(u64::MAX);
+    let letters = harness.rejections.take_dead_letters(u64::MAX);
     assert_eq!(
         Vec::from_iter(letters.iter().map(|l| l.origin.clone())),
         [RecordOrigin::Row(2), RecordOrigin::Row(5)]
@@ -81,25 +81,28 @@ fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
         letters[0].value,
         Some(format!(r#"{{"id":{LARGE},"n":1}}"#).into_bytes())
     );
-    assert_eq!(world.warnings(), "");
+    assert_eq!(harness.warnings(), "");
 }
 
 #[test]
-fn what_is_rejected_is_held_until_the_broker_takes_it() {
+fn a_rejected_row_blocks_the_sink_until_the_broker_accepts_it() {
     let denied = Some(ResponseError::TopicAuthorizationFailed);
     for (produce_error, origin, written) in [
         (None, RecordOrigin::Row(1), &[1][..]),
         (denied, RecordOrigin::Table, &[]),
     ] {
-        let (world, mock) = World::mocked(1);
-        let world = world.with_holds();
+        let (harness, mock) = KafkaHarness::mocked(1);
+        let harness = harness.with_holds();
         mock.state().batch_bytes_max = Some(LIMIT);
         mock.state().produce_error = produce_error;
-        let mut writer = world.writer(&world.sink("properties.delivery.timeout.ms=1000"), 1);
+        let mut writer = harness.writer(&harness.sink("properties.delivery.timeout.ms=1000"), 1);
         writer.write(&rows(&[1, LARGE, 3])).unwrap();
         let checkpoint = writer.prepare(CheckpointId(1)).unwrap();
         until("a hold", || {
-            world.rejections.blocked_on().is_some_and(|held| held.0 == origin)
+            harness
+                .rejections
+                .blocked_on()
+                .is_some_and(|held| held.0 == origin)
         });
         assert_eq!(writer.poll(0), Ok(Readiness::Full));
         assert_eq!(ids(&mock), written);
@@ -107,26 +110,26 @@ fn what_is_rejected_is_held_until_the_broker_takes_it() {
         mock.state().produce_error = None;
         checkpoint().unwrap();
         assert_eq!(ids(&mock), [1, LARGE, 3]);
-        assert_eq!(world.rejections.blocked_on(), None);
+        assert_eq!(harness.rejections.blocked_on(), None);
         assert_eq!(writer.poll(0), Ok(Readiness::Ready(None)));
     }
 }
 
 #[test]
 fn a_row_that_cannot_be_encoded_is_dead_lettered_alone() {
-    let (world, mock) = World::mocked(1);
-    let world = world.with_dead_letters();
+    let (harness, mock) = KafkaHarness::mocked(1);
+    let harness = harness.with_dead_letters();
     let table = TableSpec {
         metadata: [(0, "timestamp".to_owned())].into(),
-        ..world.table("")
+        ..harness.table("")
     };
     prepare(
-        &mut world.writer(&KafkaSink::new(&table).unwrap(), 1),
+        &mut harness.writer(&KafkaSink::new(&table).unwrap(), 1),
         1,
         &[5, 6, -1, 8, 9],
     );
     assert_eq!(mock.state().logs[0].records.len(), 4);
-    let [letter] = &world.rejections.take_dead_letters(u64::MAX)[..] else {
+    let [letter] = &harness.rejections.take_dead_letters(u64::MAX)[..] else {
         panic!("not one dead letter");
     };
     assert_eq!(letter.origin, RecordOrigin::Row(2));
@@ -135,15 +138,15 @@ fn a_row_that_cannot_be_encoded_is_dead_lettered_alone() {
 
 #[test]
 fn a_writer_that_the_broker_has_forgotten_goes_on_in_a_new_epoch() {
-    let (world, mock) = World::mocked(1);
-    let mut writer = world.writer(&world.sink(""), 1);
+    let (harness, mock) = KafkaHarness::mocked(1);
+    let mut writer = harness.writer(&harness.sink(""), 1);
     prepare(&mut writer, 1, &[1, 2]);
     mock.state().logs[0].producer = None;
     prepare(&mut writer, 2, &[3, 4]);
     prepare(&mut writer, 3, &[5]);
     assert_eq!(ids(&mock), [1, 2, 3, 4, 5]);
     assert_eq!(mock.state().logs[0].producer, Some((1, 3)));
-    assert!(world.warnings().contains("had lost the writer's last records"));
+    assert!(harness.warnings().contains("had lost the writer's last records"));
 }
 
 #[test]
@@ -154,8 +157,8 @@ fn all_changes_of_a_key_go_to_one_partition() {
     };
     let keyed = "value.format=debezium-json|key.format=json|key.fields=id";
     // A table, and over how many partitions it spreads its keys.
-    type Change<'a> = &'a dyn Fn(TableSpec) -> TableSpec;
-    let cases: [(&str, Change<'_>, usize); 8] = [
+    type TopicChange<'a> = &'a dyn Fn(TableSpec) -> TableSpec;
+    let cases: [(&str, TopicChange<'_>, usize); 8] = [
         ("value.format=debezium-json", &with_key, 4),
         (
             "value.format=canal-json|sink.partitioner=round-robin",
@@ -182,13 +185,13 @@ fn all_changes_of_a_key_go_to_one_partition() {
         ),
     ];
     for (options, define, spread) in cases {
-        let (mut world, mock) = World::mocked(4);
-        let sink = KafkaSink::new(&define(world.table(options))).unwrap();
+        let (mut harness, mock) = KafkaHarness::mocked(4);
+        let sink = KafkaSink::new(&define(harness.table(options))).unwrap();
         for (subtask, kind) in (0..).zip([RowKind::Insert, RowKind::UpdateAfter, RowKind::Delete]) {
-            world.subtask = subtask;
+            harness.subtask = subtask;
             let mut ids = Vec::from_iter(0..30);
             ids.rotate_left(subtask as usize);
-            let mut writer = world.writer(&sink, 1);
+            let mut writer = harness.writer(&sink, 1);
             writer.write_changelog(&rows(&ids), &[kind; 30]).unwrap();
             prepare(&mut writer, 1, &[]);
             mock.state().logs.iter_mut().for_each(|log| log.producer = None);

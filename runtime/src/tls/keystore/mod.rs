@@ -25,7 +25,7 @@ const CERTIFICATE_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum KeyStoreError {
     /// Its bytes make no sense.
-    #[error("it is damaged, or none of PEM, JKS and PKCS#12")]
+    #[error("it is damaged, or not in PEM, JKS or PKCS#12 format")]
     Damaged,
     /// It does not decrypt.
     #[error("its password is wrong or missing")]
@@ -64,10 +64,10 @@ pub struct KeyStoreContents {
 /// The bytes of a store's file.
 ///
 /// # Errors
-/// As the system has it, and for what is no regular file: opening a pipe could wait for ever.
+/// Those of the operating system, and for what is not a regular file: opening a pipe could wait for ever.
 pub fn read(path: &str) -> io::Result<Vec<u8>> {
     if !std::fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("it is no file"));
+        return Err(io::Error::other("not a regular file"));
     }
     let mut bytes = Vec::new();
     std::fs::File::open(path)?
@@ -76,7 +76,7 @@ pub fn read(path: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Opens a store. Without a `key_password` keys are passed over.
+/// Opens a store. Without a `key_password` keys are skipped.
 ///
 /// # Errors
 /// See [`KeyStoreError`].
@@ -245,7 +245,7 @@ pub(crate) fn date(since_epoch: Duration) -> der::DateTime {
     der::DateTime::from_unix_duration(since_epoch).unwrap_or(der::DateTime::INFINITY)
 }
 
-/// A field of an X.509 certificate, counted from its serial number; a version may stand before that.
+/// A field of an X.509 certificate, counted from its serial number; a version may precede that.
 fn certificate_field(certificate: &[u8], field: usize) -> Option<Vec<u8>> {
     let signed = descend(AnyRef::from_der(certificate).ok()?, &[0]).ok()?;
     let has_version = signed.value().first() == Some(&0xa0);
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_is_refused() {
+    fn invalid_stores_are_rejected() {
         let endless = [JKS_MAGIC, &[0xff; 40]].concat();
         for bytes in [
             &b""[..],

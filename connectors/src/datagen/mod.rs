@@ -1,0 +1,178 @@
+//! The `datagen` connector: Flink's options, and rows that are a function of `seed` and the row number.
+
+mod column;
+mod nested;
+
+use crate::factory::{ConnectorFactory, FactoryContext};
+use crate::generator::GeneratedSource;
+use crate::generator::reader::Generator;
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::connector::{ConnectorError, Source};
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use nested::{ValueRule, inner_fields};
+use std::sync::Arc;
+
+/// `'connector' = 'datagen'`.
+pub(crate) struct DatagenFactory;
+
+impl ConnectorFactory for DatagenFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                is_source: true,
+                split_options: &["scan.splits"],
+                ..ConnectorDescriptor::new("datagen")
+            }
+        }
+    }
+
+    fn resolves_references(&self) -> bool {
+        false
+    }
+
+    fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(Arc::new(datagen(table)?))
+    }
+}
+
+pub(crate) fn datagen(table: &TableSpec) -> Result<GeneratedSource, ConnectorError> {
+    Ok(GeneratedSource::new(Arc::new(Datagen::new(table)?)))
+}
+
+/// What can be set per column, behind `fields.<name>.`.
+const COLUMN_KEYS: [&str; 9] = [
+    "kind",
+    "min",
+    "max",
+    "max-past",
+    "length",
+    "var-len",
+    "start",
+    "end",
+    "null-rate",
+];
+const TABLE_KEYS: [&str; 4] = ["rows-per-second", "number-of-rows", "seed", "scan.splits"];
+
+/// The numbers of the rows of one batch.
+#[derive(Debug, Clone)]
+struct RowNumbers {
+    next: u64,
+    stride: u64,
+    left: usize,
+}
+
+impl Iterator for RowNumbers {
+    type Item = u64;
+
+    #[inline]
+    fn next(&mut self) -> Option<u64> {
+        self.left = self.left.checked_sub(1)?;
+        let row = self.next;
+        self.next = row.wrapping_add(self.stride);
+        Some(row)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl ExactSizeIterator for RowNumbers {}
+
+struct Datagen {
+    schema: SchemaRef,
+    columns: Vec<ValueRule>,
+    rows: Option<u64>,
+    rate: u64,
+    splits: u32,
+    /// Of nested values, and of texts and bytes whose lengths are given.
+    row_bytes: u64,
+}
+
+/// The sum of the options `fields.NAME.length`.
+fn lengths(table: &TableSpec) -> u64 {
+    let lengths = table.options.iter().filter(|(key, _)| key.ends_with(".length"));
+    lengths
+        .filter_map(|(_, text)| text.trim().parse::<u64>().ok())
+        .sum()
+}
+
+impl Datagen {
+    fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
+        let mut known: Vec<String> = TABLE_KEYS.iter().map(|k| (*k).to_owned()).collect();
+        let mut fields: Vec<_> = table
+            .schema
+            .fields()
+            .iter()
+            .rev()
+            .map(|field| field.as_ref().clone())
+            .collect();
+        while let Some(field) = fields.pop() {
+            fields.extend(inner_fields(&field));
+            known.extend(
+                COLUMN_KEYS
+                    .iter()
+                    .map(|key| format!("fields.{}.{key}", field.name())),
+            );
+        }
+        let options = Options::new(table, &known)?;
+        let seed: u64 = options.value("seed")?.unwrap_or(0);
+        let rate: u64 = options.value("rows-per-second")?.unwrap_or(10_000);
+        if rate == 0 {
+            return Err(options.invalid("rows-per-second", "must be at least 1"));
+        }
+        let mut rows: Option<u64> = options.value("number-of-rows")?;
+        let mut columns = Vec::with_capacity(table.schema.fields().len());
+        for (index, field) in table.schema.fields().iter().enumerate() {
+            let rule = ValueRule::new(&options, field, seed, index as u64 + 1, rate)?;
+            // As in Flink, the source ends when a sequence does.
+            if let Some(length) = rule.sequence_length() {
+                rows = Some(rows.map_or(length, |r| r.min(length)));
+            }
+            columns.push(rule);
+        }
+        let nested = columns.iter().filter(|rule| matches!(rule, ValueRule::Nested(_)));
+        let row_bytes = lengths(table) + nested.map(ValueRule::bytes).sum::<u64>();
+        Ok(Self {
+            schema: table.schema.clone(),
+            columns,
+            rows,
+            rate,
+            splits: crate::generator::splits(&options)?,
+            row_bytes,
+        })
+    }
+}
+
+impl Generator for Datagen {
+    fn splits(&self) -> u32 {
+        self.splits
+    }
+
+    fn rows(&self) -> Option<u64> {
+        self.rows
+    }
+
+    fn rate(&self) -> Option<u64> {
+        Some(self.rate)
+    }
+
+    fn row_bytes(&self) -> u64 {
+        self.row_bytes
+    }
+
+    fn generate(&self, first: u64, stride: u64, count: usize) -> Result<RecordBatch, ConnectorError> {
+        let numbers = RowNumbers {
+            next: first,
+            stride,
+            left: count,
+        };
+        let arrays: Result<_, _> = self.columns.iter().map(|rule| rule.array(&numbers, 0)).collect();
+        arrays
+            .and_then(|arrays| RecordBatch::try_new(self.schema.clone(), arrays))
+            .map_err(|e| ConnectorError::Data(format!("cannot build generated rows: {e}")))
+    }
+}

@@ -1,0 +1,212 @@
+//! The commit of the sink on object stores: completes multipart uploads concurrently, each independently of the others.
+//!
+//! A `complete_multipart` that is in flight when its worker is declared lost can take effect after a recovery has cleaned up.
+
+use super::object::{ObjectTarget, PreparedUpload, wait};
+use holdfast_common::limits::{STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
+use holdfast_common::markers::COMMITTED_ROWS_LOST;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_storage::object_store::multipart::PartId;
+use holdfast_storage::object_store::path::Path as ObjectPath;
+use holdfast_storage::object_store::{self, ObjectStoreExt as _};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+
+/// Uploads that are completed at once: a store takes tens of milliseconds for each, and a checkpoint after an outage has
+/// thousands.
+const CONCURRENT_REQUESTS: usize = 16;
+
+/// How long an upload must be gone, and its object not be there, before its rows count as lost. A store may take minutes to make
+/// one object of many parts, and answers in the meantime as if there had never been an upload.
+const GONE_FOR: Duration = Duration::from_secs(600);
+/// Uploads that are remembered as gone. One that is forgotten is waited for once more.
+const GONE_MAX: usize = 10_000;
+
+/// Since when uploads are gone, as this process has seen it. A commit is tried again and again, each time again.
+#[derive(Debug, Default)]
+struct MissingUploads(BTreeMap<String, Instant>);
+
+impl MissingUploads {
+    /// For how long an upload has been gone, now that it is.
+    fn see(&mut self, upload: &str, now: Instant) -> Duration {
+        if self.0.len() >= GONE_MAX && !self.0.contains_key(upload) {
+            self.0.clear();
+        }
+        let since = *self.0.entry(upload.to_owned()).or_insert(now);
+        now.saturating_duration_since(since)
+    }
+}
+
+fn gone_for(upload: &str) -> Duration {
+    static GONE: Mutex<MissingUploads> = Mutex::new(MissingUploads(BTreeMap::new()));
+    let mut gone = GONE.lock().unwrap_or_else(PoisonError::into_inner);
+    gone.see(upload, Instant::now())
+}
+
+/// Parts are put together faster than they were sent.
+fn deadline(upload: &PreparedUpload) -> Duration {
+    STORAGE_DEADLINE + Duration::from_secs(upload.size / STORAGE_BYTES_PER_SECOND_MIN)
+}
+
+/// Completes uploads; those that are complete already are skipped.
+///
+/// # Errors
+/// [`ConnectorError::Io`] as soon as the store is unreachable. A conflict is returned when all others are complete: it would not
+/// go away, and they would be lost with it.
+pub(super) fn complete_all(
+    target: &Arc<ObjectTarget>,
+    uploads: Vec<PreparedUpload>,
+) -> Result<(), ConnectorError> {
+    let rounds = u32::try_from(uploads.len().div_ceil(CONCURRENT_REQUESTS)).unwrap_or(u32::MAX);
+    // The call that completes, two looks, and a moment more.
+    let longest = uploads.iter().map(deadline).max().unwrap_or_default();
+    let deadline = (longest + 2 * STORAGE_DEADLINE).saturating_mul(rounds) + STORAGE_DEADLINE;
+    let target = Arc::clone(target);
+    wait(deadline, async move {
+        let (mut waiting, mut running) = (uploads.into_iter(), JoinSet::new());
+        let (mut conflict, mut later) = (None, None);
+        loop {
+            let free = CONCURRENT_REQUESTS - running.len();
+            for upload in waiting.by_ref().take(free) {
+                let target = Arc::clone(&target);
+                running.spawn(async move { target.complete(&upload).await });
+            }
+            match running.join_next().await {
+                // What may still be made is waited for first.
+                None => return later.or(conflict).map_or(Ok(()), Err),
+                Some(Ok(Ok(()))) => {}
+                Some(Ok(Err(error @ ConnectorError::Conflict(_)))) => {
+                    conflict.get_or_insert(error);
+                }
+                Some(Ok(Err(ConnectorError::Postponed(reason)))) => {
+                    later.get_or_insert(ConnectorError::Io(reason));
+                }
+                Some(Ok(Err(error))) => return Err(error),
+                Some(Err(error)) => {
+                    return Err(ConnectorError::Io(format!("a commit was interrupted: {error}")));
+                }
+            }
+        }
+    })?
+}
+
+impl ObjectTarget {
+    async fn complete(&self, prepared: &PreparedUpload) -> Result<(), ConnectorError> {
+        let path = self.path(&prepared.name)?;
+        let parts = prepared.parts.iter().map(|id| PartId {
+            content_id: id.clone(),
+        });
+        let completing = self
+            .multipart
+            .complete_multipart(&path, &prepared.upload, parts.collect());
+        let deadline = deadline(prepared);
+        let reason = match tokio::time::timeout(deadline, completing).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => Some(error),
+            Err(_) => None,
+        };
+        // An earlier run may have completed it, or this call's answer was lost on the way.
+        if self.is_complete(&path, prepared).await? {
+            return Ok(());
+        }
+        match reason {
+            Some(error) if upload_is_gone(&error) && self.is_missing(&path, prepared).await? => {
+                let gone = format!(
+                    "upload '{}' of {}/{} no longer exists and neither does the object",
+                    prepared.upload, self.location.url, prepared.name
+                );
+                // The store in memory is never in between.
+                if !self.location.url.starts_with("memory://") && gone_for(&prepared.upload) < GONE_FOR {
+                    return Err(ConnectorError::Postponed(format!(
+                        "{gone}: the store may still be completing it; retrying"
+                    )));
+                }
+                let rows = prepared.rows;
+                Err(ConnectorError::Conflict(format!(
+                    "{gone}: {rows} {COMMITTED_ROWS_LOST}"
+                )))
+            }
+            Some(error) => Err(self.failed("complete", &prepared.name, &error)),
+            None => Err(ConnectorError::Io(format!(
+                "failed to complete the upload of {}/{}: timed out after {} s",
+                self.location.url,
+                prepared.name,
+                deadline.as_secs()
+            ))),
+        }
+    }
+
+    async fn is_complete(
+        &self,
+        path: &ObjectPath,
+        prepared: &PreparedUpload,
+    ) -> Result<bool, ConnectorError> {
+        let looking = self.location.store.head(path);
+        let found = tokio::time::timeout(STORAGE_DEADLINE, looking).await;
+        let late = |_| {
+            ConnectorError::Io(format!(
+                "{}/{}: the HEAD request timed out",
+                self.location.url, prepared.name
+            ))
+        };
+        match found.map_err(late)? {
+            Ok(meta) if meta.size == prepared.size => Ok(true),
+            Ok(meta) => Err(ConnectorError::Conflict(format!(
+                "{}/{} exists with {} bytes instead of {}",
+                self.location.url, prepared.name, meta.size, prepared.size
+            ))),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(self.failed("read the metadata of", &prepared.name, &error)),
+        }
+    }
+}
+
+impl ObjectTarget {
+    /// Whether the store itself says that there is no such object. Whatever precedes it may say "not found", too, and
+    /// that passes; the answer to a look has no text that would tell them apart.
+    async fn is_missing(&self, path: &ObjectPath, prepared: &PreparedUpload) -> Result<bool, ConnectorError> {
+        let asked = tokio::time::timeout(STORAGE_DEADLINE, self.location.store.get(path)).await;
+        match asked {
+            Ok(Err(error @ object_store::Error::NotFound { .. }))
+                if holdfast_storage::is_confirmed_not_found(&error) =>
+            {
+                Ok(true)
+            }
+            Ok(Err(error)) => Err(self.failed("read", &prepared.name, &error)),
+            Ok(Ok(_)) | Err(_) => Err(ConnectorError::Io(format!(
+                "{}/{}: the store's responses are inconsistent, or the request timed out",
+                self.location.url, prepared.name
+            ))),
+        }
+    }
+}
+
+/// Whether a failed completion means that the store does not know the upload, now or ever. "Not found" alone may come from
+/// whatever precedes the store, and pass.
+fn upload_is_gone(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    // S3's code, and what the store in memory says.
+    ["NoSuchUpload", "MultipartUpload not found"]
+        .iter()
+        .any(|known| text.contains(known))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_is_gone_since_it_was_first_seen_to_be() {
+        let (mut gone, begin) = (MissingUploads::default(), Instant::now());
+        let at = |seconds| begin + Duration::from_secs(seconds);
+        assert_eq!(gone.see("a", at(0)), Duration::ZERO);
+        assert_eq!(gone.see("b", at(50)), Duration::ZERO);
+        assert_eq!(gone.see("a", at(700)), Duration::from_secs(700));
+        for n in 0..2 * GONE_MAX {
+            gone.see(&n.to_string(), at(800));
+        }
+        assert!(gone.0.len() <= GONE_MAX);
+    }
+}

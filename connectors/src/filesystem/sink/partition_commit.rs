@@ -1,0 +1,312 @@
+//! Partition commit: writes success files, around either sink. After its files of a checkpoint, each subtask reports their
+//! partitions and its progress in time. The commit marks the partitions that all subtasks have passed.
+//!
+//! Any worker may commit, and a large checkpoint takes several calls. So pending partitions are recorded in a hidden
+//! directory:
+//!
+//! ```text
+//! .waiting-<job>-<sink>/folder_<hash>_<due>                         the name of a partition without a success file
+//! .waiting-<job>-<sink>/reached_<checkpoint>_<subtask>_<time>       a report that came without those of other subtasks
+//! ```
+
+use super::commit_trigger::CommitTrigger;
+use super::names::{short_job, short_uid};
+use super::object::wait;
+use arrow::record_batch::RecordBatch;
+use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_join_all};
+use holdfast_common::limits::STORAGE_DEADLINE;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+};
+use holdfast_storage::object_store::path::Path as ObjectPath;
+use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
+use holdfast_storage::{ObjectLocation, S3Settings, StorageError};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What a report begins with, version included. Records of files begin with a brace.
+const REPORT: &[u8] = b"report 1 ";
+/// Calls to a store at a time.
+const CONCURRENT_REQUESTS: usize = 32;
+
+#[derive(Serialize, Deserialize)]
+struct PartitionReport {
+    /// The hidden folder.
+    waiting: String,
+    parallelism: u32,
+    reached_ms: i64,
+    /// Folders with new files, and when they are due.
+    folders: BTreeMap<String, i64>,
+}
+
+/// The part that the records of both sinks' files share.
+#[derive(Deserialize)]
+struct InFolder {
+    folder: String,
+}
+
+/// A sink whose partitions get success files.
+pub(super) struct PartitionCommitSink {
+    pub(super) files: Arc<dyn Sink>,
+    pub(super) rule: Arc<CommitTrigger>,
+    /// Opened by commits only: opening creates a local directory, and planning must not.
+    pub(super) url: String,
+    pub(super) s3: S3Settings,
+}
+
+impl Sink for PartitionCommitSink {
+    fn changelog(&self) -> Changelog {
+        self.files.changelog()
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        Ok(Box::new(ReportingWriter {
+            files: self.files.writer(context.clone())?,
+            rule: self.rule.clone(),
+            context,
+            watermark_ms: i64::MIN,
+        }))
+    }
+
+    fn commits(&self) -> bool {
+        true
+    }
+
+    fn stages_output(&self) -> bool {
+        true
+    }
+
+    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        let (mut files, mut sink) = (Vec::new(), None);
+        let (mut folders, mut reached) = (BTreeMap::new(), BTreeMap::new());
+        for committable in committables {
+            let Some(record) = committable.data.strip_prefix(REPORT) else {
+                files.push(committable.clone());
+                continue;
+            };
+            let report: PartitionReport = serde_json::from_slice(record).map_err(wrong_record)?;
+            folders.extend(report.folders);
+            // Reports of aborted checkpoints ride along.
+            if committable.checkpoint == checkpoint {
+                reached.insert(committable.subtask, report.reached_ms);
+            }
+            sink = Some((report.waiting, report.parallelism));
+        }
+        self.files.commit(checkpoint, &files)?;
+        let Some((waiting, parallelism)) = sink else {
+            return Ok(());
+        };
+        let location =
+            ObjectLocation::open(&self.url, &self.s3).map_err(|e| ConnectorError::Io(e.to_string()))?;
+        let marking = PartitionCommit {
+            location,
+            waiting,
+            file_name: &self.rule.file_name,
+            checkpoint,
+            parallelism,
+        };
+        marking.run(&folders, &reached)
+    }
+
+    fn recover(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        restored: Option<CheckpointId>,
+    ) -> Result<(), ConnectorError> {
+        self.files.recover(job, attempt, restored)
+    }
+
+    fn location(&self) -> Option<String> {
+        self.files.location()
+    }
+}
+
+fn wrong_record(error: serde_json::Error) -> ConnectorError {
+    ConnectorError::Conflict(format!("invalid committable of partitions: {error}"))
+}
+
+struct ReportingWriter {
+    files: Box<dyn SinkWriter>,
+    rule: Arc<CommitTrigger>,
+    context: SinkContext,
+    watermark_ms: i64,
+}
+
+impl SinkWriter for ReportingWriter {
+    fn watermark(&mut self, watermark_ms: i64) {
+        self.watermark_ms = self.watermark_ms.max(watermark_ms);
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.files.write(rows)
+    }
+
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.files.write_changelog(rows, kinds)
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        let files = self.files.prepare(checkpoint)?;
+        let (rule, subtask) = (self.rule.clone(), self.context.subtask);
+        let now_ms = self.context.clock.now_ms().cast_signed();
+        let mut report = PartitionReport {
+            waiting: format!(
+                ".waiting-{}-{}",
+                short_job(self.context.job),
+                short_uid(&self.context.uid)
+            ),
+            parallelism: self.context.parallelism,
+            reached_ms: rule.reached_ms(self.watermark_ms, now_ms),
+            folders: BTreeMap::new(),
+        };
+        Ok(Box::new(move || {
+            let mut committables = files()?;
+            for committable in &committables {
+                let InFolder { folder } = serde_json::from_slice(&committable.data).map_err(wrong_record)?;
+                let due_ms = rule.due_ms(&folder, now_ms)?;
+                report.folders.insert(folder, due_ms);
+            }
+            let data = [REPORT, &serde_json::to_vec(&report).map_err(wrong_record)?].concat();
+            committables.push(Committable {
+                checkpoint,
+                subtask,
+                data,
+            });
+            Ok(committables)
+        }))
+    }
+}
+
+/// One commit's work on the pending entries and success files. Each step may be repeated.
+struct PartitionCommit<'a> {
+    location: ObjectLocation,
+    waiting: String,
+    file_name: &'a str,
+    checkpoint: CheckpointId,
+    parallelism: u32,
+}
+
+type StoreRequest = BoxFuture<'static, object_store::Result<Vec<String>>>;
+
+impl PartitionCommit<'_> {
+    fn run(
+        &self,
+        folders: &BTreeMap<String, i64>,
+        reported: &BTreeMap<u32, i64>,
+    ) -> Result<(), ConnectorError> {
+        let Self {
+            waiting, checkpoint, ..
+        } = self;
+        let entries = self.all([self.list(waiting)])?;
+        let (mut recorded, mut reached, mut used) = (Vec::new(), reported.clone(), Vec::new());
+        for entry in &entries {
+            let path = format!("{waiting}/{entry}");
+            match entry.split('_').collect::<Vec<_>>()[..] {
+                ["folder", hash, due] => {
+                    recorded.extend(due.parse::<i64>().map(|due_ms| (hash, due_ms, path)))
+                }
+                // A stalled worker's commit leaves the entries of later checkpoints alone.
+                ["reached", of, subtask, time] if of.parse().is_ok_and(|of: u64| of <= checkpoint.0) => {
+                    if of.parse() == Ok(checkpoint.0) {
+                        reached.extend(subtask.parse::<u32>().ok().zip(time.parse::<i64>().ok()));
+                    }
+                    used.push(path);
+                }
+                _ => {}
+            }
+        }
+        let has_all = (0..self.parallelism).all(|subtask| reached.contains_key(&subtask));
+        let least_ms = reached.values().copied().min().filter(|_| has_all);
+        let is_due = |due_ms: i64| least_ms.is_some_and(|least_ms| least_ms >= due_ms);
+
+        let hashes: BTreeSet<&str> = recorded.iter().map(|(hash, ..)| *hash).collect();
+        let (mut complete, mut new_entries) = (BTreeSet::new(), Vec::new());
+        for (folder, due_ms) in folders {
+            let hash = format!("{:032x}", xxhash_rust::xxh3::xxh3_128(folder.as_bytes()));
+            if is_due(*due_ms) {
+                complete.insert(folder.clone());
+            } else if !hashes.contains(hash.as_str()) {
+                new_entries.push(self.put(&format!("{waiting}/folder_{hash}_{due_ms}"), folder));
+            }
+        }
+        self.all(new_entries)?;
+        if !has_all {
+            let entry =
+                |(subtask, time)| self.put(&format!("{waiting}/reached_{checkpoint}_{subtask}_{time}"), "");
+            return self.all(reported.iter().map(entry)).map(drop);
+        }
+        recorded.retain(|(_, due_ms, _)| is_due(*due_ms));
+        // In rounds, so that a commit that runs out of time keeps what it has done.
+        for round in recorded.chunks(CONCURRENT_REQUESTS) {
+            let folders = self.all(round.iter().map(|(.., path)| self.get(path)))?;
+            self.all(folders.iter().map(|folder| self.mark(folder)))?;
+            self.all(round.iter().map(|(.., path)| self.delete(path)))?;
+        }
+        self.all(complete.iter().map(|folder| self.mark(folder)))?;
+        self.all(used.iter().map(|path| self.delete(path))).map(drop)
+    }
+
+    fn mark(&self, folder: &str) -> Result<StoreRequest, ConnectorError> {
+        self.put(&format!("{folder}{}", self.file_name), "")
+    }
+
+    fn at(&self, name: &str) -> Result<(Arc<dyn ObjectStore>, ObjectPath), ConnectorError> {
+        let path = self
+            .location
+            .join(name)
+            .map_err(|e| ConnectorError::Conflict(e.to_string()))?;
+        Ok((self.location.store.clone(), path))
+    }
+
+    fn list(&self, folder: &str) -> Result<StoreRequest, ConnectorError> {
+        let (store, path) = self.at(folder)?;
+        let name =
+            |object: object_store::ObjectMeta| object.location.filename().unwrap_or_default().to_owned();
+        Ok(async move { store.list(Some(&path)).map_ok(name).try_collect().await }.boxed())
+    }
+
+    fn put(&self, name: &str, text: &str) -> Result<StoreRequest, ConnectorError> {
+        let ((store, path), text) = (self.at(name)?, text.to_owned());
+        Ok(async move { store.put(&path, text.into()).await.map(|_| Vec::new()) }.boxed())
+    }
+
+    fn get(&self, name: &str) -> Result<StoreRequest, ConnectorError> {
+        let (store, path) = self.at(name)?;
+        let text = async move {
+            let bytes = store.get(&path).await?.bytes().await?;
+            Ok(vec![String::from_utf8_lossy(&bytes).into_owned()])
+        };
+        Ok(text.boxed())
+    }
+
+    fn delete(&self, name: &str) -> Result<StoreRequest, ConnectorError> {
+        let (store, path) = self.at(name)?;
+        Ok(async move { store.delete(&path).await.map(|()| Vec::new()) }.boxed())
+    }
+
+    /// Runs calls, several at a time, and returns the texts that they bring.
+    fn all(
+        &self,
+        calls: impl IntoIterator<Item = Result<StoreRequest, ConnectorError>>,
+    ) -> Result<Vec<String>, ConnectorError> {
+        let (mut calls, mut texts) = (calls.into_iter(), Vec::new());
+        loop {
+            let round: Vec<StoreRequest> = calls
+                .by_ref()
+                .take(CONCURRENT_REQUESTS)
+                .collect::<Result<_, _>>()?;
+            if round.is_empty() {
+                return Ok(texts);
+            }
+            let answers = wait(STORAGE_DEADLINE, try_join_all(round))?.map_err(|e| {
+                ConnectorError::Io(
+                    StorageError::from_store(&self.location.url, "write success files in", &e).to_string(),
+                )
+            })?;
+            texts.extend(answers.into_iter().flatten());
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! How the file source handles malformed records, and files that are removed before they are read to their end.
+
+use holdfast_dataflow::connector::{ConnectorError, SourceContext};
+use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
+use std::path::Path;
+
+/// The way out for a file that a bounded source cannot read on.
+pub(super) const SKIP_FILE: &str = "replace it with an empty file to skip the rest of it";
+
+/// Hands a record to the dead-letter table. The caller skips it, unless this is an error.
+pub(super) fn reject(
+    context: &SourceContext,
+    origin: String,
+    reason: String,
+    record: &[u8],
+) -> Result<(), ConnectorError> {
+    let error = ConnectorError::Data(format!("{origin}: {reason}"));
+    let rejected = Rejected {
+        reason,
+        origin: RecordOrigin::Position(origin),
+        key: None,
+        value: Some(record.to_vec()),
+    };
+    match context.rejections.reject(rejected) {
+        RejectionAction::DeadLettered => Ok(()),
+        RejectionAction::Fail | RejectionAction::Block => Err(error),
+    }
+}
+
+/// Whether a file that is gone was removed, which updates the time of its directory. The mount point of a file system that
+/// is not mounted is older than the file.
+pub(super) fn was_removed(path: &Path, file_mtime_ns: i64) -> bool {
+    let mut directories = path.ancestors().skip(1);
+    let nearest = directories.find_map(|directory| std::fs::metadata(directory).ok());
+    nearest.is_some_and(|directory| super::stream::stat_of(&directory).mtime_ns >= file_mtime_ns)
+}
+
+/// Reports that the job continues without the rest of a file.
+pub(super) fn report_removed(context: &SourceContext, path: &Path, position: &str) {
+    let what = "files that were removed or emptied before they were read to their end";
+    let example = || format!("{}: read up to {position}", path.display());
+    context.warnings.report(what, 1, example);
+}

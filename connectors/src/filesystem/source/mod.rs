@@ -1,0 +1,28 @@
+//! The `filesystem` source: a file or a directory, read once or monitored.
+//!
+//! `table` lists the files. `text_reader` reads text formats through `stream` and `split`; `binary_reader` reads Parquet and
+//! Avro. `assignment` and `segments` divide a bounded table among subtasks; `monitor` follows files that grow, move or vanish.
+
+mod assignment;
+mod bad_input;
+mod binary_reader;
+mod changelog_order;
+mod columns;
+mod fingerprint;
+mod header;
+mod legacy_assignment;
+mod line_locator;
+mod monitor;
+mod position;
+mod replay;
+mod segment_boundary;
+mod segments;
+mod split;
+mod stream;
+mod table;
+#[cfg(test)]
+pub(crate) mod tests;
+mod text_reader;
+mod utf16;
+
+pub(crate) use table::FileSource;

@@ -1,0 +1,472 @@
+//! Tracks the files of a monitored directory by their content and inode, not by their names alone.
+//!
+//! Logs are rotated, files are archived after they were read, and uploads are renamed when they are complete: none of these
+//! is a new file. The bytes before the position are the strongest evidence. Two files may start alike and both must be read,
+//! so a renamed file also needs the same inode or the same modification time. The inode alone is not enough: it is reused
+//! after a deletion, and some network file systems change it.
+//!
+//! With several subtasks, the hash of a file's first line decides which one reads it, because its name may change.
+
+use super::bad_input::{report_removed, was_removed};
+use super::fingerprint::{ContentMatch, content_match, first_line, is_copy_of};
+use super::position::{FileIdentity, FilePosition};
+use super::segments::{file_of, stem_of};
+use super::split::FileSplit;
+use super::stream::FileStat;
+use super::table::{FileListing, ListedFile};
+use super::text_reader::TextFileReader;
+use holdfast_dataflow::connector::{ConnectorError, SplitState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+/// Files that are gone and still remembered, should they come back. Each new file takes the place of the oldest one, so that
+/// the files of a directory that is unmounted for a while are not forgotten.
+pub(super) const GONE_FILES_MAX: usize = 10_000;
+
+/// Bytes that are not the same in two files by chance. A file that begins with so many of another and has its name is that file:
+/// programs write a file again when something is added to it, and keep the old one under another name.
+const DISTINCTIVE_BYTES: u64 = 256;
+
+/// How a file is found that is no longer as it was.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum MatchStrategy {
+    /// It has its name, and has grown.
+    InPlace,
+    /// The file system knows it under another name.
+    Renamed,
+    /// It was copied, or compressed.
+    SameContent,
+}
+
+impl TextFileReader {
+    /// Takes up this subtask's files where a checkpoint left them.
+    pub(super) fn restore_watched(&mut self, restored: Vec<SplitState>) -> Result<(), ConnectorError> {
+        // Checkpoints of earlier versions have all splits of a file, of which the last one continues.
+        let mut newest: BTreeMap<String, (FilePosition, SplitState)> = BTreeMap::new();
+        for state in restored {
+            let position = FilePosition::decode(&state.split_id, &state.position)?;
+            let stem = stem_of(&state.split_id).to_owned();
+            // A split that has just begun has the offset at which the previous one ended.
+            let rank = (position.offset, !state.finished);
+            let is_newer = newest
+                .get(&stem)
+                .is_none_or(|(p, s)| (p.offset, !s.finished) < rank);
+            // Nothing was read of the others: they are found again.
+            if position.offset > 0 && is_newer {
+                newest.insert(stem, (position, state));
+            }
+        }
+        for (position, state) in newest.into_values() {
+            let name = position.moved_to.as_deref().unwrap_or(file_of(&state.split_id));
+            let path = match (self.is_one_file, &position.moved_to) {
+                (true, None) => self.table.root.clone(),
+                (true, Some(name)) => self.table.root.with_file_name(name),
+                (false, _) => self.table.root.join(name),
+            };
+            let mut line = position.first_line();
+            if line.is_none() && self.assigns_by_first_line() {
+                line = first_line(&path, &*self.decoder)?;
+            }
+            if self.reads(name, line) {
+                self.push(state.split_id, path, position, state.finished);
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks through the directory.
+    pub(super) fn scan(&mut self) -> Result<(), ConnectorError> {
+        for (index, stream) in &self.open {
+            self.splits[*index].position.tail = stream.tail();
+        }
+        let mut free = self.files()?;
+        let (mut lost, mut unread) = (Vec::new(), Vec::new());
+        let splits = self.splits.iter().enumerate();
+        for (index, split) in splits.filter(|(_, split)| !split.is_dropped) {
+            let found = free.get(split.name());
+            if split.position.offset == 0 && !self.open.contains_key(&index) {
+                // It may turn out to be one that was lost.
+                unread.push(index);
+            } else if found.is_some_and(|found| split.looks_like(found.stat)) {
+                free.remove(split.name());
+            } else {
+                lost.push(index);
+            }
+        }
+        for strategy in [
+            MatchStrategy::InPlace,
+            MatchStrategy::Renamed,
+            MatchStrategy::SameContent,
+        ] {
+            let is_new = |index: &usize| !self.splits[*index].position.is_gone;
+            if strategy == MatchStrategy::Renamed && self.is_one_file && lost.iter().any(is_new) {
+                free.extend(self.table.neighbours());
+            }
+            lost = self.find(lost, &mut free, strategy)?;
+        }
+        for index in lost {
+            let is_replaced = free.contains_key(self.splits[index].name());
+            self.handle_missing(index, is_replaced)?;
+        }
+        if !unread.is_empty() {
+            let originals = self.originals();
+            for index in unread {
+                match free.remove(self.splits[index].name()) {
+                    Some(found) => self.find_unread(index, &found, &originals)?,
+                    None => self.drop_split(index),
+                }
+            }
+        }
+        self.add_new_files(free)
+    }
+
+    /// Finds lost files among those of which nothing was read yet. Returns the others.
+    fn find(
+        &mut self,
+        lost: Vec<usize>,
+        free: &mut FileListing,
+        strategy: MatchStrategy,
+    ) -> Result<Vec<usize>, ConnectorError> {
+        let mut by_mark = BTreeMap::<i64, Vec<String>>::new();
+        if !lost.is_empty() && strategy != MatchStrategy::InPlace {
+            for (name, found) in free.iter() {
+                let alike = by_mark.entry(strategy.mark(found.stat)).or_default();
+                alike.push(name.clone());
+            }
+        }
+        let copies = self
+            .splits
+            .iter()
+            .filter(|split| split.is_copy && !split.is_dropped);
+        let copies: Vec<String> = copies.map(|split| split.name().to_owned()).collect();
+        let mut left = Vec::new();
+        for index in lost {
+            let mut names = candidates(&self.splits[index], free, strategy, &copies);
+            let mark = self.splits[index].last_seen().map(|stat| strategy.mark(stat));
+            let marked = mark.and_then(|mark| by_mark.get(&mark));
+            names.extend(marked.into_iter().flatten().cloned());
+            match self.first_match(index, names, free)? {
+                Some((name, found, content_match)) => self.rebind(index, name, &found, content_match)?,
+                None => left.push(index),
+            }
+        }
+        Ok(left)
+    }
+
+    /// Takes the first of some files that holds what was read of a split's.
+    fn first_match(
+        &self,
+        index: usize,
+        names: Vec<String>,
+        free: &mut FileListing,
+    ) -> Result<Option<(String, ListedFile, ContentMatch)>, ConnectorError> {
+        for name in names {
+            let Some(found) = free.get(&name) else {
+                continue;
+            };
+            if let Some(content_match) = content_match(found, &self.splits[index].position, &*self.decoder)? {
+                let taken = free.remove_entry(&name);
+                return Ok(taken.map(|(name, found)| (name, found, content_match)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A file that was lost is this one.
+    fn rebind(
+        &mut self,
+        index: usize,
+        name: String,
+        found: &ListedFile,
+        content_match: ContentMatch,
+    ) -> Result<(), ConnectorError> {
+        let split = &mut self.splits[index];
+        let position = &mut split.position;
+        split.path.clone_from(&found.path);
+        split.found = Some(found.stat);
+        position.moved_to = (name != file_of(&split.id)).then_some(name);
+        let is_resumed = was_interrupted(position) && content_match == ContentMatch::Same;
+        // While the reader starts it cannot add a split: the next scan finds the file again.
+        position.is_gone = is_resumed && self.is_starting;
+        if let Some(identity) = &mut position.identity {
+            identity.object = found.stat.object;
+        }
+        if content_match == ContentMatch::Compressed {
+            // What was not read of it by then is read out of that.
+            let has_read_all = position.has_read_all();
+            position.tail = None;
+            (position.size, position.mtime_ns) = (found.stat.size, found.stat.mtime_ns);
+            if has_read_all {
+                self.end_split(index);
+            }
+            return Ok(());
+        }
+        let has_grown = position.tail.is_some() && found.stat.size > position.size;
+        if !split.finished || !(has_grown || is_resumed) || self.is_starting {
+            return Ok(());
+        }
+        if position.mid_line && !is_resumed {
+            return Err(ConnectorError::Data(format!(
+                "file '{}' was changed after it had been read to its end ({} bytes, now {}): its last line had no line end and \
+                 was taken as a record; append whole lines",
+                split.path.display(),
+                position.size,
+                found.stat.size
+            )));
+        }
+        if !self.claim(index)? {
+            return Ok(());
+        }
+        // In the place of the old one, or every pause of a growing file would leave a split behind for ever.
+        self.splits[index].continue_after_append(self.listed);
+        self.listed += 1;
+        Ok(())
+    }
+
+    /// A file of which nothing was read is still there.
+    fn find_unread(
+        &mut self,
+        index: usize,
+        found: &ListedFile,
+        originals: &OriginalFiles,
+    ) -> Result<(), ConnectorError> {
+        let split = &mut self.splits[index];
+        split.is_copy = is_copy(found, originals)?;
+        if split.finished && split.position.size != found.stat.size && !self.is_starting {
+            // It was empty.
+            split.continue_after_append(self.listed);
+            self.listed += 1;
+        }
+        Ok(())
+    }
+
+    /// A file is neither where it was nor anywhere else.
+    fn handle_missing(&mut self, index: usize, is_replaced: bool) -> Result<(), ConnectorError> {
+        let split = &self.splits[index];
+        let position = &split.position;
+        if self.open.contains_key(&index) || position.is_gone {
+            // It can be read to its end as long as it is open.
+            return Ok(());
+        }
+        let is_coded = position.tail.is_none();
+        if is_coded && is_replaced && first_line(&split.path, &*self.decoder)? == position.first_line() {
+            return Err(ConnectorError::Data(format!(
+                "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
+                 be complete when they appear",
+                split.path.display(),
+                position.size,
+            )));
+        }
+        if !split.finished && (is_coded || !position.has_read_all()) {
+            if is_replaced {
+                let example = || {
+                    let lost = position.size.saturating_sub(position.offset);
+                    format!(
+                        "{}: {lost} bytes after byte {}",
+                        split.path.display(),
+                        position.offset
+                    )
+                };
+                let what = "files that were replaced before they were read to their end";
+                self.context.warnings.report(what, 1, example);
+            } else if was_removed(&split.path, position.mtime_ns) {
+                report_removed(&self.context, &split.path, &position.location());
+            } else {
+                return Err(self.missing(split.name(), position));
+            }
+        }
+        self.splits[index].position.is_gone = true;
+        self.end_split(index);
+        Ok(())
+    }
+
+    /// Adds the files that match no split.
+    fn add_new_files(&mut self, free: FileListing) -> Result<(), ConnectorError> {
+        let known = std::mem::take(&mut self.others);
+        let mut new = Vec::new();
+        for (name, found) in free.into_iter().filter(|(_, found)| found.is_wanted) {
+            let mut line = None;
+            let is_known = known.get(&name) == Some(&found.stat);
+            if !is_known && self.assigns_by_first_line() {
+                line = first_line(&found.path, &*self.decoder)?;
+            }
+            if is_known || !self.reads(&name, line) {
+                self.others.insert(name, found.stat);
+            } else {
+                new.push((name, found, line));
+            }
+        }
+        if new.is_empty() {
+            return Ok(());
+        }
+        self.forget(new.len());
+        let originals = self.originals();
+        let stems = self.splits.iter().filter(|split| !split.is_dropped);
+        let mut stems: BTreeSet<String> = stems.map(|split| stem_of(&split.id).to_owned()).collect();
+        for (name, found, line) in new {
+            let is_copy = is_copy(&found, &originals)?;
+            let mut id = name.clone();
+            // Another file had its name before, or has it for another subtask.
+            if self.assigns_by_first_line() || stems.contains(&id) {
+                id = format!("{name}//~{:x}", line.unwrap_or(found.stat.object));
+            }
+            while !stems.insert(id.clone()) {
+                id.push('+');
+            }
+            let identity = FileIdentity {
+                first_line: line.unwrap_or(0),
+                object: found.stat.object,
+            };
+            let position = FilePosition {
+                identity: Some(identity),
+                ..FilePosition::default()
+            };
+            self.push(id, found.path, position, false).is_copy = is_copy;
+        }
+        Ok(())
+    }
+
+    /// Forgets up to `count` of the files that are gone, the oldest first, if there are too many.
+    fn forget(&mut self, count: usize) {
+        let gone = self.splits.iter().enumerate();
+        let gone = gone.filter(|(_, split)| split.position.is_gone && !split.is_dropped);
+        let mut gone: Vec<usize> = gone.map(|(index, _)| index).collect();
+        let too_many = gone.len().saturating_sub(GONE_FILES_MAX);
+        gone.sort_unstable_by_key(|index| self.splits[*index].number);
+        for index in gone.into_iter().take(count.min(too_many)) {
+            self.drop_split(index);
+        }
+    }
+
+    /// Whether the first lines of files say which subtask reads them.
+    pub(super) fn assigns_by_first_line(&self) -> bool {
+        self.context.parallelism > 1 && !self.is_one_file && !self.assigns_by_name()
+    }
+
+    /// Whether this subtask reads a file. A file without a row is assigned by its name until it has one.
+    fn reads(&self, name: &str, first_line: Option<u64>) -> bool {
+        let all = self.context.parallelism;
+        let reader = match first_line {
+            _ if self.is_one_file => self.owner(&self.table.own_name(), 0),
+            Some(line) if !self.assigns_by_name() => u32::try_from(line % u64::from(all.max(1))).unwrap_or(0),
+            _ => self.owner(name, 0),
+        };
+        reader == self.context.subtask
+    }
+
+    /// Before the first row of a file is read: whether it is this subtask's. Otherwise its split ends.
+    pub(super) fn claim(&mut self, index: usize) -> Result<bool, ConnectorError> {
+        let split = &self.splits[index];
+        if split.position.first_line().is_some() {
+            return Ok(true);
+        }
+        let line = first_line(&split.path, &*self.decoder)?;
+        let is_mine = self.reads(split.name(), line);
+        if !is_mine {
+            self.drop_split(index);
+        } else if let Some(identity) = &mut self.splits[index].position.identity {
+            identity.first_line = line.unwrap_or(0);
+        }
+        Ok(is_mine)
+    }
+
+    fn end_split(&mut self, index: usize) {
+        let split = &mut self.splits[index];
+        if !std::mem::replace(&mut split.finished, true) {
+            self.finished.push_back(split.number);
+        }
+    }
+
+    fn drop_split(&mut self, index: usize) {
+        self.end_split(index);
+        self.splits[index].is_dropped = true;
+        self.open.remove(&index);
+        self.vacant.push(index);
+    }
+
+    /// Files that were read and are in their place, by their names without directories.
+    fn originals(&self) -> OriginalFiles {
+        let mut originals = OriginalFiles::new();
+        for split in &self.splits {
+            if split.position.offset > 0 && !split.is_dropped && !split.position.is_gone {
+                let name = base_name(split.name()).to_owned();
+                originals.entry(name).or_default().push(split.path.clone());
+            }
+        }
+        originals
+    }
+}
+
+/// Files that could be a lost one by their names. `copies`: those that looked like copies while the original was there.
+fn candidates(
+    split: &FileSplit,
+    free: &FileListing,
+    strategy: MatchStrategy,
+    copies: &[String],
+) -> Vec<String> {
+    let mut names = Vec::new();
+    let is_copy =
+        |name: &&String| strategy == MatchStrategy::SameContent && is_named_after(name, split.name());
+    let Some(own) = free.get(split.name()) else {
+        names.extend(copies.iter().filter(is_copy).cloned());
+        return names;
+    };
+    let is_own_object = split
+        .last_seen()
+        .is_none_or(|seen| seen.object == own.stat.object);
+    let is_distinctive = split.position.offset >= DISTINCTIVE_BYTES;
+    let is_likely = match strategy {
+        MatchStrategy::InPlace => is_own_object || is_distinctive,
+        MatchStrategy::Renamed => false,
+        MatchStrategy::SameContent => true,
+    };
+    // A file that was moved away to be fixed comes back under its name.
+    let may_return = is_distinctive && was_interrupted(&split.position);
+    if is_likely && (!split.position.is_gone || may_return) {
+        names.push(split.name().to_owned());
+    }
+    if is_own_object {
+        // Emptied in place after what was in it was copied.
+        names.extend(free.keys().filter(is_copy).cloned());
+    }
+    names
+}
+
+/// Whether a file is gone that was not read to its end.
+fn was_interrupted(position: &FilePosition) -> bool {
+    let has_more = position.text_tail.is_some() || (position.tail.is_some() && !position.has_read_all());
+    position.is_gone && has_more
+}
+
+type OriginalFiles = BTreeMap<String, Vec<PathBuf>>;
+
+/// Whether a file may be the copy of a log that is about to be emptied: it is called after one that is still there, and has its
+/// bytes.
+fn is_copy(found: &ListedFile, originals: &OriginalFiles) -> Result<bool, ConnectorError> {
+    let name = found.path.file_name().unwrap_or_default().to_string_lossy();
+    let beginnings = (1..=name.len()).filter_map(|length| name.get(..length));
+    for original in beginnings.filter_map(|name| originals.get(name)).flatten() {
+        if *original != found.path && is_copy_of(found, original)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn base_name(name: &str) -> &str {
+    name.rsplit_once('/').map_or(name, |(_, base)| base)
+}
+
+/// As `old/app.log.1` is after `app.log`.
+fn is_named_after(name: &str, original: &str) -> bool {
+    name != original && base_name(name).starts_with(base_name(original))
+}
+
+impl MatchStrategy {
+    fn mark(self, stat: FileStat) -> i64 {
+        match self {
+            Self::InPlace | Self::Renamed => stat.object.cast_signed(),
+            Self::SameContent => stat.mtime_ns,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Checks that the files which a job would replay are unchanged, by their names, sizes and modification times.
+
+use super::position::{FilePosition, LISTED};
+use super::segments::file_of;
+use super::table::{FileListing, FileTable};
+use holdfast_dataflow::connector::{ConnectorError, Replay, SplitState};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// See [`holdfast_dataflow::connector::Source::check_replay`].
+pub(super) fn check(table: &FileTable, replay: &Replay) -> Result<(), ConnectorError> {
+    let files = table.files()?;
+    let is_watched = table.monitor.is_some();
+    if let Some(from) = replay.from.as_ref().filter(|_| !is_watched) {
+        // The restored checkpoint lists all files that the job will ever read.
+        let mut unfinished = splits(from).filter(|split| !split.finished);
+        return unfinished.try_for_each(|split| check_file(&files, split));
+    }
+    let before = splits(replay.from.as_deref().unwrap_or_default());
+    let before: BTreeMap<&str, &SplitState> = before.map(|split| (split.split_id.as_str(), split)).collect();
+    let newest = replay.known_end()?;
+    for split in splits(newest) {
+        let earlier = before.get(split.split_id.as_str()).copied();
+        if progress(split)? != earlier.map(progress).transpose()?.unwrap_or_default() {
+            check_file(&files, split)?;
+        }
+    }
+    let known: BTreeSet<&str> = splits(newest).map(|split| file_of(&split.split_id)).collect();
+    let mut added = files
+        .iter()
+        .filter(|(name, file)| file.is_wanted && !known.contains(name.as_str()));
+    match added.next().filter(|_| !is_watched) {
+        Some((name, _)) => Err(ConnectorError::Conflict(format!(
+            "file '{name}' was added after the job's start"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn splits(all: &[SplitState]) -> impl Iterator<Item = &SplitState> {
+    all.iter().filter(|split| split.split_id != LISTED)
+}
+
+/// The offset and the segment up to which a split is read, and whether that is its end.
+fn progress(split: &SplitState) -> Result<(u64, u32, bool), ConnectorError> {
+    let position = FilePosition::decode(&split.split_id, &split.position)?;
+    let segment = position.segment.map_or(0, |segment| segment.number);
+    Ok((position.offset, segment, split.finished))
+}
+
+fn check_file(files: &FileListing, split: &SplitState) -> Result<(), ConnectorError> {
+    let position = FilePosition::decode(&split.split_id, &split.position)?;
+    let name = position.moved_to.as_deref().unwrap_or(file_of(&split.split_id));
+    let Some(file) = files.get(name) else {
+        return Err(ConnectorError::Conflict(format!("file '{name}' is gone")));
+    };
+    let stat = &file.stat;
+    let is_same = stat.size == position.size && stat.mtime_ns == position.mtime_ns;
+    let is_same_file = position
+        .identity
+        .is_none_or(|identity| identity.object == stat.object);
+    let has_grown = stat.size > position.size && is_same_file && !position.is_gone;
+    let was_never_opened = position.mtime_ns == 0 && position.offset == 0;
+    match is_same || has_grown || was_never_opened {
+        true => Ok(()),
+        false => Err(ConnectorError::Conflict(format!("file '{name}' has changed"))),
+    }
+}

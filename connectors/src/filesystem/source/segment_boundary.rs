@@ -1,0 +1,66 @@
+//! Finds the first record of a segment in a text file, and counts the lines before it for error messages.
+
+use super::stream::WINDOW_BYTES_MAX;
+use holdfast_common::limits::SOURCE_CHUNK_BYTES;
+use holdfast_formats::TextCodec;
+use memchr::memchr_iter;
+use std::fs::File;
+use std::io::{ErrorKind, Result};
+use std::os::unix::fs::FileExt as _;
+
+/// Where there are quotes, this is enough.
+const FIRST_LOOK_BYTES: usize = 16 << 10;
+/// Lines are counted in so much of a file for an error's sake: some seconds of reading.
+const COUNTED_BYTES_MAX: u64 = 8 << 30;
+
+/// Where the first record of a segment begins that is cut off at `at`. Without one the reader of the segment before
+/// continues. Every reader comes to the same answer, as long as the file does not change.
+pub(super) fn first_record(file: &File, at: u64, format: &dyn TextCodec) -> Result<Option<u64>> {
+    let mut cut = format.boundary_finder();
+    let mut buffer = vec![0; FIRST_LOOK_BYTES];
+    let mut seen = 0;
+    let found = loop {
+        let length = buffer.len().min(WINDOW_BYTES_MAX - seen);
+        let read = match length {
+            0 => break cut.finish(false),
+            _ => read_at(file, &mut buffer[..length], at + seen as u64)?,
+        };
+        if read == 0 {
+            break cut.finish(true);
+        }
+        if let Some(found) = cut.feed(&buffer[..read]) {
+            break Some(found);
+        }
+        seen += read;
+        buffer.resize(SOURCE_CHUNK_BYTES, 0);
+    };
+    Ok(found.map(|found| at + found))
+}
+
+/// Line ends before an offset; `None` if that would take too long.
+pub(super) fn lines_before(file: &File, offset: u64) -> Option<u64> {
+    if offset > COUNTED_BYTES_MAX {
+        return None;
+    }
+    let mut buffer = vec![0; SOURCE_CHUNK_BYTES];
+    let (mut at, mut lines) = (0, 0);
+    while at < offset {
+        let left = usize::try_from(offset - at).unwrap_or(usize::MAX);
+        let length = buffer.len().min(left);
+        let read = read_at(file, &mut buffer[..length], at)
+            .ok()
+            .filter(|read| *read > 0)?;
+        lines += memchr_iter(b'\n', &buffer[..read]).count() as u64;
+        at += read as u64;
+    }
+    Some(lines)
+}
+
+fn read_at(file: &File, buffer: &mut [u8], at: u64) -> Result<usize> {
+    loop {
+        match file.read_at(buffer, at) {
+            Err(e) if e.kind() == ErrorKind::Interrupted => {}
+            read => return read,
+        }
+    }
+}
