@@ -1,4 +1,4 @@
-//! Expressions over batches, evaluated without knowing who planned them.
+//! The trait of vectorised expressions, which keeps workers independent of the planner.
 
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
@@ -6,7 +6,7 @@ use holdfast_common::clock::{SharedClock, SharedRandom};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// What `NOW()`, `UUID()` and their like draw their values from.
+/// The clock and the random source of non-deterministic functions such as `NOW()` and `UUID()`.
 #[derive(Clone)]
 pub struct RuntimeContext {
     /// The time.
@@ -26,13 +26,14 @@ pub trait RowExpr: Send + Sync + Debug {
     /// A canonical, stable text of the expression: part of the plan's fingerprint and of EXPLAIN.
     fn describe(&self) -> String;
 
-    /// The expression in postfix order, without the names of columns. Updates tell by this whether two values are computed alike.
+    /// The expression in postfix order, without the names of columns. Updates use it to decide whether two values are
+    /// computed alike.
     fn terms(&self) -> Vec<Term> {
         vec![Term::Call(self.describe(), 0)]
     }
 
-    /// The expression as one subtask evaluates it, if it reads the clock or draws random values. Such an expression
-    /// fails as it stands in the graph.
+    /// For a non-deterministic expression: a copy that is bound to one subtask's clock and random source. Evaluating such an
+    /// expression unbound fails.
     fn with_runtime_context(&self, _runtime: &RuntimeContext) -> Option<ExprRef> {
         None
     }

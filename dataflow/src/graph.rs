@@ -36,7 +36,7 @@ pub struct JobGraph {
 pub struct Vertex {
     /// Position in the graph.
     pub id: VertexId,
-    /// What people see, like `Source: flights -> Calc`.
+    /// The display name, like `Source: flights -> Calc`.
     pub name: String,
     /// Number of subtasks.
     pub parallelism: u32,
@@ -49,15 +49,15 @@ pub struct Vertex {
 pub struct OperatorNode {
     /// Names the operator's state and its files, for as long as the job lives: see [`crate::identity`].
     pub uid: String,
-    /// What people see.
+    /// The display name.
     pub name: String,
     /// What it does.
     pub spec: OperatorSpec,
     /// Schema of what it emits; for a sink, of what it takes.
     pub schema: SchemaRef,
-    /// The lines of the script that it comes from, counted from 1, in their order. No part of the fingerprint.
+    /// The lines of the script that it comes from, counted from 1, in their order. Not part of the fingerprint.
     pub lines: Vec<u32>,
-    /// How it treats retractions. No part of the fingerprint.
+    /// How it treats retractions. Not part of the fingerprint.
     pub retractions: RetractionRule,
 }
 
@@ -93,19 +93,19 @@ pub struct TableSpec {
     pub options: BTreeMap<String, String>,
     /// Physical columns: what the connector reads or writes (no computed columns).
     pub schema: SchemaRef,
-    /// Columns of a source that nobody reads, by their places; each may be NULL. Whoever parses text need not look at them.
+    /// The indexes of source columns that the job does not read; each may be NULL. A format need not parse them.
     pub unread: Vec<usize>,
-    /// Columns of the PRIMARY KEY in its order, by their places in the schema; empty without one.
+    /// Columns of the PRIMARY KEY in its order, by their indexes in the schema; empty without one.
     pub primary_key: Vec<usize>,
     /// For a source of changes: the plan needs nothing but the primary key of a retraction, so a format may pass on a
     /// `before` image that lacks the other columns.
     pub retracts_by_key: bool,
     /// For a source of changes: what the plan does with a snapshot that is sent twice.
     pub repeated_rows: RepeatedRows,
-    /// Columns of PARTITIONED BY in its order, by their places in the schema.
+    /// Columns of PARTITIONED BY in its order, by their indexes in the schema.
     pub partitioned_by: Vec<usize>,
-    /// METADATA columns: by their places in the schema what Flink calls the metadata, like `timestamp` or `value.source.table`.
-    /// The connector has them from beside the record. A sink's schema has none that are VIRTUAL.
+    /// METADATA columns: from the index in the schema to Flink's metadata key, like `timestamp` or `value.source.table`. A
+    /// sink's schema has no VIRTUAL ones.
     pub metadata: BTreeMap<usize, String>,
     /// The `n` of `CHAR(n)` and `VARCHAR(n)` columns, by their names: Arrow's types have none.
     pub lengths: BTreeMap<String, u64>,
@@ -113,7 +113,7 @@ pub struct TableSpec {
     pub dead_letter: Option<Arc<TableSpec>>,
 }
 
-/// The option of any table that sets how many subtasks read it. The planner reads it, and connectors pass over it.
+/// The option of any table that sets how many subtasks read it. The planner reads it, and connectors ignore it.
 pub const SCAN_PARALLELISM: &str = "scan.parallelism";
 /// The same for the subtasks that write it.
 pub const SINK_PARALLELISM: &str = "sink.parallelism";
@@ -154,7 +154,7 @@ pub struct Edge {
     pub partitioning: Partitioning,
     /// Schema of the rows.
     pub schema: SchemaRef,
-    /// Whether rows are also taken back; else all are inserts.
+    /// Whether the edge carries retractions; otherwise it is append-only.
     pub changes: bool,
 }
 
@@ -165,7 +165,7 @@ pub enum Partitioning {
     Forward,
     /// By key group of these columns.
     Hash(Vec<usize>),
-    /// Batches in turn to all subtasks.
+    /// Round-robin by batch.
     Rebalance,
 }
 

@@ -1,6 +1,6 @@
-//! Who an operator is. Its uid is the name of its state in checkpoints and of its output in files, so it must come out the
-//! same in every version: a uid is a digest of a text, made of [`crate::operator::OperatorProperties::text`] and the types
-//! spelled out here. Nothing in it may change, and no name of a Rust type or field stands in it.
+//! Operator uids. A uid names an operator's state in checkpoints and its output in files, so every version must compute the
+//! same one. It is a digest of [`crate::operator::OperatorProperties::text`] and of the types as this file spells them. That
+//! text never changes, and contains no name of a Rust type or field.
 //! `sql/golden/uids.txt` holds it to that.
 //!
 //! Where another version plans a script differently, operators have other uids all the same: [`crate::adopt`].
@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What [`OperatorIdentity::state`] says of an operator that keeps nothing.
+/// The value of [`OperatorIdentity::state`] for a stateless operator.
 pub const STATELESS: &str = "none";
 
 /// An operator as checkpoints know it.
@@ -23,7 +23,7 @@ pub struct OperatorIdentity {
     /// What its state is: operators with equal texts read each other's. Empty if that is not known, as of checkpoints of the
     /// first release; [`STATELESS`] if there is none.
     pub state: String,
-    /// Which columns it is about. Tells operators with equal state apart.
+    /// The names of its columns, which distinguish operators with equal state.
     pub about: String,
 }
 
@@ -51,7 +51,7 @@ pub struct UidGenerator {
 }
 
 impl UidGenerator {
-    /// The uid of the next operator. It depends on what the operator does and on what comes before it, not on its place in
+    /// The uid of the next operator. It depends on what the operator does and on what comes before it, not on its position in
     /// the script; of equal operators the first comes first.
     pub fn next(&mut self, spec: &OperatorSpec, schema: &Schema, inputs: &[&str]) -> String {
         let (kind, inputs) = (spec.properties().kind(), inputs.join(","));
@@ -123,8 +123,10 @@ impl JobGraph {
     #[must_use]
     pub fn identities_of(&self, vertex: &Vertex) -> Vec<OperatorIdentity> {
         let identity = |(node, inputs): (&OperatorNode, Vec<SchemaRef>)| {
-            let state_signature = node.spec.properties().state_signature(&inputs);
-            let (state, about) = state_signature.unwrap_or_else(|| (STATELESS.to_owned(), String::new()));
+            let (state, about) = match node.spec.properties().state_signature(&inputs) {
+                Some(signature) => (signature.state, signature.about),
+                None => (STATELESS.to_owned(), String::new()),
+            };
             let uid = node.uid.clone();
             OperatorIdentity { uid, state, about }
         };

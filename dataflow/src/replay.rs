@@ -4,7 +4,7 @@
 use crate::connector::{ConnectorRegistry, Replay};
 use crate::expr::{ExprRef, RuntimeContext};
 use crate::graph::{JobGraph, OperatorNode};
-use crate::operator::{CalcSpec, OperatorSpec};
+use crate::operator::OperatorSpec;
 use holdfast_common::clock::{Clock, Random};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,31 +56,18 @@ pub fn obstacles(graph: &JobGraph, registry: &dyn ConnectorRegistry, rewind: &Re
 
 /// Why an operator may compute something else from the same rows.
 fn non_determinism(node: &OperatorNode) -> Option<String> {
-    let expires = |ttl_ms: Option<i64>| ttl_ms.map(|_| "its state expires by the clock".to_owned());
-    match &node.spec {
-        OperatorSpec::Source(spec) => {
-            let watermark = spec.watermark.iter().map(|watermark| &watermark.expression);
-            first_non_deterministic(spec.computed.iter().flat_map(expressions).chain(watermark))
-        }
-        OperatorSpec::Calc(spec) => first_non_deterministic(expressions(spec)),
-        OperatorSpec::Join(spec) => expires(spec.sides.iter().find_map(|side| side.ttl_ms))
-            .or_else(|| first_non_deterministic(spec.condition.iter())),
-        OperatorSpec::LookupJoin(_) => Some("the table that it looks up may have changed".to_owned()),
-        OperatorSpec::GroupAggregate(spec) => expires(spec.ttl_ms),
-        OperatorSpec::Rank(spec) => expires(spec.ttl_ms),
-        OperatorSpec::Normalize(spec) => expires(spec.ttl_ms),
-        OperatorSpec::Materialize(spec) => expires(spec.ttl_ms),
-        OperatorSpec::Recall(spec) => expires(spec.ttl_ms),
-        OperatorSpec::WindowAssign(_)
-        | OperatorSpec::SessionAssign(_)
-        | OperatorSpec::WindowAggregate(_)
-        | OperatorSpec::Unnest(_)
-        | OperatorSpec::Sink(_) => None,
+    if matches!(node.spec, OperatorSpec::LookupJoin(_)) {
+        return Some("the table that it looks up may have changed".to_owned());
     }
-}
-
-fn expressions(calc: &CalcSpec) -> impl Iterator<Item = &ExprRef> {
-    calc.filter.iter().chain(calc.projection.iter().flatten())
+    let properties = node.spec.properties();
+    let mut inputs = properties
+        .state_shape()
+        .into_iter()
+        .flat_map(|shape| shape.inputs);
+    if inputs.any(|input| input.ttl_ms.is_some()) {
+        return Some("its state expires by the clock".to_owned());
+    }
+    first_non_deterministic(properties.expressions().into_iter())
 }
 
 /// Stands in for the clock and for randomness where an expression is only asked whether it needs them.

@@ -1,16 +1,16 @@
-//! How an operator treats `-U` and `-D` rows, as the planner derives it from the operators before and behind it.
+//! How an operator treats `-U` and `-D` rows, as the planner derives it from the operators upstream and downstream.
 //!
 //! A retraction normally names its row by all values. On the way from a table with a primary key to an upsert sink with the same
 //! key, the key alone is enough. Such a retraction still arrives if its other values are missing or have changed, and if no state
 //! knows its row.
 //!
-//! These rules are no part of an operator's uid or of the plan's fingerprint: they change neither state nor edges.
+//! These rules are not part of an operator's uid or of the plan's fingerprint: they change neither state nor edges.
 
 use crate::expr::ExprRef;
 use crate::graph::JobGraph;
 use crate::rows::RowKind;
 
-/// See the module. Each variant but the first belongs to one kind of operator.
+/// What an operator may assume of a retraction's values. Each variant but the first belongs to one kind of operator.
 #[derive(Debug, Clone, Default)]
 pub enum RetractionRule {
     /// A retraction has the values of the row that it retracts. An upsert sink with this rule only gets a `-U` that is
@@ -92,7 +92,7 @@ pub enum RepeatedRows {
 }
 
 impl JobGraph {
-    /// Whether an upsert sink of the job has to tell deletions from updates that arrive in two halves.
+    /// Whether an upsert sink of the job has to distinguish deletions from updates that arrive in two halves.
     #[must_use]
     pub fn has_upsert_deletes(&self) -> bool {
         let mut operators = self.vertices.iter().flat_map(|vertex| &vertex.chain);

@@ -1,6 +1,6 @@
-//! Rows that know what they are: a batch, and for each row whether it comes or goes.
+//! Changelog rows: an Arrow batch, and for each row whether it accumulates or retracts.
 //!
-//! Between operators every change names the row that it takes back: an update is `-U` with the old values, then `+U`.
+//! Between operators a retraction has all values of its row: an update is `-U` with the old values, then `+U`.
 
 use arrow::array::{Array, AsArray, BooleanArray, Int8Array};
 use arrow::compute::filter_record_batch;
@@ -12,24 +12,24 @@ use std::sync::Arc;
 /// What a row does to the table that it goes to, as Flink's `RowKind`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowKind {
-    /// `+I`: it is new.
+    /// `+I`: an inserted row.
     Insert,
-    /// `-U`: it was there, and what comes next takes its place.
+    /// `-U`: the old values of an updated row.
     UpdateBefore,
-    /// `+U`: it takes the place of another one.
+    /// `+U`: the new values of an updated row.
     UpdateAfter,
-    /// `-D`: it is gone.
+    /// `-D`: a deleted row.
     Delete,
 }
 
 /// Which rows a source gives or a sink takes, as Flink's `ChangelogMode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Changelog {
-    /// New ones alone.
+    /// Append-only: inserts.
     Append,
     /// The last one of each primary key, and deletions.
     Upsert,
-    /// Each change with what was there before.
+    /// Inserts, deletions, and updates with their old values.
     Retract,
 }
 
@@ -37,7 +37,7 @@ impl RowKind {
     /// All kinds, by the numbers that they have between workers.
     const ALL: [Self; 4] = [Self::Insert, Self::UpdateBefore, Self::UpdateAfter, Self::Delete];
 
-    /// Whether the row comes; else it goes.
+    /// Whether the row accumulates (`+I`, `+U`); otherwise it retracts.
     #[must_use]
     #[inline]
     pub fn is_accumulate(self) -> bool {
@@ -161,7 +161,7 @@ impl RowBatch {
     /// # Errors
     /// If the batch is not packed rows of `schema`.
     pub fn unpack(packed: &RecordBatch, schema: &SchemaRef) -> Result<Self, ArrowError> {
-        let damaged = || ArrowError::InvalidArgumentError("rows came without their kinds".to_owned());
+        let damaged = || ArrowError::InvalidArgumentError("the batch has no row kind column".to_owned());
         let (kinds, columns) = packed.columns().split_last().ok_or_else(damaged)?;
         let numbers = kinds.as_primitive_opt::<Int8Type>().ok_or_else(damaged)?.values();
         let kinds = numbers

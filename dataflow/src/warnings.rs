@@ -1,5 +1,5 @@
-//! What a task has to tell the people who run its job: rows that were left out, values that became NULL, a first line that
-//! was taken for a header. Each kind is counted, and its first case is kept as an example. The end of a run shows them.
+//! Warnings that a task reports to the user: skipped rows, values that became NULL, a first line that was read as a header.
+//! Each kind is counted, and its first occurrence is kept as an example. The CLI shows them when a run ends.
 //!
 //! ```
 //! use holdfast_dataflow::warnings::Warnings;
@@ -14,15 +14,15 @@
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
-/// Kinds of notes that one task keeps; further ones are dropped. A connector has a handful.
+/// Kinds of warnings that one task keeps; further ones are dropped. A connector has a handful.
 pub const WARNING_KINDS_MAX: usize = 16;
-/// Characters of an example: a path, a place and a reason fit.
+/// Characters of an example: a path, a position and a reason fit.
 pub const WARNING_EXAMPLE_CHARS_MAX: usize = 600;
 
 /// One kind of event, how often it happened, and its first case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskWarning {
-    /// What happened, as a plural that a number can follow. Notes of several subtasks are added up by this text.
+    /// What happened, as a plural that a number can follow. Warnings of several subtasks are added up by this text.
     pub what: String,
     /// How often.
     pub count: u64,
@@ -40,7 +40,7 @@ impl fmt::Display for TaskWarning {
     }
 }
 
-/// The notes of one task. Shared with its connector, which may tell something from any thread.
+/// The warnings of one task. Shared with its connector, which may report from any thread.
 #[derive(Debug, Default)]
 pub struct Warnings {
     kinds: Mutex<Vec<TaskWarning>>,

@@ -1,5 +1,5 @@
-//! Time zones: between instants and what the clocks of a place show, by Java's rules. Both are counted from
-//! 1970-01-01 00:00:00. The rules of all zones are part of the binary, so every process has the same.
+//! Time zones: conversions between instants and local times, by Java's rules. Both are counted from 1970-01-01 00:00:00. The
+//! rules of all zones are part of the binary, so every process has the same.
 
 use chrono::{DateTime, Datelike, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::{OffsetName, TZ_VARIANTS, Tz};
@@ -17,7 +17,7 @@ const LISTED_YEAR_MAX: i32 = 2099;
 pub enum Zone {
     /// Always this many seconds ahead of UTC.
     Fixed(i32),
-    /// A place of the IANA database.
+    /// A zone of the IANA database.
     Named(Tz),
 }
 

@@ -1,6 +1,6 @@
 //! A worker: runs the tasks of jobs on slot threads, exchanges rows with other workers, and follows the leader.
 //!
-//! Must not know the replicated log or the coordinators' code; the two sides meet in `proto` and `common`.
+//! Independent of the replicated log or the coordinators' code; the two sides meet in `proto` and `common`.
 
 pub mod agent;
 pub mod aggregates;
@@ -18,12 +18,10 @@ pub mod testing;
 
 pub use agent::run::{WorkerError, run};
 
-/// Target of the log lines that say what this worker has accepted of leaders, and what became of an attempt's tasks. No
+/// Target of the log lines that record what this worker has accepted of leaders, and what became of an attempt's tasks. No
 /// filter shows them unless it names the target; the fault harness does, and judges fencing by them. Their fields:
 /// `what`, `worker` (the process), `epoch`, `job`, `attempt`, `checkpoint`.
 pub const FENCE_TARGET: &str = "holdfast::fence";
 
-#[cfg(test)]
-mod fixtures;
 #[cfg(test)]
 mod released_tests;

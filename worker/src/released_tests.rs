@@ -2,9 +2,9 @@
 //! `t` were read. c9aec77 ran with `execution.checkpointing.data-inline-threshold: 1 kb`, so its windows are in a keyed object.
 #![allow(clippy::unwrap_used)]
 
-use crate::fixtures::{Input, World};
 use crate::operators::{END_WATERMARK, Operator, WindowAggregate};
 use crate::snapshots::read::{StoredObjects, fetch};
+use crate::testing::generator::{GeneratedInput, GeneratedJob};
 use arrow::array::AsArray;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type};
@@ -26,13 +26,13 @@ fn graph() -> JobGraph {
 }
 
 fn plan(sql: &str) -> JobGraph {
-    let input = Input {
+    let input = GeneratedInput {
         splits: 1,
         rows: 0,
         keys: 1,
         disorder_ms: 0,
     };
-    let registry = World::new(input, 1).registry();
+    let registry = GeneratedJob::new(input, 1).registry();
     // Jobs that were submitted before level 3 are planned as at level 2.
     let settings = Configuration::from_pairs([("pipeline.plan-level", "2")]).unwrap();
     holdfast_sql::plan(sql, &settings, &*registry).unwrap()
@@ -151,8 +151,8 @@ fn keyed_objects_of_the_second_release_are_restored() {
         .objects
         .iter()
         .filter_map(|keyed| keyed.object.clone());
-    let pieces = restored.objects.as_ref().unwrap().read(listed.collect());
-    check_windows(&graph, parts[1], &pieces.map(Result::unwrap).collect::<Vec<_>>());
+    let chunks = restored.objects.as_ref().unwrap().read(listed.collect());
+    check_windows(&graph, parts[1], &chunks.map(Result::unwrap).collect::<Vec<_>>());
 }
 
 /// One window was emitted before the checkpoint; the other one has 2,400 rows of each key, 50 apart.

@@ -49,7 +49,7 @@ fn scripts_leave_their_rows() {
             let mut golden: Vec<&str> = golden.lines().filter(|row| !row.is_empty()).collect();
             golden.sort_unstable();
             matched += usize::from(name.contains(&wanted));
-            // Each backend by itself, then all in turns.
+            // Each backend by itself, then all alternating.
             let runs = BACKENDS
                 .chunks(1)
                 .chain([BACKENDS])
@@ -71,18 +71,18 @@ fn scripts_leave_their_rows() {
 }
 
 /// Rows of two small numbers that come and go, and those of them that stay.
-fn history(dice: &TestHarness, len: usize) -> (String, String) {
-    let value = |end| match dice.roll(end) {
+fn history(random: &TestHarness, len: usize) -> (String, String) {
+    let value = |end| match random.below(end) {
         0 => "null".to_owned(),
         number => number.to_string(),
     };
     let (mut changes, mut there) = (Vec::new(), Vec::new());
     for _ in 0..len {
-        if there.is_empty() || dice.roll(5) > 1 {
+        if there.is_empty() || random.below(5) > 1 {
             there.push(format!("{} {}", value(5), value(8)));
             changes.push(format!("+I {}", there[there.len() - 1]));
         } else {
-            changes.push(format!("-D {}", there.swap_remove(dice.roll(there.len()))));
+            changes.push(format!("-D {}", there.swap_remove(random.below(there.len()))));
         }
     }
     (changes.join(", "), there.join(", "))
@@ -106,8 +106,8 @@ fn rows_that_came_and_went_leave_no_trace() {
         &format!("SELECT k, v FROM ({ranked}) WHERE n = 1"),
     ];
     for (seed, query) in (0..).zip(queries.iter().cycle().take(3 * queries.len())) {
-        let dice = TestHarness::new("", seed);
-        let (a, b) = (history(&dice, 90), history(&dice, 50));
+        let random = TestHarness::new("", seed);
+        let (a, b) = (history(&random, 90), history(&random, 50));
         let script = |a: &str, b: &str| {
             format!(
                 "CREATE TABLE a (k INT, v INT) ROWS('{a}'); CREATE TABLE b (k INT, v INT) ROWS('{b}'); {query}"
@@ -135,7 +135,7 @@ fn a_key_with_more_pairs_than_a_batch_gives_them_all() {
 }
 
 #[test]
-fn state_expires_by_a_clock_that_stands_still_with_its_job() {
+fn state_does_not_expire_while_its_job_is_down() {
     for backend in BACKENDS {
         let ttl = "SET 'table.exec.state.ttl' = '10 s';";
         let mut sums = Example::on(&format!("{ttl} SELECT k, SUM(v) FROM a GROUP BY k"), *backend);

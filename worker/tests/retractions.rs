@@ -6,11 +6,15 @@ const TTL: &str = "SET 'table.exec.state.ttl' = '10 s';";
 
 #[track_caller]
 fn assert_unknown(job: &Example, operator: &str, count: u64) {
-    let notes = job.notes();
+    let warnings = job.warnings();
     let beginning =
         format!("retractions of rows that are not in the state of operator '{operator}' (script line");
-    let is_it = |note: &String| note.starts_with(&beginning) && note.ends_with(&format!(": {count}"));
-    assert!(matches!(&notes[..], [note] if is_it(note)), "{notes:?}");
+    let is_it =
+        |warning: &String| warning.starts_with(&beginning) && warning.ends_with(&format!(": {count}"));
+    assert!(
+        matches!(&warnings[..], [warning] if is_it(warning)),
+        "{warnings:?}"
+    );
 }
 
 #[test]
@@ -68,7 +72,7 @@ fn a_join_forwards_a_delete_with_only_the_key_but_not_that_of_a_row_without_a_pa
     );
     job.rows("+U 1 null");
     assert_eq!(job.rows("-D 1 null") + &job.wait(1), "");
-    assert_eq!(job.notes(), [""; 0]);
+    assert_eq!(job.warnings(), [""; 0]);
     assert_eq!(job.rows("-D 2 null") + &job.wait(1), "-D 2 null");
 }
 
@@ -172,7 +176,7 @@ fn an_unknown_retraction_neither_opens_nor_extends_a_window() {
              FROM TABLE({window} DESCRIPTOR(ts), INTERVAL '10' SECOND)) GROUP BY k, window_start, window_end"
         ));
         assert_eq!(windows.rows(""), wanted);
-        assert!(windows.notes()[0].ends_with(": 2"), "{window}");
+        assert!(windows.warnings()[0].ends_with(": 2"), "{window}");
     }
 }
 

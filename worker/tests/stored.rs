@@ -1,4 +1,4 @@
-//! State that an earlier version has stored goes on, for every operator that keeps a table.
+//! State that an earlier version has stored is restored, for every operator with a state table.
 //!
 //! `released/tables/NAME.state` is written by the first run of a new case, and never again.
 #![allow(clippy::unwrap_used)]
@@ -68,7 +68,7 @@ const CASES: &[(&str, [&str; 4], &str)] = &[
 ];
 
 #[test]
-fn stored_tables_go_on_as_if_nothing_had_happened() {
+fn stored_tables_are_restored_unchanged() {
     for (name, [left, right, more_left, more_right], query) in CASES {
         let begun = || {
             let mut job = Example::planned_at(query, RELEASED_LEVEL);

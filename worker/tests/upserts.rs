@@ -39,7 +39,7 @@ impl Job {
         self.0.tables.feed(table, rows);
         for _ in 0..40 {
             self.0.step().unwrap();
-            self.0.wait(self.0.roll(2) as u64 * 100);
+            self.0.wait(self.0.below(2) as u64 * 100);
         }
         self.0.rest().unwrap();
         self.0.wait(100);
@@ -343,20 +343,20 @@ fn the_deletion_of_an_unknown_row_passes_a_join() {
             let mut job = Job::start(&query, level, 2, 0);
             job.feed("customers", "7 ann");
             let changes = job.feed(table, "-D 1 7, -D 2 null");
-            // An older plan cannot tell the second from a known row with a NULL key, and only counts it.
+            // An older plan cannot distinguish the second from a known row with a NULL key, and only counts it.
             let passed = if level >= holdfast_common::features::NULL_JOIN_KEYS {
                 2
             } else {
                 1
             };
             assert_eq!(deletions(&changes), passed, "level {level}: {query}: {changes:?}");
-            let notes = job
+            let warnings = job
                 .0
-                .notes()
+                .warnings()
                 .into_iter()
-                .filter(|note| note.what.contains("'Join'"));
+                .filter(|warning| warning.what.contains("'Join'"));
             assert_eq!(
-                notes.map(|note| note.count).sum::<u64>(),
+                warnings.map(|warning| warning.count).sum::<u64>(),
                 2,
                 "level {level}: {query}"
             );
@@ -378,10 +378,10 @@ fn what_cannot_be_decided_is_counted() {
     ] {
         let mut job = Job::start(query, 2, 1, 0);
         job.feed(table, rows);
-        let notes = job.0.notes();
+        let warnings = job.0.warnings();
         assert!(
-            matches!(&notes[..], [note] if note.what.contains(wanted) && note.count == 1),
-            "{query}: {notes:?}"
+            matches!(&warnings[..], [warning] if warning.what.contains(wanted) && warning.count == 1),
+            "{query}: {warnings:?}"
         );
     }
 }

@@ -23,7 +23,17 @@ pub(super) fn allowed() -> &'static Allowed {
     }
     &Allowed::Words(
         &["hashmap"],
-        "this binary was built without RocksDB; build it with `cargo build --release --features rocksdb`, or set hashmap if \
-         the state fits the workers' memory",
+        "this binary was built without RocksDB; install a Holdfast package, which has it, or build with \
+         `cargo build --release --features rocksdb`; or set hashmap if the state fits the workers' memory",
+    )
+}
+
+/// What the user must know if `backend` asks for RocksDB and this binary lacks it: the job runs all the same, in memory.
+#[must_use]
+pub fn missing_rocksdb_notice(backend: &str) -> Option<&'static str> {
+    let is_missing = backend.trim().eq_ignore_ascii_case("rocksdb") && !has_rocksdb();
+    is_missing.then_some(
+        "this binary was built without RocksDB, so the job's state stays in memory; to get RocksDB, install a Holdfast \
+         package or build with `cargo build --release --features rocksdb`",
     )
 }

@@ -1,11 +1,11 @@
-//! A column's type as descriptions store it.
+//! Column types as the descriptions in checkpoints store them.
 
 use crate::identity::type_text;
 use crate::nested;
 use arrow::datatypes::DataType;
 use serde::{Deserialize, Serialize};
 
-/// See the module.
+/// The type of a stored column, in a form that serializes to JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ColumnType {

@@ -1,4 +1,4 @@
-//! What a checkpoint says about its operators' state, so that another script can be compared with it.
+//! The description of its operators' state that a checkpoint stores, so that a changed script can be compared with it.
 
 use super::lineage::TracedPlan;
 use super::{ColumnType, TableIdentity};
@@ -27,7 +27,7 @@ pub struct JobDescription {
 pub struct OperatorDescription {
     /// The name of its state in the checkpoint.
     pub uid: String,
-    /// What people see.
+    /// The display name.
     pub name: String,
     /// Its lines of the script.
     pub lines: Vec<u32>,

@@ -1,4 +1,4 @@
-//! Holds one operator of a plan against one stored operator.
+//! Compares one operator of a plan with one stored operator.
 
 use super::lineage::{InputRoute, PartIndexes, TracedOperator, TracedPlan};
 use super::matching::{Decisions, StartState};
@@ -91,7 +91,7 @@ pub(super) fn fit(
         )];
         return identity.continues(stored.table.as_ref()?).then_some(fit);
     }
-    // ChangelogNormalize retracts the rows that it has stored, whatever its input says of them.
+    // ChangelogNormalize retracts the rows that it has stored, whatever values the input has.
     let needs_whole_retractions = !matches!(spec, OperatorSpec::Normalize(_));
     for (routes, input) in own.routes.iter().zip(&stored.inputs) {
         let pairing = pair(routes, &input.paths, decisions, true);
@@ -111,19 +111,19 @@ pub(super) fn fit(
         let layout: Vec<Option<usize>> = (0..part_count).map(stored_index).collect();
         for (route, path) in &pairing.routes {
             let is_same = path.is_some_and(|path| path.conditions == route.path.conditions);
-            let origin = decisions.get(&route.path.from).map(|origin| origin.verdict);
+            let origin = decisions.get(&route.path.from).map(|origin| origin.start);
             let misses_values = route
                 .parts
                 .iter()
                 .zip(&layout)
                 .any(|(part, stored)| stored.is_none() && !part.was_null);
             let conflict = match (origin, route.path.changes) {
-                (Some(StartState::Filled), _) => Some("the operator before it emits all its rows again"),
+                (Some(StartState::Filled), _) => Some("the upstream operator emits all its rows again"),
                 (Some(StartState::Kept), true) if !is_same => {
                     Some("its input retracts rows, and is filtered differently")
                 }
                 (Some(StartState::Kept), true) if misses_values && needs_whole_retractions => {
-                    Some("its input retracts rows, and it needs values of them that it has not kept")
+                    Some("its input retracts rows, and its state lacks the values needed to apply them")
                 }
                 _ => None,
             };
@@ -146,7 +146,7 @@ pub(super) fn fit(
         if retracts || join.kind != JoinKind::Inner {
             fit.conflict = fit
                 .conflict
-                .or(Some("it has paired its rows by another condition"));
+                .or(Some("its rows were joined with a different condition"));
         }
     }
     Some(fit)

@@ -1,10 +1,10 @@
-//! What an operator remembers of earlier edits. An update rewrites no stored value: each value names its layout, and is
-//! converted when it is read. Every checkpoint has the history beside the operator's state.
+//! The history of an operator's state layouts. An update rewrites no stored value: each value names its layout and is
+//! converted when it is read. Every checkpoint stores the history with the operator's state.
 
 use super::{OperatorMapping, PartsMapping};
 use serde::{Deserialize, Serialize};
 
-/// See the module.
+/// The earlier layouts of one operator's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StateHistory {

@@ -1,10 +1,9 @@
-//! Follows rows and columns from one stateful operator to the next.
+//! Column lineage: traces rows and columns from one stateful operator to the next.
 //!
 //! A column's lineage is a digest of how it is computed from the columns of its *origin*, the nearest source or stateful
 //! operator. An origin names its columns by their positions in the stored state. Two plans therefore agree on a lineage if
 //! they compute the same value from the same state, whatever the names are and however the expression is cut into operators.
 
-use super::shape::StateShape;
 use super::{
     AggregateDescription, ColumnType, InputDescription, PathDescription, StateDescription, StatePart,
     TableIdentity, table,
@@ -12,15 +11,15 @@ use super::{
 use crate::expr::{ExprRef, Term};
 use crate::graph::{JobGraph, OperatorNode};
 use crate::identity::type_text;
-use crate::operator::{AggregateFunction, AggregateSpec, CalcSpec, OperatorSpec, WindowOutput, window_text};
+use crate::operator::{AggregateFunction, AggregateSpec, CalcSpec, OperatorSpec, StateShape, list};
 use arrow::datatypes::{Schema, SchemaRef};
 use sha2::{Digest, Sha256};
 
 /// Characters of an expression in a label.
 const LABEL_CHARS_MAX: usize = 80;
 
-/// Sixteen hexadecimal digits that stand for some texts.
-pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
+/// A digest of some texts, as sixteen hexadecimal digits.
+pub(crate) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
     let mut hasher = Sha256::new();
     for text in texts {
         hasher.update((text.len() as u64).to_le_bytes());
@@ -36,9 +35,9 @@ pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
 
 /// Where the values of a column or an aggregate come from.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ColumnLineage {
+pub struct ValueLineage {
     pub id: String,
-    /// For people.
+    /// The display name.
     pub label: String,
     /// It depends on a part of kept state that starts empty.
     pub is_added: bool,
@@ -54,7 +53,7 @@ pub(super) struct InputRoute {
     /// Its first operator that does not get all rows of the origin's task: the first of another vertex, or a sink.
     pub branch: usize,
     /// One for each part.
-    pub parts: Vec<ColumnLineage>,
+    pub parts: Vec<ValueLineage>,
 }
 
 /// For each input and part of an operator, its index in the stored state; `None` if it starts empty.
@@ -87,11 +86,11 @@ impl TracedOperator {
 }
 
 /// Rows on their way.
-struct TracedStream {
+pub struct TracedStream {
     origin: usize,
     branch: Option<usize>,
-    conditions: Vec<String>,
-    columns: Vec<ColumnLineage>,
+    pub(crate) conditions: Vec<String>,
+    pub(crate) columns: Vec<ValueLineage>,
 }
 
 /// One operator of a plan.
@@ -99,6 +98,8 @@ pub(super) struct TracedNode<'a> {
     pub operator: &'a OperatorNode,
     /// `None` for one without state.
     pub shape: Option<StateShape<'a>>,
+    /// [`StateDescription::form`].
+    form: String,
     /// How many stateful operators its longest way from a source has.
     pub depth: usize,
     /// The operators that it reads, each with the number of the input.
@@ -112,7 +113,7 @@ pub(super) struct TracedNode<'a> {
 pub(super) struct TracedPlan<'a> {
     pub nodes: Vec<TracedNode<'a>>,
     /// The columns that each origin emits, once it is known what state it has.
-    outputs: Vec<Vec<ColumnLineage>>,
+    outputs: Vec<Vec<ValueLineage>>,
 }
 
 impl<'a> TracedPlan<'a> {
@@ -133,16 +134,22 @@ impl<'a> TracedPlan<'a> {
                         .any(|(from, to)| *to == input && nodes[*from].changes)
                 };
                 let changes: Vec<bool> = (0..schemas.len()).map(retracts).collect();
-                let shape = StateShape::of(&operator.spec, &changes);
+                let properties = operator.spec.properties();
+                let shape = properties.state_shape();
+                debug_assert_eq!(shape.is_some(), properties.state_signature(&schemas).is_some());
                 let depth = producers.iter().map(|(from, _)| nodes[*from].depth).max();
                 nodes.push(TracedNode {
                     operator,
                     depth: depth.unwrap_or(0) + usize::from(shape.is_some()),
+                    form: shape
+                        .as_ref()
+                        .map(|shape| state_form(&operator.spec, shape, &changes))
+                        .unwrap_or_default(),
                     shape,
                     producers,
                     schemas,
                     is_chained: position > 0 && !matches!(operator.spec, OperatorSpec::Sink(_)),
-                    changes: operator.spec.properties().changes(changes.contains(&true)),
+                    changes: properties.changes(changes.contains(&true)),
                 });
             }
             last_of_vertex.push(nodes.len().saturating_sub(1));
@@ -158,19 +165,19 @@ impl<'a> TracedPlan<'a> {
         let count = self.nodes.len();
         let describe = |index| {
             let traced = self.trace(index)?;
-            self.settle(index, &traced.own_layout(), false);
+            self.set_layout(index, &traced.own_layout(), false);
             Some(traced.details)
         };
         (0..count).map(describe).collect()
     }
 
-    /// An operator whose origins are settled; `None` if it has no state.
+    /// An operator whose upstream operators are decided; `None` if it has no state.
     pub fn trace(&self, index: usize) -> Option<TracedOperator> {
         let node = &self.nodes[index];
         let shape = node.shape.as_ref()?;
         let mut traced = TracedOperator {
             details: StateDescription {
-                form: shape.form.clone(),
+                form: node.form.clone(),
                 pane_ms: match &node.operator.spec {
                     OperatorSpec::WindowAggregate(window) => window.pane_ms(),
                     _ => None,
@@ -187,7 +194,7 @@ impl<'a> TracedPlan<'a> {
             for (producer, _) in node.producers.iter().filter(|(_, to)| *to == number) {
                 for flow in self.flows(*producer) {
                     let typed = |column: usize| typed(&flow.columns, schema, column);
-                    let parts: Vec<ColumnLineage> = match shape.aggregates {
+                    let parts: Vec<ValueLineage> = match shape.aggregates {
                         Some(calls) => calls.iter().map(|call| aggregate(call, &typed)).collect(),
                         None => (0..schema.fields().len()).map(typed).collect(),
                     };
@@ -238,7 +245,7 @@ impl<'a> TracedPlan<'a> {
     }
 
     /// An origin has this layout. `is_kept`: it has emitted rows before, in which its added parts were empty.
-    pub fn settle(&mut self, index: usize, layout: &PartIndexes, is_kept: bool) {
+    pub fn set_layout(&mut self, index: usize, layout: &PartIndexes, is_kept: bool) {
         self.outputs[index] = self.nodes[index].output(layout, is_kept);
     }
 
@@ -260,7 +267,10 @@ impl<'a> TracedPlan<'a> {
             .collect();
         for flow in &mut flows {
             flow.branch = flow.branch.or((!node.is_chained).then_some(index));
-            node.pass(flow);
+            node.operator
+                .spec
+                .properties()
+                .trace_rows(flow, &node.operator.schema);
         }
         flows
     }
@@ -305,7 +315,7 @@ impl TracedNode<'_> {
     }
 
     /// The parts of an origin under the names that they have in the stored state.
-    fn named_parts(&self, layout: &PartIndexes, is_kept: bool) -> Vec<Vec<ColumnLineage>> {
+    fn named_parts(&self, layout: &PartIndexes, is_kept: bool) -> Vec<Vec<ValueLineage>> {
         let aggregates = self
             .shape
             .as_ref()
@@ -317,7 +327,7 @@ impl TracedNode<'_> {
             let counts = aggregates
                 .get(index)
                 .is_some_and(|call| call.function == AggregateFunction::Count);
-            ColumnLineage {
+            ValueLineage {
                 id: stored.map_or_else(
                     || format!("new {input}.{index}"),
                     |stored| format!("{input}.{stored}"),
@@ -338,98 +348,55 @@ impl TracedNode<'_> {
     }
 
     /// The columns that an origin emits.
-    fn output(&self, layout: &PartIndexes, is_kept: bool) -> Vec<ColumnLineage> {
-        let own = |id: String| ColumnLineage {
-            id,
-            ..ColumnLineage::default()
-        };
-        let key = |index: usize| own(format!("key {index}"));
-        let mut parts = self.named_parts(layout, is_kept).concat();
-        let mut columns: Vec<ColumnLineage> = match &self.operator.spec {
-            OperatorSpec::Source(source) => match &source.computed {
-                Some(computed) => project(computed, parts),
-                None => parts,
-            },
-            OperatorSpec::GroupAggregate(group) => (0..group.keys.len()).map(key).chain(parts).collect(),
-            OperatorSpec::WindowAggregate(window) => {
-                let column = |output: &WindowOutput| match *output {
-                    WindowOutput::Key(index) => key(index),
-                    WindowOutput::Start => own("start".to_owned()),
-                    WindowOutput::End => own("end".to_owned()),
-                    WindowOutput::Time => own("time".to_owned()),
-                    WindowOutput::Aggregate(index) => parts.get(index).cloned().unwrap_or_default(),
-                };
-                window.output.iter().map(column).collect()
-            }
-            // A rank adds its number, and a session its bounds.
-            _ => {
-                parts.extend((0..3).map(|index| own(format!("added {index}"))));
-                parts
-            }
-        };
+    fn output(&self, layout: &PartIndexes, is_kept: bool) -> Vec<ValueLineage> {
+        let stored = self.named_parts(layout, is_kept).concat();
+        let mut columns = self.operator.spec.properties().trace_output(stored);
         columns.truncate(self.operator.schema.fields().len());
         columns.iter_mut().for_each(|column| column.label.clear());
         columns
     }
+}
 
-    /// Takes rows through a stateless operator.
-    fn pass(&self, flow: &mut TracedStream) {
-        let input = std::mem::take(&mut flow.columns);
-        let column = |index: &usize| input.get(*index).cloned().unwrap_or_default();
-        let appended = |from: &ColumnLineage, first: usize| -> Vec<ColumnLineage> {
-            let count = self.operator.schema.fields().len().saturating_sub(first);
-            (0..count)
-                .map(|index| derive(&index.to_string(), std::slice::from_ref(from)))
-                .collect()
-        };
-        flow.columns = match &self.operator.spec {
-            OperatorSpec::Calc(calc) => {
-                flow.conditions
-                    .extend(calc.filter.iter().map(|filter| evaluate(filter, &input).id));
-                project(calc, input)
-            }
-            OperatorSpec::WindowAssign(assign) => {
-                let windows = derive(
-                    &window_text(assign.kind, assign.zone),
-                    &[column(&assign.time_column)],
-                );
-                flow.conditions.push(windows.id.clone());
-                [input.clone(), appended(&windows, input.len())].concat()
-            }
-            OperatorSpec::Unnest(unnest) => {
-                let elements = derive(&format!("UNNEST {}", unnest.outer), &[column(&unnest.column)]);
-                flow.conditions.push(elements.id.clone());
-                unnest
-                    .kept
-                    .iter()
-                    .map(column)
-                    .chain(appended(&elements, unnest.kept.len()))
-                    .collect()
-            }
-            OperatorSpec::LookupJoin(lookup) => {
-                let name = |index: &usize| lookup.table.schema.field(*index).name().as_str();
-                let identity = TableIdentity::of(&lookup.table);
-                let locations = identity.locations.iter().map(String::as_str);
-                let asked = digest(locations.chain(lookup.table_keys.iter().map(name)));
-                let keys: Vec<ColumnLineage> = lookup.keys.iter().map(column).collect();
-                let found = [derive(&format!("LOOKUP {asked} {}", lookup.outer), &keys)];
-                let fields = lookup.table.schema.fields().iter();
-                let columns: Vec<ColumnLineage> = (input
-                    .iter()
-                    .cloned()
-                    .chain(fields.map(|field| derive(field.name(), &found))))
-                .collect();
-                flow.conditions.push(found[0].id.clone());
-                flow.conditions.extend(
-                    lookup
-                        .condition
-                        .iter()
-                        .map(|condition| evaluate(condition, &columns).id),
-                );
-                columns
-            }
-            _ => input,
-        };
+/// [`StateDescription::form`]. `changes`: whether each input has retractions. The text is stored, so it never changes.
+fn state_form(spec: &OperatorSpec, shape: &StateShape<'_>, changes: &[bool]) -> String {
+    let mode = |changes: &bool| if *changes { "changes" } else { "inserts" }.to_owned();
+    let (key_count, modes) = match spec {
+        OperatorSpec::Sink(_) => (0, String::new()),
+        _ => (shape.inputs[0].keys.len(), list(changes, mode)),
+    };
+    format!(
+        "{}|{}|{key_count}|{modes}",
+        spec.properties().kind(),
+        shape.parameters
+    )
+}
+
+impl ValueLineage {
+    /// A column that a stateful operator computes itself.
+    pub(crate) fn own(id: String) -> Self {
+        Self {
+            id,
+            ..Self::default()
+        }
+    }
+
+    /// A key column of a stateful operator.
+    pub(crate) fn key(index: usize) -> Self {
+        Self::own(format!("key {index}"))
+    }
+}
+
+impl TracedStream {
+    pub(crate) fn column(&self, index: usize) -> ValueLineage {
+        self.columns.get(index).cloned().unwrap_or_default()
+    }
+
+    /// Appends the remaining columns of `output`. They derive from `source`, which also decides which rows exist.
+    pub(crate) fn append_derived(&mut self, source: ValueLineage, output: &Schema) {
+        let count = output.fields().len().saturating_sub(self.columns.len());
+        let derived = (0..count).map(|index| derive(&index.to_string(), std::slice::from_ref(&source)));
+        self.columns.extend(derived);
+        self.conditions.push(source.id);
     }
 }
 
@@ -442,12 +409,12 @@ fn column_part(schema: &Schema, column: usize) -> StatePart {
 }
 
 /// A column as an operator gets it: with its type, and with its name unless that is made up.
-fn typed(columns: &[ColumnLineage], schema: &Schema, index: usize) -> ColumnLineage {
+fn typed(columns: &[ValueLineage], schema: &Schema, index: usize) -> ValueLineage {
     let (column, field) = (
         columns.get(index).cloned().unwrap_or_default(),
         schema.field(index),
     );
-    ColumnLineage {
+    ValueLineage {
         id: digest([column.id.as_str(), &type_text(field.data_type())]),
         label: if column.label.is_empty() {
             field.name().clone()
@@ -458,15 +425,15 @@ fn typed(columns: &[ColumnLineage], schema: &Schema, index: usize) -> ColumnLine
     }
 }
 
-fn aggregate(call: &AggregateSpec, column: &dyn Fn(usize) -> ColumnLineage) -> ColumnLineage {
+fn aggregate(call: &AggregateSpec, column: &dyn Fn(usize) -> ValueLineage) -> ValueLineage {
     let (argument, filter) = (call.argument.map(column), call.filter.map(column));
     let (function, distinct) = (call.function.name(), if call.distinct { "DISTINCT " } else { "" });
-    let id = |value: &Option<ColumnLineage>| value.as_ref().map(|value| value.id.clone()).unwrap_or_default();
+    let id = |value: &Option<ValueLineage>| value.as_ref().map(|value| value.id.clone()).unwrap_or_default();
     let filtered = filter
         .as_ref()
         .map(|filter| format!(" FILTER (WHERE {})", filter.label));
     let shown = argument.as_ref().map_or("*", |argument| &argument.label);
-    ColumnLineage {
+    ValueLineage {
         id: digest([
             function,
             distinct,
@@ -482,7 +449,7 @@ fn aggregate(call: &AggregateSpec, column: &dyn Fn(usize) -> ColumnLineage) -> C
     }
 }
 
-fn project(calc: &CalcSpec, input: Vec<ColumnLineage>) -> Vec<ColumnLineage> {
+pub(crate) fn project(calc: &CalcSpec, input: Vec<ValueLineage>) -> Vec<ValueLineage> {
     match &calc.projection {
         Some(projection) => projection.iter().map(|expr| evaluate(expr, &input)).collect(),
         None => input,
@@ -490,9 +457,9 @@ fn project(calc: &CalcSpec, input: Vec<ColumnLineage>) -> Vec<ColumnLineage> {
 }
 
 /// The result of a function.
-fn derive(function: &str, arguments: &[ColumnLineage]) -> ColumnLineage {
+pub(crate) fn derive(function: &str, arguments: &[ValueLineage]) -> ValueLineage {
     let ids = arguments.iter().map(|argument| argument.id.as_str());
-    ColumnLineage {
+    ValueLineage {
         id: digest([function].into_iter().chain(ids)),
         label: String::new(),
         is_added: arguments.iter().any(|argument| argument.is_added),
@@ -500,8 +467,8 @@ fn derive(function: &str, arguments: &[ColumnLineage]) -> ColumnLineage {
     }
 }
 
-fn evaluate(expr: &ExprRef, columns: &[ColumnLineage]) -> ColumnLineage {
-    let mut stack: Vec<ColumnLineage> = Vec::new();
+pub(crate) fn evaluate(expr: &ExprRef, columns: &[ValueLineage]) -> ValueLineage {
+    let mut stack: Vec<ValueLineage> = Vec::new();
     for term in expr.terms() {
         let value = match term {
             Term::Column(index) => columns.get(index).cloned().unwrap_or_default(),

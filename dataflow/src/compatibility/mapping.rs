@@ -1,10 +1,11 @@
-//! Which state of a checkpoint each operator of another plan takes.
+//! The mapping from the operators of a new plan to the state in a checkpoint.
 
 use super::StatePart;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// See the module. State that no operator takes is dropped, and several operators may take the same.
+/// Assigns stored state to each operator of a plan. State that no operator takes is dropped, and several operators may take
+/// the same.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StateMapping {
@@ -33,7 +34,7 @@ pub struct OperatorMapping {
     /// the sink in its vertex.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fills: Vec<String>,
-    /// Of a source: its event time is another column, so the stored watermarks say nothing.
+    /// Of a source: its event time is another column, so the stored watermarks do not apply.
     pub resets_watermarks: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Decides what state each operator of a plan takes, from the sources on.
+//! Decides which stored state each operator of a plan restores, from the sources to the sinks.
 //!
 //! An operator keeps the state of a stored one that has its form, and whose keys have the same lineage from the same origins.
 //! Over append-only rows anything else may change. Over rows that are retracted, each retraction must still find its row.
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Comparison {
     /// For the workers.
     pub mapping: StateMapping,
-    /// For people.
+    /// An explanation for the report.
     pub report: StateReport,
     /// The plan restores the checkpoint as its own, without the mapping.
     pub is_identical: bool,
@@ -35,7 +35,7 @@ pub(super) enum StartState {
 
 /// What becomes of one operator.
 pub(super) struct OperatorDecision {
-    pub verdict: StartState,
+    pub start: StartState,
     /// The stored operator that it continues. One that is filled ends up with the rows that this one had.
     pub stored: Option<usize>,
     /// Another operator is the stored one's successor, and this one takes a copy.
@@ -51,7 +51,7 @@ pub(super) struct OperatorDecision {
 impl OperatorDecision {
     pub fn empty(traced: TracedOperator) -> Self {
         Self {
-            verdict: StartState::Empty,
+            start: StartState::Empty,
             stored: None,
             is_copy: false,
             layout: traced.own_layout(),
@@ -199,10 +199,10 @@ impl Matcher<'_> {
                         ..kept
                     }
                 }
-                _ => self.start_anew(index, traced, successor),
+                _ => self.start_empty(index, traced, successor),
             };
             self.plan
-                .settle(index, &decision.layout, decision.verdict == StartState::Kept);
+                .set_layout(index, &decision.layout, decision.start == StartState::Kept);
             self.decisions.insert(index, decision);
         }
     }
@@ -244,10 +244,10 @@ impl Matcher<'_> {
         !is_table && fit.conflict.is_none() && (taken > 0 || added == 0)
     }
 
-    pub(super) fn verdict_of(&self, route: &InputRoute) -> StartState {
+    pub(super) fn start_of(&self, route: &InputRoute) -> StartState {
         self.decisions
             .get(&route.path.from)
-            .map_or(StartState::Empty, |origin| origin.verdict)
+            .map_or(StartState::Empty, |origin| origin.start)
     }
 
     /// Whether the origin of a route can emit all its rows again, and to this route alone.
@@ -255,12 +255,12 @@ impl Matcher<'_> {
         matches!(
             self.plan.nodes[route.path.from].operator.spec,
             OperatorSpec::GroupAggregate(_)
-        ) && self.verdict_of(route) == StartState::Kept
+        ) && self.start_of(route) == StartState::Kept
             && !self.shared_branches.contains(&(route.path.from, route.branch))
     }
 
     /// An operator that takes no state. `former` is the stored one whose state it cannot use.
-    fn start_anew(
+    fn start_empty(
         &self,
         index: usize,
         traced: TracedOperator,
@@ -268,9 +268,9 @@ impl Matcher<'_> {
     ) -> OperatorDecision {
         let routes = || traced.routes.iter().flatten();
         let gets_all =
-            |route: &InputRoute| self.can_fill(route) || self.verdict_of(route) == StartState::Filled;
+            |route: &InputRoute| self.can_fill(route) || self.start_of(route) == StartState::Filled;
         let misses_rows =
-            |route: &InputRoute| self.verdict_of(route) == StartState::Kept && !self.can_fill(route);
+            |route: &InputRoute| self.start_of(route) == StartState::Kept && !self.can_fill(route);
         let fills = routes()
             .filter(|route| self.can_fill(route))
             .map(|route| (route.path.from, route.branch))
@@ -280,7 +280,7 @@ impl Matcher<'_> {
         let misses_retracted = routes().any(|route| route.path.changes && misses_rows(route));
         let mut decision = OperatorDecision {
             fills,
-            verdict: if is_filled {
+            start: if is_filled {
                 StartState::Filled
             } else {
                 StartState::Empty
@@ -294,7 +294,7 @@ impl Matcher<'_> {
         {
             (decision.stored, decision.layout) = (Some(stored), fit.layout.clone());
         }
-        // A materializer passes unknown retractions on, and its sink says what follows from that.
+        // A materializer passes unknown retractions on, and its sink reports the consequence.
         decision.is_loss = misses_retracted && !matches!(spec, OperatorSpec::Materialize(_));
         let consequence = match (decision.is_loss, is_partial) {
             (true, _) => Some("it will get retractions of rows that it has not seen"),
@@ -336,7 +336,7 @@ impl Matcher<'_> {
 fn keep(traced: TracedOperator, stored: usize, fit: &StateFit) -> OperatorDecision {
     let note = "its input or condition has changed, which applies to the rows that come from now on";
     OperatorDecision {
-        verdict: StartState::Kept,
+        start: StartState::Kept,
         stored: Some(stored),
         layout: fit.layout.clone(),
         note: (!fit.has_same_rows).then(|| note.to_owned()),

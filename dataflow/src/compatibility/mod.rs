@@ -1,14 +1,13 @@
-//! Whether a script can go on from the state of another one, for updates and restores.
+//! State compatibility: whether a script can restore the state of another script, for updates and restores.
 //!
-//! A checkpoint stores a [`JobDescription`]. [`compare`] holds a new plan against it, and gives a [`StateMapping`] for the
-//! workers and a [`StateReport`] for people. All three are stored as JSON, whose fields are only ever added to.
+//! A checkpoint stores a [`JobDescription`]. [`compare`] compares a new plan with it, and returns a [`StateMapping`] for the
+//! workers and a [`StateReport`] for users. All three are stored as JSON, whose fields are only ever added to.
 //!
 //! | file | job |
 //! |---|---|
-//! | `shape.rs` | what each kind of operator keeps |
 //! | `table.rs` | which tables and table columns are the same |
-//! | `lineage.rs` | follows rows and columns from one stateful operator to the next |
-//! | `fit.rs` | holds one operator against one stored operator |
+//! | `lineage.rs` | traces rows and columns from one stateful operator to the next |
+//! | `fit.rs` | compares one operator with one stored operator |
 //! | `matching.rs` | decides for all operators, from the sources on |
 //! | `sinks.rs` | decides for the sinks |
 //! | `outcome.rs` | turns the decisions into the mapping and the report |
@@ -19,15 +18,14 @@ mod column_type;
 mod description;
 mod fit;
 mod history;
-mod lineage;
+pub(crate) mod lineage;
 mod mapping;
 mod matching;
 mod outcome;
 mod report;
 mod returning;
-mod shape;
 mod sinks;
-mod table;
+pub(crate) mod table;
 
 pub use column_type::{ColumnType, UnknownColumnType};
 pub use description::{

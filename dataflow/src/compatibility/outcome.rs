@@ -1,4 +1,4 @@
-//! Turns the decisions of a comparison into the mapping for workers and the report for people.
+//! Converts the decisions of a comparison into the state mapping for workers and the report for users.
 
 use super::matching::{Comparison, Matcher, OperatorDecision, StartState};
 use super::{OperatorDescription, OperatorMapping, PartsMapping, StateEntry, StateOutcome};
@@ -28,8 +28,8 @@ pub(super) fn comparison(matcher: &Matcher<'_>, is_drained: bool) -> Comparison 
     comparison.report.entries.extend(dropped);
     let has_no_lineage = |operator: &OperatorDescription| operator.has_state() && operator.details.is_none();
     if !comparison.is_identical && !is_drained && matcher.stored.operators.iter().any(has_no_lineage) {
-        let warning = "the checkpoint does not say where its columns come from, so state is matched by operator uid, which every \
-                       edit before an operator changes; restore it with its own script first, then update the job";
+        let warning = "the checkpoint has no column lineage, so state is matched by operator uid, which changes with every \
+             upstream edit; restore it with its own script first, then update the job";
         comparison.report.warnings.push(warning.to_owned());
     }
     comparison
@@ -40,7 +40,7 @@ fn mapping(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> 
     let is_sink = matches!(spec, OperatorSpec::Sink(_));
     let Some(stored) = decision
         .stored
-        .filter(|_| is_sink || decision.verdict == StartState::Kept)
+        .filter(|_| is_sink || decision.start == StartState::Kept)
     else {
         return OperatorMapping::default();
     };
@@ -82,11 +82,11 @@ fn mapping(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> 
 /// An operator of the plan, then its aggregates and its added columns.
 fn entries(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> Vec<StateEntry> {
     let operator = matcher.plan.nodes[index].operator;
-    let is_kept = decision.verdict == StartState::Kept;
+    let is_kept = decision.start == StartState::Kept;
     let whole = StateEntry {
         operator: operator.name.clone(),
         lines: operator.lines.clone(),
-        outcome: match decision.verdict {
+        outcome: match decision.start {
             StartState::Kept => StateOutcome::Kept,
             StartState::Filled => StateOutcome::Filled,
             StartState::Empty => StateOutcome::StartsEmpty,
@@ -146,7 +146,7 @@ fn dropped(matcher: &Matcher<'_>) -> Vec<StateEntry> {
             .filter(|decision| decision.stored == Some(index));
         let keepers: Vec<&OperatorDecision> = successors
             .clone()
-            .filter(|decision| decision.verdict == StartState::Kept)
+            .filter(|decision| decision.start == StartState::Kept)
             .collect();
         let inputs = operator.details.iter().flat_map(|details| &details.inputs);
         let mut paths = inputs.flat_map(|input| &input.paths).peekable();
@@ -191,7 +191,7 @@ fn dropped_parts(
                 entries.push(StateEntry {
                     part: Some(part.label.clone()),
                     is_loss: is_replaced,
-                    note: is_replaced.then(|| "what replaces it starts empty".to_owned()),
+                    note: is_replaced.then(|| "its replacement starts empty".to_owned()),
                     ..whole.clone()
                 });
             }

@@ -1,9 +1,9 @@
-//! What an update or a restore does to a job's state, for people.
+//! The report that shows users what an update or a restore does to a job's state.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The outcome for each operator's state, with warnings and the reasons for a rejection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StateReport {

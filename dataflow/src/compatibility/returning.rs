@@ -1,5 +1,5 @@
-//! The way back from an update that fails. Its script may have filled upsert tables with other values, which no checkpoint
-//! undoes, so the former script fills them again.
+//! The rollback of a failed update. The new script may have written other values to upsert tables, which no checkpoint
+//! undoes, so the former script backfills them.
 
 use super::matching::{Matcher, OperatorDecision, StartState};
 use super::{JobDescription, OperatorMapping, StateMapping, outcome};
@@ -24,7 +24,7 @@ pub fn on_return(former: &JobGraph, failed: &JobGraph) -> Option<StateMapping> {
         let operator = matcher.plan.nodes[*index].operator;
         let (is_sink, is_filled) = (
             matches!(operator.spec, OperatorSpec::Sink(_)),
-            decision.verdict == StartState::Filled,
+            decision.start == StartState::Filled,
         );
         let is_harmless = match &operator.spec {
             OperatorSpec::Sink(table) => super::table::takes_upserts(table),
@@ -43,8 +43,8 @@ pub fn on_return(former: &JobGraph, failed: &JobGraph) -> Option<StateMapping> {
     Some(mapping)
 }
 
-/// Whether an operator that starts empty comes to the state that it had.
+/// Whether an operator that starts empty rebuilds its former state.
 fn gets_all_rows(matcher: &Matcher<'_>, decision: &OperatorDecision) -> bool {
     let mut routes = decision.traced.routes.iter().flatten();
-    routes.all(|route| matcher.can_fill(route) || matcher.verdict_of(route) == StartState::Filled)
+    routes.all(|route| matcher.can_fill(route) || matcher.start_of(route) == StartState::Filled)
 }

@@ -1,4 +1,5 @@
-//! Decides for sinks. A sink has no state, but its table has the rows that were written: later changes must fit them.
+//! Decides whether each sink is compatible. A sink has no state, but later changes must match the rows that its table already
+//! has.
 
 use super::fit::pair;
 use super::lineage::{InputRoute, TracedOperator};
@@ -44,7 +45,7 @@ impl Matcher<'_> {
             Some(_) => {}
         }
         OperatorDecision {
-            verdict: match (effects.is_filled, stored) {
+            start: match (effects.is_filled, stored) {
                 (true, _) => StartState::Filled,
                 (false, Some(_)) => StartState::Kept,
                 (false, None) => StartState::Empty,
@@ -62,9 +63,9 @@ impl Matcher<'_> {
         if self.can_fill(route) {
             effects.fills.push((route.path.from, route.branch));
             effects.is_filled = true;
-        } else if self.verdict_of(route) == StartState::Filled {
+        } else if self.start_of(route) == StartState::Filled {
             effects.is_filled = true;
-        } else if self.verdict_of(route) == StartState::Kept {
+        } else if self.start_of(route) == StartState::Kept {
             effects.note = Some(if route.path.changes {
                 ONLY_CHANGES
             } else {
@@ -93,7 +94,7 @@ impl Matcher<'_> {
         for (route, path) in &pairing.routes {
             // The rows of a new route may be those that one which has ended wrote.
             let may_repeat = !takes_upserts && (path.is_some() || !pairing.ended.is_empty());
-            let is_replayed = self.verdict_of(route) == StartState::Filled;
+            let is_replayed = self.start_of(route) == StartState::Filled;
             lose.extend((is_replayed && may_repeat).then_some(REPEATED_ROWS));
             effects.is_filled |= is_replayed;
             let Some(path) = path else {
@@ -121,7 +122,7 @@ impl Matcher<'_> {
                 continue;
             }
             lose.extend((!has_same_rows).then_some(STALE_ROWS));
-            // An aggregate that starts empty has nothing to say of a group that does not change.
+            // An aggregate that starts empty emits nothing for a group that does not change.
             let has_news = changed
                 .iter()
                 .any(|column| !route.parts[*column].is_added || is_replaced(column));

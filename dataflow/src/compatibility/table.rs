@@ -1,4 +1,4 @@
-//! Which tables are the same: those that name the same data, whatever they are called and however it is reached.
+//! Table identity: two tables are the same if they name the same data, whatever their names and connection options.
 
 use super::StatePart;
 use super::lineage::digest;
@@ -8,7 +8,7 @@ use holdfast_common::secrets::is_secret;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// See the module. It has digests in place of options.
+/// Identifies the data of a table. It stores digests instead of option values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TableIdentity {
@@ -21,7 +21,7 @@ pub struct TableIdentity {
 }
 
 impl TableIdentity {
-    pub(super) fn of(table: &TableSpec) -> Self {
+    pub(crate) fn of(table: &TableSpec) -> Self {
         let url = table
             .descriptor
             .database_option
@@ -82,7 +82,7 @@ fn plain_path(path: &str) -> String {
 }
 
 /// The connector of a source, with the options that its positions depend on.
-pub(super) fn source_form(table: &TableSpec) -> String {
+pub(crate) fn source_form(table: &TableSpec) -> String {
     let is_split_option = |key: &str| {
         table
             .descriptor

@@ -1,8 +1,9 @@
 //! Filter and projection. A row keeps its kind.
 
 use super::{ExplainContext, OperatorProperties};
+use crate::compatibility::lineage::{TracedStream, evaluate, project};
 use crate::expr::ExprRef;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use std::fmt::Write;
 
 /// Filter and projection.
@@ -64,5 +65,20 @@ impl OperatorProperties for CalcSpec {
 
     fn explain(&self, context: &ExplainContext<'_>) -> String {
         format!("Calc {}", self.clauses(context))
+    }
+
+    fn trace_rows(&self, stream: &mut TracedStream, _output: &Schema) {
+        let input = std::mem::take(&mut stream.columns);
+        stream
+            .conditions
+            .extend(self.filter.iter().map(|filter| evaluate(filter, &input).id));
+        stream.columns = project(self, input);
+    }
+
+    fn expressions(&self) -> Vec<&ExprRef> {
+        self.filter
+            .iter()
+            .chain(self.projection.iter().flatten())
+            .collect()
     }
 }

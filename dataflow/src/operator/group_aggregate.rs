@@ -2,9 +2,10 @@
 //! deleted with its last row.
 
 use super::{
-    AggregateSpec, ExplainContext, OperatorProperties, aggregate, length, list, name, names, numbers, ttl,
-    when,
+    AggregateSpec, ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, aggregate,
+    length, list, name, names, numbers, ttl, when,
 };
+use crate::compatibility::lineage::ValueLineage;
 use arrow::datatypes::SchemaRef;
 
 /// Aggregation per key. The output has the keys, then the aggregates.
@@ -14,7 +15,7 @@ pub struct GroupAggregateSpec {
     pub keys: Vec<usize>,
     /// The aggregates; none for `DISTINCT`.
     pub aggregates: Vec<AggregateSpec>,
-    /// Whether the input takes rows back: then MIN and its like keep all values.
+    /// Whether the input has retractions: then MIN and its like keep all values.
     pub retracts: bool,
     /// Without it every row makes a change of its own.
     pub mini_batch: Option<MiniBatch>,
@@ -73,15 +74,28 @@ impl OperatorProperties for GroupAggregateSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         let (state, about) = aggregate::state_signature(inputs, &self.keys, &self.aggregates);
-        Some((
-            format!("groups {state}{}", when(self.retracts, " retracts")),
-            about,
-        ))
+        let state = format!("groups {state}{}", when(self.retracts, " retracts"));
+        Some(StateSignature { state, about })
     }
 
     fn changes(&self, input_changes: bool) -> bool {
         input_changes || !self.aggregates.is_empty()
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape {
+            parameters: String::new(),
+            inputs: vec![InputShape::keyed(&self.keys, self.ttl_ms)],
+            aggregates: Some(&self.aggregates),
+        })
+    }
+
+    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
+        (0..self.keys.len())
+            .map(ValueLineage::key)
+            .chain(stored)
+            .collect()
     }
 }

@@ -1,7 +1,10 @@
-//! Joins of two inputs: regular ones, which keep their rows and correct their results, and those bounded in time, which forget
-//! their rows and emit each result once.
+//! Joins of two inputs. Regular joins keep their rows and retract results; interval and window joins expire their rows and
+//! are append-only.
 
-use super::{ExplainContext, OperatorProperties, all, length, list, names, numbers, ttl, types};
+use super::{
+    ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, length, list, names,
+    numbers, ttl, types,
+};
 use crate::expr::ExprRef;
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
@@ -32,9 +35,10 @@ pub struct JoinSide {
     /// `table.exec.state.ttl`: a regular join forgets a row this long after it came.
     pub ttl_ms: Option<i64>,
     /// Whether rows with a NULL key may be kept, although they have no pairs, so that their retractions can be checked. The
-    /// side then retracts rows, and its job has done so from its start. It is no part of the plan's identity.
+    /// side then retracts rows, and its job has done so from its start. It is not part of the plan's identity.
     pub checks_null_keys: bool,
-    /// Set if the join feeds only an upsert sink whose key is a unique key of this side. It is no part of the plan's identity.
+    /// Set if the join feeds only an upsert sink whose key is a unique key of this side. It is not part of the plan's
+    /// identity.
     pub forwards_deletes: Option<ForwardedDeletes>,
 }
 
@@ -82,7 +86,7 @@ impl JoinKind {
 /// What bounds a join in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinTime {
-    /// Rows pair up if the left time minus the right time lies within bounds. The join holds the watermark back by as long as
+    /// Rows pair up if the left time minus the right time is within bounds. The join holds the watermark back by as long as
     /// it keeps a row, so both times remain time attributes.
     Interval {
         /// The event time of each side; `None` for processing time.
@@ -121,6 +125,34 @@ impl JoinSpec {
     fn condition_text(&self) -> String {
         let condition = self.condition.as_ref();
         condition.map_or_else(String::new, |c| format!(" where({})", c.describe()))
+    }
+
+    fn state_parameters(&self) -> String {
+        let time = match self.time {
+            None => String::new(),
+            Some(JoinTime::Interval {
+                lower_ms, upper_ms, ..
+            }) => format!("{lower_ms} to {upper_ms}"),
+            Some(JoinTime::Window { zone, .. }) => zone.to_string(),
+        };
+        format!(
+            "{} [{}] {time}",
+            self.kind.name(),
+            list(&self.nulls_equal, bool::to_string)
+        )
+    }
+
+    fn input_shape(&self, side: usize) -> InputShape<'_> {
+        let times = match self.time {
+            Some(JoinTime::Interval { columns, .. }) => columns,
+            Some(JoinTime::Window { ends, .. }) => Some(ends),
+            None => None,
+        };
+        InputShape {
+            keys: &self.sides[side].keys,
+            ordered_by: times.iter().map(|times| times[side]).collect(),
+            ttl_ms: self.sides[side].ttl_ms,
+        }
     }
 }
 
@@ -184,7 +216,7 @@ impl OperatorProperties for JoinSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         let sides = |columns: fn(&[SchemaRef], &[usize]) -> String| {
             list(&[0, 1], |side| {
                 let input = inputs.get(*side..).unwrap_or_default();
@@ -201,10 +233,25 @@ impl OperatorProperties for JoinSpec {
             self.kind.name(),
             sides(types)
         );
-        Some((state, sides(names)))
+        Some(StateSignature {
+            state,
+            about: sides(names),
+        })
     }
 
     fn changes(&self, input_changes: bool) -> bool {
         self.time.is_none() && (input_changes || !matches!(self.kind, JoinKind::Inner | JoinKind::Semi))
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape {
+            parameters: self.state_parameters(),
+            inputs: vec![self.input_shape(0), self.input_shape(1)],
+            aggregates: None,
+        })
+    }
+
+    fn expressions(&self) -> Vec<&ExprRef> {
+        self.condition.iter().collect()
     }
 }

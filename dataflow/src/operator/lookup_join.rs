@@ -1,8 +1,11 @@
 //! `JOIN … FOR SYSTEM_TIME AS OF` processing time: each row asks a table as it is now. A row keeps its kind.
 
 use super::{ExplainContext, OperatorProperties, names, numbers};
+use crate::compatibility::lineage::{TracedStream, ValueLineage, derive, digest, evaluate};
+use crate::compatibility::table::TableIdentity;
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
+use arrow::datatypes::Schema;
 
 /// A lookup join. The output has the input's columns, then the table's physical ones.
 #[derive(Debug, Clone)]
@@ -52,5 +55,24 @@ impl OperatorProperties for LookupJoinSpec {
             &names(context.inputs, &self.keys),
             &table_keys,
         )
+    }
+
+    fn trace_rows(&self, stream: &mut TracedStream, _output: &Schema) {
+        let name = |index: &usize| self.table.schema.field(*index).name().as_str();
+        let identity = TableIdentity::of(&self.table);
+        let locations = identity.locations.iter().map(String::as_str);
+        let lookup_id = digest(locations.chain(self.table_keys.iter().map(name)));
+        let keys: Vec<ValueLineage> = self.keys.iter().map(|index| stream.column(*index)).collect();
+        let found = [derive(&format!("LOOKUP {lookup_id} {}", self.outer), &keys)];
+        let fields = self.table.schema.fields().iter();
+        stream
+            .columns
+            .extend(fields.map(|field| derive(field.name(), &found)));
+        stream.conditions.push(found[0].id.clone());
+        let condition = self
+            .condition
+            .iter()
+            .map(|condition| evaluate(condition, &stream.columns).id);
+        stream.conditions.extend(condition);
     }
 }

@@ -1,4 +1,4 @@
-//! What a plan says of each operator, one file each: its specification, and the [`OperatorProperties`] that follow from it.
+//! The specification of each operator, one file each, and the [`OperatorProperties`] that follow from it.
 
 mod aggregate;
 mod calc;
@@ -9,6 +9,7 @@ mod rank;
 mod session_assign;
 mod sink;
 mod source;
+mod state;
 mod unnest;
 mod upsert;
 mod window;
@@ -23,20 +24,41 @@ pub use lookup_join::LookupJoinSpec;
 pub use rank::{RankEmit, RankSpec, SortKey};
 pub use session_assign::SessionAssignSpec;
 pub use source::{SourceSpec, WatermarkSpec};
+pub use state::{InputShape, StateShape, StateSignature};
 pub use unnest::UnnestSpec;
 pub use upsert::{MaterializeSpec, NormalizeSpec, RecallSpec};
 pub use window::WindowKind;
-pub(crate) use window::text as window_text;
 pub use window_aggregate::{WindowAggregateSpec, WindowOutput};
 pub use window_assign::WindowAssignSpec;
 
+use crate::compatibility::lineage::{TracedStream, ValueLineage};
+use crate::expr::ExprRef;
 use crate::graph::TableSpec;
 use crate::identity::type_text;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 
-/// What an operator does.
-#[derive(Debug, Clone)]
-pub enum OperatorSpec {
+/// Declares [`OperatorSpec`] with one variant for each line, and its dispatch to [`OperatorProperties`].
+macro_rules! operator_specs {
+    ($($(#[$doc:meta])* $variant:ident($spec:ty),)*) => {
+        /// What an operator does.
+        #[derive(Debug, Clone)]
+        pub enum OperatorSpec {
+            $($(#[$doc])* $variant($spec),)*
+        }
+
+        impl OperatorSpec {
+            /// What the planner, checkpoints and `EXPLAIN` need to know about the operator.
+            #[must_use]
+            pub fn properties(&self) -> &dyn OperatorProperties {
+                match self {
+                    $(Self::$variant(spec) => spec,)*
+                }
+            }
+        }
+    };
+}
+
+operator_specs! {
     /// Reads a table.
     Source(SourceSpec),
     /// Filters, then projects.
@@ -57,38 +79,17 @@ pub enum OperatorSpec {
     Rank(RankSpec),
     /// Makes a row of each element of an array or map.
     Unnest(UnnestSpec),
-    /// Turns a source's upserts into changes that name the row before.
+    /// Converts an upsert source to a retract changelog (Flink's ChangelogNormalize).
     Normalize(NormalizeSpec),
-    /// Turns changes into upserts by a sink's key.
+    /// Converts a changelog to upserts by a sink's key (Flink's SinkMaterializer).
     Materialize(MaterializeSpec),
-    /// Gives a row that is taken back the values with which it came.
+    /// Gives a retraction the non-deterministic values that its row was emitted with.
     Recall(RecallSpec),
     /// Writes a table.
     Sink(TableSpec),
 }
 
 impl OperatorSpec {
-    /// What planner, checkpoints and people need to know of it.
-    #[must_use]
-    pub fn properties(&self) -> &dyn OperatorProperties {
-        match self {
-            Self::Source(spec) => spec,
-            Self::Calc(spec) => spec,
-            Self::WindowAssign(spec) => spec,
-            Self::SessionAssign(spec) => spec,
-            Self::WindowAggregate(spec) => spec,
-            Self::GroupAggregate(spec) => spec,
-            Self::Join(spec) => spec,
-            Self::LookupJoin(spec) => spec,
-            Self::Rank(spec) => spec,
-            Self::Unnest(spec) => spec,
-            Self::Normalize(spec) => spec,
-            Self::Materialize(spec) => spec,
-            Self::Recall(spec) => spec,
-            Self::Sink(spec) => spec,
-        }
-    }
-
     /// Whether a restored job cannot go on without what the operator kept. A sink's output is committed before.
     #[must_use]
     pub fn is_stateful(&self) -> bool {
@@ -101,23 +102,44 @@ pub trait OperatorProperties {
     /// The beginning of its uid, like `window-aggregate`. Never changes.
     fn kind(&self) -> &'static str;
 
-    /// What people see, like `Source: flights`.
+    /// The display name, like `Source: flights`.
     fn name(&self) -> String;
 
-    /// All that it does; its uid is a digest of this. The text never changes: a property that an operator gets later adds
-    /// nothing where it has the value that stands for how operators were before.
+    /// A canonical text of the whole specification; its uid is a digest of this. The text never changes: a property that an
+    /// operator gets later adds nothing where it has the value that reproduces the earlier behaviour.
     fn text(&self) -> String;
 
     /// Its line in `EXPLAIN`.
     fn explain(&self, context: &ExplainContext<'_>) -> String;
 
-    /// [`crate::identity::OperatorIdentity::state`] and `about`, unless it keeps nothing. Stored with checkpoints: what changes here
-    /// is only found again by uid.
-    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+    /// Identifies its state; `None` if it is stateless. Checkpoints store it, so state whose signature has changed is found
+    /// only by uid.
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
         None
     }
 
-    /// Whether it takes rows back, given whether any of its inputs does.
+    /// What it stores, so that an update can decide whether the state is kept. `Some` exactly if it has a signature.
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        None
+    }
+
+    /// For an operator with state: the lineage of its output columns, given that of the columns or aggregates that it
+    /// stores. Surplus columns are ignored.
+    fn trace_output(&self, mut stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
+        // A rank appends its row number, and a session its three window columns.
+        stored.extend((0..3).map(|index| ValueLineage::own(format!("added {index}"))));
+        stored
+    }
+
+    /// For a stateless operator: changes the lineage of its input into that of its `output`.
+    fn trace_rows(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    /// The expressions that it evaluates, so that a replay can find the non-deterministic ones.
+    fn expressions(&self) -> Vec<&ExprRef> {
+        Vec::new()
+    }
+
+    /// Whether it emits retractions, given whether any of its inputs does.
     fn changes(&self, input_changes: bool) -> bool {
         input_changes
     }

@@ -1,10 +1,14 @@
 //! `ROW_NUMBER()` with a bound: top-N, the first or last row of each key, the same per window, and `ORDER BY … LIMIT`.
 
-use super::{ExplainContext, OperatorProperties, all, list, name, names, numbers, ttl, type_of, types, when};
+use super::{
+    ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, list, name, names,
+    numbers, ttl, type_of, types, when,
+};
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
-/// The rows of each key whose places lie between two bounds. The output has the input's columns, then perhaps the place.
+/// Top-N and deduplication: the rows of each key whose rank is within two bounds. The output has the input's columns, then
+/// optionally the row number.
 #[derive(Debug, Clone)]
 pub struct RankSpec {
     /// `PARTITION BY`. The in-edge is hashed by them; with none, the vertex has parallelism 1.
@@ -13,13 +17,13 @@ pub struct RankSpec {
     pub order: Vec<SortKey>,
     /// Of rows that are equal in the order, the later one comes first: for the last row by a time attribute.
     pub newest_first: bool,
-    /// The first place that is emitted, counted from 1.
+    /// The first rank that is emitted, counted from 1.
     pub first: u64,
-    /// The last place that is emitted.
+    /// The last rank that is emitted.
     pub last: u64,
-    /// Whether the place is emitted too, as a BIGINT.
+    /// Whether the row number is emitted too, as a BIGINT.
     pub numbered: bool,
-    /// Whether the input takes rows back: then all rows are kept.
+    /// Whether the input has retractions: then all rows are kept.
     pub retracts: bool,
     /// When rows come out.
     pub emit: RankEmit,
@@ -79,6 +83,33 @@ impl RankSpec {
             self.first, self.last
         )
     }
+
+    fn state_parameters(&self) -> String {
+        let order = list(&self.order, |key| {
+            format!("{} {}", key.descending, key.nulls_first)
+        });
+        let emit = match self.emit {
+            RankEmit::Changes => "changes".to_owned(),
+            RankEmit::AtWindowEnd { zone, .. } => format!("at window end in {zone}"),
+            RankEmit::FirstInTime { .. } => "once".to_owned(),
+        };
+        format!(
+            "[{order}] {} {} to {} {emit}",
+            self.newest_first, self.first, self.last
+        )
+    }
+
+    fn input_shape(&self) -> InputShape<'_> {
+        let time = match self.emit {
+            RankEmit::Changes => None,
+            RankEmit::AtWindowEnd { column, .. } | RankEmit::FirstInTime { column } => Some(column),
+        };
+        InputShape {
+            keys: &self.keys,
+            ordered_by: self.order.iter().map(|key| key.column).chain(time).collect(),
+            ttl_ms: self.ttl_ms,
+        }
+    }
 }
 
 impl OperatorProperties for RankSpec {
@@ -116,7 +147,7 @@ impl OperatorProperties for RankSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         let state = format!(
             "ranks of [{}] by [{}] {}{}",
             types(inputs, &all(inputs)),
@@ -124,18 +155,22 @@ impl OperatorProperties for RankSpec {
             self.sorted(|column| type_of(inputs, column)),
             when(self.retracts, " retracts")
         );
-        Some((
+        Some(StateSignature {
             state,
-            format!(
+            about: format!(
                 "of [{}] by [{}]",
                 names(inputs, &all(inputs)),
                 names(inputs, &self.keys)
             ),
-        ))
+        })
     }
 
     fn changes(&self, input_changes: bool) -> bool {
         let only_appends = self.order.is_empty() && !self.newest_first;
         self.emit == RankEmit::Changes && (input_changes || !only_appends)
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape::of_rows(self.state_parameters(), self.input_shape()))
     }
 }

@@ -1,6 +1,9 @@
-//! The window table function `SESSION` by itself. It keeps each row until its session has ended.
+//! The window table function `SESSION` without an aggregation. It keeps each row until its session has ended.
 
-use super::{ExplainContext, OperatorProperties, WindowKind, all, name, names, numbers, types, window};
+use super::{
+    ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, WindowKind, all, name, names,
+    numbers, types, window,
+};
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
@@ -60,20 +63,28 @@ impl OperatorProperties for SessionAssignSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         let (keys, all) = (&self.keys, all(inputs));
-        Some((
-            format!(
+        Some(StateSignature {
+            state: format!(
                 "rows in {} by [{}] of [{}]",
                 self.sessions_text(),
                 types(inputs, keys),
                 types(inputs, &all)
             ),
-            format!("by [{}] of [{}]", names(inputs, keys), names(inputs, &all)),
-        ))
+            about: format!("by [{}] of [{}]", names(inputs, keys), names(inputs, &all)),
+        })
     }
 
     fn changes(&self, _input_changes: bool) -> bool {
         false
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        let kind = WindowKind::Session { gap_ms: self.gap_ms };
+        Some(StateShape::of_rows(
+            window::state_parameters(kind, self.zone, self.processing_time),
+            InputShape::windowed(&self.keys, self.time_column, self.processing_time),
+        ))
     }
 }

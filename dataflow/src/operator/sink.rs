@@ -1,6 +1,6 @@
-//! Writing a table.
+//! The properties of a sink operator.
 
-use super::{ExplainContext, OperatorProperties};
+use super::{ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature};
 use crate::graph::TableSpec;
 use arrow::datatypes::SchemaRef;
 
@@ -29,7 +29,17 @@ impl OperatorProperties for TableSpec {
         format!("Sink {}", context.table(self, ""))
     }
 
-    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
-        Some((format!("sink {}", self.name), String::new()))
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
+        Some(StateSignature {
+            state: format!("sink {}", self.name),
+            about: String::new(),
+        })
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape::of_rows(
+            self.connector.clone(),
+            InputShape::keyed(&self.primary_key, None),
+        ))
     }
 }

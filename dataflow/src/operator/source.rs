@@ -1,6 +1,8 @@
-//! Reading a table: its physical columns, the computed ones, and the watermark.
+//! The specification of a source: its physical columns, its computed columns, and its watermark.
 
-use super::{CalcSpec, ExplainContext, OperatorProperties, name};
+use super::{CalcSpec, ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, name};
+use crate::compatibility::lineage::{ValueLineage, project};
+use crate::compatibility::table::source_form;
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
 use arrow::datatypes::SchemaRef;
@@ -29,9 +31,9 @@ pub struct SourceSpec {
 pub struct WatermarkSpec {
     /// The event-time column, an index into the table's columns; a timestamp of any unit.
     pub column: usize,
-    /// Value of the watermark if the row were the last: a timestamp, over the table's columns. A split's watermark is
-    /// the maximum over its rows, minus one millisecond as in Flink's bounded-out-of-orderness strategy is NOT
-    /// subtracted: SQL's expression already says what has passed.
+    /// The watermark that a row yields: a timestamp over the table's columns. A split's watermark is the maximum over its
+    /// rows. Unlike Flink's bounded-out-of-orderness strategy, it does not subtract a millisecond: the SQL expression is the
+    /// watermark.
     pub expression: ExprRef,
 }
 
@@ -73,11 +75,37 @@ impl OperatorProperties for SourceSpec {
         text
     }
 
-    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
-        Some((format!("source {}", self.table.name), String::new()))
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
+        Some(StateSignature {
+            state: format!("source {}", self.table.name),
+            about: String::new(),
+        })
     }
 
     fn changes(&self, _input_changes: bool) -> bool {
         self.changes
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape::of_rows(
+            source_form(&self.table),
+            InputShape::default(),
+        ))
+    }
+
+    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
+        match &self.computed {
+            Some(computed) => project(computed, stored),
+            None => stored,
+        }
+    }
+
+    fn expressions(&self) -> Vec<&ExprRef> {
+        let watermark = self.watermark.iter().map(|watermark| &watermark.expression);
+        self.computed
+            .iter()
+            .flat_map(CalcSpec::expressions)
+            .chain(watermark)
+            .collect()
     }
 }

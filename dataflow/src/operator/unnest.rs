@@ -1,15 +1,17 @@
 //! `UNNEST`: a row for each element of an array or entry of a map. It has the kind of the row that it comes from.
 
 use super::{ExplainContext, OperatorProperties, name, numbers, when};
+use crate::compatibility::lineage::{TracedStream, derive};
+use arrow::datatypes::Schema;
 
-/// The output has the kept columns, then those of the element, then perhaps its place.
+/// The output has the kept columns, then those of the element, then optionally its ordinality.
 #[derive(Debug, Clone)]
 pub struct UnnestSpec {
     /// The input's ARRAY or MAP. An element that is a ROW gives a column for each field, a map's entry gives key and value.
     pub column: usize,
-    /// The input's columns that stand beside each element.
+    /// The input's columns that are repeated for each element.
     pub kept: Vec<usize>,
-    /// `WITH ORDINALITY`: the element's place, an INT counted from 1.
+    /// `WITH ORDINALITY`: the element's position, an INT counted from 1.
     pub ordinality: bool,
     /// `LEFT JOIN`: a row without elements stays, with NULLs.
     pub outer: bool,
@@ -44,5 +46,11 @@ impl OperatorProperties for UnnestSpec {
 
     fn explain(&self, context: &ExplainContext<'_>) -> String {
         self.line(&name(context.inputs, self.column))
+    }
+
+    fn trace_rows(&self, stream: &mut TracedStream, output: &Schema) {
+        let elements = derive(&format!("UNNEST {}", self.outer), &[stream.column(self.column)]);
+        stream.columns = self.kept.iter().map(|index| stream.column(*index)).collect();
+        stream.append_derived(elements, output);
     }
 }

@@ -1,7 +1,10 @@
-//! The two ends of a changing stream: from a source's upserts to changes, and from changes to a sink's upserts. Both emit the
-//! columns that they take, and their in-edges are hashed by their keys.
+//! Operators that convert between upserts and retract changelogs. All emit their input's columns, and their input edges are
+//! hashed by their keys.
 
-use super::{ExplainContext, OperatorProperties, all, names, numbers, ttl, types};
+use super::{
+    ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, names, numbers, ttl,
+    types,
+};
 use arrow::datatypes::SchemaRef;
 
 /// Keeps the last row of each key, so that an update or a deletion can name it.
@@ -13,7 +16,7 @@ pub struct NormalizeSpec {
     pub ttl_ms: Option<i64>,
 }
 
-/// Keeps all rows of each key that were not taken back, and emits the newest as `+I` or `+U`, or `-D` when none is left.
+/// Keeps all rows of each key that were not retracted, and emits the newest as `+I` or `+U`, or `-D` when none is left.
 ///
 /// An upsert sink needs this operator unless each of its keys has one row at a time, whose changes come in their order.
 #[derive(Debug, Clone)]
@@ -24,12 +27,12 @@ pub struct MaterializeSpec {
     pub ttl_ms: Option<i64>,
 }
 
-/// Keeps the rows of each key, and emits the newest in the place of one that is taken back.
+/// Keeps the rows of each key, and replaces a retraction's values with those of the newest.
 ///
-/// It stands behind values such as `NOW()`, which are others by then: nobody would find the row that is meant.
+/// It follows non-deterministic values such as `NOW()`. Computed again for a retraction, they would match no row downstream.
 #[derive(Debug, Clone)]
 pub struct RecallSpec {
-    /// Columns that tell rows apart without those values; with none, the vertex has parallelism 1.
+    /// Columns that identify a row without those values; with none, the vertex has parallelism 1.
     pub keys: Vec<usize>,
     /// `table.exec.state.ttl`.
     pub ttl_ms: Option<i64>,
@@ -56,8 +59,15 @@ impl OperatorProperties for RecallSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         Some(state_signature("drawn rows", inputs, &self.keys))
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape::of_rows(
+            String::new(),
+            InputShape::keyed(&self.keys, self.ttl_ms),
+        ))
     }
 }
 
@@ -86,8 +96,15 @@ impl OperatorProperties for NormalizeSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         Some(state_signature("last rows", inputs, &self.keys))
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape::of_rows(
+            String::new(),
+            InputShape::keyed(&self.keys, self.ttl_ms),
+        ))
     }
 }
 
@@ -116,19 +133,26 @@ impl OperatorProperties for MaterializeSpec {
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         Some(state_signature("all rows", inputs, &self.keys))
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape::of_rows(
+            String::new(),
+            InputShape::keyed(&self.keys, self.ttl_ms),
+        ))
     }
 }
 
-fn state_signature(what: &str, inputs: &[SchemaRef], keys: &[usize]) -> (String, String) {
+fn state_signature(what: &str, inputs: &[SchemaRef], keys: &[usize]) -> StateSignature {
     let columns = all(inputs);
-    (
-        format!(
+    StateSignature {
+        state: format!(
             "{what} of [{}] by [{}]",
             types(inputs, &columns),
             types(inputs, keys)
         ),
-        format!("of [{}] by [{}]", names(inputs, &columns), names(inputs, keys)),
-    )
+        about: format!("of [{}] by [{}]", names(inputs, &columns), names(inputs, keys)),
+    }
 }

@@ -1,4 +1,4 @@
-//! The kinds of windows, for the operators that have some.
+//! The kinds of windows, which all window operators share.
 
 use super::{length, when};
 use crate::zone::Zone;
@@ -70,7 +70,7 @@ pub(super) fn clock(processing_time: bool) -> &'static str {
     when(processing_time, " processing time")
 }
 
-/// Windows over the column `time`, for people.
+/// Windows over the column `time`, for users.
 pub(super) fn explain(kind: WindowKind, zone: Zone, time: &str) -> String {
     let time = if zone.is_utc() {
         time.to_owned()
@@ -112,4 +112,10 @@ pub(super) fn explain(kind: WindowKind, zone: Zone, time: &str) -> String {
         }
         WindowKind::Session { gap_ms } => format!("SESSION({time}, gap {})", length(gap_ms)),
     }
+}
+
+/// [`super::StateShape::parameters`] of a window operator.
+pub(super) fn state_parameters(kind: WindowKind, zone: Zone, processing_time: bool) -> String {
+    let time = if processing_time { "processing" } else { "event" };
+    format!("{} in {time} time", text(kind, zone))
 }

@@ -1,9 +1,10 @@
 //! Aggregation per key and window. Each result is emitted once.
 
 use super::{
-    AggregateSpec, ExplainContext, OperatorProperties, WindowKind, aggregate, list, name, names, numbers,
-    when, window,
+    AggregateSpec, ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, WindowKind,
+    aggregate, list, name, names, numbers, when, window,
 };
+use crate::compatibility::lineage::ValueLineage;
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
@@ -18,7 +19,7 @@ pub struct WindowAggregateSpec {
     pub time_column: usize,
     /// Whether a row's time is the moment at which it reaches the operator, and the clock ends windows.
     pub processing_time: bool,
-    /// Whether the input takes rows back.
+    /// Whether the input has retractions.
     pub retracts: bool,
     /// Grouping columns of the input, without the window's own columns. The in-edge is hashed by the same columns; with
     /// none, the vertex has parallelism 1.
@@ -68,7 +69,7 @@ impl WindowAggregateSpec {
     }
 
     /// What sets it apart from an aggregation of inserts by event time.
-    fn manner(&self) -> String {
+    fn mode_text(&self) -> String {
         [
             window::clock(self.processing_time),
             when(self.retracts, " retracting"),
@@ -90,7 +91,7 @@ impl OperatorProperties for WindowAggregateSpec {
         format!(
             "WindowAggregate {}{} on {} keys [{}] [{}] output [{}]",
             window::text(self.kind, self.zone),
-            self.manner(),
+            self.mode_text(),
             self.time_column,
             numbers(&self.keys),
             list(&self.aggregates, AggregateSpec::text),
@@ -114,25 +115,48 @@ impl OperatorProperties for WindowAggregateSpec {
         format!(
             "WindowAggregate {}{} by({}) select({})",
             window::explain(self.kind, self.zone, &name(inputs, self.time_column)),
-            self.manner(),
+            self.mode_text(),
             names(inputs, &self.keys),
             outputs.join(", ")
         )
     }
 
-    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature> {
         let (state, about) = aggregate::state_signature(inputs, &self.keys, &self.aggregates);
-        Some((
-            format!(
+        Some(StateSignature {
+            state: format!(
                 "windows {}{} {state}",
                 window::text(self.kind, self.zone),
-                self.manner()
+                self.mode_text()
             ),
             about,
-        ))
+        })
     }
 
     fn changes(&self, _input_changes: bool) -> bool {
         false
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        Some(StateShape {
+            parameters: window::state_parameters(self.kind, self.zone, self.processing_time),
+            inputs: vec![InputShape::windowed(
+                &self.keys,
+                self.time_column,
+                self.processing_time,
+            )],
+            aggregates: Some(&self.aggregates),
+        })
+    }
+
+    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
+        let column = |output: &WindowOutput| match *output {
+            WindowOutput::Key(index) => ValueLineage::key(index),
+            WindowOutput::Start => ValueLineage::own("start".to_owned()),
+            WindowOutput::End => ValueLineage::own("end".to_owned()),
+            WindowOutput::Time => ValueLineage::own("time".to_owned()),
+            WindowOutput::Aggregate(index) => stored.get(index).cloned().unwrap_or_default(),
+        };
+        self.output.iter().map(column).collect()
     }
 }

@@ -1,7 +1,9 @@
-//! A window table function by itself.
+//! A window table function without an aggregation.
 
 use super::{ExplainContext, OperatorProperties, WindowKind, name, window};
+use crate::compatibility::lineage::{TracedStream, derive};
 use crate::zone::Zone;
+use arrow::datatypes::Schema;
 
 /// Window table function without aggregation.
 #[derive(Debug, Clone)]
@@ -34,5 +36,13 @@ impl OperatorProperties for WindowAssignSpec {
     fn explain(&self, context: &ExplainContext<'_>) -> String {
         let time = name(context.inputs, self.time_column);
         format!("WindowAssign {}", window::explain(self.kind, self.zone, &time))
+    }
+
+    fn trace_rows(&self, stream: &mut TracedStream, output: &Schema) {
+        let windows = derive(
+            &window::text(self.kind, self.zone),
+            &[stream.column(self.time_column)],
+        );
+        stream.append_derived(windows, output);
     }
 }

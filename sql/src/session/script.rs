@@ -10,8 +10,10 @@ use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use crate::parse::script::parse;
 use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
 use crate::settings::SessionSettings;
+use holdfast_common::config::{backends, canonical_name};
+
 use holdfast_common::config::Configuration;
-use holdfast_common::config::options::SAVEPOINT_DIR;
+use holdfast_common::config::options::{SAVEPOINT_DIR, STATE_BACKEND};
 use holdfast_common::limits::{SCRIPT_JOBS_MAX, SCRIPT_STEPS_BYTES_MAX};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
@@ -248,7 +250,12 @@ impl ScriptAnalyzer {
 
     fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<()> {
         if !self.settings.set(key, value, pos)? {
-            self.no_effect(format!("'{key}'"), pos);
+            let is_backend = canonical_name(key) == STATE_BACKEND.info.key;
+            let what = match backends::missing_rocksdb_notice(value).filter(|_| is_backend) {
+                Some(notice) => format!("'{key}' ({notice})"),
+                None => format!("'{key}'"),
+            };
+            self.no_effect(what, pos);
         }
         // Logs hold scripts whose only job counts on a SET after it. The script of one job among several ends with the job.
         if let Some(job) = &mut self.first_job {

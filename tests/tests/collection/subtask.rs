@@ -86,7 +86,7 @@ impl Subtask {
             }
         }
         self.table.end_batch().unwrap();
-        self.table.tidy().unwrap();
+        self.table.run_maintenance().unwrap();
     }
 
     pub fn capture(&mut self, checkpoint: CheckpointId) -> CapturedState {
@@ -102,7 +102,7 @@ impl Subtask {
             operators: vec![operator],
             watermark_ms: None,
             ended: false,
-            tally: RowCounts::default(),
+            row_counts: RowCounts::default(),
         }
     }
 
@@ -147,7 +147,7 @@ impl Subtask {
 
     /// Loads so many key groups, if it is loading.
     pub fn load(&mut self, groups: u32) {
-        (0..groups).for_each(|_| self.table.tidy().unwrap());
+        (0..groups).for_each(|_| self.table.run_maintenance().unwrap());
     }
 }
 

@@ -426,7 +426,11 @@ fn keys_that_are_rounded_are_reported_and_deleted(server: &mut Server) -> Result
         let mut sink = Sink::new(server, "coarse", &[1], RejectionPolicy::default())?;
         sink.apply(&[(Insert, 1, key), (Delete, 1, impossible)])?;
         assert_eq!(server.sql("SELECT id FROM coarse")?, "1", "{stored}");
-        assert!(sink.warnings().contains("truncates or normalises"), "{}", sink.warnings());
+        assert!(
+            sink.warnings().contains("truncates or normalises"),
+            "{}",
+            sink.warnings()
+        );
         sink.apply(&[(Delete, 1, key)])?;
         assert_eq!(server.sql("SELECT id FROM coarse")?, "", "{stored}");
     }

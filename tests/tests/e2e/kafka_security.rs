@@ -128,7 +128,11 @@ fn kafka_is_reached_by_every_kind_of_store_and_login() {
                 wrong(mutual("p12")),
                 "ca.p12 cannot be used: its password is wrong",
             ),
-            ("SASL_SSL", wrong(login("SCRAM-SHA-512")), "authentication with Kafka"),
+            (
+                "SASL_SSL",
+                wrong(login("SCRAM-SHA-512")),
+                "authentication with Kafka",
+            ),
             ("SASL_SSL", wrong(login("OAUTHBEARER")), "invalid_client"),
             ("PLAINTEXT", String::new(), "check that it uses PLAINTEXT"),
         ] {

@@ -165,7 +165,7 @@ fn a_worker_above_its_limit_warns_and_stops_no_job_with_little_state() {
             "{said}"
         );
         let logs = cluster.worker_logs()?.into_iter().map(std::fs::read_to_string);
-        ensure!(logs.collect::<Result<String, _>>()?.contains("memory runs short"));
+        ensure!(logs.collect::<Result<String, _>>()?.contains("memory is low"));
         ensure!(cluster.job(&job)?.restarts == 0);
         Ok(())
     });

@@ -163,7 +163,7 @@ fn giant_frame(cluster: &Cluster) -> Result<()> {
         header[4] = kind;
         stream.write_all(&header)?;
         let words = last_words(&mut stream).with_context(|| format!("kind {kind}, {length} bytes"))?;
-        let named = words.contains(&format!("{length} bytes are more than"));
+        let named = words.contains(&format!("{length} bytes exceeds the limit"));
         ensure!(
             named,
             "kind {kind}, {length} bytes: the limit is not named: {words:?}"

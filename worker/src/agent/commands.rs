@@ -1,4 +1,4 @@
-//! The leader's commands: what the agent does about each, after the ledger has found it not to be stale.
+//! Executes the leader's commands, once fencing has accepted them.
 
 use super::actor::{Agent, BackgroundResult, InFlightCommit};
 use super::commits::{CommitError, CommitWork, commit, recover_replaced};
@@ -11,7 +11,7 @@ use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::worker_message::Body as Said;
+use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{CacheCheckpoint, Commit, CommitDone, CommitFailed, Deploy};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -29,11 +29,11 @@ pub(super) enum CommandError {
     Injected(std::io::Error),
 }
 
-/// A command has come. An error at its crash point stands for a stream that broke before it was heard.
+/// Checks a received command. An error at its crash point simulates a stream that broke before the command arrived.
 ///
 /// # Errors
 /// Why the stream is of no use any more.
-pub(super) fn arrived(body: Option<Body>) -> Result<Box<Body>, CommandError> {
+pub(super) fn received(body: Option<Body>) -> Result<Box<Body>, CommandError> {
     let body = body.ok_or(CommandError::Empty)?;
     let passed = match &body {
         Body::Start(_) => inject::point(points::WORKER_RUNNING),
@@ -47,14 +47,14 @@ pub(super) fn arrived(body: Option<Body>) -> Result<Box<Body>, CommandError> {
 
 impl Agent {
     /// Carries out a command. `Some` if this worker is not wanted any more.
-    pub(super) fn obey(&mut self, body: Body) -> Option<String> {
+    pub(super) fn execute(&mut self, body: Body) -> Option<String> {
         let outcome = match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) => Ok(()),
             // It has ended the loop.
             Body::Released(_) => Ok(()),
             Body::Members(m) => {
                 let members = m.members.into_iter().map(|member| (member.id, member.rpc));
-                self.ledger.note_members(members.collect());
+                self.fencing.set_members(members.collect());
                 Ok(())
             }
             Body::Refused(refused) => return Some(refused.reason),
@@ -65,7 +65,7 @@ impl Agent {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("start", of, |agent, job, attempt| {
                     tracing::info!(%job, %attempt, "attempt starts");
-                    agent.ledger.started(job, attempt);
+                    agent.fencing.started(job, attempt);
                     agent.engine.start_attempt(job, attempt);
                 })
             }
@@ -78,8 +78,8 @@ impl Agent {
                         agent.triggered.extend(last.map(|last| ((job, attempt), last)));
                         return;
                     }
-                    agent.ledger.checkpoints_decided(job, attempt, checkpoint);
-                    agent.config.holds.set_held(job, m.pause_sources);
+                    agent.fencing.checkpoints_decided(job, attempt, checkpoint);
+                    agent.config.source_pauses.set_paused(job, m.pause_sources);
                     let writer = agent.uploads.writer(job, attempt);
                     writer.exclude(CheckpointId(m.rewrite_before), &m.missing_objects);
                     agent.engine.trigger(job, attempt, checkpoint, m.r#final);
@@ -87,14 +87,14 @@ impl Agent {
             }
             Body::Drain(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
-                self.with_current("drain", of, |agent, job, _| agent.config.holds.drain(job))
+                self.with_current("drain", of, |agent, job, _| agent.config.source_pauses.drain(job))
             }
             Body::AbortCheckpoint(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("abort", of, |agent, job, attempt| {
                     let checkpoint = CheckpointId(m.checkpoint);
                     agent
-                        .ledger
+                        .fencing
                         .checkpoints_decided(job, attempt, CheckpointId(m.checkpoint + 1));
                     agent.uploads.decided(job, attempt, checkpoint);
                     agent.engine.abort_checkpoint(job, attempt, checkpoint);
@@ -105,7 +105,7 @@ impl Agent {
                 self.with_current("settle", of, |agent, job, attempt| {
                     let checkpoint = CheckpointId(m.checkpoint);
                     agent
-                        .ledger
+                        .fencing
                         .checkpoints_decided(job, attempt, CheckpointId(m.checkpoint + 1));
                     agent.uploads.decided(job, attempt, checkpoint);
                     agent
@@ -118,7 +118,7 @@ impl Agent {
             Body::Cancel(m) => self.cancel(m.leader_epoch, &m.job_id, AttemptId(m.attempt)),
         };
         if let Err(error) = outcome {
-            tracing::warn!(reason = error.to_string(), "a command is not obeyed");
+            tracing::warn!(reason = error.to_string(), "ignoring a command of the leader");
         }
         None
     }
@@ -150,20 +150,20 @@ impl Agent {
         (epoch, job, attempt): (u64, &[u8], u64),
         act: impl FnOnce(&mut Self, JobId, AttemptId),
     ) -> Result<(), CommandError> {
-        self.ledger.obey(LeaderEpoch(epoch))?;
+        self.fencing.accept_epoch(LeaderEpoch(epoch))?;
         let job = JobId::from_bytes(job)?;
         let attempt = AttemptId(attempt);
-        self.ledger.require_current(job, attempt)?;
+        self.fencing.require_current(job, attempt)?;
         self.accepted(what, LeaderEpoch(epoch), Some((job, attempt)), None);
         act(self, job, attempt);
         Ok(())
     }
 
     fn deploy(&mut self, command: Deploy) -> Result<(), CommandError> {
-        self.ledger.obey(LeaderEpoch(command.leader_epoch))?;
+        self.fencing.accept_epoch(LeaderEpoch(command.leader_epoch))?;
         let job = JobId::from_bytes(&command.job_id)?;
         let attempt = AttemptId(command.attempt);
-        let old = self.ledger.deploy(job, attempt)?;
+        let old = self.fencing.deploy(job, attempt)?;
         let restored = command.restore.as_ref().map(|r| CheckpointId(r.checkpoint));
         self.accepted(
             "deploy",
@@ -171,11 +171,11 @@ impl Agent {
             Some((job, attempt)),
             restored,
         );
-        tracing::info!(%job, %attempt, "attempt is being deployed");
+        tracing::info!(%job, %attempt, "deploying the attempt");
         self.triggered.retain(|(j, _), _| *j != job);
         self.uploads.end(job, old.unwrap_or_default());
         let settings = deploy::settings(&self.config, &command);
-        // Wrong settings fail the deployment, which tells the leader.
+        // Invalid settings fail the deployment, which is reported to the leader.
         if let Ok(writer) =
             settings.and_then(|settings| SnapshotWriter::new(&settings, command.feature_level))
         {
@@ -205,17 +205,17 @@ impl Agent {
     }
 
     fn follow(&mut self, command: CacheCheckpoint) -> Result<(), CommandError> {
-        self.ledger.obey(LeaderEpoch(command.leader_epoch))?;
+        self.fencing.accept_epoch(LeaderEpoch(command.leader_epoch))?;
         let job = JobId::from_bytes(&command.job_id)?;
         self.followers.follow(job, command);
         Ok(())
     }
 
     fn commit(&mut self, command: Commit) -> Result<(), CommandError> {
-        self.ledger.obey(LeaderEpoch(command.leader_epoch))?;
+        self.fencing.accept_epoch(LeaderEpoch(command.leader_epoch))?;
         let job = JobId::from_bytes(&command.job_id)?;
         let attempt = AttemptId(command.attempt);
-        self.ledger.require_not_over(job, attempt)?;
+        self.fencing.require_not_over(job, attempt)?;
         let checkpoint = CheckpointId(command.checkpoint);
         let (slice, slices, recover) = (command.slice, command.slices, command.recover);
         self.accepted(
@@ -238,7 +238,7 @@ impl Agent {
         let (planner, registry) = (self.planner.clone(), Arc::clone(&self.registry));
         let store = self.store.clone();
         self.tasks.spawn(async move {
-            let planned = super::plans::as_leader_has(
+            let planned = super::plans::replan(
                 &planner,
                 &command.sql,
                 &command.config,
@@ -283,8 +283,8 @@ impl Agent {
                 Err(error) => Err(CommitError::Plan(error)),
             };
             let job_id = job.to_bytes().to_vec().into();
-            let said = match result {
-                Ok(()) => Said::CommitDone(CommitDone {
+            let message = match result {
+                Ok(()) => WorkerBody::CommitDone(CommitDone {
                     job_id,
                     attempt: attempt.0,
                     checkpoint: checkpoint.0,
@@ -295,7 +295,7 @@ impl Agent {
                 Err(error) if error.is_sync_failure() => {
                     return BackgroundResult::SyncFailed(error.to_string());
                 }
-                Err(error) => Said::CommitFailed(CommitFailed {
+                Err(error) => WorkerBody::CommitFailed(CommitFailed {
                     job_id,
                     attempt: attempt.0,
                     checkpoint: checkpoint.0,
@@ -307,17 +307,17 @@ impl Agent {
                     plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
                 }),
             };
-            BackgroundResult::Committed(key, Box::new(said))
+            BackgroundResult::Committed(key, Box::new(message))
         });
         Ok(())
     }
 
     pub(super) fn cancel(&mut self, epoch: u64, job: &[u8], attempt: AttemptId) -> Result<(), CommandError> {
-        self.ledger.obey(LeaderEpoch(epoch))?;
+        self.fencing.accept_epoch(LeaderEpoch(epoch))?;
         let job = JobId::from_bytes(job)?;
         self.accepted("cancel", LeaderEpoch(epoch), Some((job, attempt)), None);
-        tracing::info!(%job, %attempt, "attempt is being stopped");
-        let older = self.ledger.cancel(job, attempt);
+        tracing::info!(%job, %attempt, "cancelling the attempt");
+        let older = self.fencing.cancel(job, attempt);
         self.triggered.retain(|(j, a), _| *j != job || *a > attempt);
         self.uploads.end(job, attempt);
         for over in older.into_iter().chain([attempt]) {

@@ -119,7 +119,7 @@ pub(super) async fn recover_replaced(
             Ok(Ok(Ok(()))) => continue,
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(panic)) => panic.to_string(),
-            Err(_) => format!("no answer within {} s", REPLACED_DEADLINE.as_secs()),
+            Err(_) => format!("timed out after {} s", REPLACED_DEADLINE.as_secs()),
         };
         tracing::warn!(%job, sink = table.name, reason, "a sink of the replaced script may leave unfinished output");
     }
@@ -170,7 +170,7 @@ fn commit_blocking(
     crash_point(points::WORKER_COMMIT_AFTER)
 }
 
-/// An injected error stands for output that could not be reached.
+/// An injected error simulates output that could not be reached.
 fn crash_point(name: &'static str) -> Result<(), CommitError> {
     inject::point(name).map_err(|e| failed("any", ConnectorError::Io(e.to_string())))
 }

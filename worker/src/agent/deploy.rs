@@ -1,4 +1,4 @@
-//! Deploys an attempt's tasks on this worker: plan, read the state back, hand both to the engine.
+//! Deploys an attempt's tasks on this worker: plans the script, fetches the checkpoint, and passes both to the engine.
 
 use super::actor::AgentConfig;
 use super::plans::{self, ReplanError};
@@ -81,7 +81,7 @@ pub async fn deploy(
     }
     let engine = work.engine.clone();
     tokio::select! {
-        result = place(work, job, attempt) => result,
+        result = deploy_tasks(work, job, attempt) => result,
         () = stop.cancelled() => {
             engine.cancel(job, attempt).await;
             Err(EngineError::Cancelled.into())
@@ -89,10 +89,10 @@ pub async fn deploy(
     }
 }
 
-async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
+async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
     inject::point(points::WORKER_DEPLOY).map_err(DeployError::Injected)?;
     let command = &work.command;
-    let graph = plans::as_leader_has(
+    let graph = plans::replan(
         &work.planner,
         &command.sql,
         &command.config,
@@ -104,13 +104,14 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
     let objects = Arc::new(StoredObjects::new(work.store.clone()).with_copies(work.copies.clone()));
     let mut restore = command.restore.clone();
     if let Some(restore) = &mut restore {
-        work.copies.note_complete(job, CheckpointId(restore.checkpoint));
-        if let Some(held) = work
+        work.copies
+            .on_checkpoint_complete(job, CheckpointId(restore.checkpoint));
+        if let Some(cached) = work
             .copies
             .held(job)
-            .filter(|held| *held != *restore && inject::bug(bugs::STALE_LOCAL_COPY))
+            .filter(|cached| *cached != *restore && inject::bug(bugs::STALE_LOCAL_COPY))
         {
-            *restore = held;
+            *restore = cached;
         }
     }
     let mapping = Some(&command.state_mapping).filter(|json| !json.is_empty());
@@ -188,9 +189,9 @@ fn vertices_here(graph: &JobGraph, my_slots: &[u32]) -> BTreeSet<VertexId> {
         .collect()
 }
 
-/// What the leader is told.
+/// The reply to the leader.
 #[must_use]
-pub fn answer(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) -> Body {
+pub fn reply(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) -> Body {
     let job_id = job.to_bytes().to_vec().into();
     match result {
         Ok(()) => Body::Deployed(Deployed {

@@ -1,7 +1,8 @@
-//! Finds the leader through any coordinator and attaches to it. All known coordinators are asked at the same time, each
-//! at its own pace, so that one that does not answer holds up nobody.
+//! Leader discovery: registers with the leader through any coordinator. All known coordinators are tried concurrently, so
+//! that an unresponsive one delays no other.
 
 use holdfast_common::LeaderEpoch;
+use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::SharedRandom;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::{AGENT_QUEUE_MAX, CONNECT_DEADLINE, RPC_DEADLINE, RPC_MESSAGE_BYTES_MAX};
@@ -20,13 +21,13 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Shortest and longest wait before a coordinator is asked again.
 const RETRY_MS: (u64, u64) = (20, 50);
-/// After so many tries in vain the waits are ten times as long.
-const PATIENT_AFTER: u32 = 200;
-/// After so many it is said what keeps a coordinator from being attached to. Within them a leader is replaced.
-const SAID_AFTER: u32 = 100;
-/// Before a coordinator is asked at an address that others know, and this worker's settings do not: its own way there may be
-/// the only one meant for it.
-const OWN_WAY: Duration = Duration::from_secs(1);
+/// After this many failed tries the waits are ten times as long.
+const SLOW_RETRY_AFTER: u32 = 200;
+/// After this many tries the last error is logged. An election takes fewer.
+const WARN_AFTER: u32 = 100;
+/// The delay before a coordinator is tried at a hinted address that this worker's settings do not have. The configured address
+/// may be the only one that is meant for this worker.
+const HINT_DELAY: Duration = Duration::from_secs(1);
 /// Coordinators that hints may add to those configured.
 const COORDINATORS_MAX: usize = 32;
 
@@ -35,7 +36,7 @@ pub type MakeRegister = Arc<dyn Fn() -> Register + Send + Sync>;
 
 /// An open stream to the leader.
 pub struct LeaderStream {
-    /// Its greeting.
+    /// The leader's reply to the registration.
     pub welcome: Welcome,
     /// Which coordinator.
     pub addr: String,
@@ -71,7 +72,7 @@ enum DiscoveryUpdate {
 
 /// Searches until there is a leader that is not older than `seen`, at the coordinators that were configured and at the `others`
 /// that a leader has named.
-pub async fn seek(
+pub async fn discover(
     [coordinators, others]: [Vec<(u64, String)>; 2],
     register: MakeRegister,
     seen: LeaderEpoch,
@@ -83,7 +84,7 @@ pub async fn seek(
     let configured: BTreeSet<u64> = coordinators.iter().map(|(id, _)| *id).collect();
     for (_, addr) in coordinators {
         if known.insert(addr.clone()) {
-            tasks.spawn(ask_for_ever(
+            tasks.spawn(register_with_retries(
                 addr,
                 register.clone(),
                 seen,
@@ -102,9 +103,10 @@ pub async fn seek(
             Some(DiscoveryUpdate::Found(found)) => return found,
             Some(DiscoveryUpdate::Hint(id, addr)) => {
                 if known.len() < COORDINATORS_MAX && known.insert(addr.clone()) {
-                    let asking = ask_for_ever(addr, register.clone(), seen, random.clone(), reports.clone());
+                    let asking =
+                        register_with_retries(addr, register.clone(), seen, random.clone(), reports.clone());
                     let wait = if configured.contains(&id) {
-                        OWN_WAY
+                        HINT_DELAY
                     } else {
                         Duration::ZERO
                     };
@@ -119,7 +121,7 @@ pub async fn seek(
     }
 }
 
-async fn ask_for_ever(
+async fn register_with_retries(
     addr: String,
     register: MakeRegister,
     seen: LeaderEpoch,
@@ -127,25 +129,25 @@ async fn ask_for_ever(
     reports: mpsc::Sender<DiscoveryUpdate>,
 ) {
     let Some(channel) = channel(&addr) else {
-        tracing::error!(addr, "this is no address of a coordinator; expected host:port");
+        tracing::error!(addr, "invalid coordinator address; expected host:port");
         return;
     };
     let mut tries: u32 = 0;
-    let (mut trouble, mut said) = (String::new(), String::new());
+    let (mut last_error, mut logged_error) = (String::new(), String::new());
     loop {
-        let report = match ask(&addr, channel.clone(), register(), seen).await {
+        let report = match register_at(&addr, channel.clone(), register(), seen).await {
             RegisterReply::Leader(session) => Some(DiscoveryUpdate::Found(DiscoveryResult::Leader(session))),
             RegisterReply::Refused(reason) => Some(DiscoveryUpdate::Found(DiscoveryResult::Refused(reason))),
             RegisterReply::Elsewhere(hint) => {
-                trouble = match &hint {
-                    Some((id, at)) => format!("it does not lead, but coordinator {id} at {at}"),
-                    None => "it does not lead, and knows nobody who does".to_owned(),
+                last_error = match &hint {
+                    Some((id, at)) => format!("it is not the leader; the leader is coordinator {id} at {at}"),
+                    None => "it is not the leader, and knows of no leader".to_owned(),
                 };
                 hint.filter(|(_, h)| *h != addr)
                     .map(|(id, addr)| DiscoveryUpdate::Hint(id, addr))
             }
             RegisterReply::Silent(reason) => {
-                trouble = reason;
+                last_error = reason;
                 None
             }
         };
@@ -159,22 +161,22 @@ async fn ask_for_ever(
             return;
         }
         tries = tries.saturating_add(1);
-        if tries >= SAID_AFTER && trouble != said {
+        if tries >= WARN_AFTER && last_error != logged_error {
             tracing::warn!(
                 addr,
-                reason = trouble,
-                "no leader is found through this coordinator yet"
+                reason = last_error,
+                "no leader found through this coordinator; retrying"
             );
-            said.clone_from(&trouble);
+            logged_error.clone_from(&last_error);
         }
         let (least, most) = RETRY_MS;
-        let factor = if tries > PATIENT_AFTER { 10 } else { 1 };
-        let wait_ms = (least + random.next_u64() % (most - least + 1)) * factor;
-        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        let base_ms = least + random.next_u64() % (most - least + 1);
+        let backoff = Backoff::from_millis(base_ms, 10 * base_ms).with_multiplier(10.0);
+        tokio::time::sleep(backoff.delay(tries.saturating_sub(SLOW_RETRY_AFTER))).await;
     }
 }
 
-async fn ask(addr: &str, channel: Channel, register: Register, seen: LeaderEpoch) -> RegisterReply {
+async fn register_at(addr: &str, channel: Channel, register: Register, seen: LeaderEpoch) -> RegisterReply {
     if let Err(error) = inject::point(points::WORKER_REGISTER) {
         return RegisterReply::Silent(error.to_string());
     }
@@ -183,7 +185,7 @@ async fn ask(addr: &str, channel: Channel, register: Register, seen: LeaderEpoch
         body: Some(WorkerBody::Register(register)),
     };
     if outgoing.try_send(first).is_err() {
-        return RegisterReply::Silent("its queue is closed".to_owned());
+        return RegisterReply::Silent("the stream to it is closed".to_owned());
     }
     let mut client = ControlClient::new(channel)
         .max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
@@ -194,9 +196,9 @@ async fn ask(addr: &str, channel: Channel, register: Register, seen: LeaderEpoch
         Ok::<_, tonic::Status>((incoming, first))
     };
     let (incoming, first) = match tokio::time::timeout(RPC_DEADLINE, greeting).await {
-        Ok(Ok(answer)) => answer,
+        Ok(Ok(reply)) => reply,
         Ok(Err(status)) => return RegisterReply::Silent(status.to_string()),
-        Err(_) => return RegisterReply::Silent(format!("no answer within {} s", RPC_DEADLINE.as_secs())),
+        Err(_) => return RegisterReply::Silent(format!("timed out after {} s", RPC_DEADLINE.as_secs())),
     };
     match first.and_then(|m| m.body) {
         Some(Body::Welcome(welcome)) if welcome.leader_epoch >= seen.0 => {
@@ -208,14 +210,14 @@ async fn ask(addr: &str, channel: Channel, register: Register, seen: LeaderEpoch
             }))
         }
         Some(Body::Welcome(old)) => RegisterReply::Silent(format!(
-            "it leads by epoch {}, and {seen} was obeyed before",
+            "its leader epoch {} is stale; this worker has seen epoch {seen}",
             old.leader_epoch
         )),
         Some(Body::NotLeader(hint)) => RegisterReply::Elsewhere(
             Some((hint.leader_id, hint.leader_rpc)).filter(|(_, addr)| !addr.is_empty()),
         ),
         Some(Body::Refused(refused)) => RegisterReply::Refused(refused.reason),
-        Some(_) | None => RegisterReply::Silent("it did not greet".to_owned()),
+        Some(_) | None => RegisterReply::Silent("it sent no registration reply".to_owned()),
     }
 }
 

@@ -1,5 +1,5 @@
-//! What the agent remembers of leaders and attempts: which commands are stale, and which messages must be said again to
-//! the next leader because the last one may not have heard them. Pure; no IO, no clock.
+//! Fencing on the worker: rejects commands of stale leader epochs and attempts, and keeps the messages that must be resent
+//! after a leader change. Pure: no IO, no clock.
 
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{ACTIVE_JOBS_MAX, AGENT_LEDGER_MAX};
@@ -7,19 +7,19 @@ use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch, VertexId};
 use holdfast_proto::control::worker_message::Body;
 use std::collections::BTreeMap;
 
-/// Why a command is not obeyed.
+/// Why a command is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StaleCommand {
-    /// Another leader was obeyed since.
-    #[error("leader epoch {given} is over, {seen} was obeyed since")]
+    /// A newer leader epoch has been seen.
+    #[error("leader epoch {given} is stale; this worker has seen epoch {seen}")]
     Epoch {
         /// The command's.
         given: LeaderEpoch,
-        /// The newest obeyed.
+        /// The newest epoch seen.
         seen: LeaderEpoch,
     },
     /// Another attempt of the job was deployed since, or this one was cancelled.
-    #[error("attempt {given} is over, the current one is {current:?}")]
+    #[error("attempt {given} is stale; the current one is {current:?}")]
     Attempt {
         /// The command's.
         given: AttemptId,
@@ -56,29 +56,29 @@ struct KnownAttempts {
     over: AttemptId,
 }
 
-/// See the module.
+/// The newest leader epoch, the attempts of each job, and the messages to resend.
 #[derive(Debug, Clone, Default)]
 pub struct FencingState {
     epoch: LeaderEpoch,
-    /// Where coordinators are, by what the last leader has said.
+    /// The coordinators' addresses, as the last leader sent them.
     members: Vec<(u64, String)>,
     jobs: BTreeMap<JobId, KnownAttempts>,
     kept: BTreeMap<(JobId, AttemptId, ResendKey), Body>,
 }
 
 impl FencingState {
-    /// The newest leader epoch that was obeyed.
+    /// The newest leader epoch that was accepted.
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
-    /// The leader says where coordinators are.
-    pub fn note_members(&mut self, members: Vec<(u64, String)>) {
+    /// Records the coordinators' addresses that the leader has sent.
+    pub fn set_members(&mut self, members: Vec<(u64, String)>) {
         self.members = members;
     }
 
-    /// Ids and RPC addresses of coordinators, as the last leader has said.
+    /// Ids and RPC addresses of coordinators, as the last leader sent them.
     #[must_use]
     pub fn members(&self) -> Vec<(u64, String)> {
         self.members.clone()
@@ -87,8 +87,8 @@ impl FencingState {
     /// A leader speaks.
     ///
     /// # Errors
-    /// If a newer one was obeyed before.
-    pub fn obey(&mut self, epoch: LeaderEpoch) -> Result<(), StaleCommand> {
+    /// If a newer one was accepted before.
+    pub fn accept_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), StaleCommand> {
         if epoch < self.epoch {
             let seen = self.epoch;
             StaleCommand::Epoch { given: epoch, seen }.refuse()?;
@@ -154,7 +154,7 @@ impl FencingState {
         let ended = attempts.current.take_if(|current| *current <= attempt);
         self.forget_up_to(job, attempt);
         if self.jobs.len() > ACTIVE_JOBS_MAX {
-            // Of a job that is long over nobody sends commands any more.
+            // A job that ended long ago gets no more commands.
             let idle = self
                 .jobs
                 .iter()
@@ -180,7 +180,7 @@ impl FencingState {
         self.kept.remove(&(job, attempt, ResendKey::Deployed));
     }
 
-    /// A checkpoint is decided, or a later one was triggered: nobody asks for the older ones any more.
+    /// A checkpoint is decided, or a later one was triggered: messages about older ones are obsolete.
     pub fn checkpoints_decided(&mut self, job: JobId, attempt: AttemptId, below: CheckpointId) {
         self.kept.retain(|(j, a, topic), _| {
             let decided = match topic {
@@ -191,15 +191,14 @@ impl FencingState {
         });
     }
 
-    /// Keeps a message that the next leader must hear if this one does not. Messages of attempts that are over are not
-    /// kept.
+    /// Keeps a message to resend after a leader change. Messages of attempts that are over are not kept.
     pub fn keep(&mut self, body: &Body) {
         let Some((job, attempt, topic)) = topic_of(body) else {
             return;
         };
         let attempts = self.jobs.get(&job);
         let over = attempts.is_some_and(|a| attempt <= a.over);
-        // The leader asks again for a commit; of a job that no longer runs here nobody would ever settle it.
+        // The leader retries a commit, and for a job that no longer runs here the message would never be discarded.
         let is_idle = attempts.is_none_or(|a| a.current.is_none());
         if over || (is_idle && matches!(topic, ResendKey::Commit(_))) {
             return;
@@ -210,8 +209,8 @@ impl FencingState {
         self.kept.insert((job, attempt, topic), body.clone());
     }
 
-    /// What has to be said to a leader that is new, or was out of reach.
-    pub fn to_repeat(&self) -> impl Iterator<Item = &Body> {
+    /// The messages to resend to a new or reconnected leader.
+    pub fn to_resend(&self) -> impl Iterator<Item = &Body> {
         self.kept.values()
     }
 

@@ -22,11 +22,11 @@ pub(super) async fn serve(listener: Listener, leader: watch::Receiver<Option<Str
             connections.join_next().await;
         }
         let stream = listener
-            .next(|error| tracing::warn!(%error, "a health probe could not be accepted"))
+            .next(|error| tracing::warn!(%error, "failed to accept a health probe's connection"))
             .await;
         let leader = leader.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            let response = answer(request.uri().path(), leader.borrow().is_some());
+            let response = reply(request.uri().path(), leader.borrow().is_some());
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let connection = http1::Builder::new()
@@ -36,12 +36,12 @@ pub(super) async fn serve(listener: Listener, leader: watch::Receiver<Option<Str
     }
 }
 
-fn answer(path: &str, is_attached: bool) -> Response<String> {
+fn reply(path: &str, is_attached: bool) -> Response<String> {
     let (status, body) = match path {
         "/health" if is_attached => (StatusCode::OK, r#"{"status":"ok"}"#),
         "/health" => (
             StatusCode::SERVICE_UNAVAILABLE,
-            r#"{"errors":["this worker is attached to no leader"]}"#,
+            r#"{"errors":["this worker is not connected to a leader"]}"#,
         ),
         _ => (
             StatusCode::NOT_FOUND,

@@ -1,14 +1,14 @@
-//! How long a worker has had no leader. Its tasks run on; but a checkpoint that the last leader had asked only some workers
-//! for would hold rows back at every task that waits for the missing barriers, and nobody is there to give it up.
+//! Measures how long a worker has had no leader. Its tasks keep running, but a checkpoint that the last leader triggered on
+//! only some workers would block every task that aligns its barriers, with no leader to abort it.
 
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Longer than an election takes: the next leader may still complete the checkpoint.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Fires when the worker has been without a leader for too long.
 #[derive(Debug, Default)]
 pub(super) struct LeaderlessTimer {
     next: Option<Instant>,
@@ -17,7 +17,8 @@ pub(super) struct LeaderlessTimer {
 impl LeaderlessTimer {
     /// There is no leader.
     pub(super) fn begin(&mut self) {
-        self.next.get_or_insert_with(|| Instant::now() + PATIENCE);
+        self.next
+            .get_or_insert_with(|| Instant::now() + LEADERLESS_TIMEOUT);
     }
 
     /// There is one.
@@ -26,11 +27,11 @@ impl LeaderlessTimer {
     }
 
     /// Returns whenever barriers have been waited for long enough: again and again, since slow ones still arrive.
-    pub(super) async fn patience(&mut self) {
+    pub(super) async fn expired(&mut self) {
         match self.next {
             Some(at) => sleep_until(at).await,
             None => pending().await,
         }
-        self.next = Some(Instant::now() + PATIENCE);
+        self.next = Some(Instant::now() + LEADERLESS_TIMEOUT);
     }
 }

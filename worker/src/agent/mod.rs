@@ -1,8 +1,8 @@
-//! The agent: follows the leader, deploys what it is told, makes snapshots durable, commits, and reports. Tasks run on
-//! while it has no leader.
+//! The agent is the worker's control plane: it connects to the leader, deploys attempts, uploads snapshots, commits sinks,
+//! and sends heartbeats. Tasks keep running while there is no leader.
 //!
-//! What it trusts: commands of the newest leader epoch that it has obeyed, for attempts that are not over. Everything
-//! else is refused and logged. What the leader may not have heard is said again to the next one.
+//! It accepts only commands of the newest leader epoch that it has seen, for attempts that have not ended. Others are
+//! rejected and logged. Messages that a leader may have missed are resent to the next one.
 
 pub mod actor;
 mod commands;

@@ -1,5 +1,6 @@
 //! Commits the source offsets of a job's last checkpoint, so that another job can continue from them. Readers do the same
-//! after each checkpoint, but without a guarantee: they may be stopped before they hear that a checkpoint is complete.
+//! after each checkpoint, but without a guarantee: they may be stopped before they are notified that a checkpoint is
+//! complete.
 
 use super::commits::CommitError;
 use crate::snapshots::read::fetch_splits;

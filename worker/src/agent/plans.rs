@@ -1,5 +1,5 @@
-//! Plans of jobs: the agent plans the script itself and must reach the leader's plan. Its operators take over the uids that
-//! the leader names.
+//! Plans a job's script on the worker. The plan must have the leader's fingerprint, and its operators adopt the leader's
+//! uids.
 
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_planner::{PlannedJob, Planner};
@@ -42,7 +42,7 @@ impl ReplanError {
 ///
 /// # Errors
 /// If the script cannot be planned here, or is planned differently.
-pub async fn as_leader_has(
+pub async fn replan(
     planner: &Planner,
     sql: &str,
     settings: &BTreeMap<String, String>,

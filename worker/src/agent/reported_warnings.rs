@@ -1,26 +1,25 @@
-//! Which notes of its tasks a worker has told the leader. Heartbeats are frequent: they leave out what the leader knows.
-//! Pure.
+//! Tracks which task warnings the leader has received, so that heartbeats carry only the changes. Pure.
 
 use holdfast_proto::control::AttemptReport;
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// Notes in one message, so that it stays far below the limit however many tasks there are. The rest comes with the next.
+/// Warnings in one message, so that it stays far below the limit however many tasks there are. The rest comes with the next.
 const BYTES_MAX: usize = 1 << 20;
 
 /// A task: job, attempt, vertex and subtask.
 type ReportingTask = (Vec<u8>, u64, u32, u32);
 
-/// What one leader has heard.
+/// The warnings that one leader has received.
 #[derive(Debug, Default)]
 pub struct ReportedWarnings {
-    /// The counts of each task's notes, in their order, which never changes.
+    /// The counts of each task's warnings, in their order, which never changes.
     counts: BTreeMap<ReportingTask, Vec<u64>>,
 }
 
 impl ReportedWarnings {
-    /// Leaves out notes that have not changed, and of the others the example if it was told.
-    pub fn leave_out(&mut self, attempts: &mut [AttemptReport]) {
+    /// Removes warnings that have not changed, and of the others the example if it was sent before.
+    pub fn retain_changed(&mut self, attempts: &mut [AttemptReport]) {
         let mut room = BYTES_MAX;
         let mut before = std::mem::take(&mut self.counts);
         for attempt in attempts {
@@ -32,22 +31,22 @@ impl ReportedWarnings {
                     task.subtask,
                 );
                 let mut counts = before.remove(&id).unwrap_or_default();
-                for (place, mut note) in std::mem::take(&mut task.warnings).into_iter().enumerate() {
-                    match counts.get(place) {
-                        Some(told) if *told == note.count => continue,
-                        Some(_) => note.example.clear(),
+                for (index, mut warning) in std::mem::take(&mut task.warnings).into_iter().enumerate() {
+                    match counts.get(index) {
+                        Some(reported) if *reported == warning.count => continue,
+                        Some(_) => warning.example.clear(),
                         None => {}
                     }
-                    let size = note.encoded_len();
+                    let size = warning.encoded_len();
                     if size > room {
                         break;
                     }
                     room -= size;
-                    match counts.get_mut(place) {
-                        Some(told) => *told = note.count,
-                        None => counts.push(note.count),
+                    match counts.get_mut(index) {
+                        Some(reported) => *reported = warning.count,
+                        None => counts.push(warning.count),
                     }
-                    task.warnings.push(note);
+                    task.warnings.push(warning);
                 }
                 self.counts.insert(id, counts);
             }
@@ -61,7 +60,7 @@ mod tests {
     use holdfast_proto::control::TaskReport;
     use holdfast_proto::snapshot::TaskWarning;
 
-    fn note(what: &str, count: u64, example: &str) -> TaskWarning {
+    fn warning(what: &str, count: u64, example: &str) -> TaskWarning {
         TaskWarning {
             message: what.to_owned(),
             count,
@@ -69,41 +68,45 @@ mod tests {
         }
     }
 
-    fn sent(told: &mut ReportedWarnings, notes: &[TaskWarning]) -> Vec<TaskWarning> {
+    fn sent(reported: &mut ReportedWarnings, warnings: &[TaskWarning]) -> Vec<TaskWarning> {
         let task = TaskReport {
-            warnings: notes.to_vec(),
+            warnings: warnings.to_vec(),
             ..TaskReport::default()
         };
         let mut attempts = [AttemptReport {
             tasks: vec![task],
             ..AttemptReport::default()
         }];
-        told.leave_out(&mut attempts);
+        reported.retain_changed(&mut attempts);
         let [attempt] = attempts;
         attempt.tasks.into_iter().flat_map(|task| task.warnings).collect()
     }
 
     #[test]
     fn only_news_is_sent() {
-        let mut told = ReportedWarnings::default();
-        let first = [note("a", 1, "x")];
-        assert_eq!(sent(&mut told, &first), first);
-        assert!(sent(&mut told, &first).is_empty());
-        let more = [note("a", 1, "x"), note("b", 1, "y")];
-        assert_eq!(sent(&mut told, &more), [note("b", 1, "y")]);
-        let counted = [note("a", 7, "x"), note("b", 1, "y")];
-        assert_eq!(sent(&mut told, &counted), [note("a", 7, "")]);
-        // Another leader has heard nothing.
+        let mut reported = ReportedWarnings::default();
+        let first = [warning("a", 1, "x")];
+        assert_eq!(sent(&mut reported, &first), first);
+        assert!(sent(&mut reported, &first).is_empty());
+        let more = [warning("a", 1, "x"), warning("b", 1, "y")];
+        assert_eq!(sent(&mut reported, &more), [warning("b", 1, "y")]);
+        let counted = [warning("a", 7, "x"), warning("b", 1, "y")];
+        assert_eq!(sent(&mut reported, &counted), [warning("a", 7, "")]);
+        // A new leader has received nothing.
         assert_eq!(sent(&mut ReportedWarnings::default(), &counted), counted);
     }
 
     #[test]
-    fn what_finds_no_room_comes_later() {
-        let mut told = ReportedWarnings::default();
+    fn warnings_over_the_size_limit_are_sent_later() {
+        let mut reported = ReportedWarnings::default();
         let long = "x".repeat(BYTES_MAX / 2);
-        let notes = [note("a", 1, &long), note("b", 1, &long), note("c", 1, "")];
-        assert_eq!(sent(&mut told, &notes).len(), 1);
-        assert_eq!(sent(&mut told, &notes), notes[1..]);
-        assert!(sent(&mut told, &notes).is_empty());
+        let warnings = [
+            warning("a", 1, &long),
+            warning("b", 1, &long),
+            warning("c", 1, ""),
+        ];
+        assert_eq!(sent(&mut reported, &warnings).len(), 1);
+        assert_eq!(sent(&mut reported, &warnings), warnings[1..]);
+        assert!(sent(&mut reported, &warnings).is_empty());
     }
 }

@@ -40,7 +40,7 @@ type LeaderAddress = watch::Receiver<Option<String>>;
 pub(super) struct WorkerConnectors {
     pub(super) connectors: Arc<dyn ConnectorRegistry>,
     pub(super) leader: LeaderAddress,
-    pub(super) holds: SourcePauses,
+    pub(super) source_pauses: SourcePauses,
     pub(super) runtime: Handle,
 }
 
@@ -50,7 +50,7 @@ impl ConnectorRegistry for WorkerConnectors {
     }
 
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-        Ok(self.holds.around(self.connectors.source(table)?))
+        Ok(self.source_pauses.around(self.connectors.source(table)?))
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
@@ -140,9 +140,9 @@ impl ResultBuffer {
     fn page(&self) -> (u64, Vec<QueryRow>) {
         let (waiting, mut bytes) = (self.lock(), 0);
         let rows = waiting.rows.iter().take_while(|row| {
-            let has_room = bytes < RESULT_PAGE_BYTES;
+            let has_space = bytes < RESULT_PAGE_BYTES;
             bytes += bytes_of(row);
-            has_room
+            has_space
         });
         (waiting.first, rows.cloned().collect())
     }
@@ -234,12 +234,12 @@ async fn deliver(outbox: Arc<ResultBuffer>, context: SinkContext, mut leader: Le
             changed = leader.changed() => if changed.is_err() {
                 return;
             },
-            () = offer_for_ever(&outbox, &context, addr) => {}
+            () = offer_with_retries(&outbox, &context, addr) => {}
         }
     }
 }
 
-async fn offer_for_ever(outbox: &ResultBuffer, context: &SinkContext, addr: Option<String>) {
+async fn offer_with_retries(outbox: &ResultBuffer, context: &SinkContext, addr: Option<String>) {
     let Some(mut client) = addr
         .as_deref()
         .and_then(discovery::channel)
@@ -261,12 +261,12 @@ async fn offer_for_ever(outbox: &ResultBuffer, context: &SinkContext, addr: Opti
             rows,
         };
         match tokio::time::timeout(RESULT_OFFER_WAIT + RPC_DEADLINE, client.offer(offer)).await {
-            Ok(Ok(answer)) => {
-                outbox.confirm(answer.into_inner().count);
+            Ok(Ok(reply)) => {
+                outbox.confirm(reply.into_inner().count);
                 context.wake.wake();
             }
             failure => {
-                tracing::debug!(job = %context.job, ?failure, "the leader did not take a query's rows");
+                tracing::debug!(job = %context.job, ?failure, "failed to send a query's rows to the leader; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }

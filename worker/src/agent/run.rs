@@ -1,4 +1,4 @@
-//! The worker process: reads its settings, starts the engine, follows the leader, and stops in order.
+//! The worker process: reads its settings, starts the engine, runs the agent, and shuts down in order.
 
 use super::actor::{Agent, AgentConfig};
 use super::health;
@@ -29,8 +29,8 @@ pub enum WorkerError {
     /// A setting is missing or wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A name has no address now. Whoever starts before the machine's resolver is started again.
-    #[error("{key}: '{host}' has no address: {reason}")]
+    /// A host name cannot be resolved. A worker that starts before the machine's resolver must be restarted.
+    #[error("{key}: cannot resolve host '{host}': {reason}")]
     Unresolved {
         /// The key.
         key: &'static str,
@@ -40,7 +40,7 @@ pub enum WorkerError {
         reason: String,
     },
     /// The cluster does not want this worker: it belongs to another one, is of another version, or its name is taken.
-    #[error("the leader refuses this worker: {0}")]
+    #[error("the leader rejected this worker: {0}")]
     Refused(String),
     /// Snapshot storage cannot be opened.
     #[error("cannot open snapshot storage (execution.checkpointing.dir): {0}")]
@@ -59,8 +59,8 @@ pub enum WorkerError {
     /// The engine does not start.
     #[error(transparent)]
     Start(#[from] EngineError),
-    /// A sync failed. Whoever starts next repeats the work; a second sync here would not tell what is lost.
-    #[error("a sync failed, and what it covered may be lost: {0}")]
+    /// A sync failed. The next process repeats the work; a second sync here would not reveal what is lost.
+    #[error("fsync failed, so written data may be lost: {0}")]
     Sync(String),
     /// The engine has stopped.
     #[error("the engine has stopped: {0}")]
@@ -68,8 +68,8 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
-    /// The process's exit code: 3 if the cluster refuses the worker, so that nobody starts it again as it is; 2 if its
-    /// settings are wrong; 1 otherwise.
+    /// The process's exit code: 3 if the cluster refuses the worker, so that its supervisor does not restart it unchanged; 2
+    /// if its settings are wrong; 1 otherwise.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
@@ -108,12 +108,12 @@ async fn run_until(
         .unwrap_or_else(|| format!("worker-{:08x}", random.next_u64() >> 32));
     let peers = validation::peers(config)?;
     let coordinators: Vec<(u64, String)> = peers.into_iter().map(|(id, address)| (id.0, address)).collect();
-    let places = DataAddresses::read(config)?;
+    let addresses = DataAddresses::read(config)?;
     let is_far = |(_, addr): &(u64, String)| host_of(addr).is_some_and(|host| !is_loopback(host));
-    if is_loopback(&places.host) && coordinators.iter().any(is_far) {
+    if is_loopback(&addresses.host) && coordinators.iter().any(is_far) {
         tracing::warn!(
-            host = places.host,
-            "workers on other machines do not reach this one: set '{}' to its address",
+            host = addresses.host,
+            "workers on other machines cannot reach this one: set '{}' to its address",
             options::TM_HOST.info.key
         );
     }
@@ -136,10 +136,10 @@ async fn run_until(
     let incarnation = Incarnation(random.next_u128());
     let engine_config = EngineConfig {
         slots,
-        bind: places.bind,
-        data_port: places.bind_port,
-        advertise_host: places.host,
-        advertise_port: places.port,
+        bind: addresses.bind,
+        data_port: addresses.bind_port,
+        advertise_host: addresses.host,
+        advertise_port: addresses.port,
         tmp_dir,
         incarnation,
     };
@@ -148,15 +148,15 @@ async fn run_until(
     // The set ends its task when this function returns.
     let mut probes = tokio::task::JoinSet::new();
     if let Some(port) = config.get_optional(&options::TM_HEALTH_PORT)? {
-        let address = SocketAddr::new(places.bind, port);
+        let address = SocketAddr::new(addresses.bind, port);
         let listener = tokio::net::TcpListener::bind(address)
             .await
             .map_err(|error| WorkerError::Health(address, error))?;
         probes.spawn(health::serve(listener.into(), leader.subscribe()));
     }
-    let holds = SourcePauses::default();
+    let source_pauses = SourcePauses::default();
     let registry: Arc<dyn ConnectorRegistry> = Arc::new(WorkerConnectors {
-        holds: holds.clone(),
+        source_pauses: source_pauses.clone(),
         connectors: registry,
         leader: leader.subscribe(),
         runtime: runtime.clone(),
@@ -187,7 +187,7 @@ async fn run_until(
         slots,
         stop_timeout: config.get(&options::TM_STOP_TIMEOUT)?,
         copies: Arc::new(LocalCopies::open(config)?),
-        holds,
+        source_pauses,
         settings: config.clone(),
         leader,
     };
@@ -242,20 +242,20 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn places(pairs: &[(&str, &str)]) -> Result<DataAddresses, WorkerError> {
+    fn addresses(pairs: &[(&str, &str)]) -> Result<DataAddresses, WorkerError> {
         DataAddresses::read(&Configuration::from_pairs(pairs.iter().copied()).unwrap())
     }
 
     #[test]
-    fn peers_are_told_the_configured_address_whatever_is_bound() {
-        let same = places(&[("taskmanager.data.port", "6000")]).unwrap();
+    fn the_configured_address_is_advertised_whatever_is_bound() {
+        let same = addresses(&[("taskmanager.data.port", "6000")]).unwrap();
         assert_eq!(
             (same.bind.to_string().as_str(), same.bind_port),
             ("127.0.0.1", 6000)
         );
         assert_eq!((same.host.as_str(), same.port), ("127.0.0.1", 6000));
         // The name need not be known here: others resolve it.
-        let other = places(&[
+        let other = addresses(&[
             ("taskmanager.host", "worker-1.invalid"),
             ("taskmanager.bind-host", "0.0.0.0"),
             ("taskmanager.data.bind-port", "7000"),
@@ -269,8 +269,8 @@ mod tests {
     }
 
     #[test]
-    fn every_address_of_a_machine_is_not_told_to_peers() {
-        let error = places(&[("taskmanager.host", "0.0.0.0")]).unwrap_err();
+    fn a_wildcard_address_is_not_advertised() {
+        let error = addresses(&[("taskmanager.host", "0.0.0.0")]).unwrap_err();
         assert_eq!(error.exit_code(), 2);
         let text = error.to_string();
         assert!(

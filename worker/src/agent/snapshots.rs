@@ -1,4 +1,4 @@
-//! Makes a task's captured state durable: runs what its sinks prepared, uploads the state, and says so, or declines.
+//! The asynchronous phase of a checkpoint: runs the sinks' prepare jobs, uploads the state, and acknowledges or declines.
 
 use crate::engine::{CapturedState, TaskEngine};
 use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
@@ -30,14 +30,13 @@ pub struct PendingSnapshot {
     pub prepares: Vec<(String, PrepareJob)>,
     /// What sinks prepared for checkpoints that never completed, by uid.
     pub pending: Vec<(String, Vec<Committable>)>,
-    /// Microseconds that the task stood still.
+    /// Microseconds that the task was paused.
     pub sync_us: u32,
     /// Milliseconds from the first barrier to the last.
     pub alignment_ms: u32,
 }
 
-/// Makes it durable. The answer is an acknowledgement or a refusal.
-/// Once its checkpoint or its attempt is `over` no upload goes on.
+/// Makes it durable. Returns an acknowledgement or a decline. Once its checkpoint or its attempt is `over` no upload goes on.
 pub async fn make_durable(
     engine: TaskEngine,
     store: SnapshotStore,
@@ -48,10 +47,11 @@ pub async fn make_durable(
 ) -> Body {
     let begun = Instant::now();
     let origin = captured.origin;
-    let records_in = Some(captured.state.tally.records_in);
+    let records_in = Some(captured.state.row_counts.records_in);
     let mut sinks: BTreeMap<String, Vec<Committable>> = captured.pending.into_iter().collect();
-    let holds_row = || engine.holds_row(origin.job, origin.attempt, origin.vertex, origin.subtask);
-    let prepared = prepare_all(captured.prepares, holds_row, |uid, committables| {
+    let is_retrying_row =
+        || engine.is_retrying_row(origin.job, origin.attempt, origin.vertex, origin.subtask);
+    let prepared = prepare_all(captured.prepares, is_retrying_row, |uid, committables| {
         engine.prepared(
             origin.job,
             origin.attempt,
@@ -100,7 +100,7 @@ pub async fn make_durable(
         Err(error) => return declined(origin, error.to_string(), false),
     };
     for error in &written.damage {
-        engine.note_repaired(
+        engine.report_repaired(
             origin.job,
             origin.attempt,
             origin.vertex,
@@ -159,20 +159,22 @@ fn injected(error: std::io::Error) -> ConnectorError {
     ConnectorError::Io(error.to_string())
 }
 
-/// Runs what sinks have yet to do and tells what came of each. A reason if some output waits for the next checkpoint: the
-/// other sinks finish theirs all the same, since what they were to make durable would be lost.
+/// Runs the sinks' prepare jobs and reports each result. Returns a reason if some output is deferred to the next checkpoint;
+/// the other jobs still run, since their output would be lost otherwise.
 async fn prepare_all(
     prepares: Vec<(String, PrepareJob)>,
-    holds_row: impl Fn() -> bool,
-    mut tell: impl FnMut(String, Vec<Committable>),
+    is_retrying_row: impl Fn() -> bool,
+    mut report: impl FnMut(String, Vec<Committable>),
 ) -> Result<Option<String>, ConnectorError> {
     let mut waits = None;
     for (uid, prepare) in prepares {
-        match run_prepare(prepare, &holds_row).await {
-            Ok(committables) => tell(uid, committables),
+        match run_prepare(prepare, &is_retrying_row).await {
+            Ok(committables) => report(uid, committables),
             Err(ConnectorError::Postponed(reason)) => {
-                tell(uid, Vec::new());
-                waits = Some(format!("a sink's output waits for the next checkpoint: {reason}"));
+                report(uid, Vec::new());
+                waits = Some(format!(
+                    "a sink deferred its output to the next checkpoint: {reason}"
+                ));
             }
             Err(error) => return Err(error),
         }
@@ -183,7 +185,7 @@ async fn prepare_all(
 /// The deadline does not apply while the sink holds a rejected row: a restart would write the rows before it again.
 async fn run_prepare(
     prepare: PrepareJob,
-    holds_row: &impl Fn() -> bool,
+    is_retrying_row: &impl Fn() -> bool,
 ) -> Result<Vec<Committable>, ConnectorError> {
     let job = move || {
         inject::point(points::WORKER_PREPARE_BEFORE).map_err(injected)?;
@@ -194,15 +196,15 @@ async fn run_prepare(
     let mut running = std::pin::pin!(holdfast_runtime::blocking(job));
     let outcome = loop {
         let outcome = tokio::time::timeout(PREPARE_DEADLINE, &mut running).await;
-        if outcome.is_ok() || !holds_row() {
+        if outcome.is_ok() || !is_retrying_row() {
             break outcome;
         }
     };
     match outcome {
         Ok(Ok(result)) => result,
-        Ok(Err(panic)) => Err(ConnectorError::Io(format!("it has panicked: {panic}"))),
+        Ok(Err(panic)) => Err(ConnectorError::Io(format!("it panicked: {panic}"))),
         Err(_) => Err(ConnectorError::Io(format!(
-            "it took over {} s",
+            "it timed out after {} s",
             PREPARE_DEADLINE.as_secs()
         ))),
     }
@@ -266,15 +268,15 @@ mod tests {
         };
         let late: PrepareJob = Box::new(|| Err(ConnectorError::Postponed("no answer".to_owned())));
         let fine: PrepareJob = Box::new(move || Ok(vec![committable]));
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let prepares = vec![("a".to_owned(), late), ("b".to_owned(), fine)];
         let waits = prepare_all(
             prepares,
             || false,
-            |uid, committables| told.push((uid, committables.len())),
+            |uid, committables| reported.push((uid, committables.len())),
         )
         .await;
         assert!(waits.unwrap().unwrap().contains("no answer"));
-        assert_eq!(told, [("a".to_owned(), 0), ("b".to_owned(), 1)]);
+        assert_eq!(reported, [("a".to_owned(), 0), ("b".to_owned(), 1)]);
     }
 }

@@ -1,5 +1,5 @@
-//! Holds a job's sources at the checkpoint that its attempt ends with. What they read after its barrier would be processed twice.
-//! If the attempt goes on after all, its next checkpoint releases them.
+//! Pauses a job's sources at the last checkpoint of its attempt. Rows that they read after its barrier would be processed
+//! twice. If the attempt continues after all, its next checkpoint resumes them.
 //!
 //! A drain ends the sources as if their input had.
 
@@ -20,20 +20,20 @@ use std::time::Duration;
 /// Without a time to wait it does not count as silence, which would move watermarks on.
 const HELD: SourcePoll = SourcePoll::Pending(Duration::ZERO);
 
-/// What a reader does in place of reading.
+/// What a reader does instead of reading.
 #[derive(Default)]
 struct PauseFlags {
-    is_held: AtomicBool,
+    is_paused: AtomicBool,
     is_drained: AtomicBool,
     wake: Wake,
 }
 
 impl PauseFlags {
-    fn answer(&self) -> Option<SourcePoll> {
+    fn reply(&self) -> Option<SourcePoll> {
         if self.is_drained.load(Ordering::SeqCst) {
             return Some(SourcePoll::End);
         }
-        self.is_held.load(Ordering::SeqCst).then_some(HELD)
+        self.is_paused.load(Ordering::SeqCst).then_some(HELD)
     }
 }
 
@@ -51,7 +51,7 @@ impl SourcePauses {
     pub(super) fn around(&self, source: Arc<dyn Source>) -> Arc<dyn Source> {
         Arc::new(PausableSource {
             source,
-            holds: self.clone(),
+            source_pauses: self.clone(),
         })
     }
 
@@ -59,13 +59,13 @@ impl SourcePauses {
     fn of_job(&self, job: JobId) -> Vec<Arc<PauseFlags>> {
         let readers = self.readers.lock();
         let of_job = readers.iter().filter(|(of, _)| *of == job);
-        of_job.filter_map(|(_, held)| held.upgrade()).collect()
+        of_job.filter_map(|(_, paused)| paused.upgrade()).collect()
     }
 
     /// Holds a job's readers, or lets them go on.
-    pub(super) fn set_held(&self, job: JobId, is_held: bool) {
+    pub(super) fn set_paused(&self, job: JobId, is_paused: bool) {
         for reader in self.of_job(job) {
-            reader.is_held.store(is_held, Ordering::SeqCst);
+            reader.is_paused.store(is_paused, Ordering::SeqCst);
         }
     }
 
@@ -78,20 +78,20 @@ impl SourcePauses {
     }
 
     fn add(&self, job: JobId, wake: Wake) -> Arc<PauseFlags> {
-        let held = Arc::new(PauseFlags {
+        let paused = Arc::new(PauseFlags {
             wake,
             ..PauseFlags::default()
         });
         let mut readers = self.readers.lock();
-        readers.retain(|(_, held)| held.strong_count() > 0);
-        readers.push((job, Arc::downgrade(&held)));
-        held
+        readers.retain(|(_, paused)| paused.strong_count() > 0);
+        readers.push((job, Arc::downgrade(&paused)));
+        paused
     }
 }
 
 struct PausableSource {
     source: Arc<dyn Source>,
-    holds: SourcePauses,
+    source_pauses: SourcePauses,
 }
 
 impl Source for PausableSource {
@@ -116,9 +116,9 @@ impl Source for PausableSource {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
-        let held = self.holds.add(context.job, context.wake.clone());
+        let paused = self.source_pauses.add(context.job, context.wake.clone());
         let reader = self.source.reader(context, restored)?;
-        Ok(Box::new(PausableReader { reader, held }))
+        Ok(Box::new(PausableReader { reader, paused }))
     }
 
     fn commits_offsets(&self) -> bool {
@@ -144,13 +144,13 @@ impl Source for PausableSource {
 
 struct PausableReader {
     reader: Box<dyn SourceReader>,
-    held: Arc<PauseFlags>,
+    paused: Arc<PauseFlags>,
 }
 
 impl SourceReader for PausableReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        if let Some(answer) = self.held.answer() {
-            return Ok(answer);
+        if let Some(reply) = self.paused.reply() {
+            return Ok(reply);
         }
         self.reader.poll(max_rows)
     }
@@ -160,8 +160,8 @@ impl SourceReader for PausableReader {
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
     ) -> Result<SourcePoll, ConnectorError> {
-        if let Some(answer) = self.held.answer() {
-            return Ok(answer);
+        if let Some(reply) = self.paused.reply() {
+            return Ok(reply);
         }
         self.reader.poll_by_event_time(max_rows, event_time_ms)
     }

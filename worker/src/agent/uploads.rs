@@ -1,7 +1,6 @@
-//! Who may still write to snapshot storage. An attempt that is over begins no more uploads: nobody would ever refer to them,
-//! and the leader, once it has heard that the attempt has stopped, searches storage a last time when those that had begun
-//! must have ended. Nor does a checkpoint that was aborted go on: each holds a frozen state, and where another
-//! worker's storage fails, the next one is triggered soon.
+//! Cancels uploads to snapshot storage. An attempt that has ended starts no upload: no checkpoint would refer to it, and the
+//! leader sweeps the storage only once more, after the running uploads must have finished. An aborted checkpoint's uploads
+//! are cancelled too: each pins a frozen state, and the next checkpoint may follow soon.
 //!
 //! An object that is being written to `file://` storage is written to its end, and may stay until the next checkpoint that
 //! fails, the next attempt or the next leader.
@@ -34,11 +33,11 @@ impl Uploads {
     /// For one upload: it is not to begin once the token is cancelled, which it is if the attempt is over already.
     pub(super) fn token(
         &mut self,
-        ledger: &FencingState,
+        fencing: &FencingState,
         (job, attempt): (JobId, AttemptId),
         checkpoint: CheckpointId,
     ) -> CancellationToken {
-        if ledger.require_current(job, attempt).is_ok() {
+        if fencing.require_current(job, attempt).is_ok() {
             return self.open.entry((job, attempt, checkpoint)).or_default().clone();
         }
         let over = CancellationToken::new();
@@ -77,36 +76,36 @@ mod tests {
     #[test]
     fn an_attempt_that_is_over_begins_no_upload_and_another_one_does() {
         let (job, other) = (JobId(1), JobId(2));
-        let (mut ledger, mut uploads) = (FencingState::default(), Uploads::default());
-        ledger.deploy(job, AttemptId(5)).unwrap();
-        ledger.deploy(other, AttemptId(4)).unwrap();
-        let first = uploads.token(&ledger, (job, AttemptId(5)), CheckpointId(1));
-        let elsewhere = uploads.token(&ledger, (other, AttemptId(4)), CheckpointId(1));
+        let (mut fencing, mut uploads) = (FencingState::default(), Uploads::default());
+        fencing.deploy(job, AttemptId(5)).unwrap();
+        fencing.deploy(other, AttemptId(4)).unwrap();
+        let first = uploads.token(&fencing, (job, AttemptId(5)), CheckpointId(1));
+        let elsewhere = uploads.token(&fencing, (other, AttemptId(4)), CheckpointId(1));
         assert!(!first.is_cancelled());
-        ledger.cancel(job, AttemptId(5));
+        fencing.cancel(job, AttemptId(5));
         uploads.end(job, AttemptId(5));
         assert!(first.is_cancelled() && !elsewhere.is_cancelled());
         // A task of it captures once more before it is gone.
         assert!(
             uploads
-                .token(&ledger, (job, AttemptId(5)), CheckpointId(2))
+                .token(&fencing, (job, AttemptId(5)), CheckpointId(2))
                 .is_cancelled()
         );
-        ledger.deploy(job, AttemptId(7)).unwrap();
-        let next = uploads.token(&ledger, (job, AttemptId(7)), CheckpointId(2));
+        fencing.deploy(job, AttemptId(7)).unwrap();
+        let next = uploads.token(&fencing, (job, AttemptId(7)), CheckpointId(2));
         assert!(!next.is_cancelled());
         assert_eq!(uploads.open.len(), 2);
     }
 
     #[test]
     fn an_aborted_checkpoint_is_not_uploaded_any_further_and_the_next_one_is() {
-        let (of, mut ledger, mut uploads) = (
+        let (of, mut fencing, mut uploads) = (
             (JobId(1), AttemptId(5)),
             FencingState::default(),
             Uploads::default(),
         );
-        ledger.deploy(of.0, of.1).unwrap();
-        let [first, second] = [1, 2].map(|n| uploads.token(&ledger, of, CheckpointId(n)));
+        fencing.deploy(of.0, of.1).unwrap();
+        let [first, second] = [1, 2].map(|n| uploads.token(&fencing, of, CheckpointId(n)));
         uploads.decided(of.0, of.1, CheckpointId(1));
         assert!(first.is_cancelled() && !second.is_cancelled());
     }

@@ -1,5 +1,5 @@
-//! Barrier alignment of one task, as a pure state machine. It says which inputs may be read and when a checkpoint's
-//! state is to be captured. Must not know what flows through the inputs.
+//! Barrier alignment of one task, as a pure state machine. It decides which inputs may be read and when a checkpoint's state
+//! is to be captured. Independent of what flows through the inputs.
 //!
 //! The rules:
 //! 1. After a barrier an input is not read until every other input has brought the same barrier or has ended.
@@ -27,7 +27,7 @@ pub struct AlignmentOutcome {
     pub capture: Option<CheckpointId>,
 }
 
-/// See the module.
+/// The alignment state of one task's input channels.
 #[derive(Debug, Clone)]
 pub struct BarrierAligner {
     channels: Vec<ChannelAlignment>,
@@ -79,22 +79,22 @@ impl BarrierAligner {
 
     /// A barrier has come out of an open input.
     pub fn on_barrier(&mut self, channel: usize, checkpoint: CheckpointId) -> AlignmentOutcome {
-        let mut verdict = AlignmentOutcome::default();
+        let mut outcome = AlignmentOutcome::default();
         if !self.is_open(channel) || checkpoint <= self.last {
-            return verdict;
+            return outcome;
         }
         match self.aligning {
-            Some(current) if checkpoint < current => return verdict,
+            Some(current) if checkpoint < current => return outcome,
             Some(current) if checkpoint > current => {
-                verdict.declined = Some(current);
+                outcome.declined = Some(current);
                 self.give_up(current);
             }
             _ => {}
         }
         self.aligning = Some(checkpoint);
         self.channels[channel] = ChannelAlignment::Blocked;
-        verdict.capture = self.complete();
-        verdict
+        outcome.capture = self.complete();
+        outcome
     }
 
     /// An input has ended: it counts as aligned from now on.
@@ -194,9 +194,9 @@ mod tests {
     fn a_newer_barrier_declines_the_older_checkpoint() {
         let mut a = BarrierAligner::new(2, cp(0));
         a.on_barrier(0, cp(1));
-        let verdict = a.on_barrier(1, cp(2));
+        let outcome = a.on_barrier(1, cp(2));
         assert_eq!(
-            verdict,
+            outcome,
             AlignmentOutcome {
                 declined: Some(cp(1)),
                 capture: None
@@ -232,8 +232,8 @@ mod tests {
     }
 
     proptest! {
-        /// Data tagged `b` stands before barrier `b` in its input: when `b` is captured, all of it and nothing tagged
-        /// later must have been processed, whatever the interleaving; and nothing ever gets stuck.
+        /// Data tagged `b` precedes barrier `b` in its input: when `b` is captured, all of it and nothing tagged later must
+        /// have been processed, whatever the interleaving; and nothing ever gets stuck.
         #[test]
         fn captures_are_consistent_cuts(
             ends in prop::collection::vec(prop::option::weighted(0.3, 0usize..5), 1..5),
@@ -260,7 +260,7 @@ mod tests {
                     continue;
                 }
                 let channel = ready[pick % ready.len()];
-                let verdict = match inputs[channel].pop_front().unwrap() {
+                let outcome = match inputs[channel].pop_front().unwrap() {
                     Item::Data(tag) => {
                         processed[channel].push(tag);
                         AlignmentOutcome::default()
@@ -268,10 +268,10 @@ mod tests {
                     Item::Barrier(b) => aligner.on_barrier(channel, cp(b)),
                     Item::End => aligner.on_end(channel),
                 };
-                if let Some(declined) = verdict.declined {
+                if let Some(declined) = outcome.declined {
                     over.insert(declined.0, "declined");
                 }
-                if let Some(checkpoint) = verdict.capture {
+                if let Some(checkpoint) = outcome.capture {
                     prop_assert!(captured.insert(checkpoint.0), "captured twice");
                     prop_assert!(captured.last() == Some(&checkpoint.0), "captured out of order");
                     prop_assert!(!over.contains_key(&checkpoint.0), "captured after it was over");
@@ -284,7 +284,7 @@ mod tests {
             }
             prop_assert!(inputs.iter().all(VecDeque::is_empty), "stuck");
             prop_assert!(aligner.all_ended());
-            // Whoever brought all its barriers and was not disturbed was captured.
+            // Every checkpoint whose barriers all arrived, and that was not aborted, was captured.
             for b in barriers {
                 let brought = ends.iter().any(|e| e.is_none_or(|e| barriers[e] > b));
                 prop_assert_eq!(captured.contains(&b), brought && !over.contains_key(&b), "checkpoint {}", b);

@@ -1,4 +1,4 @@
-//! What the agent hands to the engine and what it gets back: plain types. Must not know threads, sockets or operators.
+//! The plain types that the agent passes to the engine, and the events that it gets back.
 
 use super::capture::CapturedState;
 use crate::operators::OperatorError;
@@ -36,7 +36,7 @@ pub struct EngineConfig {
     pub incarnation: Incarnation,
 }
 
-/// Where a slot of a job lies.
+/// The worker that has one slot of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotLocation {
     /// The worker's process.
@@ -92,12 +92,12 @@ pub struct RestoreState {
     pub mapping: Option<Arc<StateMapping>>,
 }
 
-/// Pieces of keyed state as they are read.
+/// Chunks of keyed state as they are read.
 pub type StateChunks<'a> = Box<dyn Iterator<Item = Result<KeyGroupState, StateError>> + 'a>;
 
 /// Keyed state that is too large to be handed over at once.
 pub trait KeyedObjects: ObjectReader {
-    /// The pieces of these objects, in their order. The iterator blocks.
+    /// The chunks of these objects, in their order. The iterator blocks.
     fn read(&self, objects: Vec<ObjectRef>) -> StateChunks<'_>;
 }
 
@@ -151,7 +151,7 @@ pub enum EngineEvent {
         prepares: Vec<(String, PrepareJob)>,
         /// By sink uid, what earlier checkpoints prepared that never completed; goes into the acknowledgement too.
         pending: Vec<(String, Vec<Committable>)>,
-        /// Microseconds that the task stood still.
+        /// Microseconds that the task was paused.
         sync_us: u32,
         /// Milliseconds from the first barrier to the last.
         alignment_ms: u32,

@@ -1,4 +1,4 @@
-//! A task's state at a barrier, captured on its slot thread and written elsewhere. Must not know where it is kept.
+//! A task's state at a barrier, captured on its slot thread and written elsewhere. Independent of where it is kept.
 
 use crate::flow::cell::RowCounts;
 use crate::state::{KeyedCapture, StateError, collect};
@@ -17,8 +17,8 @@ pub const RUNS_VERSION: u32 = 3;
 /// Where an operator's keyed state has gone.
 pub enum WrittenKeyed {
     /// Into the part itself.
-    Pieces(Vec<KeyGroupState>),
-    /// Into keyed objects with pieces.
+    Chunks(Vec<KeyGroupState>),
+    /// Into keyed objects with chunks.
     Objects(Vec<KeyedObject>),
     /// Into runs.
     Runs(Vec<KeyedObject>, TableState),
@@ -46,8 +46,8 @@ pub struct CapturedState {
     pub watermark_ms: Option<i64>,
     /// Everything had been emitted before the barrier.
     pub ended: bool,
-    /// What the task had told and counted.
-    pub tally: RowCounts,
+    /// The task's row counts and warnings.
+    pub row_counts: RowCounts,
 }
 
 impl CapturedState {
@@ -56,7 +56,7 @@ impl CapturedState {
     /// # Errors
     /// If a backend cannot be read.
     pub fn write(self) -> Result<SubtaskState, StateError> {
-        self.write_with(|_, capture| collect(Some(capture)).map(WrittenKeyed::Pieces))
+        self.write_with(|_, capture| collect(Some(capture)).map(WrittenKeyed::Chunks))
     }
 
     /// The same, where `keep` writes the keyed state of each uid.
@@ -71,7 +71,7 @@ impl CapturedState {
             let written = o.keyed.map(|capture| keep(&o.uid, capture)).transpose()?;
             let (keyed, objects, table) = match written {
                 None => (Vec::new(), Vec::new(), None),
-                Some(WrittenKeyed::Pieces(pieces)) => (pieces, Vec::new(), None),
+                Some(WrittenKeyed::Chunks(chunks)) => (chunks, Vec::new(), None),
                 Some(WrittenKeyed::Objects(objects)) => (Vec::new(), objects, None),
                 Some(WrittenKeyed::Runs(runs, table)) => (Vec::new(), runs, Some(table)),
             };
@@ -100,9 +100,9 @@ impl CapturedState {
             operators,
             input_watermarks_ms: self.watermark_ms.into_iter().collect(),
             ended: self.ended,
-            warnings: self.tally.notes,
-            late_records_dropped: self.tally.late,
-            bad_records_skipped: self.tally.bad,
+            warnings: self.row_counts.warnings,
+            late_records_dropped: self.row_counts.late,
+            bad_records_skipped: self.row_counts.bad,
         })
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct DeadLetterRows {
     pub rejections: Arc<Rejections>,
     /// Of a task that has a source.
     pub tracer: Option<Arc<RowTracer>>,
-    pub notes: Arc<Warnings>,
+    pub warnings: Arc<Warnings>,
     pub clock: SharedClock,
 }
 
@@ -65,7 +65,7 @@ impl DeadLetterRows {
             "records of '{}' written to the dead-letter table '{}'",
             self.table_name, self.dead_letter_table
         );
-        self.notes
+        self.warnings
             .report(&what, letters.len() as u64, || match &first.origin {
                 Some(origin) => format!("{origin}: {}", first.record.reason),
                 None => first.record.reason.clone(),
@@ -86,7 +86,7 @@ struct SharedDeadLetterRows {
     wake: Wake,
 }
 
-/// The dead-letter table's writer, fed from the rejections in place of an input.
+/// The dead-letter table's writer, fed from the rejections instead of an input.
 struct DeadLetterWriter(Arc<SharedDeadLetterRows>);
 
 impl SinkWriter for DeadLetterWriter {
@@ -136,7 +136,7 @@ impl SinkWriter for DeadLetterWriter {
     }
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
-        // A writer that is away hears of a later checkpoint, which covers this one.
+        // A writer that is busy is notified of a later checkpoint, which covers this one.
         if let Some(writer) = self.0.writer.lock().as_mut() {
             writer.notify_checkpoint_complete(checkpoint);
         }
@@ -183,7 +183,7 @@ impl DeadLetters {
         }
     }
 
-    /// Writes what waits. The answer is whether the task may take input.
+    /// Writes the pending rows. Returns whether the task may take input.
     pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let polled = self.sink.poll(now_ms);
         polled.map_err(|error| error.with_kind(ErrorKind::Retriable).in_operator(&self.label))

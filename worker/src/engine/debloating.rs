@@ -25,7 +25,7 @@ pub(super) fn debloating(
     registry: &dyn ConnectorRegistry,
 ) -> Result<Option<Debloating>, EngineError> {
     let settings = &deployment.settings;
-    // Both ends of a channel must agree, so a worker's own configuration has no say.
+    // Both ends of a channel must agree, so a worker's own configuration is ignored.
     let of_job = Configuration::from_pairs(&deployment.graph.settings)?;
     if deployment.feature_level < DEBLOATING || !of_job.get(&DEBLOAT_ENABLED)? {
         return Ok(None);

@@ -1,6 +1,5 @@
-//! Events on their way to the agent. Slot threads must not wait for the agent, so events lie here until it takes them;
-//! tasks bring one event per checkpoint and status change, and the leader has one checkpoint in flight, so that the
-//! queue is bounded by the tasks. Must not know what the events mean.
+//! The queue of events from slot threads to the agent. Slot threads never block on it. Its size is bounded by the tasks: each
+//! adds one event per status change and checkpoint, and only one checkpoint is in flight.
 
 use super::api::{EngineEvent, EngineEvents};
 use crate::flow::cell::TaskId;

@@ -1,4 +1,4 @@
-//! The way into a task: its channels, their watermarks, and the alignment of barriers. Must not know operators.
+//! The input gate of a task: reads its channels, combines their watermarks, and aligns barriers.
 
 use super::aligner::{AlignmentOutcome, BarrierAligner};
 use crate::exchange::decode_rows;
@@ -24,11 +24,11 @@ pub struct InputChannel {
     idle: bool,
     /// Event time when it fell silent, or when all had.
     silent_ms: i64,
-    /// What the others had reached when it came back: before it gets there it holds nobody up.
+    /// The combined watermark when the channel became active again. The channel is ignored until it catches up.
     resume_ms: i64,
     /// The oldest round that may still come.
     oldest_round: u64,
-    /// What the sender was told last.
+    /// The last grant that was sent to the sender.
     granted: Option<Grant>,
 }
 
@@ -82,14 +82,14 @@ pub enum InputPoll {
     /// Every input that has not ended is silent, and event time has come this far.
     Idle(i64),
     /// A barrier or an end: see the verdict.
-    Verdict(AlignmentOutcome),
+    Aligned(AlignmentOutcome),
     /// Something that changes nothing; ask again.
     Again,
     /// Nothing can be read now.
     Empty,
 }
 
-/// See the module.
+/// All input channels of one task.
 pub struct InputGate {
     channels: Vec<InputChannel>,
     aligner: BarrierAligner,
@@ -121,7 +121,7 @@ impl InputGate {
         }
     }
 
-    /// Every input that goes on has fallen silent, and that was passed on.
+    /// Every input that goes on has become idle, and that was passed on.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.idle
@@ -162,7 +162,7 @@ impl InputGate {
         self.channels.len()
     }
 
-    /// Tells senders what their channels may hold, given a grant for each channel.
+    /// Sends each channel's grant to its sender.
     pub fn grant(&mut self, grants: impl Iterator<Item = Grant>) {
         for (channel, grant) in self.channels.iter_mut().zip(grants) {
             if channel.granted.is_none_or(|sent| grant.differs_from(sent)) {
@@ -253,21 +253,21 @@ impl InputGate {
                 if self.aligner.aligning().is_none() {
                     self.aligning_since_ms = now_ms;
                 }
-                let verdict = self.aligner.on_barrier(at, barrier.checkpoint);
-                if verdict.declined.is_some() {
+                let outcome = self.aligner.on_barrier(at, barrier.checkpoint);
+                if outcome.declined.is_some() {
                     self.aligning_since_ms = now_ms;
                 }
                 let newest = self
                     .barrier
-                    .map_or(CheckpointId(0), |b| b.settled)
-                    .max(barrier.settled);
+                    .map_or(CheckpointId(0), |b| b.last_completed)
+                    .max(barrier.last_completed);
                 if self.barrier.is_none_or(|b| b.checkpoint <= barrier.checkpoint) {
                     self.barrier = Some(Barrier {
-                        settled: newest,
+                        last_completed: newest,
                         ..barrier
                     });
                 }
-                self.judged(verdict, now_ms)
+                self.on_alignment(outcome, now_ms)
             }
             StreamEvent::Rounds(rounds) => {
                 self.channels[at].oldest_round = rounds.oldest;
@@ -276,22 +276,22 @@ impl InputGate {
                 InputPoll::Again
             }
             StreamEvent::End => {
-                let verdict = self.aligner.on_end(at);
+                let outcome = self.aligner.on_end(at);
                 self.update_oldest_round();
-                self.judged(verdict, now_ms)
+                self.on_alignment(outcome, now_ms)
             }
         })
     }
 
-    fn judged(&mut self, verdict: AlignmentOutcome, now_ms: u64) -> InputPoll {
-        if verdict.capture.is_some() {
+    fn on_alignment(&mut self, outcome: AlignmentOutcome, now_ms: u64) -> InputPoll {
+        if outcome.capture.is_some() {
             let took = now_ms.saturating_sub(self.aligning_since_ms);
             self.alignment_ms = u32::try_from(took).unwrap_or(u32::MAX);
         }
-        InputPoll::Verdict(verdict)
+        InputPoll::Aligned(outcome)
     }
 
-    /// The least watermark of channels that have neither ended nor fallen silent. Never goes back. One that returns from
+    /// The least watermark of channels that have neither ended nor become idle. Never goes back. One that returns from
     /// silence with old rows does not hold up the others, as in Flink, if those had gone on meanwhile.
     fn combine(&mut self) -> InputPoll {
         let open = (0..self.channels.len()).filter(|i| !self.aligner.has_ended(*i));
@@ -306,8 +306,8 @@ impl InputGate {
             if self.aligner.all_ended() || std::mem::replace(&mut self.idle, true) {
                 return InputPoll::Again;
             }
-            // Whoever falls silent first must not decide which windows fire: as in Flink, the furthest one counts. So does
-            // the last watermark of an input that has ended.
+            // The channel that becomes idle first must not decide which windows fire: as in Flink, the furthest one counts.
+            // So does the last watermark of an input that has ended.
             let furthest = self.channels.iter().map(|channel| channel.watermark_ms).max();
             let reached_ms = self.combined_ms.max(furthest.unwrap_or(NO_WATERMARK));
             self.combined_ms = reached_ms;
@@ -347,7 +347,7 @@ mod tests {
         let inboxes: Vec<Arc<Inbox>> = (0..count)
             .map(|_| Arc::new(Inbox::new(Arc::default(), Arc::new(Credit::new(Arc::default())))))
             .collect();
-        let schema = crate::fixtures::Input::schema();
+        let schema = crate::testing::generator::GeneratedInput::schema();
         let channels = inboxes
             .iter()
             .map(|i| InputChannel::new(i.clone(), schema.clone()))
@@ -359,7 +359,7 @@ mod tests {
         assert!(inbox.push(QueuedEvent::Event(event), 0));
         match gate.poll(0).unwrap() {
             InputPoll::Watermark(at) => format!("watermark {at}"),
-            InputPoll::Verdict(_) => match gate.after_end() {
+            InputPoll::Aligned(_) => match gate.after_end() {
                 InputPoll::Watermark(at) => format!("end, watermark {at}"),
                 InputPoll::Idle(at) => format!("end, idle at {at}"),
                 _ => "end".to_owned(),
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn an_input_that_returns_with_old_rows_holds_nobody_up() {
+    fn an_input_that_resumes_with_old_rows_does_not_hold_back_the_watermark() {
         let (mut gate, i) = gate(2, NO_WATERMARK);
         assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
         assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(50)), "watermark 50");
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_inputs_hold_nobody_back_and_announce_their_return() {
+    fn idle_inputs_are_ignored_until_they_are_active_again() {
         let (mut gate, i) = gate(3, NO_WATERMARK);
         assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(50)), "Again");
         assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Again");
@@ -445,9 +445,9 @@ mod tests {
         assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(60)), "watermark 60");
     }
 
-    /// The end of one input says nothing about another that is silent for now.
+    /// The end of one input does not advance another that is idle.
     #[test]
-    fn an_input_that_ends_beside_a_silent_one_does_not_end_event_time() {
+    fn an_input_that_ends_beside_an_idle_one_does_not_end_event_time() {
         let (mut gate, i) = gate(2, 10);
         assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(20)), "Again");
         assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "watermark 20");
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn the_furthest_input_counts_whoever_falls_silent_last() {
+    fn the_furthest_input_counts_whichever_becomes_idle_last() {
         for last in 0..2 {
             let (mut gate, i) = gate(2, NO_WATERMARK);
             send(&mut gate, &i[0], StreamEvent::Watermark(50));

@@ -4,7 +4,7 @@
 use super::restore::VertexState;
 use super::{Deployment, EngineError, EngineInner, TaskEngine};
 use crate::memory::{AttemptMemory, MemoryGuard, OperatorAccount, ProcessMemory};
-use crate::operators::FailureCause;
+use crate::operators::OperatorFailure;
 use crate::operators::{OperatorError, operator_label};
 use holdfast_common::config::options::STATE_BACKEND;
 use holdfast_common::keygroup::range_of;
@@ -38,13 +38,13 @@ impl GuardState {
 
 /// An account for each subtask of a stateful operator here.
 pub(super) fn accounts(d: &Deployment) -> AttemptMemory {
-    let has_disk = d
+    let has_spill_store = d
         .settings
         .get(&STATE_BACKEND)
         .is_ok_and(|backend| backend != "hashmap");
     let mut operators = Vec::new();
     for vertex in &d.graph.vertices {
-        let restore = d.restore.as_ref().filter(|_| !has_disk);
+        let restore = d.restore.as_ref().filter(|_| !has_spill_store);
         let state =
             restore.and_then(|restore| Some(VertexState::of(restore, restore.vertices.get(&vertex.id)?)));
         let is_keyed = |spec: &OperatorSpec| spec.is_stateful() && !matches!(spec, OperatorSpec::Source(_));
@@ -66,7 +66,7 @@ pub(super) fn accounts(d: &Deployment) -> AttemptMemory {
             }
         }
     }
-    AttemptMemory::new(d.job, d.attempt, has_disk, operators)
+    AttemptMemory::new(d.job, d.attempt, has_spill_store, operators)
 }
 
 impl TaskEngine {
@@ -106,7 +106,7 @@ impl TaskEngine {
         self.inner.memory.get()?.report.lock().clone()
     }
 
-    /// Whether that report says that the attempt was stopped for lack of memory.
+    /// Whether that report shows that the attempt was stopped for lack of memory.
     #[must_use]
     pub fn is_out_of_memory(&self, job: JobId, attempt: AttemptId) -> bool {
         let mut stopped = self.memory_report().into_iter().flat_map(|report| report.stopped);
@@ -128,13 +128,13 @@ impl EngineInner {
         out_of_memory(new).map_or(Ok(()), Err)
     }
 
-    /// The answer is when to look again.
+    /// Returns the delay until the next check.
     fn check_memory(&self) -> Option<Duration> {
         let guarded = self.memory.get()?;
         let checked = guarded.with(|guard, now_ms| guard.check(&self.accounts(), now_ms));
         if let Some(stopped) = checked.stop {
             let (job, attempt) = stopped.id();
-            let error = OperatorError::from(FailureCause::LimitExceeded(
+            let error = OperatorError::from(OperatorFailure::LimitExceeded(
                 stopped.error().unwrap_or_default().to_owned(),
             ));
             self.with(job, attempt, |a| {

@@ -12,18 +12,19 @@
 //! tokio: Hub (accept, dial), Link (frames, credit) ◀── RemoteOutlet, Inbox ── tasks
 //! ```
 //!
-//! - **A step never waits.** Without room downstream it answers `Blocked`, with nothing to do `Idle` and the time when there
-//!   may be. Room, rows and mail ring the slot's `Waker`. A seeded scheduler drives the same `step` in `tests.rs`.
+//! - **A step never waits.** Under backpressure it returns `Blocked`, with nothing to do `Idle` and the time when there
+//!   may be. Credit, rows and mail wake the slot's `Waker`. A seeded scheduler drives the same `step` in `tests.rs`.
 //! - **Credit** bounds every channel by bytes. A sender takes it, and the receiving task returns it when it has consumed the
 //!   rows. A batch larger than the window passes when the window is full-sized. Barriers, watermarks and ends need none: they
-//!   follow rows in order, and a task without room does not run, so they are bounded too.
+//!   follow rows in order, and a task without credit does not run, so they are bounded too.
 //! - **Watermarks** wait in the chain until every operator has emitted what they make due. No input is read meanwhile, unless
-//!   a checkpoint is under way and the first operator can pause, as between two windows. Then the task reads on to the barrier,
+//!   a checkpoint is in progress and the first operator can pause, as between two windows. Then the task reads on to the barrier,
 //!   and the checkpoint records the time up to which all is emitted.
-//! - **Checkpoints.** `aligner.rs` decides, `task.rs` captures between two events, `capture.rs` writes elsewhere. An ended
-//!   input counts as aligned; a task whose inputs have all ended captures when the leader asks. A barrier carries the newest
-//!   checkpoint known to be complete, so that a sink whose worker hears of it later does not carry committables twice.
-//! - **Failure.** An error or panic in a task, or the loss of a link that it needs, sets the task FAILED and is told to the
+//! - **Checkpoints.** `aligner.rs` decides, `task/checkpoint.rs` captures between two events, `capture.rs` writes elsewhere.
+//!   An ended input counts as aligned; a task whose inputs have all ended captures when the leader asks. A barrier carries
+//!   the newest checkpoint known to be complete, so that a sink whose worker is notified later does not carry committables
+//!   twice.
+//! - **Failure.** An error or panic in a task, or the loss of a link that it needs, sets the task FAILED and is reported to the
 //!   agent. The other tasks go on until the leader cancels the attempt.
 //! - **Restore.** Key groups go by range, splits all to every reader, event time by key group (`group_times.rs`). State of an
 //!   unknown operator is refused, and so is an operator without its state.
@@ -102,7 +103,7 @@ struct EngineInner {
     clock: SharedClock,
     random: SharedRandom,
     runtime: Handle,
-    hub: Arc<ConnectionManager>,
+    manager: Arc<ConnectionManager>,
     slots: Vec<SlotThread>,
     threads: ThreadLoads,
     events: EventQueue,
@@ -116,11 +117,11 @@ struct EngineInner {
 struct DeployedAttempt {
     cells: Vec<Arc<TaskCell>>,
     /// Their threads. Those of tasks that hang stay taken.
-    placed: Option<ThreadAssignment>,
+    assignment: Option<ThreadAssignment>,
     /// Ends its links, and its deployment if that is still going on.
     stop: CancellationToken,
     started: bool,
-    /// All have finished, and somebody was told.
+    /// Whether it was reported that all tasks have finished.
     finished: bool,
     checkpoint_seen: CheckpointId,
     /// The plan's fingerprint.
@@ -144,7 +145,7 @@ impl TaskEngine {
         let cannot = |e: std::io::Error| {
             let hint = match e.kind() {
                 std::io::ErrorKind::AddrNotAvailable => {
-                    "; name an address of this machine with 'taskmanager.bind-host'"
+                    "; set 'taskmanager.bind-host' to an address of this machine"
                 }
                 _ => "",
             };
@@ -175,7 +176,7 @@ impl TaskEngine {
             })?;
         let events = EventQueue::default();
         let receiver = events.deliver(&runtime);
-        let hub = ConnectionManager::start(listener, me.clone(), runtime.clone());
+        let manager = ConnectionManager::start(listener, me.clone(), runtime.clone());
         let inner = EngineInner {
             config,
             me,
@@ -183,7 +184,7 @@ impl TaskEngine {
             clock,
             random,
             runtime,
-            hub,
+            manager,
             threads: ThreadLoads::new(slots.len()),
             slots,
             events,
@@ -229,7 +230,7 @@ impl TaskEngine {
                 .map_or(CheckpointId(0), |r| r.checkpoint);
             let attempt = DeployedAttempt {
                 cells: Vec::new(),
-                placed: None,
+                assignment: None,
                 stop: stop.clone(),
                 started: false,
                 finished: false,
@@ -246,7 +247,7 @@ impl TaskEngine {
         if result.is_err() {
             self.inner.discard_state_later(key.0, key.1);
             stop.cancel();
-            self.inner.hub.forget(key.0, key.1);
+            self.inner.manager.forget(key.0, key.1);
             self.inner.attempts.lock().remove(&key);
         }
         result.map_err(|error| memory::out_of_memory(&memory).unwrap_or(error))
@@ -261,9 +262,9 @@ impl TaskEngine {
         self.inner.admit(&memory)?;
         let inner = self.inner.clone();
         let (job, attempt) = (d.job, d.attempt);
-        let placed = inner.threads.place(&d.my_slots);
+        let assignment = inner.threads.assign(&d.my_slots);
         let site = BuildEnvironment {
-            disks: None,
+            spill_stores: None,
             retained: inner.retained.clone(),
             memory,
             incarnation: inner.me.incarnation,
@@ -272,7 +273,7 @@ impl TaskEngine {
             random: inner.random.clone(),
             events: inner.events.clone(),
             tmp_dir: inner.config.tmp_dir.clone(),
-            wakers: placed
+            wakers: assignment
                 .iter()
                 .map(|(slot, thread)| (slot, inner.slots[thread].waker()))
                 .collect(),
@@ -285,11 +286,11 @@ impl TaskEngine {
             inbound,
             outbound,
         } = built??;
-        inner.hub.expect(job, attempt, inbound);
+        inner.manager.expect(job, attempt, inbound);
         // All at once: the deadline is one for the whole deployment.
-        let dialled = outbound.into_iter().map(|(peer, link)| {
-            let hub = inner.hub.clone();
-            async move { hub.dial(job, attempt, &peer, link).await }
+        let dialled = outbound.into_iter().map(|(peer, connection)| {
+            let manager = inner.manager.clone();
+            async move { manager.dial(job, attempt, &peer, connection).await }
         });
         futures::future::try_join_all(dialled)
             .await
@@ -308,9 +309,9 @@ impl TaskEngine {
             // Under the lock, so that a cancel finds the tasks either not at all or in their slots.
             let mut by_thread: BTreeMap<usize, Vec<task::StreamTask>> = BTreeMap::new();
             for (slot, task) in tasks {
-                by_thread.entry(placed.thread(slot)).or_default().push(task);
+                by_thread.entry(assignment.thread(slot)).or_default().push(task);
             }
-            entry.placed = Some(placed);
+            entry.assignment = Some(assignment);
             for (thread, tasks) in by_thread {
                 inner.slots[thread].add(tasks);
             }
@@ -353,16 +354,18 @@ impl TaskEngine {
     }
 
     /// Sinks measure how long their rows pause while there is no leader.
-    pub(crate) fn note_leader(&self, news: LeaderEvent) {
+    pub(crate) fn on_leader_event(&self, news: LeaderEvent) {
         let attempts = self.inner.attempts.lock();
         let cells = attempts.values().flat_map(|attempt| &attempt.cells);
-        cells.for_each(|cell| cell.note_leader(news));
+        cells.for_each(|cell| cell.on_leader_event(news));
     }
 
     /// The checkpoint is complete in the log.
     pub fn notify_checkpoint_complete(&self, job: JobId, attempt: AttemptId, checkpoint: CheckpointId) {
         self.inner.with(job, attempt, |a| {
-            a.cells.iter().for_each(|c| c.send(Mail::Settled(checkpoint)));
+            a.cells
+                .iter()
+                .for_each(|c| c.send(Mail::CheckpointComplete(checkpoint)));
         });
     }
 
@@ -375,7 +378,7 @@ impl TaskEngine {
             a.stop.cancel();
             cells.clone_from(&a.cells);
         });
-        inner.hub.forget(job, attempt);
+        inner.manager.forget(job, attempt);
         cells.iter().for_each(|c| c.cancel());
         let all_gone = async {
             loop {
@@ -397,7 +400,7 @@ impl TaskEngine {
                 "tasks did not stop in time: a connector blocks their slot"
             );
             inner.with(job, attempt, |a| {
-                a.placed.iter_mut().for_each(ThreadAssignment::hangs)
+                a.assignment.iter_mut().for_each(ThreadAssignment::hangs)
             });
             inner
                 .runtime
@@ -429,7 +432,8 @@ impl TaskEngine {
             .collect()
     }
 
-    /// Whether all tasks of an attempt here have finished. It says so once: thousands may finish at the same moment.
+    /// Whether all tasks of an attempt here have finished. It returns true only once: thousands may finish at the same
+    /// moment.
     #[must_use]
     pub fn has_finished(&self, job: JobId, attempt: AttemptId) -> bool {
         let mut attempts = self.inner.attempts.lock();
@@ -463,15 +467,16 @@ impl TaskEngine {
 
     /// Whether a task's sink holds a rejected row.
     #[must_use]
-    pub fn holds_row(&self, job: JobId, attempt: AttemptId, vertex: VertexId, subtask: u32) -> bool {
+    pub fn is_retrying_row(&self, job: JobId, attempt: AttemptId, vertex: VertexId, subtask: u32) -> bool {
         let mut holds = false;
-        self.inner
-            .with_task(job, attempt, vertex, subtask, |cell| holds = cell.holds_row());
+        self.inner.with_task(job, attempt, vertex, subtask, |cell| {
+            holds = cell.is_retrying_row()
+        });
         holds
     }
 
     /// An object of a task's checkpoints was missing or damaged, and its state has been written again.
-    pub fn note_repaired(
+    pub fn report_repaired(
         &self,
         job: JobId,
         attempt: AttemptId,
@@ -481,7 +486,7 @@ impl TaskEngine {
     ) {
         let now_ms = self.inner.clock.now_ms();
         self.inner.with_task(job, attempt, vertex, subtask, |cell| {
-            cell.note_repaired(error, now_ms)
+            cell.report_repaired(error, now_ms)
         });
     }
 
@@ -530,7 +535,9 @@ impl EngineInner {
     fn with(&self, job: JobId, attempt: AttemptId, f: impl FnOnce(&mut DeployedAttempt)) {
         match self.attempts.lock().get_mut(&(job, attempt)) {
             Some(entry) => f(entry),
-            None => tracing::debug!(%job, %attempt, "a command for an attempt that is not here"),
+            None => {
+                tracing::debug!(%job, %attempt, "ignoring a command for an attempt that is not deployed here")
+            }
         }
     }
 

@@ -1,8 +1,8 @@
-//! The way out of a task: partitions rows, collects full batches per destination, and keeps the order of rows,
-//! watermarks and barriers per channel. Must not know operators or sockets.
+//! The output of a task: partitions rows, buffers them into batches for each receiver, and keeps the order of rows,
+//! watermarks and barriers in each channel.
 
 use super::partition::RowPartitioner;
-use crate::exchange::RemoteOutlet;
+use crate::exchange::RemoteOutput;
 use crate::flow::cell::TaskCell;
 use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, QueuedEvent};
 use crate::flow::event::{Barrier, StreamEvent, batch_bytes};
@@ -21,7 +21,7 @@ pub enum ChannelTarget {
     /// To a task of this process.
     Local(Arc<Inbox>, Arc<Credit>),
     /// To another process.
-    Remote(RemoteOutlet),
+    Remote(RemoteOutput),
 }
 
 /// The sending end of a channel.
@@ -74,7 +74,7 @@ impl OutputChannel {
                 ChannelTarget::Local(inbox, _) => {
                     if !inbox.push(QueuedEvent::Event(event), charge) {
                         return Err(OperatorError::internal(
-                            "a channel's credit does not add up".to_owned(),
+                            "a channel received more rows than its credit allows".to_owned(),
                         ));
                     }
                 }
@@ -138,7 +138,7 @@ impl OutEdge {
             (None, None) => rows.batch.clone(),
             (None, Some(_)) => {
                 return Err(OperatorError::internal(
-                    "a row is taken back where the plan has only inserts".to_owned(),
+                    "a retraction reached an append-only edge".to_owned(),
                 ));
             }
         };
@@ -157,7 +157,7 @@ impl OutEdge {
             .map(Grant::batch_rows)
             .fold(0, usize::saturating_add);
         let slow = grants
-            .filter(|grant| grant.has_back_pressure)
+            .filter(|grant| grant.is_backpressured)
             .map(Grant::batch_rows);
         slow.map(|rows| rows.saturating_mul(self.outlets.len()))
             .fold(all, usize::min)
@@ -226,7 +226,7 @@ impl TaskOutput {
         self.filled = None;
     }
 
-    /// Sends what waits, as far as credit allows, and what has lingered long enough. True if there is room for more.
+    /// Sends what waits, as far as credit allows, and what has lingered long enough. Returns whether it can take more rows.
     ///
     /// # Errors
     /// If a destination is gone.
@@ -264,11 +264,11 @@ impl TaskOutput {
         self.edges.is_empty()
     }
 
-    /// Whether rows wait for a receiver that has back pressure.
+    /// Whether rows wait for a receiver that has backpressure.
     #[must_use]
-    pub fn has_back_pressure(&self) -> bool {
+    pub fn is_backpressured(&self) -> bool {
         self.outlets()
-            .any(|outlet| !outlet.waiting.is_empty() && outlet.credit().granted().has_back_pressure)
+            .any(|outlet| !outlet.waiting.is_empty() && outlet.credit().granted().is_backpressured)
     }
 
     fn outlets(&self) -> impl Iterator<Item = &OutputChannel> {
@@ -287,7 +287,7 @@ impl TaskOutput {
         self.edges.iter_mut().try_for_each(|e| e.broadcast(event))
     }
 
-    /// The task has fallen silent.
+    /// The task has become idle.
     ///
     /// # Errors
     /// If a destination is gone; so for the others.

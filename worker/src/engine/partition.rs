@@ -1,5 +1,4 @@
-//! Who gets which row: hashing by key group, taking turns, or passing straight on; and the collecting of rows into
-//! full batches per destination. Must not know channels.
+//! Partitioning by key group, round-robin or forward, and the buffering of rows into full batches for each receiver.
 
 use crate::flow::event::batch_bytes;
 use crate::keys::canonical::KeyBatch;
@@ -28,8 +27,8 @@ pub struct RowPartitioner {
 enum PartitionRule {
     /// Everything to the only destination.
     Single,
-    /// Batches in turn.
-    Turns { next: usize },
+    /// Round-robin by batch.
+    RoundRobin { next: usize },
     /// By key.
     Hash(Box<HashRule>),
 }
@@ -51,11 +50,11 @@ impl RowPartitioner {
         Self::with(PartitionRule::Single, 1)
     }
 
-    /// Batches in turn; `first` spreads the subtasks' beginnings.
+    /// Round-robin by batch; `first` spreads the subtasks' starting points.
     #[must_use]
-    pub fn turns(destinations: usize, first: usize) -> Self {
+    pub fn round_robin(destinations: usize, first: usize) -> Self {
         Self::with(
-            PartitionRule::Turns {
+            PartitionRule::RoundRobin {
                 next: first % destinations.max(1),
             },
             destinations,
@@ -132,7 +131,7 @@ impl RowPartitioner {
             PartitionRule::Hash(rule) => rule.gather(&open, &mut self.full)?,
             rule => {
                 let to = match rule {
-                    PartitionRule::Turns { next } => {
+                    PartitionRule::RoundRobin { next } => {
                         let to = *next;
                         *next = (to + 1) % self.destinations;
                         to
@@ -208,7 +207,7 @@ fn gather_rows(batches: &[&RecordBatch], rows: &[(usize, usize)]) -> Result<Reco
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::Input;
+    use crate::testing::generator::GeneratedInput;
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::TimestampMillisecondType;
     use proptest::prelude::*;
@@ -223,15 +222,15 @@ mod tests {
     }
 
     proptest! {
-        /// Every row arrives once, all rows of a key at one place and in their order.
+        /// Every row arrives once, all rows of a key at one receiver and in their order.
         #[test]
         fn hashing_keeps_keys_together_and_in_order(sizes in prop::collection::vec(0u64..900, 1..12), to in 1usize..5) {
-            let input = Input { splits: 1, rows: 0, keys: 6, disorder_ms: 0 };
+            let input = GeneratedInput { splits: 1, rows: 0, keys: 6, disorder_ms: 0 };
             let mut partitioner = RowPartitioner::hash(vec![0], 16, to);
             let (mut sent, mut offset) = (Vec::new(), 0);
             let mut received: BTreeMap<usize, Vec<(Option<String>, i64)>> = BTreeMap::new();
             for size in sizes {
-                let batch = Input::batch(&(offset..offset + size).map(|o| input.row(0, o)).collect::<Vec<_>>());
+                let batch = GeneratedInput::batch(&(offset..offset + size).map(|o| input.row(0, o)).collect::<Vec<_>>());
                 offset += size;
                 sent.extend(texts(&batch));
                 partitioner.push(batch).unwrap();
@@ -261,17 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn turns_reach_everybody() {
-        let input = Input {
+    fn round_robin_reaches_every_receiver() {
+        let input = GeneratedInput {
             splits: 1,
             rows: 0,
             keys: 6,
             disorder_ms: 0,
         };
         let full: Vec<_> = (0..BATCH_ROWS as u64).map(|o| input.row(0, o)).collect();
-        let mut partitioner = RowPartitioner::turns(3, 4);
+        let mut partitioner = RowPartitioner::round_robin(3, 4);
         for _ in 0..3 {
-            partitioner.push(Input::batch(&full)).unwrap();
+            partitioner.push(GeneratedInput::batch(&full)).unwrap();
         }
         let order: Vec<usize> = std::iter::from_fn(|| partitioner.take_full())
             .map(|(to, _)| to)

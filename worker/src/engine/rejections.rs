@@ -1,5 +1,5 @@
-//! What a task does about records that its source or sink rejects: it writes them to dead-letter tables, names their origin
-//! in errors, and reports a sink that holds a row.
+//! Handles the records that its source or sink rejects: it writes them to dead-letter tables, names their origin in errors,
+//! and reports a sink that is retrying a row.
 
 use super::api::Deployment;
 use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters, dead_letter_label};
@@ -40,7 +40,7 @@ struct PendingRejection {
     reason: String,
 }
 
-/// Stands in for a sink's writer in a dry run.
+/// Replaces a sink's writer in a dry run.
 pub(super) struct DiscardingWriter;
 
 impl SinkWriter for DiscardingWriter {
@@ -72,12 +72,12 @@ impl TaskRejections {
         deployment: &Deployment,
         vertex: &Vertex,
         registry: &dyn ConnectorRegistry,
-        world: &RuntimeContext,
+        runtime: &RuntimeContext,
         cell: &TaskCell,
         context: impl Fn(String) -> SinkContext,
     ) -> Result<Self, ConnectorError> {
         let mut this = Self {
-            tracer: tracer(vertex, registry, world)?,
+            tracer: tracer(vertex, registry, runtime)?,
             ..Self::default()
         };
         for node in &vertex.chain {
@@ -140,12 +140,12 @@ impl TaskRejections {
             schema: Arc::clone(&target.schema),
             rejections: Arc::clone(rejections),
             tracer: self.tracer.clone(),
-            notes: Arc::clone(&context.warnings),
+            warnings: Arc::clone(&context.warnings),
             clock: context.clock.clone(),
         }
     }
 
-    /// Writes the dead letters that wait. The answer is whether the task may take input.
+    /// Writes the dead letters that wait. Returns whether the task may take input.
     pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut soonest = None;
         for dead_letters in &mut self.dead_letters {
@@ -179,7 +179,7 @@ impl TaskRejections {
     }
 
     /// Puts the row that a writer holds into the task's report, or takes it out.
-    pub(super) fn report_held(&mut self, cell: &TaskCell, now_ms: u64) {
+    pub(super) fn report_blocked_row(&mut self, cell: &TaskCell, now_ms: u64) {
         let held = self.held();
         if held == self.reported {
             return;
@@ -189,10 +189,10 @@ impl TaskRejections {
             error.caused_by(self.trace(&held.origin)).to_string()
         });
         match &error {
-            Some(error) => tracing::warn!(task = %cell.id, error, "the sink holds a row; retrying it"),
-            None => tracing::info!(task = %cell.id, "the sink has accepted the row that it held"),
+            Some(error) => tracing::warn!(task = %cell.id, error, "the sink rejected a row; retrying it"),
+            None => tracing::info!(task = %cell.id, "the sink accepted the retried row"),
         }
-        cell.set_held_row(error, now_ms);
+        cell.set_blocked_row(error, now_ms);
         self.reported = held;
     }
 
@@ -216,7 +216,7 @@ impl TaskRejections {
 fn tracer(
     vertex: &Vertex,
     registry: &dyn ConnectorRegistry,
-    world: &RuntimeContext,
+    runtime: &RuntimeContext,
 ) -> Result<Option<Arc<RowTracer>>, ConnectorError> {
     let [
         OperatorNode {
@@ -233,7 +233,7 @@ fn tracer(
             operator_label(&node.name, &node.lines),
             Calc::new(spec.clone())
                 .with_rule(&node.retractions)
-                .with_runtime_context(world),
+                .with_runtime_context(runtime),
         )),
         _ => None,
     });

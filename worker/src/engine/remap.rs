@@ -29,8 +29,8 @@ fn stored_uid<'a>(node: &'a OperatorNode, mapping: Option<&'a StateMapping>) -> 
     }
 }
 
-/// Which of a checkpoint's vertices, given by their operators' uids, a vertex goes on from: the one that had its state, else
-/// the one that began with one of its operators.
+/// Which of a checkpoint's vertices, given by their operators' uids, a vertex restores: the one that had its state, else the
+/// one that began with one of its operators.
 ///
 /// # Errors
 /// If the checkpoint lacks the state of an operator, or stores the vertex's operators in different tasks.
@@ -56,7 +56,7 @@ pub fn former_vertex(
             return Err(RemapError::Scattered(operator()));
         }
     }
-    // An operator that starts empty must not go on from another one's event time.
+    // An operator that starts empty must not restore another one's event time.
     if vertex.chain.iter().any(|node| node.spec.is_stateful()) {
         return Ok(found);
     }

@@ -1,11 +1,11 @@
-//! Which part of a checkpoint's state belongs to which subtask: key groups by range, splits all to every reader, and event
-//! time by key group, since a subtask must neither fire again what a former owner of a key group had fired, nor take rows
-//! for late that none had taken for late. Pure. Must not know how operators use it.
+//! Redistributes a checkpoint's state to subtasks: key groups by range, all splits to every reader, and event time by key
+//! group. A subtask must neither fire a window again that a key group's former owner has fired, nor drop rows as late that
+//! the former owner would have accepted. Pure.
 
 use super::api::{KeyedObjects, RestoreState, StateChunks, VertexRestore};
 use super::error::EngineError;
 use crate::operators::{GroupTimes, NO_WATERMARK};
-use crate::state::{StateError, StoredTable, piece_clock_ms};
+use crate::state::{StateError, StoredTable, chunk_clock_ms};
 use holdfast_common::CheckpointId;
 use holdfast_common::keygroup::subtask_of;
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory};
@@ -53,7 +53,7 @@ impl<'a> VertexState<'a> {
         let subtasks: BTreeSet<u32> = state.parts.iter().map(|(s, _)| *s).collect();
         if subtasks.len() != state.parts.len() || !subtasks.iter().copied().eq(0..state.old_parallelism) {
             return Err(refuse(format!(
-                "the state of {} subtasks was given as parts {subtasks:?}",
+                "the state of {} subtasks was fetched as parts {subtasks:?}",
                 state.old_parallelism
             )));
         }
@@ -76,8 +76,8 @@ impl<'a> VertexState<'a> {
                     && operator.operator.is_empty();
                 if !known.contains(operator.uid.as_str()) && !empty {
                     return Err(refuse(format!(
-                        "subtask {subtask} has state of operator '{}', which this version's plan of the script does not \
-                         have; the version that took the checkpoint goes on with it",
+                        "subtask {subtask} has state of operator '{}', which this version's plan of the script \
+                         does not have; restore the checkpoint with the Holdfast version that took it",
                         operator.uid
                     )));
                 }
@@ -86,8 +86,8 @@ impl<'a> VertexState<'a> {
             for node in vertex.chain.iter().filter(|n| n.spec.is_stateful()) {
                 if !present.contains(node.uid.as_str()) {
                     return Err(refuse(format!(
-                        "subtask {subtask} has no state of operator '{}' ({}), which this version's plan of the script \
-                         has; the version that took the checkpoint goes on with it",
+                        "subtask {subtask} has no state of operator '{}' ({}), which this version's plan of the \
+                         script has; restore the checkpoint with the Holdfast version that took it",
                         node.uid, node.name
                     )));
                 }
@@ -103,11 +103,11 @@ impl<'a> VertexState<'a> {
             .filter(move |o| o.uid == uid)
     }
 
-    /// An operator's pieces of some key groups, of all former subtasks. Objects of other key groups are not read.
+    /// An operator's chunks of some key groups, of all former subtasks. Objects of other key groups are not read.
     #[must_use]
     pub fn keyed(&self, uid: &'a str, groups: Range<u32>) -> StateChunks<'a> {
         let (reader, Range { start, end }) = (self.objects, groups);
-        let pieces = self.operators(uid).flat_map(move |operator| {
+        let chunks = self.operators(uid).flat_map(move |operator| {
             let needed = operator
                 .objects
                 .iter()
@@ -119,15 +119,15 @@ impl<'a> VertexState<'a> {
                 _ if needed.is_empty() => Box::new(std::iter::empty()),
                 Some(reader) => reader.read(needed),
                 None => Box::new(std::iter::once(Err(StateError::Internal(
-                    "its keyed objects were not given".to_owned(),
+                    "its keyed objects were not fetched".to_owned(),
                 )))),
             };
             operator.keyed.iter().cloned().map(Ok).chain(read)
         });
-        Box::new(pieces.filter(move |piece| {
-            piece
+        Box::new(chunks.filter(move |chunk| {
+            chunk
                 .as_ref()
-                .map_or(true, |piece| (start..end).contains(&piece.key_group))
+                .map_or(true, |chunk| (start..end).contains(&chunk.key_group))
         }))
     }
 
@@ -159,7 +159,7 @@ impl<'a> VertexState<'a> {
         }
         let reader = self
             .objects
-            .ok_or_else(|| EngineError::StateMismatch("its runs were not given".to_owned()))?;
+            .ok_or_else(|| EngineError::StateMismatch("its runs were not fetched".to_owned()))?;
         Ok(Some(StoredTable {
             runs,
             tables,
@@ -187,7 +187,7 @@ impl<'a> VertexState<'a> {
         self.parts.len() as u32
     }
 
-    /// An operator's history, with this edit. Every subtask comes to the same one.
+    /// An operator's history, with this edit. Every subtask computes the same one.
     ///
     /// # Errors
     /// If the stored one is damaged.
@@ -201,7 +201,7 @@ impl<'a> VertexState<'a> {
         })?;
         let clock_ms = |operator: &OperatorState| match &operator.table {
             Some(table) => Some(table.clock_ms),
-            None => operator.keyed.first().and_then(piece_clock_ms),
+            None => operator.keyed.first().and_then(chunk_clock_ms),
         };
         history.push(edit, self.operators(uid).filter_map(clock_ms).max().unwrap_or(0));
         Ok(history)
@@ -232,8 +232,8 @@ impl<'a> VertexState<'a> {
             .unwrap_or(NO_WATERMARK)
     }
 
-    /// Event time that a subtask goes on from: its own, or at another parallelism the least of all former subtasks, since
-    /// nobody knows whose rows it will get where they are not sent by key.
+    /// The event time that a subtask restores: its own, or after a rescale the minimum of all former subtasks, since an edge
+    /// without keys may bring it the rows of any of them.
     ///
     /// Subtasks of one vertex may differ, since an idle input is left out at another moment by each. What single key
     /// groups had reached beyond this is [`Self::reached`].
@@ -307,14 +307,14 @@ mod tests {
     }
 
     #[test]
-    fn each_subtask_goes_on_from_its_own_event_time() {
+    fn each_subtask_restores_its_own_event_time() {
         let parts = [(0, part(Some(50))), (1, part(None)), (2, part(Some(90)))];
         let own = |subtask| state(&parts).watermark_ms(subtask, 3);
         assert_eq!([0, 1, 2].map(own), [50, NO_WATERMARK, 90]);
     }
 
     #[test]
-    fn at_another_parallelism_event_time_goes_on_from_the_least() {
+    fn a_rescale_restores_the_minimum_event_time() {
         let mut parts = [(0, part(Some(50))), (1, part(Some(90)))];
         let wide = |subtask| state(&parts).watermark_ms(subtask, 3);
         // A source behind the third may go on with files of the first: their rows are not late.

@@ -1,9 +1,9 @@
-//! Slot threads: the only threads that the worker starts for rows. Each steps its tasks in turn and sleeps when none
-//! has anything to do. A panic in a task fails the task, never the process. Must not know what tasks do.
+//! Slot threads: the only threads that the worker starts for rows. Each steps its tasks in turn and sleeps when none has
+//! anything to do. A panic in a task fails the task, never the process. Independent of what tasks do.
 
 use super::task::{StepOutcome, StreamTask};
 use crate::flow::waker::Waker;
-use crate::operators::FailureCause;
+use crate::operators::OperatorFailure;
 use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_POLLS_PER_STEP};
 use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// What a turn of a slot takes in a simulator.
+/// The simulated duration of one pass over a slot's tasks.
 const SIMULATED_STEP: Duration = Duration::from_millis(1);
 
 /// A slot thread's handle.
@@ -48,7 +48,7 @@ impl SlotThread {
         });
         let inner = shared.clone();
         if holdfast_runtime::is_simulated() {
-            tokio::spawn(async move { inner.run_in_turns().await });
+            tokio::spawn(async move { inner.run_simulated().await });
             return Ok(Self { shared });
         }
         std::thread::Builder::new()
@@ -82,25 +82,25 @@ impl SlotShared {
     fn run(&self) {
         let mut tasks: Vec<ScheduledTask> = Vec::new();
         while !self.stop.load(Ordering::Acquire) {
-            if let Some(sleep) = self.turn(&mut tasks) {
+            if let Some(sleep) = self.step_once(&mut tasks) {
                 self.waker.sleep(sleep);
             }
         }
     }
 
-    /// As [`Self::run`], as a task in a simulator, where a step takes time and nobody else runs meanwhile.
-    async fn run_in_turns(&self) {
+    /// As [`Self::run`], as a task in a simulator, where a step takes time and nothing else runs meanwhile.
+    async fn run_simulated(&self) {
         let mut tasks: Vec<ScheduledTask> = Vec::new();
         while !self.stop.load(Ordering::Acquire) {
-            match self.turn(&mut tasks) {
+            match self.step_once(&mut tasks) {
                 Some(sleep) => self.waker.rest(sleep).await,
                 None => tokio::time::sleep(SIMULATED_STEP).await,
             }
         }
     }
 
-    /// Steps every task once. How long to sleep then; `None` if somebody has more to do.
-    fn turn(&self, tasks: &mut Vec<ScheduledTask>) -> Option<Duration> {
+    /// Steps every task once. How long to sleep then; `None` if a task has more work.
+    fn step_once(&self, tasks: &mut Vec<ScheduledTask>) -> Option<Duration> {
         self.waker.reset();
         let arriving = std::mem::take(&mut *self.arriving.lock());
         tasks.extend(arriving.into_iter().map(|task| ScheduledTask {
@@ -153,7 +153,7 @@ impl ScheduledTask {
         let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_POLLS_PER_STEP))) {
             Ok(progress) => progress,
             Err(panic) => {
-                task.fail(FailureCause::Panic(panic_text(panic.as_ref()).to_string()).into());
+                task.fail(OperatorFailure::Panic(panic_text(panic.as_ref()).to_string()).into());
                 StepOutcome::Failed
             }
         };
@@ -175,11 +175,11 @@ fn add(micros: &AtomicU64, time: Duration) {
     );
 }
 
-/// What a panic said.
+/// The message of a panic.
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("without a text")
+        .unwrap_or("no message")
 }

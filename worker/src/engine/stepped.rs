@@ -1,4 +1,4 @@
-//! An attempt whose tasks one thread steps by hand, without sockets or slot threads: what rehearsals run on.
+//! An attempt whose tasks are stepped by the calling thread, without sockets or slot threads. The test harness runs on it.
 
 use super::api::{Deployment, EngineEvent, RestoreState, SlotLocation};
 use super::build::{BuildEnvironment, build};
@@ -18,19 +18,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// See the module.
+/// The tasks of one attempt, with their events.
 pub(crate) struct SteppedAttempt {
     tasks: Vec<StreamTask>,
     events: EventQueue,
 }
 
 impl SteppedAttempt {
-    /// All tasks of a graph, started. `disks` stand in for the backend that the graph's settings name.
+    /// All tasks of a graph, started. `spill_stores` replace the backend that the graph's settings name.
     pub(crate) fn start(
         graph: JobGraph,
         registry: Arc<dyn ConnectorRegistry>,
-        world: RuntimeContext,
-        disks: Option<Arc<dyn SpillStoreFactory>>,
+        runtime: RuntimeContext,
+        spill_stores: Option<Arc<dyn SpillStoreFactory>>,
         restore: Option<RestoreState>,
         retained: Arc<RetainedState>,
     ) -> Result<Self, EngineError> {
@@ -56,11 +56,11 @@ impl SteppedAttempt {
             memory: Arc::default(),
             incarnation,
             registry,
-            clock: world.clock,
-            random: world.random,
+            clock: runtime.clock,
+            random: runtime.random,
             events: events.clone(),
             tmp_dir: std::env::temp_dir(),
-            disks,
+            spill_stores,
             wakers: BTreeMap::new(),
             stop: CancellationToken::new(),
         };
@@ -76,7 +76,7 @@ impl SteppedAttempt {
         self.tasks.len()
     }
 
-    /// Lets a task do some pieces of work. False if it had none.
+    /// Lets a task do some units of work. False if it had none.
     pub(crate) fn step(&mut self, task: usize, turns: usize) -> bool {
         self.tasks[task].step(turns) == StepOutcome::Busy
     }
@@ -87,10 +87,10 @@ impl SteppedAttempt {
     }
 
     /// The warnings of all tasks.
-    pub(crate) fn notes(&self) -> Vec<TaskWarning> {
+    pub(crate) fn warnings(&self) -> Vec<TaskWarning> {
         self.tasks
             .iter()
-            .flat_map(|task| task.cell().counters.notes.list())
+            .flat_map(|task| task.cell().counters.warnings.list())
             .collect()
     }
 
@@ -100,7 +100,7 @@ impl SteppedAttempt {
     }
 
     /// Mail to one task.
-    pub(crate) fn tell_one(&self, vertex: VertexId, subtask: u32, mail: Mail) {
+    pub(crate) fn send_to(&self, vertex: VertexId, subtask: u32, mail: Mail) {
         let mut cells = self.tasks.iter().map(StreamTask::cell);
         if let Some(cell) = cells.find(|cell| (cell.id.vertex, cell.id.subtask) == (vertex, subtask)) {
             cell.send(mail);

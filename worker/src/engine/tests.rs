@@ -8,8 +8,9 @@ use super::build::{BuildEnvironment, build};
 use super::capture::CapturedState;
 use super::events::EventQueue;
 use super::task::{StepOutcome, StreamTask};
-use crate::fixtures::{Dice, Input, ManualClock, World, graph};
 use crate::flow::cell::Mail;
+use crate::testing::fixtures::{ManualClock, graph};
+use crate::testing::generator::{GeneratedInput, GeneratedJob, SeededRandom};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, PrepareJob};
@@ -32,9 +33,9 @@ struct Flight {
 
 /// The leader, the agent and one worker's tasks, all in one thread.
 struct Sim {
-    world: Arc<World>,
+    generator: Arc<GeneratedJob>,
     clock: Arc<ManualClock>,
-    dice: Dice,
+    random: SeededRandom,
     events: EventQueue,
     tasks: Vec<StreamTask>,
     parallelism: u32,
@@ -56,22 +57,22 @@ struct Sim {
 }
 
 impl Sim {
-    fn new(seed: u64, input: Input, windows: (i64, i64), parallelism: u32) -> Self {
+    fn new(seed: u64, input: GeneratedInput, windows: (i64, i64), parallelism: u32) -> Self {
         Self::behind(seed, input, windows, input.disorder_ms, parallelism, 3)
     }
 
     fn behind(
         seed: u64,
-        input: Input,
+        input: GeneratedInput,
         windows: (i64, i64),
         delay_ms: i64,
         parallelism: u32,
         widest: u64,
     ) -> Self {
         let mut sim = Self {
-            world: World::new(input, 7),
+            generator: GeneratedJob::new(input, 7),
             clock: Arc::new(ManualClock::default()),
-            dice: Dice(seed),
+            random: SeededRandom(seed),
             events: EventQueue::default(),
             tasks: Vec::new(),
             parallelism,
@@ -119,11 +120,11 @@ impl Sim {
         let site = BuildEnvironment {
             retained: Arc::default(),
             memory: Arc::default(),
-            disks: None,
+            spill_stores: None,
             incarnation: me,
-            registry: self.world.registry(),
+            registry: self.generator.registry(),
             clock: self.clock.clone(),
-            random: Arc::new(crate::fixtures::Counter::default()),
+            random: Arc::new(crate::testing::SeededCounter::default()),
             events: self.events.clone(),
             tmp_dir: std::path::PathBuf::new(),
             wakers: BTreeMap::new(),
@@ -134,12 +135,12 @@ impl Sim {
         self.send_all(|| Mail::Start);
     }
 
-    /// As if each vertex lay on a worker of its own: the sources get the leader's word at once, the others later but
-    /// in order.
+    /// As if each vertex ran on a worker of its own: the sources get the leader's commands at once, the others later but in
+    /// order.
     fn send_all(&mut self, mail: impl Fn() -> Mail) {
         self.send_vertex(0, &mail);
         self.on_the_way.push_back(mail());
-        if self.dice.roll(2) == 0 {
+        if self.random.below(2) == 0 {
             self.deliver(usize::MAX);
         }
     }
@@ -158,7 +159,7 @@ impl Sim {
                 Mail::Start => self.send_vertex(1, || Mail::Start),
                 Mail::Trigger(c) => self.send_vertex(1, || Mail::Trigger(c)),
                 Mail::Abort(c) => self.send_vertex(1, || Mail::Abort(c)),
-                Mail::Settled(c) => self.send_vertex(1, || Mail::Settled(c)),
+                Mail::CheckpointComplete(c) => self.send_vertex(1, || Mail::CheckpointComplete(c)),
                 other => panic!("{other:?} is no word of the leader"),
             }
         }
@@ -171,13 +172,13 @@ impl Sim {
         self.jobs.clear();
         self.finished.clear();
         self.on_the_way.clear();
-        self.parallelism = 1 + self.dice.roll(self.widest) as u32;
+        self.parallelism = 1 + self.random.below(self.widest) as u32;
         self.deploy();
     }
 
     fn trigger(&mut self) {
         let checkpoint = CheckpointId(self.next_checkpoint);
-        self.next_checkpoint += 1 + self.dice.roll(3);
+        self.next_checkpoint += 1 + self.random.below(3);
         self.flight = Some((checkpoint, Flight::default()));
         self.send_all(|| Mail::Trigger(checkpoint));
     }
@@ -190,9 +191,9 @@ impl Sim {
     }
 
     fn step_task(&mut self) {
-        let which = self.dice.roll(self.tasks.len() as u64) as usize;
-        let turns = 1 + self.dice.roll(4) as usize;
-        self.clock.0.fetch_add(self.dice.roll(2), Ordering::Relaxed);
+        let which = self.random.below(self.tasks.len() as u64) as usize;
+        let turns = 1 + self.random.below(4) as usize;
+        self.clock.0.fetch_add(self.random.below(2), Ordering::Relaxed);
         let progress = self.tasks[which].step(turns);
         assert_ne!(progress, StepOutcome::Failed, "{:?}", self.events.pop());
         while let Some(event) = self.events.pop() {
@@ -280,7 +281,7 @@ impl Sim {
         let Some((checkpoint, flight)) = self.flight.take_if(done) else {
             return;
         };
-        self.world.commit(&flight.committables);
+        self.generator.commit(&flight.committables);
         let mut vertices: BTreeMap<VertexId, VertexRestore> = BTreeMap::new();
         for ((vertex, subtask), state) in flight.states {
             let entry = vertices.entry(vertex).or_default();
@@ -293,7 +294,7 @@ impl Sim {
             vertices,
             objects: None,
         });
-        self.send_all(|| Mail::Settled(checkpoint));
+        self.send_all(|| Mail::CheckpointComplete(checkpoint));
     }
 
     /// Until every task has finished and a checkpoint after that is complete.
@@ -309,7 +310,7 @@ impl Sim {
                 }
                 self.trigger();
             }
-            match self.dice.roll(1000) {
+            match self.random.below(1000) {
                 0..20 if self.flight.is_none() => self.trigger(),
                 20..24 if faults => self.abort(),
                 24..26 if faults && self.crashes < 6 && step > 200 => {
@@ -325,8 +326,8 @@ impl Sim {
     }
 }
 
-fn input(splits: u64, rows: u64) -> Input {
-    Input {
+fn input(splits: u64, rows: u64) -> GeneratedInput {
+    GeneratedInput {
         splits,
         rows,
         keys: 5,
@@ -338,7 +339,7 @@ fn input(splits: u64, rows: u64) -> Input {
 fn an_undisturbed_run_is_exact() {
     let mut sim = Sim::new(1, input(3, 300), (50, 50), 2);
     sim.run(false);
-    assert_eq!(sim.world.result(), input(3, 300).expected(50, 50, 20));
+    assert_eq!(sim.generator.result(), input(3, 300).expected(50, 50, 20));
     let late: u64 = sim
         .tasks
         .iter()
@@ -376,7 +377,7 @@ proptest! {
         let input = input(splits, rows);
         let mut sim = Sim::new(seed, input, (slide, slide * times), parallelism);
         sim.run(true);
-        prop_assert_eq!(sim.world.result(), input.expected(slide, slide * times, input.disorder_ms));
+        prop_assert_eq!(sim.generator.result(), input.expected(slide, slide * times, input.disorder_ms));
     }
 }
 
@@ -390,7 +391,7 @@ proptest! {
         let input = input(1, rows);
         let mut sim = Sim::behind(seed, input, (slide, slide * times), delay_ms, 1, 1);
         sim.run(true);
-        prop_assert_eq!(sim.world.result(), input.expected(slide, slide * times, delay_ms));
+        prop_assert_eq!(sim.generator.result(), input.expected(slide, slide * times, delay_ms));
     }
 }
 

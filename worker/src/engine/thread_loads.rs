@@ -1,5 +1,5 @@
-//! Which slot thread takes what: the least busy one, counted in slots of jobs from the moment that a deployment begins, so
-//! that jobs which are deployed at the same time do not all take the same one.
+//! Assigns job slots to the least loaded slot threads. A slot counts from the start of its deployment, so that concurrent
+//! deployments do not all choose the same thread.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ impl ThreadLoads {
 
     /// A thread for every slot of a job.
     #[must_use]
-    pub fn place(&self, slots: &[u32]) -> ThreadAssignment {
+    pub fn assign(&self, slots: &[u32]) -> ThreadAssignment {
         let mut load = self.0.lock();
         let mut by_slot = BTreeMap::new();
         for &slot in slots {
@@ -49,7 +49,7 @@ impl ThreadLoads {
 }
 
 impl ThreadAssignment {
-    /// Its job was told to stop and does not: its threads are taken last.
+    /// Its job was cancelled and does not stop, so its threads are chosen last.
     pub fn hangs(&mut self) {
         let more = HANGING - std::mem::replace(&mut self.weight, HANGING);
         let mut load = self.threads.0.lock();
@@ -90,12 +90,12 @@ mod tests {
     #[test]
     fn jobs_that_come_together_spread() {
         let threads = ThreadLoads::new(4);
-        let jobs: Vec<ThreadAssignment> = (0..4).map(|_| threads.place(&[0])).collect();
+        let jobs: Vec<ThreadAssignment> = (0..4).map(|_| threads.assign(&[0])).collect();
         let mut taken: Vec<usize> = jobs.iter().map(|job| job.thread(0)).collect();
         taken.sort_unstable();
         assert_eq!(taken, [0, 1, 2, 3]);
         drop(jobs);
-        let wide = threads.place(&[1, 3, 5, 7]);
+        let wide = threads.assign(&[1, 3, 5, 7]);
         assert_eq!(
             wide.iter().map(|(_, thread)| thread).collect::<Vec<_>>(),
             [0, 1, 2, 3]
@@ -105,22 +105,22 @@ mod tests {
     #[test]
     fn a_thread_whose_job_does_not_stop_is_taken_last() {
         let threads = ThreadLoads::new(2);
-        let (mut first, second) = (threads.place(&[0]), threads.place(&[0]));
+        let (mut first, second) = (threads.assign(&[0]), threads.assign(&[0]));
         first.hangs();
         first.hangs();
-        let third = threads.place(&[0]);
+        let third = threads.assign(&[0]);
         assert_eq!(third.thread(0), second.thread(0));
         drop(first);
-        assert_eq!(threads.place(&[0]).thread(0), 0);
+        assert_eq!(threads.assign(&[0]).thread(0), 0);
     }
 
     #[test]
     fn a_thread_is_free_again_when_its_job_is_gone() {
         let threads = ThreadLoads::new(2);
-        let first = threads.place(&[0]);
-        let second = threads.place(&[0]);
+        let first = threads.assign(&[0]);
+        let second = threads.assign(&[0]);
         assert_eq!((first.thread(0), second.thread(0)), (0, 1));
         drop(first);
-        assert_eq!(threads.place(&[0]).thread(0), 0);
+        assert_eq!(threads.assign(&[0]).thread(0), 0);
     }
 }

@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::fixtures::{Input, ManualClock, World, graph};
+use crate::testing::fixtures::{ManualClock, graph};
+use crate::testing::generator::{GeneratedInput, GeneratedJob};
 use holdfast_common::config::Configuration;
 use holdfast_common::{Incarnation, limits};
 use holdfast_proto::snapshot::SubtaskState;
@@ -14,13 +15,13 @@ use tokio::sync::mpsc;
 const JOB: JobId = JobId(5);
 
 struct Cluster {
-    world: Arc<World>,
+    generator: Arc<GeneratedJob>,
     engines: Vec<TaskEngine>,
     events: mpsc::UnboundedReceiver<(usize, EngineEvent)>,
 }
 
 /// `count` engines of one slot each.
-async fn cluster(world: Arc<World>, count: u32) -> Cluster {
+async fn cluster(generator: Arc<GeneratedJob>, count: u32) -> Cluster {
     let (sender, events) = mpsc::unbounded_channel();
     let mut engines = Vec::new();
     for i in 0..count {
@@ -36,9 +37,9 @@ async fn cluster(world: Arc<World>, count: u32) -> Cluster {
         let clock = Arc::new(ManualClock::default());
         let (engine, mut receiver) = TaskEngine::start(
             config,
-            world.registry(),
+            generator.registry(),
             clock,
-            Arc::new(crate::fixtures::Counter::default()),
+            Arc::new(crate::testing::SeededCounter::default()),
             Handle::current(),
         )
         .await
@@ -52,7 +53,7 @@ async fn cluster(world: Arc<World>, count: u32) -> Cluster {
         });
     }
     Cluster {
-        world,
+        generator,
         engines,
         events,
     }
@@ -76,7 +77,7 @@ impl Cluster {
             engine.deploy(Deployment {
                 job: JOB,
                 attempt: AttemptId(attempt),
-                graph: Arc::new(graph(parallelism, 20, 60, self.world.input.disorder_ms)),
+                graph: Arc::new(graph(parallelism, 20, 60, self.generator.input.disorder_ms)),
                 plan: String::new(),
                 settings: settings.clone().unwrap(),
                 slots: slots.clone(),
@@ -135,16 +136,16 @@ impl Cluster {
                     }
                     states.push((vertex, subtask, state.write().unwrap()));
                 }
-                // What the attempt before it still had to say.
+                // A late event of the previous attempt.
                 (_, EngineEvent::TaskStatus { attempt: of, .. }) if of != attempt => {}
                 (_, EngineEvent::TaskStatus { status, error, .. }) => {
-                    assert_eq!(error, None);
+                    assert!(error.is_none(), "{error:?}");
                     *finished += usize::from(status == TaskStatus::Finished);
                 }
                 (_, other) => panic!("{other:?}"),
             }
         }
-        self.world.commit(&committables);
+        self.generator.commit(&committables);
         self.engines
             .iter()
             .for_each(|e| e.notify_checkpoint_complete(JOB, attempt, checkpoint));
@@ -172,7 +173,7 @@ fn run(test: impl Future<Output = ()>) {
     runtime.block_on(test);
 }
 
-const INPUT: Input = Input {
+const INPUT: GeneratedInput = GeneratedInput {
     splits: 4,
     rows: 3_000,
     keys: 9,
@@ -182,7 +183,7 @@ const INPUT: Input = Input {
 #[test]
 fn two_workers_run_a_job_to_its_end() {
     run(async {
-        let mut cluster = cluster(World::new(INPUT, 50), 2).await;
+        let mut cluster = cluster(GeneratedJob::new(INPUT, 50), 2).await;
         cluster.deploy(1, None).await.unwrap();
         assert!(cluster.deploy(1, None).await.is_err(), "deployed twice");
         cluster.start(1);
@@ -192,7 +193,10 @@ fn two_workers_run_a_job_to_its_end() {
             id += 1;
         }
         cluster.checkpoint(1, id, &mut finished).await;
-        assert_eq!(cluster.world.result(), INPUT.expected(20, 60, INPUT.disorder_ms));
+        assert_eq!(
+            cluster.generator.result(),
+            INPUT.expected(20, 60, INPUT.disorder_ms)
+        );
         let report = cluster.engines[0].report();
         assert_eq!(
             (report.len(), report[0].tasks.len(), report[0].checkpoint_seen),
@@ -206,12 +210,12 @@ fn two_workers_run_a_job_to_its_end() {
 }
 
 #[test]
-fn a_panic_fails_the_attempt_and_a_restore_goes_on() {
+fn a_panic_fails_the_attempt_and_a_restore_recovers() {
     run(async {
-        let mut cluster = cluster(World::new(INPUT, 50), 2).await;
+        let mut cluster = cluster(GeneratedJob::new(INPUT, 50), 2).await;
         cluster.deploy(1, None).await.unwrap();
         let restore = cluster.checkpoint(1, 1, &mut 0).await;
-        cluster.world.panic_at.store(1_500, Ordering::Relaxed);
+        cluster.generator.panic_at.store(1_500, Ordering::Relaxed);
         cluster.start(1);
         let error = loop {
             if let (
@@ -239,7 +243,10 @@ fn a_panic_fails_the_attempt_and_a_restore_goes_on() {
             id += 1;
         }
         cluster.checkpoint(2, id, &mut finished).await;
-        assert_eq!(cluster.world.result(), INPUT.expected(20, 60, INPUT.disorder_ms));
+        assert_eq!(
+            cluster.generator.result(),
+            INPUT.expected(20, 60, INPUT.disorder_ms)
+        );
     });
 }
 
@@ -247,8 +254,8 @@ fn a_panic_fails_the_attempt_and_a_restore_goes_on() {
 fn the_loss_of_a_worker_fails_the_others_and_names_it() {
     run(async {
         let mut cluster = cluster(
-            World::new(
-                Input {
+            GeneratedJob::new(
+                GeneratedInput {
                     rows: u64::MAX / 8,
                     ..INPUT
                 },
@@ -280,13 +287,13 @@ fn the_loss_of_a_worker_fails_the_others_and_names_it() {
 
 /// Its slot would take the next job, and never run it.
 #[test]
-fn a_connector_that_never_comes_back_is_told_of_after_the_cancel() {
+fn a_hanging_connector_is_reported_after_the_cancel() {
     run(async {
-        let mut cluster = cluster(World::new(INPUT, 50), 1).await;
+        let mut cluster = cluster(GeneratedJob::new(INPUT, 50), 1).await;
         cluster.deploy(1, None).await.unwrap();
-        cluster.world.hangs.store(true, Ordering::Relaxed);
+        cluster.generator.hangs.store(true, Ordering::Relaxed);
         cluster.start(1);
-        while !cluster.world.hanging.load(Ordering::Relaxed) {
+        while !cluster.generator.hanging.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         cluster.engines[0].cancel(JOB, AttemptId(1)).await;
@@ -296,7 +303,7 @@ fn a_connector_that_never_comes_back_is_told_of_after_the_cancel() {
                 break reason;
             }
         };
-        cluster.world.hangs.store(false, Ordering::Relaxed);
+        cluster.generator.hangs.store(false, Ordering::Relaxed);
         assert!(reason.contains("blocks a slot"), "{reason}");
     });
 }
@@ -304,7 +311,7 @@ fn a_connector_that_never_comes_back_is_told_of_after_the_cancel() {
 #[test]
 fn a_deployment_ends_when_it_is_cancelled() {
     run(async {
-        let cluster = cluster(World::new(INPUT, 50), 1).await;
+        let cluster = cluster(GeneratedJob::new(INPUT, 50), 1).await;
         let engine = cluster.engines[0].clone();
         // The other worker does not exist: the deployment would wait for it until its deadline.
         let slots = vec![

@@ -1,4 +1,4 @@
-//! Rows as Arrow IPC messages without schema: both ends know it from the edge. Must not know frames or channels.
+//! Rows as Arrow IPC messages without schema: both ends know it from the edge. Independent of frames or channels.
 
 use super::error::ExchangeError;
 use arrow::buffer::Buffer;
@@ -9,7 +9,7 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use std::collections::HashMap;
 
-/// The body of the IPC message starts at a multiple of this, so that it can be read where it lies.
+/// The body of the IPC message starts at a multiple of this, so that it can be read without a copy.
 const ALIGNMENT: usize = 64;
 
 /// Rows as bytes: length of the message, message, padding, body.
@@ -38,7 +38,7 @@ pub fn encode_rows(rows: &RecordBatch) -> Result<Vec<u8>, ExchangeError> {
 /// Rows from the bytes of [`encode_rows`].
 ///
 /// # Errors
-/// If the bytes are no rows of the schema.
+/// If the bytes are not rows of the schema.
 pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, ExchangeError> {
     let damaged = |what: &str| ExchangeError::Malformed(what.to_owned());
     let (length, rest) = bytes
@@ -47,7 +47,7 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Exc
     let length = u32::from_le_bytes(*length) as usize;
     let message = rest
         .get(..length)
-        .ok_or_else(|| damaged("the message ends early"))?;
+        .ok_or_else(|| damaged("the message is truncated"))?;
     let head = (4 + length).next_multiple_of(ALIGNMENT);
     if head > bytes.len() {
         return Err(damaged("the body is missing"));
@@ -70,7 +70,7 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Exc
         .flatten()
         .all(|b| inside(b.offset(), b.length()))
     {
-        return Err(damaged("the body ends early"));
+        return Err(damaged("the body is truncated"));
     }
     read_record_batch(
         &Buffer::from(bytes.slice(head..)),

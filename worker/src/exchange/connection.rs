@@ -1,5 +1,5 @@
-//! One connection: a queue of frames out, a reader of frames in, and what its loss means. The sending worker of a
-//! connection dials it; credit comes back the other way. Must not know how connections are made.
+//! One data connection: the queue of outgoing frames, the reader of incoming ones, and the failure of its tasks when it is
+//! lost. The sending worker connects; credit flows in the opposite direction.
 
 use super::codec::encode_rows;
 use super::error::ExchangeError;
@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// What a link knows of one of its channels.
-pub enum LinkChannel {
+pub enum ConnectionChannel {
     /// Rows come in.
     In {
         /// Where they go.
@@ -39,7 +39,7 @@ pub enum LinkChannel {
 }
 
 struct ChannelState {
-    channel: LinkChannel,
+    channel: ConnectionChannel,
     next_seq: u64,
     ended: bool,
 }
@@ -53,55 +53,55 @@ struct SendQueue {
     grants: BTreeMap<u32, Grant>,
 }
 
-/// See the module.
+/// The channels of one attempt between this worker and one peer.
 pub struct PeerConnection {
     /// The peer, for errors.
     peer: String,
     outgoing: Mutex<SendQueue>,
-    bell: Notify,
+    notify: Notify,
     channels: Mutex<BTreeMap<u32, ChannelState>>,
     /// Silence after which the peer is gone.
-    silence: Duration,
+    heartbeat_timeout: Duration,
     stop: CancellationToken,
 }
 
 /// Returns a channel's credit over its link.
-pub struct LinkCredit {
+pub struct RemoteCredit {
     /// Weak: the link owns the inbox that owns this.
-    link: Weak<PeerConnection>,
+    connection: Weak<PeerConnection>,
     channel: u32,
 }
 
-impl CreditReturn for LinkCredit {
+impl CreditReturn for RemoteCredit {
     fn give_back(&self, charge: u32) {
-        if let Some(link) = self.link.upgrade() {
-            *link.outgoing.lock().credit.entry(self.channel).or_default() += u64::from(charge);
-            link.bell.notify_one();
+        if let Some(connection) = self.connection.upgrade() {
+            *connection.outgoing.lock().credit.entry(self.channel).or_default() += u64::from(charge);
+            connection.notify.notify_one();
         }
     }
 
     fn grant(&self, grant: Grant) {
-        if let Some(link) = self.link.upgrade() {
-            link.outgoing.lock().grants.insert(self.channel, grant);
-            link.bell.notify_one();
+        if let Some(connection) = self.connection.upgrade() {
+            connection.outgoing.lock().grants.insert(self.channel, grant);
+            connection.notify.notify_one();
         }
     }
 }
 
 /// The sending end of a channel to another worker.
-pub struct RemoteOutlet {
-    link: Arc<PeerConnection>,
+pub struct RemoteOutput {
+    connection: Arc<PeerConnection>,
     channel: u32,
     credit: Arc<Credit>,
     seq: u64,
 }
 
-impl RemoteOutlet {
-    /// Sends over `link`, which must know the channel.
+impl RemoteOutput {
+    /// Sends over `connection`, which must know the channel.
     #[must_use]
-    pub fn new(link: Arc<PeerConnection>, channel: u32, credit: Arc<Credit>) -> Self {
+    pub fn new(connection: Arc<PeerConnection>, channel: u32, credit: Arc<Credit>) -> Self {
         Self {
-            link,
+            connection,
             channel,
             credit,
             seq: 0,
@@ -132,9 +132,9 @@ impl RemoteOutlet {
             seq: self.take_seq(),
             event: signal,
         };
-        self.link.queue(frame.encode());
+        self.connection.queue(frame.encode());
         if signal == Signal::End {
-            self.link.set_ended(self.channel);
+            self.connection.set_ended(self.channel);
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ impl RemoteOutlet {
     }
 
     fn send_rows(&mut self, rows: &RecordBatch, charge: u32) -> Result<(), ExchangeError> {
-        // Half of the limit leaves room for what the estimate does not see: message, padding, validity.
+        // Half of the limit leaves space for what the estimate does not see: message, padding, validity.
         if batch_bytes(rows) > EXCHANGE_FRAME_BYTES_MAX / 2 && rows.num_rows() > 1 {
             let half = rows.num_rows() / 2;
             self.send_rows(&rows.slice(0, half), charge / 2)?;
@@ -161,33 +161,33 @@ impl RemoteOutlet {
             charge,
             body,
         };
-        self.link.queue(frame.encode());
+        self.connection.queue(frame.encode());
         Ok(())
     }
 }
 
 impl PeerConnection {
-    /// A link that is not connected yet; it is lost when nothing comes for `silence`, and `stop` ends it.
+    /// A link that is not connected yet; it is lost when nothing comes for `heartbeat_timeout`, and `stop` ends it.
     #[must_use]
-    pub fn new(peer: String, silence: Duration, stop: CancellationToken) -> Arc<Self> {
+    pub fn new(peer: String, heartbeat_timeout: Duration, stop: CancellationToken) -> Arc<Self> {
         Arc::new(Self {
             peer,
             outgoing: Mutex::default(),
-            bell: Notify::new(),
+            notify: Notify::new(),
             channels: Mutex::default(),
-            silence,
+            heartbeat_timeout,
             stop,
         })
     }
 
     /// Silence after which the peer is gone.
     #[must_use]
-    pub fn silence(&self) -> Duration {
-        self.silence
+    pub fn heartbeat_timeout(&self) -> Duration {
+        self.heartbeat_timeout
     }
 
     /// Adds a channel. All are added before the link runs.
-    pub fn add(&self, id: u32, channel: LinkChannel) {
+    pub fn add(&self, id: u32, channel: ConnectionChannel) {
         let state = ChannelState {
             channel,
             next_seq: 0,
@@ -198,16 +198,16 @@ impl PeerConnection {
 
     /// What returns a channel's credit over this link.
     #[must_use]
-    pub fn credit_return(self: &Arc<Self>, channel: u32) -> Arc<LinkCredit> {
-        Arc::new(LinkCredit {
-            link: Arc::downgrade(self),
+    pub fn credit_return(self: &Arc<Self>, channel: u32) -> Arc<RemoteCredit> {
+        Arc::new(RemoteCredit {
+            connection: Arc::downgrade(self),
             channel,
         })
     }
 
     fn queue(&self, frame: Bytes) {
         self.outgoing.lock().frames.push_back(frame);
-        self.bell.notify_one();
+        self.notify.notify_one();
     }
 
     fn set_ended(&self, channel: u32) {
@@ -222,27 +222,27 @@ impl PeerConnection {
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
-        let heard = LastActivity::new();
-        let reader = heard.listen(reader);
+        let last_activity = LastActivity::new();
+        let reader = last_activity.listen(reader);
         let lost = tokio::select! {
             () = self.stop.cancelled() => return,
             error = self.read_frames(BufReader::with_capacity(64 << 10, reader)) => error.to_string(),
             error = self.write_frames(BufWriter::with_capacity(64 << 10, writer)) => {
                 FrameError::Io(error).to_string()
             }
-            () = heard.lost(self.silence, || self.say_alive()) => {
-                format!("{HEARTBEAT_TIMED_OUT} {} ms", self.silence.as_millis())
+            () = last_activity.lost(self.heartbeat_timeout, || self.send_keepalive()) => {
+                format!("{HEARTBEAT_TIMED_OUT} {} ms", self.heartbeat_timeout.as_millis())
             }
         };
         self.lose(&lost);
     }
 
     /// Whatever else waits to be sent is a sign of life itself.
-    fn say_alive(&self) {
+    fn send_keepalive(&self) {
         let mut outgoing = self.outgoing.lock();
         if outgoing.frames.is_empty() {
             outgoing.frames.push_back(Frame::Alive.encode());
-            self.bell.notify_one();
+            self.notify.notify_one();
         }
     }
 
@@ -253,7 +253,7 @@ impl PeerConnection {
         }
         let mut failed: Vec<Arc<TaskCell>> = Vec::new();
         for state in self.channels.lock().values().filter(|s| !s.ended) {
-            let (LinkChannel::In { task, .. } | LinkChannel::Out { task, .. }) = &state.channel;
+            let (ConnectionChannel::In { task, .. } | ConnectionChannel::Out { task, .. }) = &state.channel;
             if !failed.iter().any(|t| t.id == task.id) {
                 failed.push(task.clone());
             }
@@ -277,7 +277,7 @@ impl PeerConnection {
                 if let Err(error) = writer.flush().await {
                     return error;
                 }
-                self.bell.notified().await;
+                self.notify.notified().await;
                 continue;
             }
             let credit = credit
@@ -311,9 +311,10 @@ impl PeerConnection {
         let mut channels = self.channels.lock();
         let (channel, seq, payload, charge) = match frame {
             Frame::Credit { channel, bytes } => {
-                let Some(LinkChannel::Out { credit, .. }) = channels.get(&channel).map(|s| &s.channel) else {
+                let Some(ConnectionChannel::Out { credit, .. }) = channels.get(&channel).map(|s| &s.channel)
+                else {
                     return Err(FrameError::Damaged(format!(
-                        "credit for channel {channel}, which does not go out"
+                        "credit for channel {channel}, which is not an output channel"
                     )));
                 };
                 return match usize::try_from(bytes).is_ok_and(|b| credit.give(b)) {
@@ -324,9 +325,10 @@ impl PeerConnection {
                 };
             }
             Frame::Grant { channel, grant } => {
-                let Some(LinkChannel::Out { credit, .. }) = channels.get(&channel).map(|s| &s.channel) else {
+                let Some(ConnectionChannel::Out { credit, .. }) = channels.get(&channel).map(|s| &s.channel)
+                else {
                     return Err(FrameError::Damaged(format!(
-                        "a grant for channel {channel}, which does not go out"
+                        "a grant for channel {channel}, which is not an output channel"
                     )));
                 };
                 credit.grant(grant);
@@ -340,21 +342,25 @@ impl PeerConnection {
             } => (channel, seq, QueuedEvent::Encoded(body), charge),
             Frame::Event { channel, seq, event } => (channel, seq, QueuedEvent::Event(event.into()), 0),
             Frame::Alive => return Ok(()),
-            other => return Err(FrameError::Damaged(format!("{other:?} after the handshake"))),
+            other => {
+                return Err(FrameError::Damaged(format!(
+                    "unexpected {other:?} after the handshake"
+                )));
+            }
         };
         let Some(state) = channels.get_mut(&channel) else {
             return Err(FrameError::Damaged(format!(
                 "rows for channel {channel}, which does not exist"
             )));
         };
-        let LinkChannel::In { inbox, .. } = &state.channel else {
+        let ConnectionChannel::In { inbox, .. } = &state.channel else {
             return Err(FrameError::Damaged(format!(
-                "rows for channel {channel}, which does not come in"
+                "rows for channel {channel}, which is not an input channel"
             )));
         };
         if seq != state.next_seq || state.ended {
             return Err(FrameError::Damaged(format!(
-                "frame {seq} of channel {channel} where {} was due",
+                "unexpected frame {seq} of channel {channel}; expected {}",
                 if state.ended {
                     "none".to_owned()
                 } else {

@@ -1,5 +1,5 @@
-//! Frames on the wire. Little endian: u32 length of what follows the header, u8 type, u32 channel, u64 sequence,
-//! u32 CRC-32C over type, channel, sequence and payload; then the payload. Must not know sockets' owners.
+//! Frames on the wire. Little endian: u32 length of what follows the header, u8 type, u32 channel, u64 sequence, u32 CRC-32C
+//! over type, channel, sequence and payload; then the payload.
 
 use crate::flow::channel::Grant;
 use crate::flow::event::{Barrier, StreamEvent};
@@ -37,7 +37,7 @@ pub struct Handshake {
     pub from: Incarnation,
     /// Who is meant.
     pub to: Incarnation,
-    /// Where the connecting worker takes data, for people.
+    /// The connecting worker's data address, for messages.
     pub from_addr: String,
 }
 
@@ -59,7 +59,7 @@ pub enum Frame {
     Data {
         /// The channel.
         channel: u32,
-        /// Its place among the channel's frames.
+        /// Its sequence number in the channel.
         seq: u64,
         /// Credit that it took.
         charge: u32,
@@ -70,12 +70,12 @@ pub enum Frame {
     Event {
         /// The channel.
         channel: u32,
-        /// Its place among the channel's frames.
+        /// Its sequence number in the channel.
         seq: u64,
         /// What flows.
         event: Signal,
     },
-    /// Room returned to the sender.
+    /// Credit that is returned to the sender.
     Credit {
         /// The channel.
         channel: u32,
@@ -89,7 +89,7 @@ pub enum Frame {
         /// How much.
         grant: Grant,
     },
-    /// The sender has nothing to say, and lives.
+    /// A keepalive.
     Alive,
 }
 
@@ -127,7 +127,7 @@ pub enum FrameError {
     #[error("the connection was closed")]
     Closed,
     /// The connection broke.
-    #[error("the connection broke: {0}")]
+    #[error("the connection failed: {0}")]
     Io(#[from] std::io::Error),
     /// The bytes are not what was sent, or not of this protocol.
     #[error("a frame is damaged: {0}")]
@@ -138,7 +138,7 @@ fn finish(kind: u8, channel: u32, seq: u64, payload: &[u8]) -> Bytes {
     finish_two(kind, channel, seq, payload, &[])
 }
 
-/// A frame whose payload lies in two places.
+/// A frame whose payload is in two buffers.
 fn finish_two(kind: u8, channel: u32, seq: u64, first: &[u8], second: &[u8]) -> Bytes {
     let length = first.len() + second.len();
     let mut out = BytesMut::with_capacity(HEADER + length);
@@ -185,7 +185,7 @@ impl Frame {
                 Signal::Idle => finish(IDLE, *channel, *seq, &[]),
                 Signal::Barrier(barrier) => {
                     p.put_u64_le(barrier.checkpoint.0);
-                    p.put_u64_le(barrier.settled.0);
+                    p.put_u64_le(barrier.last_completed.0);
                     finish(BARRIER, *channel, *seq, &p)
                 }
                 Signal::Rounds(rounds) => {
@@ -198,7 +198,7 @@ impl Frame {
             Self::Credit { channel, bytes } => finish(CREDIT, *channel, 0, &bytes.to_le_bytes()),
             Self::Grant { channel, grant } => {
                 p.put_u32_le(grant.rows);
-                p.put_u8(u8::from(grant.has_back_pressure));
+                p.put_u8(u8::from(grant.is_backpressured));
                 finish(GRANT, *channel, 0, &p)
             }
             Self::Alive => finish(ALIVE, 0, 0, &[]),
@@ -228,17 +228,17 @@ impl Frame {
         };
         if length > limit {
             return Err(FrameError::Damaged(format!(
-                "{length} bytes are more than {limit}"
+                "its length of {length} bytes exceeds the limit of {limit}"
             )));
         }
-        // The charge of data goes to a buffer of its own: what follows it must lie aligned.
+        // The charge of data goes to a buffer of its own: what follows it must be aligned.
         let mut charge = [0; 4];
         let mut computed = crc32c::crc32c(&header[4..HEADER - 4]);
         let mut rest = length;
         if kind == DATA {
             rest = rest
                 .checked_sub(4)
-                .ok_or_else(|| FrameError::Damaged("data without charge".to_owned()))?;
+                .ok_or_else(|| FrameError::Damaged("a data frame has no credit charge".to_owned()))?;
             from.read_exact(&mut charge).await?;
             computed = crc32c::crc32c_append(computed, &charge);
         }
@@ -282,7 +282,7 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
         IDLE => event(Signal::Idle),
         BARRIER => event(Signal::Barrier(Barrier {
             checkpoint: CheckpointId(take_u64(&mut rest)?),
-            settled: CheckpointId(take_u64(&mut rest)?),
+            last_completed: CheckpointId(take_u64(&mut rest)?),
         })),
         ROUNDS => event(Signal::Rounds(Rounds {
             oldest: take_u64(&mut rest)?,
@@ -297,7 +297,7 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
             channel,
             grant: Grant {
                 rows: take_u32(&mut rest)?,
-                has_back_pressure: take::<1>(&mut rest)?[0] != 0,
+                is_backpressured: take::<1>(&mut rest)?[0] != 0,
             },
         },
         ALIVE => Frame::Alive,
@@ -306,7 +306,7 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
     if rest.is_empty() {
         Ok(frame)
     } else {
-        Err(FrameError::Damaged(format!("{} bytes too many", rest.len())))
+        Err(FrameError::Damaged(format!("{} trailing bytes", rest.len())))
     }
 }
 
@@ -334,7 +334,7 @@ fn decode_hello(mut rest: &[u8]) -> Result<Frame, FrameError> {
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], FrameError> {
     let (head, tail) = rest
         .split_first_chunk::<N>()
-        .ok_or_else(|| FrameError::Damaged("it ends early".to_owned()))?;
+        .ok_or_else(|| FrameError::Damaged("it is truncated".to_owned()))?;
     *rest = tail;
     Ok(*head)
 }
@@ -356,7 +356,7 @@ mod tests {
     fn frames() -> Vec<Frame> {
         let barrier = Barrier {
             checkpoint: CheckpointId(9),
-            settled: CheckpointId(7),
+            last_completed: CheckpointId(7),
         };
         let hello = Handshake {
             job: JobId(1),
@@ -386,7 +386,7 @@ mod tests {
                 channel: 5,
                 grant: Grant {
                     rows: 90,
-                    has_back_pressure: true,
+                    is_backpressured: true,
                 },
             },
         ];

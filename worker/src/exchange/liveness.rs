@@ -1,5 +1,4 @@
-//! Whether a peer is still there: a connection on which nothing has come for too long is lost, also if nobody ever resets
-//! it. Must not know frames.
+//! Detects dead peers: a connection that receives nothing for too long is lost, even if it is never reset.
 
 use parking_lot::Mutex;
 use std::io;
@@ -11,18 +10,18 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, sleep_until};
 
 /// Signs of life in one bearable silence, so that a lost one or two do no harm.
-const SIGNS_PER_SILENCE: u32 = 4;
+const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 /// Longest time between two.
 const PACE_MAX: Duration = Duration::from_millis(500);
 
-/// When a peer was last heard.
+/// When bytes were last received from a peer.
 #[derive(Clone)]
 pub struct LastActivity(Arc<Mutex<Instant>>);
 
-/// A reader that notes when something comes.
+/// A reader that records the time of each read.
 pub struct ActivityReader<R> {
     inner: R,
-    heard: LastActivity,
+    last_activity: LastActivity,
 }
 
 impl LastActivity {
@@ -31,28 +30,28 @@ impl LastActivity {
         Self(Arc::new(Mutex::new(Instant::now())))
     }
 
-    /// A reader that notes here when something comes.
+    /// Wraps a reader so that it records its activity here.
     pub fn listen<R>(&self, inner: R) -> ActivityReader<R> {
         ActivityReader {
             inner,
-            heard: self.clone(),
+            last_activity: self.clone(),
         }
     }
 
-    /// Gives signs of life through `sign`; returns when nothing was heard for `silence`.
-    pub async fn lost(&self, silence: Duration, sign: impl Fn()) {
-        // The other side may be configured to less patience.
-        let pace = (silence / SIGNS_PER_SILENCE).clamp(Duration::from_millis(1), PACE_MAX);
+    /// Sends keepalives through `sign`; returns when nothing was received for `heartbeat_timeout`.
+    pub async fn lost(&self, heartbeat_timeout: Duration, sign: impl Fn()) {
+        // The peer may have a shorter timeout.
+        let pace = (heartbeat_timeout / KEEPALIVES_PER_TIMEOUT).clamp(Duration::from_millis(1), PACE_MAX);
         let mut next_sign = Instant::now() + pace;
         loop {
-            let until = *self.0.lock() + silence;
+            let until = *self.0.lock() + heartbeat_timeout;
             let wake = until.min(next_sign);
             sleep_until(wake).await;
             let now = Instant::now();
             if now.duration_since(wake) >= pace {
-                // This process stood still itself: what has come meanwhile is yet to be read.
+                // This process was paused itself, and has not yet read what arrived meanwhile.
                 *self.0.lock() = now;
-            } else if *self.0.lock() + silence <= now {
+            } else if *self.0.lock() + heartbeat_timeout <= now {
                 return;
             }
             if now >= next_sign {
@@ -72,7 +71,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for ActivityReader<R> {
         let before = buf.filled().len();
         let polled = Pin::new(&mut self.inner).poll_read(cx, buf);
         if buf.filled().len() > before {
-            *self.heard.0.lock() = Instant::now();
+            *self.last_activity.0.lock() = Instant::now();
         }
         polled
     }

@@ -1,5 +1,4 @@
-//! Makes connections: accepts those of peers whose attempt is deployed here, and dials peers during a deployment.
-//! Must not know what flows.
+//! The connection manager: accepts peers whose attempt is deployed here, and connects to peers during a deployment.
 
 use super::connection::PeerConnection;
 use super::error::ExchangeError;
@@ -31,12 +30,12 @@ pub struct Peer {
 pub type InboundChannels = BTreeMap<Incarnation, Arc<PeerConnection>>;
 
 struct ExpectedPeer {
-    links: InboundChannels,
+    connections: InboundChannels,
     /// Peers that have connected.
     connected: Vec<Incarnation>,
 }
 
-/// See the module.
+/// The listener and the expected peers of one worker.
 pub struct ConnectionManager {
     me: Peer,
     runtime: Handle,
@@ -48,28 +47,31 @@ impl ConnectionManager {
     #[must_use]
     pub fn start(listener: impl Into<Listener>, me: Peer, runtime: Handle) -> Arc<Self> {
         let listener = listener.into().with_tls(Endpoint::Internal);
-        let hub = Arc::new(Self {
+        let manager = Arc::new(Self {
             me,
             runtime: runtime.clone(),
             attempts: Mutex::default(),
         });
-        let weak = Arc::downgrade(&hub);
+        let weak = Arc::downgrade(&manager);
         runtime.spawn(async move {
             loop {
                 let refused =
                     |error: &std::io::Error| tracing::warn!(%error, "cannot accept a data connection");
                 let stream = listener.next(refused).await;
-                let Some(hub) = weak.upgrade() else { return };
-                hub.runtime.clone().spawn(async move { hub.greet(stream).await });
+                let Some(manager) = weak.upgrade() else { return };
+                manager
+                    .runtime
+                    .clone()
+                    .spawn(async move { manager.accept(stream).await });
             }
         });
-        hub
+        manager
     }
 
     /// Expects the peers of an attempt.
-    pub fn expect(&self, job: JobId, attempt: AttemptId, links: InboundChannels) {
+    pub fn expect(&self, job: JobId, attempt: AttemptId, connections: InboundChannels) {
         let expected = ExpectedPeer {
-            links,
+            connections,
             connected: Vec::new(),
         };
         self.attempts.lock().insert((job, attempt), expected);
@@ -80,23 +82,23 @@ impl ConnectionManager {
         self.attempts.lock().remove(&(job, attempt));
     }
 
-    async fn greet(&self, mut stream: NetStream) {
+    async fn accept(&self, mut stream: NetStream) {
         let _ = stream.set_nodelay();
         let hello = match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
             Ok(Ok(Frame::Hello(hello))) => hello,
-            Ok(Ok(_)) => return refuse(stream, "the first frame was no hello".to_owned(), false).await,
+            Ok(Ok(_)) => return refuse(stream, "the first frame is not a handshake".to_owned(), false).await,
             Ok(Err(error)) => return refuse(stream, error.to_string(), false).await,
             Err(_) => return,
         };
-        let link = match self.admit(&hello) {
-            Ok(link) => link,
+        let connection = match self.admit(&hello) {
+            Ok(connection) => connection,
             Err(HandshakeRejection::NotDeployedYet(reason)) => return refuse(stream, reason, true).await,
             Err(HandshakeRejection::Permanent(reason)) => return refuse(stream, reason, false).await,
         };
         let welcome = Frame::Welcome.encode();
         // If this fails, so will the first read: the link reports it.
         let _ = timeout(RPC_DEADLINE, stream.write_all(&welcome)).await;
-        run(link, stream).await;
+        run(connection, stream).await;
     }
 
     /// The link of a peer that may connect; otherwise why not, and whether it may try again.
@@ -121,15 +123,15 @@ impl ConnectionManager {
                 hello.from
             )));
         }
-        let Some(link) = expected.links.get(&hello.from) else {
+        let Some(connection) = expected.connections.get(&hello.from) else {
             let reason = format!(
-                "process {} has no part in attempt {} of job {}",
+                "process {} is not a peer in attempt {} of job {}",
                 hello.from, hello.attempt, hello.job
             );
             return Err(HandshakeRejection::Permanent(reason));
         };
         expected.connected.push(hello.from);
-        Ok(link.clone())
+        Ok(connection.clone())
     }
 
     /// Dials a peer until it accepts, and runs the link.
@@ -141,7 +143,7 @@ impl ConnectionManager {
         job: JobId,
         attempt: AttemptId,
         peer: &Peer,
-        link: Arc<PeerConnection>,
+        connection: Arc<PeerConnection>,
     ) -> Result<(), ExchangeError> {
         let hello = Frame::Hello(Handshake {
             job,
@@ -155,9 +157,9 @@ impl ConnectionManager {
         let mut deadline = began + EXCHANGE_CONNECT_DEADLINE;
         let mut last = "no answer".to_owned();
         while Instant::now() < deadline {
-            match timeout_at(deadline, shake_hands(&peer.addr, &hello)).await {
+            match timeout_at(deadline, handshake(&peer.addr, &hello)).await {
                 Ok(Ok(stream)) => {
-                    self.runtime.spawn(run(link, stream));
+                    self.runtime.spawn(run(connection, stream));
                     return Ok(());
                 }
                 // It lives, and reads its state, for as long as a deployment may take.
@@ -187,19 +189,19 @@ impl ConnectionManager {
 }
 
 /// Moves a link's frames over a connection.
-async fn run(link: Arc<PeerConnection>, stream: NetStream) {
-    if let Err(error) = socket::prepare(&stream, link.silence()) {
+async fn run(connection: Arc<PeerConnection>, stream: NetStream) {
+    if let Err(error) = socket::prepare(&stream, connection.heartbeat_timeout()) {
         // The link notices a silent peer by itself; the kernel would only notice it on its own side too.
-        tracing::warn!(%error, "the system refuses an option of a data connection");
+        tracing::warn!(%error, "failed to set a socket option of a data connection");
     }
     match stream {
         NetStream::Tcp(stream) => {
             let (reader, writer) = stream.into_split();
-            link.run(reader, writer).await;
+            connection.run(reader, writer).await;
         }
         NetStream::Tls(_) | NetStream::Simulated(_) => {
             let (reader, writer) = tokio::io::split(stream);
-            link.run(reader, writer).await;
+            connection.run(reader, writer).await;
         }
     }
 }
@@ -229,8 +231,8 @@ enum DialError {
 }
 
 /// One try.
-async fn shake_hands(addr: &str, hello: &[u8]) -> Result<NetStream, DialError> {
-    let late = |what: &str| DialError::Unreachable(format!("{what} took too long"));
+async fn handshake(addr: &str, hello: &[u8]) -> Result<NetStream, DialError> {
+    let late = |what: &str| DialError::Unreachable(format!("{what} timed out"));
     let broken = |error: std::io::Error| DialError::Unreachable(error.to_string());
     let mut stream = timeout(CONNECT_DEADLINE, holdfast_runtime::connect_internal(addr))
         .await
@@ -243,10 +245,8 @@ async fn shake_hands(addr: &str, hello: &[u8]) -> Result<NetStream, DialError> {
         Ok(Ok(Frame::Welcome)) => Ok(stream),
         Ok(Ok(Frame::Refused { later: true, reason })) => Err(DialError::NotYet(reason)),
         Ok(Ok(Frame::Refused { later: false, reason })) => Err(DialError::Never(reason)),
-        Ok(Ok(_)) => Err(DialError::Never(
-            "the answer was neither welcome nor refusal".to_owned(),
-        )),
+        Ok(Ok(_)) => Err(DialError::Never("unexpected reply to the handshake".to_owned())),
         Ok(Err(error)) => Err(DialError::Unreachable(error.to_string())),
-        Err(_) => Err(late("the answer")),
+        Err(_) => Err(late("the handshake")),
     }
 }

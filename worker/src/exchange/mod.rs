@@ -1,5 +1,5 @@
-//! Rows between workers: frames over TCP, one connection per ordered pair of workers and attempt, with credit and
-//! sequence numbers per channel. Runs on the tokio runtime; tasks only put encoded frames into a queue. Must not know
+//! The data exchange between workers: frames over TCP, one connection per ordered pair of workers and attempt, with credit
+//! and sequence numbers per channel. Runs on the tokio runtime; tasks only put encoded frames into a queue. Independent of
 //! operators.
 
 mod codec;
@@ -11,7 +11,7 @@ mod manager;
 mod socket;
 
 pub use codec::{decode_rows, encode_rows};
-pub use connection::{LinkChannel, PeerConnection, RemoteOutlet};
+pub use connection::{ConnectionChannel, PeerConnection, RemoteOutput};
 pub use error::ExchangeError;
 pub use manager::{ConnectionManager, InboundChannels, Peer};
 

@@ -1,4 +1,4 @@
-//! What the kernel is told about a data connection. Must not know what flows over it.
+//! Socket options of a data connection.
 
 use holdfast_runtime::NetStream;
 use rustix::net::sockopt;

@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use super::codec::decode_rows;
-use super::connection::{LinkChannel, PeerConnection, RemoteOutlet};
+use super::connection::{ConnectionChannel, PeerConnection, RemoteOutput};
 use super::frame::{Frame, Handshake, Signal};
 use super::manager::{ConnectionManager, Peer};
-use crate::fixtures::Input;
 use crate::flow::cell::{Mail, TaskCell, TaskId};
 use crate::flow::channel::{Credit, Grant, Inbox, QueuedEvent, charge_of};
 use crate::flow::event::{StreamEvent, batch_bytes};
+use crate::testing::generator::GeneratedInput;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
 use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
@@ -35,7 +35,7 @@ fn cell(subtask: u32) -> Arc<TaskCell> {
     Arc::new(TaskCell::new(id, 1, false, Arc::default(), 0))
 }
 
-async fn hub(incarnation: u128) -> (Arc<ConnectionManager>, Peer) {
+async fn manager(incarnation: u128) -> (Arc<ConnectionManager>, Peer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let me = Peer {
@@ -58,20 +58,20 @@ struct Receiver {
 }
 
 async fn receiver() -> Receiver {
-    let (hub, peer) = hub(2).await;
+    let (manager, peer) = manager(2).await;
     let (task, stop) = (cell(0), CancellationToken::new());
-    let link = PeerConnection::new("the-sender:1".to_owned(), SILENCE, stop.clone());
-    let inbox = Arc::new(Inbox::new(task.waker.clone(), link.credit_return(CHANNEL)));
-    link.add(
+    let connection = PeerConnection::new("the-sender:1".to_owned(), SILENCE, stop.clone());
+    let inbox = Arc::new(Inbox::new(task.waker.clone(), connection.credit_return(CHANNEL)));
+    connection.add(
         CHANNEL,
-        LinkChannel::In {
+        ConnectionChannel::In {
             inbox: inbox.clone(),
             task: task.clone(),
         },
     );
-    hub.expect(JOB, ATTEMPT, BTreeMap::from([(Incarnation(1), link)]));
+    manager.expect(JOB, ATTEMPT, BTreeMap::from([(Incarnation(1), connection)]));
     Receiver {
-        _hub: hub,
+        _hub: manager,
         peer,
         inbox,
         task,
@@ -84,33 +84,38 @@ async fn sender(
     to: &Peer,
 ) -> (
     Arc<ConnectionManager>,
-    RemoteOutlet,
+    RemoteOutput,
     Arc<TaskCell>,
     CancellationToken,
 ) {
-    let (hub, _) = hub(1).await;
+    let (manager, _) = manager(1).await;
     let (task, stop) = (cell(1), CancellationToken::new());
-    let link = PeerConnection::new(to.addr.clone(), SILENCE, stop.clone());
+    let connection = PeerConnection::new(to.addr.clone(), SILENCE, stop.clone());
     let credit = Arc::new(Credit::new(task.waker.clone()));
-    link.add(
+    connection.add(
         CHANNEL,
-        LinkChannel::Out {
+        ConnectionChannel::Out {
             credit: credit.clone(),
             task: task.clone(),
         },
     );
-    hub.dial(JOB, ATTEMPT, to, link.clone()).await.unwrap();
-    (hub, RemoteOutlet::new(link, CHANNEL, credit), task, stop)
+    manager.dial(JOB, ATTEMPT, to, connection.clone()).await.unwrap();
+    (
+        manager,
+        RemoteOutput::new(connection, CHANNEL, credit),
+        task,
+        stop,
+    )
 }
 
 fn rows(count: u64) -> RecordBatch {
-    let input = Input {
+    let input = GeneratedInput {
         splits: 1,
         rows: count,
         keys: 4,
         disorder_ms: 0,
     };
-    Input::batch(&(0..count).map(|o| input.row(0, o)).collect::<Vec<_>>())
+    GeneratedInput::batch(&(0..count).map(|o| input.row(0, o)).collect::<Vec<_>>())
 }
 
 /// Waits for something that another task of the runtime will bring about.
@@ -190,7 +195,7 @@ fn a_grant_reaches_the_sender_and_bounds_its_rows() {
         let receiver = receiver().await;
         let grant = Grant {
             rows: 90,
-            has_back_pressure: true,
+            is_backpressured: true,
         };
         // A task may grant before its link is connected.
         receiver.inbox.grant(grant);
@@ -211,7 +216,7 @@ fn hello(attempt: AttemptId, from: u128, to: Incarnation) -> Frame {
     })
 }
 
-async fn greet(peer: &Peer, hello: &Frame) -> (TcpStream, Frame) {
+async fn accept(peer: &Peer, hello: &Frame) -> (TcpStream, Frame) {
     let mut stream = TcpStream::connect(&peer.addr).await.unwrap();
     stream.write_all(&hello.encode()).await.unwrap();
     let answer = Frame::read(&mut stream).await.unwrap();
@@ -219,7 +224,7 @@ async fn greet(peer: &Peer, hello: &Frame) -> (TcpStream, Frame) {
 }
 
 #[test]
-fn strangers_are_refused() {
+fn unexpected_peers_are_rejected() {
     run(async {
         let receiver = receiver().await;
         let peer = &receiver.peer;
@@ -227,16 +232,16 @@ fn strangers_are_refused() {
             Frame::Refused { later, reason } => (later, reason),
             other => panic!("{other:?}"),
         };
-        let (_, answer) = greet(peer, &hello(AttemptId(8), 1, peer.incarnation)).await;
+        let (_, answer) = accept(peer, &hello(AttemptId(8), 1, peer.incarnation)).await;
         let (later, reason) = refusal(answer);
         assert!(later && reason.contains("attempt 8"), "{reason}");
-        let (_, answer) = greet(peer, &hello(ATTEMPT, 1, Incarnation(99))).await;
+        let (_, answer) = accept(peer, &hello(ATTEMPT, 1, Incarnation(99))).await;
         assert!(!refusal(answer).0);
-        let (_, answer) = greet(peer, &hello(ATTEMPT, 66, peer.incarnation)).await;
+        let (_, answer) = accept(peer, &hello(ATTEMPT, 66, peer.incarnation)).await;
         assert!(!refusal(answer).0);
-        let (_first, answer) = greet(peer, &hello(ATTEMPT, 1, peer.incarnation)).await;
+        let (_first, answer) = accept(peer, &hello(ATTEMPT, 1, peer.incarnation)).await;
         assert_eq!(answer, Frame::Welcome);
-        let (_, answer) = greet(peer, &hello(ATTEMPT, 1, peer.incarnation)).await;
+        let (_, answer) = accept(peer, &hello(ATTEMPT, 1, peer.incarnation)).await;
         assert!(refusal(answer).1.contains("already"));
     });
 }
@@ -245,7 +250,7 @@ fn strangers_are_refused() {
 fn a_damaged_frame_fails_the_task() {
     run(async {
         let receiver = receiver().await;
-        let (mut stream, _) = greet(&receiver.peer, &hello(ATTEMPT, 1, receiver.peer.incarnation)).await;
+        let (mut stream, _) = accept(&receiver.peer, &hello(ATTEMPT, 1, receiver.peer.incarnation)).await;
         let mut frame = Frame::Event {
             channel: CHANNEL,
             seq: 0,
@@ -292,7 +297,7 @@ fn a_lost_frame_and_a_flood_fail_the_task() {
                 .collect(),
         ] {
             let receiver = receiver().await;
-            let (mut stream, _) = greet(&receiver.peer, &hello(ATTEMPT, 1, receiver.peer.incarnation)).await;
+            let (mut stream, _) = accept(&receiver.peer, &hello(ATTEMPT, 1, receiver.peer.incarnation)).await;
             for frame in &frames {
                 stream.write_all(&frame.encode()).await.unwrap();
             }
@@ -325,7 +330,7 @@ fn a_dead_peer_fails_tasks_that_still_need_it() {
         let reason = failure(&sending).await;
         assert!(reason.contains(&receiver.peer.addr), "{reason}");
     });
-    // After the end nobody is needed any more.
+    // After the end, the loss of the peer fails no task.
     run(async {
         let receiver = receiver().await;
         let (_hub, mut outlet, _, stop) = sender(&receiver.peer).await;
@@ -337,28 +342,28 @@ fn a_dead_peer_fails_tasks_that_still_need_it() {
     });
 }
 
-/// A peer whose machine is cut off: the connection stands, nobody resets it, and nothing comes.
+/// A peer whose machine is cut off: the connection stays open, and nothing arrives.
 #[test]
-fn a_peer_that_falls_silent_is_lost_after_the_timeout_and_one_that_says_nothing_else_is_not() {
+fn a_peer_times_out_unless_it_sends_keepalives() {
     run(async {
         let silence = Duration::from_millis(400);
         let ends = || {
             let task = cell(0);
-            let link = PeerConnection::new("the-peer:1".to_owned(), silence, CancellationToken::new());
-            let inbox = Arc::new(Inbox::new(task.waker.clone(), link.credit_return(CHANNEL)));
-            let channel = LinkChannel::In {
+            let connection = PeerConnection::new("the-peer:1".to_owned(), silence, CancellationToken::new());
+            let inbox = Arc::new(Inbox::new(task.waker.clone(), connection.credit_return(CHANNEL)));
+            let channel = ConnectionChannel::In {
                 inbox,
                 task: task.clone(),
             };
-            link.add(CHANNEL, channel);
-            (link, task)
+            connection.add(CHANNEL, channel);
+            (connection, task)
         };
         let (cut_off, deaf) = tokio::io::duplex(1 << 16);
         let (one, other) = tokio::io::duplex(1 << 16);
         let ((lonely, lonely_task), (first, first_task), (second, _)) = (ends(), ends(), ends());
-        let spawn = |link: Arc<PeerConnection>, io| {
+        let spawn = |connection: Arc<PeerConnection>, io| {
             let (reader, writer) = tokio::io::split(io);
-            tokio::spawn(link.run(reader, writer));
+            tokio::spawn(connection.run(reader, writer));
         };
         let began = std::time::Instant::now();
         spawn(lonely, cut_off);

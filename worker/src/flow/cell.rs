@@ -1,5 +1,5 @@
-//! What a task shares with the rest of the engine: its mailbox, its status and its counters. Must not know what the
-//! task does.
+//! What a task shares with the rest of the engine: its mailbox, its status and its counters. Independent of what the task
+//! does.
 
 use super::meter::{Meter, Meters, meters};
 pub use super::rates::LeaderEvent;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, Ordering};
 
 /// Characters of the error about a held row, which every heartbeat carries.
-const HELD_ROW_CHARS_MAX: usize = 2000;
+const BLOCKED_ROW_CHARS_MAX: usize = 2000;
 
 /// Which task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,10 +53,10 @@ pub enum Mail {
     Trigger(CheckpointId),
     /// A checkpoint is given up.
     Abort(CheckpointId),
-    /// Nobody leads: a checkpoint whose barriers have not all come is not waited for any longer.
+    /// There is no leader: stop aligning the checkpoint whose barriers have not all arrived.
     ReleaseAlignment,
     /// A checkpoint is complete in the log.
-    Settled(CheckpointId),
+    CheckpointComplete(CheckpointId),
     /// A prepare job's result.
     Prepared {
         /// The checkpoint.
@@ -66,7 +66,7 @@ pub enum Mail {
         /// What it prepared.
         committables: Vec<Committable>,
     },
-    /// The task cannot go on: a peer is gone, or the agent says so.
+    /// The task must fail, for example because a peer is lost.
     Fail(String),
 }
 
@@ -89,34 +89,34 @@ pub struct TaskCounters {
     pub late: AtomicU64,
     /// Rows that did not parse and were skipped by option.
     pub bad: Arc<AtomicU64>,
-    /// What connectors and operators tell the people who run the job.
-    pub notes: Arc<Warnings>,
+    /// The warnings of connectors and operators.
+    pub warnings: Arc<Warnings>,
     /// Microseconds in which the task worked.
     pub busy_us: AtomicU64,
-    /// Microseconds in which it waited for room downstream.
+    /// Microseconds in which it was backpressured.
     pub blocked_us: AtomicU64,
 }
 
-/// What people are told of a task's rows. It belongs to the task's state: rows that an attempt reads once more are counted
-/// once more, so that it counts on from the checkpoint it was restored from.
+/// A task's row counts and warnings. They are part of its state, so that after a restore they continue from the checkpoint
+/// and reprocessed rows do not count twice.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RowCounts {
-    /// Notes of connectors and operators.
-    pub notes: Vec<TaskWarning>,
+    /// Warnings of connectors and operators.
+    pub warnings: Vec<TaskWarning>,
     /// Rows dropped because they came too late.
     pub late: u64,
     /// Rows that did not parse and were skipped by option.
     pub bad: u64,
-    /// Rows taken in this attempt alone, and no part of the state: a restart reads again what came after them.
+    /// Rows taken in this attempt alone, and not part of the state: a restart reads again what came after them.
     pub records_in: u64,
 }
 
 impl TaskCounters {
-    /// What people are told so far.
+    /// The counts so far.
     #[must_use]
-    pub fn tally(&self) -> RowCounts {
+    pub fn row_counts(&self) -> RowCounts {
         RowCounts {
-            notes: self.notes.list().into_iter().map(wire).collect(),
+            warnings: self.warnings.list().into_iter().map(to_proto).collect(),
             late: self.late.load(Ordering::Relaxed),
             bad: self.bad.load(Ordering::Relaxed),
             records_in: self.records_in.load(Ordering::Relaxed),
@@ -124,17 +124,17 @@ impl TaskCounters {
     }
 
     /// Counts on from a former subtask's state.
-    pub fn go_on(&self, from: &SubtaskState) {
-        for note in &from.warnings {
-            self.notes
-                .report(&note.message, note.count, || note.example.clone());
+    pub fn restore(&self, from: &SubtaskState) {
+        for warning in &from.warnings {
+            self.warnings
+                .report(&warning.message, warning.count, || warning.example.clone());
         }
         self.late.fetch_add(from.late_records_dropped, Ordering::Relaxed);
         self.bad.fetch_add(from.bad_records_skipped, Ordering::Relaxed);
     }
 }
 
-/// See the module.
+/// The mailbox, status and metrics of one task.
 #[derive(Debug)]
 pub struct TaskCell {
     /// Which task.
@@ -148,7 +148,7 @@ pub struct TaskCell {
     /// Rings the task's slot.
     pub waker: Arc<Waker>,
     started_ms: u64,
-    pacer: RateTracker,
+    rates: RateTracker,
     status: AtomicI32,
     cancelled: AtomicBool,
     /// The task is gone from its slot.
@@ -172,7 +172,7 @@ impl TaskCell {
             checkpoints: Arc::default(),
             waker,
             started_ms: now_ms,
-            pacer: RateTracker::new(now_ms, is_sink),
+            rates: RateTracker::new(now_ms, is_sink),
             status: AtomicI32::new(TaskStatus::Initializing as i32),
             cancelled: AtomicBool::new(false),
             gone: AtomicBool::new(false),
@@ -189,7 +189,7 @@ impl TaskCell {
         if queue.len() >= TASK_MAIL_MAX {
             queue.clear();
             queue.push_back(Mail::Fail(format!(
-                "{TASK_MAIL_MAX} commands wait: the task does not step"
+                "the task is stuck: its mailbox is full with {TASK_MAIL_MAX} commands"
             )));
         } else {
             queue.push_back(mail);
@@ -202,7 +202,7 @@ impl TaskCell {
     /// Takes all commands.
     pub fn receive(&self) -> VecDeque<Mail> {
         // A task looks for mail before every step, so right after each one that has put rows out.
-        self.pacer
+        self.rates
             .see_output(self.counters.records_out.load(Ordering::Relaxed));
         if !self.has_mail.swap(false, Ordering::Acquire) {
             return VecDeque::new();
@@ -249,24 +249,24 @@ impl TaskCell {
         self.gone.load(Ordering::Acquire)
     }
 
-    /// Says why the task's sink holds a row, or that it holds none.
-    pub fn set_held_row(&self, error: Option<String>, now_ms: u64) {
+    /// Sets or clears the error of a row that the task's sink is retrying.
+    pub fn set_blocked_row(&self, error: Option<String>, now_ms: u64) {
         *self.blocked_row.lock() = error.map(|error| BlockedRow {
-            error: error.chars().take(HELD_ROW_CHARS_MAX).collect(),
+            error: error.chars().take(BLOCKED_ROW_CHARS_MAX).collect(),
             since_ms: now_ms,
         });
     }
 
     /// An object of the task's checkpoints was missing or damaged, and its state has been written again.
-    pub fn note_repaired(&self, error: String, at_ms: u64) {
+    pub fn report_repaired(&self, error: String, at_ms: u64) {
         let what = "objects in snapshot storage that were missing or damaged, and were written again";
-        self.counters.notes.report(what, 1, || error.clone());
+        self.counters.warnings.report(what, 1, || error.clone());
         *self.repaired.lock() = Some(RepairedObject { error, at_ms });
     }
 
     /// Whether the task's sink holds a rejected row.
     #[must_use]
-    pub fn holds_row(&self) -> bool {
+    pub fn is_retrying_row(&self) -> bool {
         self.blocked_row.lock().is_some()
     }
 
@@ -282,8 +282,10 @@ impl TaskCell {
     pub fn report(&self) -> TaskReport {
         let c = &self.counters;
         let read = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        let RowCounts { notes, late, bad, .. } = c.tally();
-        self.pacer.paced(TaskReport {
+        let RowCounts {
+            warnings, late, bad, ..
+        } = c.row_counts();
+        self.rates.recent(TaskReport {
             vertex: self.id.vertex.0,
             subtask: self.id.subtask,
             status: self.status.load(Ordering::Acquire),
@@ -297,7 +299,7 @@ impl TaskCell {
             bad_records_skipped: bad,
             busy_ms: read(&c.busy_us) / 1000,
             backpressured_ms: read(&c.blocked_us) / 1000,
-            warnings: notes,
+            warnings,
             recent: None,
             blocked_row: self.blocked_row.lock().clone(),
             repaired: self.repaired.lock().clone(),
@@ -307,16 +309,16 @@ impl TaskCell {
     }
 
     /// For the figure of how a leader change has held the output up.
-    pub fn note_leader(&self, news: LeaderEvent) {
-        self.pacer.note_leader(news);
+    pub fn on_leader_event(&self, news: LeaderEvent) {
+        self.rates.on_leader_event(news);
     }
 }
 
-fn wire(note: warnings::TaskWarning) -> TaskWarning {
+fn to_proto(warning: warnings::TaskWarning) -> TaskWarning {
     TaskWarning {
-        message: note.what,
-        count: note.count,
-        example: note.example,
+        message: warning.what,
+        count: warning.count,
+        example: warning.example,
     }
 }
 
@@ -328,25 +330,30 @@ mod tests {
     fn an_attempt_counts_on_from_its_checkpoint() {
         let before = TaskCounters::default();
         before
-            .notes
+            .warnings
             .report("rows left out", 2, || "a.csv, line 3".to_owned());
         before.late.store(5, Ordering::Relaxed);
-        let RowCounts { notes, late, bad, .. } = before.tally();
+        let RowCounts {
+            warnings, late, bad, ..
+        } = before.row_counts();
         let state = SubtaskState {
-            warnings: notes,
+            warnings,
             late_records_dropped: late,
             bad_records_skipped: bad,
             ..SubtaskState::default()
         };
         let after = TaskCounters::default();
-        after.go_on(&state);
+        after.restore(&state);
         after
-            .notes
+            .warnings
             .report("rows left out", 1, || "a.csv, line 9".to_owned());
-        let tally = after.tally();
-        assert_eq!((tally.late, tally.bad), (5, 0));
+        let row_counts = after.row_counts();
+        assert_eq!((row_counts.late, row_counts.bad), (5, 0));
         assert_eq!(
-            (tally.notes[0].count, tally.notes[0].example.as_str()),
+            (
+                row_counts.warnings[0].count,
+                row_counts.warnings[0].example.as_str()
+            ),
             (3, "a.csv, line 3")
         );
     }

@@ -1,5 +1,5 @@
-//! Channels: the receiving end of every channel, and the credit that bounds what lies in it. Must not know sockets:
-//! a remote channel's frames are put in by the exchange, and its credit goes back through a [`CreditReturn`].
+//! Channels with credit-based flow control. The exchange pushes a remote channel's frames into its inbox, and its credit goes
+//! back through a [`CreditReturn`].
 //!
 //! The window is a constant number of bytes. A receiver that wants fewer rows sends a [`Grant`], which makes each row cost more.
 
@@ -25,20 +25,20 @@ pub struct Grant {
     /// The rows that fill the window.
     pub rows: u32,
     /// Whether the receiver waits for a sink, so that a wait for the receiver is one for that sink.
-    pub has_back_pressure: bool,
+    pub is_backpressured: bool,
 }
 
 impl Grant {
     /// Only bytes count.
     pub const UNLIMITED: Self = Self {
         rows: u32::MAX,
-        has_back_pressure: false,
+        is_backpressured: false,
     };
 
     /// Of a channel that starts small, until its receiver's first grant arrives.
     pub const SMALLEST: Self = Self {
         rows: 1,
-        has_back_pressure: false,
+        is_backpressured: false,
     };
 
     /// The most rows in a batch: one batch travels while the receiver works on another.
@@ -56,7 +56,7 @@ impl Grant {
     /// Whether it is worth a message to a sender that knows `sent`.
     #[must_use]
     pub fn differs_from(self, sent: Self) -> bool {
-        self.has_back_pressure != sent.has_back_pressure || self.rows.abs_diff(sent.rows) > sent.rows / 8
+        self.is_backpressured != sent.is_backpressured || self.rows.abs_diff(sent.rows) > sent.rows / 8
     }
 }
 
@@ -66,19 +66,19 @@ pub struct Credit {
     used: AtomicUsize,
     waiting: AtomicBool,
     granted_rows: AtomicU32,
-    has_back_pressure: AtomicBool,
+    is_backpressured: AtomicBool,
     sender: Arc<Waker>,
 }
 
 impl Credit {
-    /// A full window; `sender` is woken when room returns.
+    /// A full window; `sender` is woken when credit returns.
     #[must_use]
     pub fn new(sender: Arc<Waker>) -> Self {
         Self {
             used: AtomicUsize::new(0),
             waiting: AtomicBool::new(false),
             granted_rows: AtomicU32::new(Grant::UNLIMITED.rows),
-            has_back_pressure: AtomicBool::new(false),
+            is_backpressured: AtomicBool::new(false),
             sender,
         }
     }
@@ -88,11 +88,11 @@ impl Credit {
     pub fn granted(&self) -> Grant {
         Grant {
             rows: self.granted_rows.load(Ordering::Relaxed),
-            has_back_pressure: self.has_back_pressure.load(Ordering::Relaxed),
+            is_backpressured: self.is_backpressured.load(Ordering::Relaxed),
         }
     }
 
-    /// Takes room for a charge, if there is enough. Only the sender calls this.
+    /// Takes credit for a charge, if there is enough. Only the sender calls this.
     pub fn take(&self, charge: u32) -> bool {
         let charge = charge as usize;
         // The flag goes up before the second look: a release in between either is seen or sees the flag.
@@ -109,7 +109,7 @@ impl Credit {
         false
     }
 
-    /// Gives room back. False if more comes back than was taken: the peer is wrong.
+    /// Returns credit. False if more comes back than was taken: the peer is wrong.
     #[must_use]
     pub fn give(&self, charge: usize) -> bool {
         let before = self.used.fetch_sub(charge, Ordering::SeqCst);
@@ -130,7 +130,7 @@ impl Credit {
     }
 }
 
-/// Takes back the credit of what a task has consumed.
+/// Receives the credit for what a task has consumed.
 pub trait CreditReturn: Send + Sync {
     /// `charge` bytes of the channel are free again.
     fn give_back(&self, charge: u32);
@@ -144,15 +144,15 @@ impl CreditReturn for Credit {
         let _ = self.give(charge as usize);
     }
 
-    // A sender that waits has rows under way, and their credit wakes it.
+    // A sender that waits has rows in progress, and their credit wakes it.
     fn grant(&self, grant: Grant) {
         self.granted_rows.store(grant.rows, Ordering::Relaxed);
-        self.has_back_pressure
-            .store(grant.has_back_pressure, Ordering::Relaxed);
+        self.is_backpressured
+            .store(grant.is_backpressured, Ordering::Relaxed);
     }
 }
 
-/// An event as it lies in a channel.
+/// An event in a channel's queue.
 #[derive(Debug)]
 pub enum QueuedEvent {
     /// From a task of this process.
@@ -223,7 +223,7 @@ impl Inbox {
         }
     }
 
-    /// Tells the sender what the channel may hold.
+    /// Sends the sender a new grant.
     pub fn grant(&self, grant: Grant) {
         self.credit.grant(grant);
     }

@@ -1,4 +1,4 @@
-//! What flows through channels. Must not know how it is carried.
+//! The events that flow through channels.
 
 use super::rounds::Rounds;
 use arrow::record_batch::RecordBatch;
@@ -11,7 +11,7 @@ pub struct Barrier {
     pub checkpoint: CheckpointId,
     /// Newest checkpoint that the injecting worker knew to be complete: a sink learns by it what it need not carry
     /// into this checkpoint, even if the leader's own word reaches its worker later.
-    pub settled: CheckpointId,
+    pub last_completed: CheckpointId,
 }
 
 /// One event of a channel.
@@ -19,7 +19,7 @@ pub struct Barrier {
 pub enum StreamEvent {
     /// Rows.
     Data(RecordBatch),
-    /// Event time in milliseconds. Also says that a silent sender is back.
+    /// Event time in milliseconds. It also marks an idle sender active.
     Watermark(i64),
     /// The sender is silent: it no longer holds event time back.
     Idle,

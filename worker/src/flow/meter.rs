@@ -1,5 +1,5 @@
-//! What each operator of a task has done: the rows and the watermark that it was given, and its part of the task's time. What
-//! an operator emits is what the next one is given, so that is not counted twice.
+//! Metrics of each operator in a task: the rows and the watermark that it was given, and its part of the task's time. What an
+//! operator emits is what the next one is given, so that is not counted twice.
 
 use crate::memory::OperatorMemory;
 use holdfast_proto::control::OperatorReport;
@@ -74,7 +74,7 @@ impl Stopwatch {
         }
     }
 
-    /// The place of the last operator.
+    /// The index of the last operator.
     #[must_use]
     pub fn last(&self) -> usize {
         self.meters.len().saturating_sub(1)
@@ -96,7 +96,7 @@ impl Stopwatch {
         self.spent.fill(Duration::ZERO);
     }
 
-    /// From now on the time runs for this operator. The answer is the one before.
+    /// Charges the time from now on to this operator. Returns the previous one.
     pub fn switch(&mut self, operator: usize) -> usize {
         if operator != self.current {
             self.lap(Instant::now());
@@ -116,8 +116,8 @@ impl Stopwatch {
         }
     }
 
-    /// The task has waited after a step that ended at the operator which had no room. Those before it have waited for the same
-    /// room, and those behind it for input.
+    /// The task was blocked after a step that ended at the backpressured operator. The operators before it count as
+    /// backpressured too, and those after it as idle.
     pub fn blocked(&self, time: Duration) {
         for meter in &self.meters[..=self.current] {
             meter.blocked_ns.fetch_add(nanos(time), Relaxed);
@@ -134,11 +134,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steps_time_is_shared_out_and_a_wait_counts_up_to_the_operator_without_room() {
+    fn a_steps_time_is_divided_and_a_wait_counts_up_to_the_backpressured_operator() {
         let all = meters(3);
         let mut watch = Stopwatch::new(all.clone());
         let (start, ms) = (Instant::now(), Duration::from_millis);
-        // A step without work counts for nobody.
+        // A step without work is charged to no operator.
         watch.start(start);
         watch.lap(start + ms(100));
         watch.start(start);

@@ -1,5 +1,5 @@
-//! What tasks and the exchange share: events, channels with their credit, a task's mailbox, and what wakes a slot. Must not
-//! know either of the two.
+//! What tasks and the exchange share: events, channels with their credit, a task's mailbox and metrics, and the waker of a
+//! slot thread. Depends on neither.
 
 pub mod cell;
 pub mod channel;

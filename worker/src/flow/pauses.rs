@@ -1,7 +1,7 @@
-//! The pauses between a task's rows, and the longest one while its worker had no leader. A worker notices late that its leader
-//! is gone, so the past has to be at hand. Pure; times are the task's age in milliseconds.
+//! The pauses between a task's rows, and the longest one while its worker had no leader. A worker notices late that its
+//! leader is gone, so earlier pauses are kept. Pure; times are the task's age in milliseconds.
 
-/// See the module.
+/// The output pauses of one task.
 #[derive(Debug, Default)]
 pub(super) struct OutputPauses {
     first_ms: Option<u64>,
@@ -38,7 +38,7 @@ impl OutputPauses {
         }
     }
 
-    /// The leader is gone, and was last heard at this time.
+    /// The leader is lost; its last message arrived at this time.
     pub(super) fn leader_lost(&mut self, heard_ms: u64) {
         self.leaderless = Leaderless::Since(heard_ms);
     }
@@ -75,23 +75,23 @@ mod tests {
             lengths in prop::collection::vec(1..50_u64, 4..40),
             places in any::<[prop::sample::Index; 3]>(),
         ) {
-            // After these rows the leader is last heard, is missed, and is followed by another.
+            // After these rows the leader sends its last message, is lost, and is replaced.
             let mut places = places.map(|place| place.index(lengths.len() - 1));
             places.sort_unstable();
-            let [heard, missed, found] = places;
+            let [last_message, missed, found] = places;
             let (mut pauses, mut now_ms) = (OutputPauses::default(), 0);
             for (row, length) in lengths.iter().enumerate() {
                 prop_assert_eq!(pauses.longest_leaderless().is_some(), row > found + 1);
                 now_ms += length;
                 pauses.output(now_ms);
                 if row == missed {
-                    pauses.leader_lost(lengths[..=heard].iter().sum::<u64>() + 1);
+                    pauses.leader_lost(lengths[..=last_message].iter().sum::<u64>() + 1);
                 }
                 if row == found {
                     pauses.leader_found();
                 }
             }
-            prop_assert_eq!(pauses.longest_leaderless(), lengths[heard + 1..=found + 1].iter().copied().max());
+            prop_assert_eq!(pauses.longest_leaderless(), lengths[last_message + 1..=found + 1].iter().copied().max());
             pauses.leader_lost(now_ms);
             prop_assert_eq!(pauses.longest_leaderless(), None);
         }

@@ -1,4 +1,4 @@
-//! How a task and its operators have fared of late: their counters over the last seconds, and when rows went out.
+//! Recent rates of a task and its operators: their counters over the last seconds, and the times of their output.
 
 use super::pauses::OutputPauses;
 use holdfast_common::clock::UnixMillis;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const WINDOW_MS: u64 = 5000;
 const SAMPLE_MS: u64 = 1000;
 
-/// See the module.
+/// Samples the counters of one task.
 #[derive(Debug)]
 pub(super) struct RateTracker {
     started: Instant,
@@ -47,7 +47,7 @@ impl RateTracker {
         u64::try_from(at.duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Notes the time if more rows have gone out. Only the task's own thread calls it.
+    /// Records the time if more rows have gone out. Only the task's own thread calls it.
     pub(super) fn see_output(&self, rows: u64) {
         if rows != self.rows_seen.load(Relaxed) {
             self.rows_seen.store(rows, Relaxed);
@@ -55,19 +55,19 @@ impl RateTracker {
         }
     }
 
-    pub(super) fn note_leader(&self, news: LeaderEvent) {
+    pub(super) fn on_leader_event(&self, news: LeaderEvent) {
         match news {
-            LeaderEvent::Lost { heard } => self.pauses.lock().leader_lost(self.age_ms(heard)),
+            LeaderEvent::Lost { last_message } => self.pauses.lock().leader_lost(self.age_ms(last_message)),
             LeaderEvent::Found => self.pauses.lock().leader_found(),
         }
     }
 
     /// The report with its pace and that of its operators.
-    pub(super) fn paced(&self, report: TaskReport) -> TaskReport {
-        self.paced_at(report, self.age_ms(Instant::now()))
+    pub(super) fn recent(&self, report: TaskReport) -> TaskReport {
+        self.recent_at(report, self.age_ms(Instant::now()))
     }
 
-    fn paced_at(&self, mut report: TaskReport, age_ms: u64) -> TaskReport {
+    fn recent_at(&self, mut report: TaskReport, age_ms: u64) -> TaskReport {
         let now = CounterSample::of(&report, age_ms);
         let then = self.window_start(&now);
         let mut paces = now.counters.iter().enumerate().map(|(at, counters)| {
@@ -90,7 +90,7 @@ impl RateTracker {
         report
     }
 
-    /// Keeps the sample if it is time for one. The answer is the newest that is a window old, or else the oldest.
+    /// Keeps the sample if it is time for one. Returns the newest that is a window old, or else the oldest.
     fn window_start(&self, now: &CounterSample) -> CounterSample {
         let mut samples = self.samples.lock();
         let is_older = |sample: &CounterSample, by_ms: u64| sample.age_ms + by_ms <= now.age_ms;
@@ -110,7 +110,7 @@ pub enum LeaderEvent {
     /// It is gone.
     Lost {
         /// When its last message came.
-        heard: Instant,
+        last_message: Instant,
     },
     /// There is one again.
     Found,
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_pace_forgets_what_is_older_than_its_window() {
-        let pacer = RateTracker::new(0, false);
+        let rates = RateTracker::new(0, false);
         // A row each millisecond for ten seconds, then none; the operator is given twice as many.
         let at = |age_ms: u64| {
             let operator = OperatorReport {
@@ -174,7 +174,7 @@ mod tests {
                 operators: vec![operator],
                 ..TaskReport::default()
             };
-            pacer.paced_at(report, age_ms)
+            rates.recent_at(report, age_ms)
         };
         for age_ms in (200..=20_000).step_by(200) {
             let report = at(age_ms);
@@ -194,12 +194,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_new_rows_move_the_time_of_the_output() {
-        let pacer = RateTracker::new(1000, false);
+        let rates = RateTracker::new(1000, false);
         for rows in [0, 5, 9, 9] {
             tokio::time::advance(Duration::from_millis(10)).await;
-            pacer.see_output(rows);
+            rates.see_output(rows);
         }
-        let pace = pacer.paced(TaskReport::default()).recent.unwrap();
+        let pace = rates.recent(TaskReport::default()).recent.unwrap();
         assert_eq!((pace.first_output_ms, pace.last_output_ms), (1020, 1030));
     }
 }

@@ -1,4 +1,4 @@
-//! Rounds tell an upsert sink when all rows that follow from a source change have arrived.
+//! Rounds show an upsert sink when all rows that follow from a source change have arrived.
 //!
 //! Sources read in rounds of [`ROUND_MS`], numbered by the clock, and announce each new round to all channels. A change in a
 //! source table belongs to one round, and so do the rows that operators derive from it. Every task passes on the oldest and the
@@ -24,7 +24,7 @@ impl Rounds {
     /// The rounds of a source at the time `now_ms`, given those that it has announced. They never go back.
     #[must_use]
     pub fn of_source(self, now_ms: u64) -> Self {
-        // Round 0 stands for a channel that has announced nothing.
+        // Round 0 marks a channel that has announced nothing.
         let round = self.newest.max(now_ms / ROUND_MS + 1);
         Self {
             oldest: round,

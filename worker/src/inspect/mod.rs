@@ -51,7 +51,7 @@ pub struct SavepointInventory {
 pub struct OperatorInventory {
     /// For `operator.uid`.
     pub uid: String,
-    /// What people see.
+    /// The display name.
     pub name: String,
     /// Its lines of the script.
     pub lines: Vec<u32>,

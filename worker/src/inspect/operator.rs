@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// About so many splits share the key groups. One is in memory at a time.
 const SPLITS: u32 = 128;
 
-/// See the module.
+/// The state of one operator in a savepoint.
 pub(super) struct StoredOperator {
     /// The columns of its rows.
     pub fields: Vec<Field>,
@@ -67,7 +67,7 @@ impl StoredOperator {
             }
             None => {
                 return Err(unreadable(
-                    "checkpoints describe their columns from feature level 3 on".to_owned(),
+                    "only checkpoints of feature level 3 or higher describe their columns".to_owned(),
                 ));
             }
         };

@@ -317,9 +317,9 @@ impl SourceReader for SavepointReader {
         {
             Ok(message) => message,
             Err(TryRecvError::Empty) => return Ok(SourcePoll::Pending(POLL_EVERY)),
-            Err(TryRecvError::Disconnected) => {
-                Err(InspectError::Unavailable("its thread has ended".to_owned()))
-            }
+            Err(TryRecvError::Disconnected) => Err(InspectError::Unavailable(
+                "the reader thread has stopped".to_owned(),
+            )),
         };
         let (split, batch) = message.map_err(|error| {
             let text = format!("table '{}': {error}", self.table);

@@ -1,5 +1,5 @@
-//! Keys of rows: a batch's grouping columns to canonical bytes and hashes, and bytes back to columns. The byte form
-//! itself is `holdfast_common::keys`. Must not know operators or channels.
+//! Encodes a batch's key columns as canonical bytes with hashes, and decodes them. The byte form itself is
+//! `holdfast_common::keys`. Independent of operators or channels.
 
 use super::column::{PhysicalColumn, PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::state::StateError;
@@ -113,7 +113,7 @@ pub enum KeyField {
 fn head<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], StateError> {
     let (head, tail) = rest
         .split_first_chunk::<N>()
-        .ok_or_else(|| StateError::Corrupt("a key ends early".to_owned()))?;
+        .ok_or_else(|| StateError::Corrupt("a key is truncated".to_owned()))?;
     *rest = tail;
     Ok(*head)
 }
@@ -126,7 +126,11 @@ pub fn take_value(rest: &mut &[u8], kind: PhysicalType) -> Result<Option<KeyFiel
     match head::<1>(rest)?[0] {
         0 => return Ok(None),
         1 => {}
-        other => return Err(StateError::Corrupt(format!("a key field starts with {other}"))),
+        other => {
+            return Err(StateError::Corrupt(format!(
+                "invalid tag {other} at the start of a key field"
+            )));
+        }
     }
     Ok(Some(match kind {
         PhysicalType::I64 => KeyField::I64((u64::from_be_bytes(head(rest)?) ^ (1 << 63)) as i64),
@@ -155,7 +159,11 @@ fn take_string(rest: &mut &[u8]) -> Result<Vec<u8>, StateError> {
         match head::<1>(rest)?[0] {
             0 => return Ok(out),
             0xff => out.push(0),
-            other => return Err(StateError::Corrupt(format!("0x00 {other:#04x} in a key"))),
+            other => {
+                return Err(StateError::Corrupt(format!(
+                    "invalid escape sequence 0x00 {other:#04x} in a key"
+                )));
+            }
         }
     }
 }
@@ -204,7 +212,7 @@ impl KeyDecoder {
             }
             if !key.is_empty() {
                 return Err(StateError::Corrupt(format!(
-                    "{} bytes too many in a key",
+                    "{} trailing bytes in a key",
                     key.len()
                 )));
             }
@@ -257,7 +265,7 @@ mod tests {
         .unwrap()
     }
 
-    fn cell() -> impl Strategy<KeyField = Row> {
+    fn cell() -> impl Strategy<Value = Row> {
         (
             any::<Option<i32>>(),
             proptest::option::of(-1e9f64..1e9).prop_map(|f| f.map(|v| if v == 0.0 { 0.0 } else { v })),

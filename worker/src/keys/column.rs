@@ -1,5 +1,5 @@
-//! Columns reduced to five kinds of values, so that keys and aggregates need five loops instead of thirty. Must not
-//! know operators.
+//! Reduces Arrow columns to five physical types, so that keys and aggregates need five loops instead of thirty. Independent
+//! of operators.
 
 use super::row;
 use crate::state::StateError;
@@ -10,7 +10,7 @@ use arrow::array::{
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::*;
 
-/// The values of a column; where it is null, any value stands.
+/// The values of a column; the value of a null is unspecified.
 #[derive(Debug, Clone)]
 pub enum PhysicalSlice {
     /// Integers up to 64 bits, dates, times, timestamps.
@@ -164,7 +164,7 @@ impl PhysicalColumn {
         self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
     }
 
-    /// Whether two rows cannot be told apart.
+    /// Whether two rows are identical.
     #[must_use]
     #[inline]
     pub fn same(&self, a: usize, b: usize) -> bool {
@@ -184,7 +184,7 @@ impl PhysicalColumn {
 }
 
 fn unexpected(data_type: &DataType) -> StateError {
-    StateError::UnsupportedType(format!("type {data_type} has no values here"))
+    StateError::UnsupportedType(format!("type {data_type} is not supported in state"))
 }
 
 fn collect<T: ArrowPrimitiveType, V: arrow::datatypes::ArrowNativeType>(
@@ -244,7 +244,7 @@ impl PhysicalValues {
     /// An array of the wanted type; null where `valid` is false.
     ///
     /// # Errors
-    /// If a value does not fit the type: the text says which.
+    /// If a value does not fit the type.
     pub fn into_array(self, valid: Vec<bool>, data_type: &DataType) -> Result<ArrayRef, StateError> {
         let is_whole = valid.iter().fold(true, |all, is_valid| all & is_valid);
         let nulls = (!is_whole).then(|| NullBuffer::from(valid));

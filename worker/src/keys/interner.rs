@@ -1,10 +1,10 @@
-//! A hash table from byte strings to dense numbers: the first string is 0, the next 1, and so on. The strings lie one
-//! after the other in one arena. Must not know what the strings mean.
+//! A hash table from byte strings to dense numbers: the first string is 0, the next 1, and so on. The strings are stored
+//! contiguously in one arena. Independent of what the strings mean.
 
 /// Byte strings by dense number.
 #[derive(Debug, Clone, Default)]
 pub struct Interner {
-    /// Number plus one, or 0 for a free place. A power of two long, at most seven eighths full.
+    /// Number plus one, or 0 for a free bucket. A power of two long, at most seven eighths full.
     table: Vec<u32>,
     hashes: Vec<u64>,
     arena: Vec<u8>,
@@ -13,7 +13,7 @@ pub struct Interner {
 }
 
 /// Spreads a hash over a table: its low bits are the key group, which is the same for a whole subtask's keys.
-fn place(hash: u64, mask: usize) -> usize {
+fn bucket(hash: u64, mask: usize) -> usize {
     ((hash.wrapping_mul(0x9e37_79b9_7f4a_7c15)) >> 32) as usize & mask
 }
 
@@ -58,7 +58,7 @@ impl Interner {
             self.grow();
         }
         let mask = self.table.len() - 1;
-        let mut at = place(hash, mask);
+        let mut at = bucket(hash, mask);
         loop {
             let entry = self.table[at];
             if entry == 0 {
@@ -80,7 +80,7 @@ impl Interner {
     #[must_use]
     pub fn find(&self, hash: u64, bytes: &[u8]) -> Option<u32> {
         let mask = self.table.len().checked_sub(1)?;
-        let mut at = place(hash, mask);
+        let mut at = bucket(hash, mask);
         loop {
             let number = self.table[at].checked_sub(1)?;
             if self.hashes[number as usize] == hash && self.get(number) == bytes {
@@ -95,7 +95,7 @@ impl Interner {
         let mask = len - 1;
         let mut table = vec![0; len];
         for (number, &hash) in self.hashes.iter().enumerate() {
-            let mut at = place(hash, mask);
+            let mut at = bucket(hash, mask);
             while table[at] != 0 {
                 at = (at + 1) & mask;
             }

@@ -1,4 +1,4 @@
-//! Values as bytes: columns reduced to five kinds, canonical keys, whole rows, and the table that numbers keys. Must not know
+//! Binary encodings: physical column types, canonical keys, whole rows, and the interner that numbers keys. Independent of
 //! operators.
 
 pub mod canonical;

@@ -1,4 +1,4 @@
-//! Whole rows as bytes, as operators keep them in state. Two rows have the same bytes if they have the same values.
+//! The binary encoding of whole rows in operator state. Two rows have the same bytes if they have the same values.
 //!
 //! A value is 0 for NULL, or 1 and then: a number in little endian, a boolean's byte, or a length of four bytes and a string.
 //! An array is the string of its elements, a map that of its entries, a `ROW` that of its fields. Checkpoints hold this form.
@@ -99,7 +99,7 @@ impl RowDecoder {
     /// Adds one row.
     ///
     /// # Errors
-    /// If the bytes are no row of these types.
+    /// If the bytes are not a row of these types.
     pub fn push(&mut self, row: &[u8]) -> Result<(), StateError> {
         self.bytes += row.len();
         let mut from = StateReader::new(row);
@@ -194,7 +194,7 @@ pub(super) fn unflatten(
         DataType::Struct(fields) => fields.clone(),
         other => {
             return Err(StateError::UnsupportedType(format!(
-                "type {other} has no values here"
+                "type {other} is not supported in state"
             )));
         }
     };

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
-/// A table measures the values that have grown after one batch in so many. A prime, since inputs may take turns.
+/// A table measures the values that have grown after one batch in so many. A prime, since inputs may alternate.
 const MEASURED_EVERY: u64 = 17;
 /// How often the size of a disk's files is asked for: that takes a lock of the state backend.
 const DISK_EVERY_MS: u64 = 1000;
@@ -68,7 +68,7 @@ impl OperatorMemory {
         }
     }
 
-    /// Counts a batch. The answer is whether its values are to be measured again: a hot key grows between checkpoints too.
+    /// Counts a batch. Returns whether its values are to be measured again: a hot key grows between checkpoints too.
     pub fn measures_batch(&self) -> bool {
         self.batches.fetch_add(1, Relaxed) % MEASURED_EVERY == MEASURED_EVERY - 1
     }
@@ -114,7 +114,7 @@ pub struct AttemptMemory {
     pub(super) job: JobId,
     pub(super) attempt: AttemptId,
     /// Its state backend keeps on a disk what memory does not hold.
-    pub(super) has_disk: bool,
+    pub(super) has_spill_store: bool,
     pub(super) operators: Vec<OperatorAccount>,
     is_deployed: AtomicBool,
     /// Why the guard has stopped it.
@@ -124,11 +124,16 @@ pub struct AttemptMemory {
 impl AttemptMemory {
     /// Of an attempt that is about to be deployed.
     #[must_use]
-    pub fn new(job: JobId, attempt: AttemptId, has_disk: bool, operators: Vec<OperatorAccount>) -> Self {
+    pub fn new(
+        job: JobId,
+        attempt: AttemptId,
+        has_spill_store: bool,
+        operators: Vec<OperatorAccount>,
+    ) -> Self {
         Self {
             job,
             attempt,
-            has_disk,
+            has_spill_store,
             operators,
             ..Self::default()
         }

@@ -1,4 +1,4 @@
-//! Decides what a worker does as its memory runs short.
+//! The memory guard: decides what a worker does when it is low on memory.
 //!
 //! | memory | the guard |
 //! |---|---|
@@ -62,7 +62,7 @@ struct MemoryVictim {
     needed_bytes: u64,
 }
 
-/// See the module. Times are milliseconds of a clock that never jumps.
+/// Shrinks working sets and stops attempts. Times are milliseconds of a clock that never jumps.
 pub struct MemoryGuard {
     process: Box<dyn ProcessMemory>,
     retained: Arc<RetainedState>,
@@ -87,7 +87,7 @@ fn state_bytes(attempts: &[Arc<AttemptMemory>]) -> u64 {
 
 /// What a job may take beside the others. The process's own memory is not deducted, so that the figure does not move with the
 /// allocator: the leader compares it with that of other workers and other times.
-fn room_for(job: JobId, limit_bytes: u64, attempts: &[Arc<AttemptMemory>]) -> u64 {
+fn available_for(job: JobId, limit_bytes: u64, attempts: &[Arc<AttemptMemory>]) -> u64 {
     let others = running(attempts).filter(|attempt| attempt.job != job);
     stop_bytes(limit_bytes).saturating_sub(others.map(|attempt| attempt.bytes()).sum())
 }
@@ -128,7 +128,7 @@ fn limit_working_sets(usage: &MemoryUsage, attempts: &[Arc<AttemptMemory>]) {
     let share = usize::try_from(share.max(WORKING_SET_BYTES_MIN)).unwrap_or(usize::MAX);
     let is_short = usage.used_bytes >= warning_bytes(usage.limit_bytes);
     for attempt in running(attempts) {
-        let bytes_max = if attempt.has_disk && !is_short {
+        let bytes_max = if attempt.has_spill_store && !is_short {
             usize::MAX
         } else {
             share
@@ -167,7 +167,7 @@ impl MemoryGuard {
         let Some(usage) = self.process.usage() else {
             return;
         };
-        if new.bytes() > room_for(new.job, usage.limit_bytes, attempts) {
+        if new.bytes() > available_for(new.job, usage.limit_bytes, attempts) {
             self.stop(new, &usage, attempts, now_ms);
             self.publish(&usage, attempts);
         }
@@ -274,7 +274,7 @@ impl MemoryGuard {
                 format_bytes(WRITE_FACTOR * bytes)
             ),
         };
-        let remedy = match attempt.has_disk {
+        let remedy = match attempt.has_spill_store {
             true => format!(
                 "lower '{}', or start workers with more memory",
                 TM_MANAGED_MEMORY.info.key
@@ -286,12 +286,17 @@ impl MemoryGuard {
             "out of memory: {operator} {size} on worker '{name}', which uses {usage}{large_values}; {remedy}"
         );
         tracing::error!(job = %attempt.job, attempt = %attempt.attempt, error, "the job is stopped");
-        // A job that is far smaller than its room has not filled it, and one with a disk has a budget that can be lowered.
-        let factor = if attempt.has_disk { 1 } else { RESIDENT_FACTOR_MAX };
-        let room_bytes = room_for(attempt.job, usage.limit_bytes, attempts)
+        // A job that is far smaller than the memory available to it has not exhausted it, and one with a disk has a budget
+        // that can be lowered.
+        let factor = if attempt.has_spill_store {
+            1
+        } else {
+            RESIDENT_FACTOR_MAX
+        };
+        let room_bytes = available_for(attempt.job, usage.limit_bytes, attempts)
             .min(factor * demand_bytes(attempt))
             .max(attempt.bytes());
-        // With less than a quarter more room the job would soon be stopped again.
+        // With less than a quarter more memory the job would soon be stopped again.
         let stop = MemoryVictim {
             attempt: attempt.attempt,
             at_ms: now_ms,
@@ -312,9 +317,9 @@ impl MemoryGuard {
             Some(attempt) => {
                 let (operator, bytes) = attempt.largest_operator();
                 let state = format_bytes(bytes);
-                tracing::warn!(%usage, job = %attempt.job, operator, state, "memory runs short; at 90 % the largest job is stopped");
+                tracing::warn!(%usage, job = %attempt.job, operator, state, "memory is low; at 90 % the largest job is stopped");
             }
-            None => tracing::warn!(%usage, "memory runs short, and little of it is the state of jobs"),
+            None => tracing::warn!(%usage, "memory is low, and job state takes only a small part of it"),
         }
     }
 

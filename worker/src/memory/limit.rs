@@ -28,9 +28,9 @@ pub fn limit_bytes(settings: &Configuration) -> u64 {
 pub struct MemoryUsage {
     /// Resident.
     pub used_bytes: u64,
-    /// See the module.
+    /// The memory limit in bytes.
     pub limit_bytes: u64,
-    /// Where the limit comes from, for people.
+    /// Where the limit comes from, for users.
     pub limit_source: &'static str,
     /// The cgroup or machine that leaves the process least, and how much that is.
     pub shared: Option<(String, u64)>,
@@ -43,8 +43,8 @@ impl MemoryUsage {
         let left = |pool: &MemoryPool| pool.limit_bytes.min(used_bytes.saturating_add(pool.free_bytes));
         let tightest = pools.into_iter().min_by_key(left);
         let of_pool = tightest.as_ref().map(|pool| match pool.is_cgroup {
-            true => (left(pool), "what its cgroup leaves it"),
-            false => (left(pool), "what its machine leaves it"),
+            true => (left(pool), "the memory available in its cgroup"),
+            false => (left(pool), "the memory available on its machine"),
         });
         let configured = configured_bytes.map(|bytes| (bytes, TM_MEMORY_LIMIT.info.key));
         let (limit_bytes, limit_source) = configured.into_iter().chain(of_pool).min()?;

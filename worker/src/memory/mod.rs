@@ -1,5 +1,5 @@
 //! Keeps a worker below its memory limit. Operators account their state, and the guard compares the process's resident memory
-//! with the limit. Must not know tasks or threads: `engine/memory.rs` runs the guard and stops the attempts that it names.
+//! with the limit. Independent of tasks or threads: `engine/memory.rs` runs the guard and stops the attempts that it names.
 //! docs/internals/adr/0018 has the reasons.
 
 mod account;

@@ -1,7 +1,8 @@
-//! Filter, then projection. Must not know who planned the expressions.
+//! Calc: a filter, then a projection.
 
-use super::FailureCause;
+use super::OperatorFailure;
 use super::calc_by_key;
+use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{Collector, Operator, OperatorError, batch_of};
 use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::record_batch::RecordBatch;
@@ -34,7 +35,7 @@ impl Calc {
 
     /// Hands the time and random bits to the expressions that ask for them.
     #[must_use]
-    pub fn with_runtime_context(mut self, world: &RuntimeContext) -> Self {
+    pub fn with_runtime_context(mut self, runtime: &RuntimeContext) -> Self {
         for expr in self
             .spec
             .projection
@@ -42,7 +43,7 @@ impl Calc {
             .flatten()
             .chain(&mut self.spec.filter)
         {
-            if let Some(drawing) = expr.with_runtime_context(world) {
+            if let Some(drawing) = expr.with_runtime_context(runtime) {
                 *expr = drawing;
             }
         }
@@ -95,7 +96,7 @@ fn projection_error(error: ExprError, projection: &[ExprRef], rows: &RowBatch) -
     if !only_deletes_fail {
         return error.into();
     }
-    FailureCause::PartialDelete(error).into()
+    OperatorFailure::PartialDelete(error).into()
 }
 
 /// The values of a boolean expression.
@@ -115,5 +116,12 @@ impl Operator for Calc {
         out: &mut dyn Collector,
     ) -> Result<(), OperatorError> {
         out.emit(self.apply(rows)?)
+    }
+}
+
+impl OperatorFactory for CalcSpec {
+    fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
+        let calc = Calc::new(self.clone()).with_rule(context.retractions);
+        Ok(Box::new(calc.with_runtime_context(&context.runtime)))
     }
 }

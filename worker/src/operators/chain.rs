@@ -1,6 +1,6 @@
-//! The operators of one task, one after the other. Rows go down by plain calls; watermarks wait until what they make
-//! due is emitted, so that a large window firing is spread over many steps. The first operator may pause between its pieces,
-//! so that a barrier passes. Must not know channels.
+//! An operator chain: the operators of one task. Rows pass by direct calls. A watermark waits until the output that it
+//! triggers is emitted, so that a large window firing is spread over many steps. The first operator may pause between
+//! batches, so that a barrier can pass.
 
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
 use crate::flow::meter::{Meters, Stopwatch};
@@ -22,12 +22,12 @@ pub struct ChainNode {
     pub history: Vec<u8>,
 }
 
-/// See the module.
+/// The operators of one task, from first to last.
 pub struct Chain {
     nodes: Vec<ChainNode>,
     /// A watermark on its way: the next node that gets it.
     advancing: Option<(usize, i64)>,
-    /// The place of the first node among the vertex's operators: a source stands before it.
+    /// The index of the first node among the vertex's operators; a source precedes it.
     first: usize,
     watch: Stopwatch,
     is_last_full: bool,
@@ -36,8 +36,8 @@ pub struct Chain {
 /// The rest of a chain as a collector.
 struct Downstream<'a> {
     rest: &'a mut [ChainNode],
-    /// The place of its first node.
-    place: usize,
+    /// The index of its first node.
+    index: usize,
     watch: &'a mut Stopwatch,
     last: &'a mut dyn Collector,
 }
@@ -60,11 +60,11 @@ impl Downstream<'_> {
         match self.rest.split_first_mut() {
             None => self.last.emit(rows),
             Some((node, rest)) => {
-                self.watch.rows(self.place, rows.len());
-                let caller = self.watch.switch(self.place);
+                self.watch.rows(self.index, rows.len());
+                let caller = self.watch.switch(self.index);
                 let mut out = Downstream {
                     rest,
-                    place: self.place + 1,
+                    index: self.index + 1,
                     watch: &mut *self.watch,
                     last: &mut *self.last,
                 };
@@ -111,7 +111,7 @@ impl Chain {
         has_watermark && is_due(first) && !rest.iter().any(is_due) && first.operator.can_pause()
     }
 
-    /// The time that a restore goes on from, given the inputs' watermark.
+    /// The time that a restore continues from, given the inputs' watermark.
     #[must_use]
     pub fn time_reached(&self, input_ms: i64) -> i64 {
         self.nodes
@@ -131,7 +131,7 @@ impl Chain {
     ) -> Result<(), OperatorError> {
         Downstream {
             rest: &mut self.nodes,
-            place: self.first,
+            index: self.first,
             watch: &mut self.watch,
             last: out,
         }
@@ -175,7 +175,7 @@ impl Chain {
         self.nodes.last().map_or(0, |last| last.operator.held_rows())
     }
 
-    /// After [`Self::turn`] has answered `Full`: whether that was the last operator.
+    /// After [`Self::poll`] has returned `Full`: whether that was the last operator.
     #[must_use]
     pub fn is_last_full(&self) -> bool {
         self.is_last_full
@@ -194,12 +194,12 @@ impl Chain {
         self.advancing = Some((0, watermark_ms));
     }
 
-    /// Does one piece of what is due: the operator nearest to the end first.
+    /// Emits one batch of pending output: the operator nearest to the end first.
     ///
     /// # Errors
     /// The attempt fails.
     pub fn resume(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        // An operator that has paused hears of a new watermark before it goes on.
+        // An operator that has paused gets a new watermark before it continues.
         let is_news = matches!(self.advancing, Some((0, _)))
             && self.nodes.first().is_some_and(|n| n.operator.can_pause());
         if let Some(at) = self
@@ -213,7 +213,7 @@ impl Chain {
             self.watch.switch(self.first + at);
             let mut downstream = Downstream {
                 rest,
-                place: self.first + at + 1,
+                index: self.first + at + 1,
                 watch: &mut self.watch,
                 last: out,
             };
@@ -249,14 +249,14 @@ impl Chain {
     /// The attempt fails.
     pub fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut soonest = None;
-        for (place, node) in (self.first..).zip(&mut self.nodes) {
-            self.watch.switch(place);
-            let turn = node
+        for (index, node) in (self.first..).zip(&mut self.nodes) {
+            self.watch.switch(index);
+            let readiness = node
                 .operator
                 .poll(now_ms)
                 .map_err(|e| e.in_operator(&node.label))?;
-            let Readiness::Ready(again) = turn else {
-                self.is_last_full = place == self.watch.last();
+            let Readiness::Ready(again) = readiness else {
+                self.is_last_full = index == self.watch.last();
                 return Ok(Readiness::Full);
             };
             soonest = match (soonest, again) {
@@ -276,8 +276,8 @@ impl Chain {
         checkpoint: CheckpointId,
     ) -> Result<Vec<(String, OperatorSnapshot)>, SnapshotError> {
         let mut all = Vec::with_capacity(self.nodes.len());
-        for (place, node) in (self.first..).zip(&mut self.nodes) {
-            self.watch.switch(place);
+        for (index, node) in (self.first..).zip(&mut self.nodes) {
+            self.watch.switch(index);
             let snapshot = node.operator.snapshot(checkpoint).map_err(|e| match e {
                 SnapshotError::Declined(reason) => {
                     SnapshotError::Declined(format!("{}: {reason}", node.label))

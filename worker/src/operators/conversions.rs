@@ -1,4 +1,4 @@
-//! Converts the aggregates and rows that were stored before an update changed them. [`crate::state::layouts`] says when.
+//! Converts the aggregates and rows that were stored before an update changed them. [`crate::state::layouts`] decides when.
 
 use crate::aggregates::{AggregateCall, RetractableAccumulator};
 use crate::keys::column::PhysicalType;
@@ -8,7 +8,7 @@ use arrow::datatypes::{Field, Schema};
 use holdfast_dataflow::compatibility::{PartsMapping, StateHistory, StatePart};
 use holdfast_dataflow::operator::AggregateSpec;
 
-fn misfit() -> StateError {
+fn layout_mismatch() -> StateError {
     StateError::Corrupt("a stored value lacks an aggregate or a column of its layout".to_owned())
 }
 
@@ -58,12 +58,12 @@ impl AggregateConversions {
         running: &mut Box<[RetractableAccumulator]>,
         version: usize,
     ) -> Result<(), StateError> {
-        let layout = self.layouts.get(version).ok_or_else(misfit)?;
+        let layout = self.layouts.get(version).ok_or_else(layout_mismatch)?;
         let take = |(index, (from, empty)): (usize, (&Option<usize>, &RetractableAccumulator))| {
             let Some(stored) = from else {
                 return Ok(empty.clone());
             };
-            let stored = running.get_mut(*stored).ok_or_else(misfit)?;
+            let stored = running.get_mut(*stored).ok_or_else(layout_mismatch)?;
             Ok(match layout[index + 1..].contains(from) {
                 true => stored.clone(),
                 false => std::mem::replace(stored, RetractableAccumulator::default()),
@@ -94,7 +94,7 @@ impl RowConversion {
     pub fn all(history: &StateHistory, input: usize) -> Result<Vec<Self>, StateError> {
         let layouts = history.layouts.iter();
         layouts
-            .map(|layout| Self::new(layout.get(input).ok_or_else(misfit)?))
+            .map(|layout| Self::new(layout.get(input).ok_or_else(layout_mismatch)?))
             .collect()
     }
 
@@ -116,7 +116,7 @@ impl RowConversion {
         let mut converted = Vec::with_capacity(row.len() + self.from.len());
         for stored in &self.from {
             match stored {
-                Some(stored) => converted.extend_from_slice(values.get(*stored).ok_or_else(misfit)?),
+                Some(stored) => converted.extend_from_slice(values.get(*stored).ok_or_else(layout_mismatch)?),
                 None => converted.push(0),
             }
         }

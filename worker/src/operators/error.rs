@@ -19,7 +19,7 @@ pub enum ErrorKind {
 
 /// What made an operator fail.
 #[derive(Debug, thiserror::Error)]
-pub enum FailureCause {
+pub enum OperatorFailure {
     /// The operator's specification contradicts itself or its input schema.
     #[error("{0}")]
     InvalidPlan(String),
@@ -69,7 +69,7 @@ pub enum FailureCause {
     Internal(String),
 }
 
-impl FailureCause {
+impl OperatorFailure {
     fn kind(&self) -> ErrorKind {
         match self {
             Self::InvalidPlan(_)
@@ -100,7 +100,7 @@ impl FailureCause {
 #[derive(Debug, Clone)]
 pub struct OperatorError {
     kind: ErrorKind,
-    cause: Arc<FailureCause>,
+    cause: Arc<OperatorFailure>,
     /// The operator with its script lines.
     operator: Option<String>,
     /// The input record at fault.
@@ -108,35 +108,35 @@ pub struct OperatorError {
 }
 
 impl OperatorError {
-    /// See [`FailureCause::InvalidPlan`].
+    /// See [`OperatorFailure::InvalidPlan`].
     pub fn invalid_plan(message: impl Into<String>) -> Self {
-        FailureCause::InvalidPlan(message.into()).into()
+        OperatorFailure::InvalidPlan(message.into()).into()
     }
 
-    /// See [`FailureCause::InvalidRow`].
+    /// See [`OperatorFailure::InvalidRow`].
     pub fn invalid_row(message: impl Into<String>) -> Self {
-        FailureCause::InvalidRow(message.into()).into()
+        OperatorFailure::InvalidRow(message.into()).into()
     }
 
-    /// See [`FailureCause::Internal`].
+    /// See [`OperatorFailure::Internal`].
     pub fn internal(message: impl Into<String>) -> Self {
-        FailureCause::Internal(message.into()).into()
+        OperatorFailure::Internal(message.into()).into()
     }
 
-    /// See [`FailureCause::Exchange`].
+    /// See [`OperatorFailure::Exchange`].
     pub fn exchange(source: impl Error + Send + Sync + 'static) -> Self {
-        FailureCause::Exchange(Box::new(source)).into()
+        OperatorFailure::Exchange(Box::new(source)).into()
     }
 
-    /// A connector's error, after the words that say what failed.
+    /// A connector's error; `action` names what failed.
     #[must_use]
     pub fn connector(action: &'static str, source: ConnectorError) -> Self {
-        FailureCause::Connector { action, source }.into()
+        OperatorFailure::Connector { action, source }.into()
     }
 
     /// What made the operator fail.
     #[must_use]
-    pub fn failure_cause(&self) -> &FailureCause {
+    pub fn failure_cause(&self) -> &OperatorFailure {
         &self.cause
     }
 
@@ -186,9 +186,9 @@ impl Error for OperatorError {
     }
 }
 
-impl From<FailureCause> for OperatorError {
+impl From<OperatorFailure> for OperatorError {
     #[cold]
-    fn from(cause: FailureCause) -> Self {
+    fn from(cause: OperatorFailure) -> Self {
         Self {
             kind: cause.kind(),
             cause: Arc::new(cause),
@@ -200,19 +200,19 @@ impl From<FailureCause> for OperatorError {
 
 impl From<StateError> for OperatorError {
     fn from(error: StateError) -> Self {
-        FailureCause::from(error).into()
+        OperatorFailure::from(error).into()
     }
 }
 
 impl From<ArrowError> for OperatorError {
     fn from(error: ArrowError) -> Self {
-        FailureCause::from(error).into()
+        OperatorFailure::from(error).into()
     }
 }
 
 impl From<ExprError> for OperatorError {
     fn from(error: ExprError) -> Self {
-        FailureCause::from(error).into()
+        OperatorFailure::from(error).into()
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(of_state.kind(), ErrorKind::Retriable);
         assert!(matches!(
             of_state.failure_cause(),
-            FailureCause::State(StateError::Cancelled)
+            OperatorFailure::State(StateError::Cancelled)
         ));
         assert_eq!(of_state.to_string(), "operator 'Join': the attempt was cancelled");
         assert_eq!(OperatorError::invalid_row("bad").kind(), ErrorKind::Permanent);

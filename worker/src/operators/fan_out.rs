@@ -1,4 +1,4 @@
-//! How many rows a batch may have in which input rows are repeated, as joins and `UNNEST` repeat them.
+//! The size limit of batches that repeat their input rows, as those of joins and `UNNEST` do.
 
 use crate::keys::row::BATCH_BYTES_MAX;
 use arrow::array::{Array, ArrayRef, AsArray};

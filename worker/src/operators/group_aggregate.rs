@@ -1,5 +1,5 @@
-//! Aggregation per key without a window. Every row changes its group's result, or every mini-batch does. A retraction
-//! and the row after it are one change if they belong to the same group.
+//! Group aggregation without a window. Every row changes its group's result, or every mini-batch does. A retraction and the
+//! row after it are one change if they belong to the same group.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;
@@ -7,6 +7,8 @@
 //! assert_eq!(totals.rows("+I 1 5, +I 1 2"), "+I 1 5, -U 1 5, +U 1 7");
 //! assert_eq!(totals.rows("-U 1 2, +U 1 3"), "-U 1 7, +U 1 8");
 //! ```
+
+mod factory;
 
 use super::conversions::AggregateConversions;
 use super::unknown_retractions::UnknownRetractions;
@@ -42,7 +44,7 @@ const LIST_VALUES_PER_ROW: usize = 4;
 const LONG_LIST_LATENCY_MS: u64 = 200;
 /// Rows of a mini-batch at most, whatever its size is set to: they are worked in one step.
 const HELD_ROWS_MAX: usize = 1 << 18;
-/// A group is asked for so many rows before its turn: working them takes as long as memory does to answer.
+/// A group is prefetched this many rows ahead: processing them takes about as long as a cache miss.
 const ROWS_AHEAD: usize = 12;
 
 /// The operator of a [`GroupAggregateSpec`].
@@ -101,7 +103,7 @@ struct StepResult {
     done: usize,
 }
 
-/// What some rows did to a group: one of the rows, and the places of the results before and after.
+/// What some rows did to a group: one of the rows, and the indexes of the results before and after.
 struct GroupChange {
     row: u32,
     before: Option<u32>,
@@ -126,15 +128,15 @@ struct ResultLog<'a> {
 }
 
 impl ResultLog<'_> {
-    /// The place of a group's results as they are now; none if it has no rows.
+    /// The index of a group's results as they are now; none if it has no rows.
     #[inline(always)]
-    fn note(&mut self, group: &GroupState) -> Result<Option<u32>, StateError> {
+    fn record(&mut self, group: &GroupState) -> Result<Option<u32>, StateError> {
         if group.rows == 0 {
             return Ok(None);
         }
         if group.running.len() != self.columns.len() {
             return Err(StateError::Incompatible(
-                "a group has the state of other aggregates".to_owned(),
+                "a group's state does not match the operator's aggregates".to_owned(),
             ));
         }
         for (column, running) in self.columns.iter_mut().zip(&group.running) {
@@ -195,7 +197,7 @@ impl GroupAggregate {
             && let Some((key, group)) = self.groups.next_scanned(scan)?
         {
             key_bytes += key.len();
-            keys.extend(log.note(&group)?.map(|_| SmallBytes::from_slice(key)));
+            keys.extend(log.record(&group)?.map(|_| SmallBytes::from_slice(key)));
         }
         let key_fields = self.schema.fields().iter().take(self.spec.keys.len());
         let decoder = KeyDecoder::new(key_fields.map(|field| field.data_type().clone()))?;
@@ -266,10 +268,10 @@ impl GroupAggregate {
                 self.met[slot as usize] = true;
                 coalesced.push(changes.len());
                 let bytes = log.bytes();
-                changes.push(GroupChange::new(row, log.note(group)?));
+                changes.push(GroupChange::new(row, log.record(group)?));
                 coalesced_bytes += log.bytes() - bytes;
             } else if !coalesces && !completes_update {
-                changes.push(GroupChange::new(row, log.note(group)?));
+                changes.push(GroupChange::new(row, log.record(group)?));
             }
             if group.rows == 0 {
                 group.running = self
@@ -288,7 +290,7 @@ impl GroupAggregate {
             completes_update =
                 !adds && slots.get(row + 1) == Some(&slot) && rows.kind(row + 1).is_accumulate();
             if let Some(change) = changes.last_mut().filter(|_| !completes_update) {
-                change.after = log.note(group)?;
+                change.after = log.record(group)?;
             }
         }
         let met: Vec<_> = coalesced
@@ -301,7 +303,7 @@ impl GroupAggregate {
             self.met[met[at] as usize] = false;
             let group = self.groups.get(met[at]);
             listed += group.list_len(&self.lists);
-            changes[*change].after = log.note(group)?;
+            changes[*change].after = log.record(group)?;
         }
         let awaited_rows = listed / LIST_VALUES_PER_ROW;
         self.awaited_rows = if awaited_rows > BATCH_ROWS {
@@ -333,15 +335,15 @@ impl GroupAggregate {
         // As in Flink, an update that changes nothing keeps state further down from expiring.
         let keeps_alive = self.spec.ttl_ms.is_some() && !columns.is_empty();
         let most = 2 * changes.len();
-        let (mut rows, mut places, mut kinds) = (
+        let (mut rows, mut indexes, mut kinds) = (
             Vec::with_capacity(most),
             Vec::with_capacity(most),
             Vec::with_capacity(most),
         );
         for change in changes {
-            let mut emit = |place: u32, kind: RowKind| {
+            let mut emit = |index: u32, kind: RowKind| {
                 rows.push(change.row);
-                places.push(place);
+                indexes.push(index);
                 kinds.push(kind);
             };
             match (change.before, change.after) {
@@ -360,16 +362,16 @@ impl GroupAggregate {
                 }
             }
         }
-        let (rows, places) = (UInt32Array::from(rows), UInt32Array::from(places));
+        let (rows, indexes) = (UInt32Array::from(rows), UInt32Array::from(indexes));
         let keys = self
             .spec
             .keys
             .iter()
             .map(|key| take(input.batch.column(*key), &rows, None));
-        let are_all = |column: &ArrayRef| applied.is_in_order && column.len() == places.len();
+        let are_all = |column: &ArrayRef| applied.is_in_order && column.len() == indexes.len();
         let results = results.iter().map(|column| match are_all(column) {
             true => Ok(column.clone()),
-            false => take(column, &places, None),
+            false => take(column, &indexes, None),
         });
         let columns = keys.chain(results).collect::<Result<_, _>>()?;
         Ok(RowBatch::new(
@@ -414,7 +416,7 @@ impl Operator for GroupAggregate {
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         self.now_ms = now_ms;
         let tick = self.groups.tick(now_ms);
-        self.groups.tidy()?;
+        self.groups.run_maintenance()?;
         let latency_ms = self
             .spec
             .mini_batch

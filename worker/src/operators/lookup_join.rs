@@ -1,7 +1,8 @@
-//! Joins each row with what a table holds now. Nothing is kept: a barrier waits until the rows before it have their answers.
+//! A lookup join: enriches each row with the current content of a table. It has no state: a barrier waits until the lookups
+//! of the rows before it have completed.
 //!
-//! The table is asked for one batch at a time, and rows keep their order and their kinds. While an answer is awaited the
-//! task stands still without holding its slot's thread.
+//! Lookups are made for one batch at a time, and rows keep their order and their kinds. While a lookup is pending, the task
+//! waits without blocking its slot thread.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;
@@ -13,12 +14,14 @@
 //! ```
 
 use super::calc::condition;
+use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{Collector, Operator, OperatorError, batch_of, fan_out};
 use arrow::array::{ArrayRef, UInt32Array, new_null_array};
 use arrow::compute::{take, take_arrays};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult, Readiness};
+use holdfast_dataflow::connector::{LookupContext, SinkContext};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::LookupJoinSpec;
 use holdfast_dataflow::retractions::RetractionRule;
@@ -45,7 +48,7 @@ pub struct LookupJoin {
     /// See [`RetractionRule::LookupByKey`].
     retracts_by_key: bool,
     /// Where retractions are counted, if their lookup must find the same values as before.
-    notes: Option<Arc<Warnings>>,
+    warnings: Option<Arc<Warnings>>,
 }
 
 /// A row of the input, and a row that was found or none.
@@ -66,23 +69,23 @@ impl LookupJoin {
             row: 0,
             has_pair: false,
             retracts_by_key: false,
-            notes: None,
+            warnings: None,
         }
     }
 
     /// Treats retractions as the planner has decided.
-    pub(super) fn with_rule(mut self, rule: &RetractionRule, notes: Arc<Warnings>) -> Self {
+    pub(super) fn with_rule(mut self, rule: &RetractionRule, warnings: Arc<Warnings>) -> Self {
         self.retracts_by_key = matches!(rule, RetractionRule::LookupByKey);
-        self.notes = matches!(rule, RetractionRule::ByValue).then_some(notes);
+        self.warnings = matches!(rule, RetractionRule::ByValue).then_some(warnings);
         self
     }
 
     /// Hands the time and random bits to a condition that asks for them.
-    pub(super) fn with_runtime_context(mut self, world: &RuntimeContext) -> Self {
+    pub(super) fn with_runtime_context(mut self, runtime: &RuntimeContext) -> Self {
         self.spec.condition = self
             .spec
             .condition
-            .map(|expr| expr.with_runtime_context(world).unwrap_or(expr));
+            .map(|expr| expr.with_runtime_context(runtime).unwrap_or(expr));
         self
     }
 
@@ -170,9 +173,9 @@ impl Operator for LookupJoin {
         rows: RowBatch,
         _out: &mut dyn Collector,
     ) -> Result<(), OperatorError> {
-        if let (Some(notes), Some(kinds)) = (&self.notes, &rows.kinds) {
+        if let (Some(warnings), Some(kinds)) = (&self.warnings, &rows.kinds) {
             let retractions = kinds.iter().filter(|kind| !kind.is_accumulate()).count();
-            notes.report(LOOKED_UP_AGAIN, retractions as u64, || {
+            warnings.report(LOOKED_UP_AGAIN, retractions as u64, || {
                 format!(
                     "table '{}'; a new job remembers what it has found if it looks the table up by its PRIMARY KEY",
                     self.spec.table.name
@@ -217,6 +220,17 @@ impl Operator for LookupJoin {
             self.ask()?;
         }
         out.emit(rows)
+    }
+}
+
+impl OperatorFactory for LookupJoinSpec {
+    fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
+        let SinkContext { clock, wake, .. } = context.subtask;
+        let table = context.registry.source(&self.table)?;
+        let lookup = table.lookup(&self.table_keys, LookupContext { clock, wake })?;
+        let join = LookupJoin::new(self, context.output.clone(), lookup)
+            .with_rule(context.retractions, context.warnings);
+        Ok(Box::new(join.with_runtime_context(&context.runtime)))
     }
 }
 

@@ -1,7 +1,6 @@
-//! Operators: synchronous, non-blocking transformations of batches, and the chain that runs several in one task. Must
-//! not know threads, channels or sockets.
+//! Operators: synchronous, non-blocking transformations of batches, and the chain that runs several in one task. Independent
+//! of threads, channels or sockets.
 
-mod build;
 mod calc;
 mod calc_by_key;
 mod chain;
@@ -9,13 +8,14 @@ mod conversions;
 mod error;
 mod fan_out;
 mod group_aggregate;
+mod inspector;
 mod join;
 mod lookup_join;
 mod origins;
 mod rank;
+mod registry;
 mod sink;
 mod source;
-mod stored_rows;
 mod time;
 mod unknown_retractions;
 mod unnest;
@@ -24,14 +24,14 @@ mod watermark;
 mod watermark_holder;
 mod window;
 
-pub use build::{BuildError, OperatorContext, build};
 pub use calc::Calc;
 pub use chain::{Chain, ChainNode};
-pub use error::{ErrorKind, FailureCause, OperatorError, operator_label};
+pub use error::{ErrorKind, OperatorError, OperatorFailure, operator_label};
+pub(crate) use inspector::{StoredRows, stored_fields, stored_rows};
 pub use origins::{BatchOrigins, RowTracer};
+pub use registry::{BuildError, OperatorContext, build};
 pub use sink::SinkOperator;
 pub use source::{SourceHead, SourceStep, SourceTiming};
-pub(crate) use stored_rows::{StoredRows, stored_fields, stored_rows};
 pub use upsert::UpsertBuffer;
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 
@@ -134,7 +134,8 @@ pub trait Operator: Send {
         input_ms
     }
 
-    /// Tells the time, before each piece of work of the task. The answer is whether the operator takes rows, and until when.
+    /// Called with the current time before each unit of work. Returns whether the operator accepts rows, and when to poll it
+    /// again.
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
         Ok(Readiness::Ready(None))
     }
@@ -154,7 +155,7 @@ pub trait Operator: Send {
         false
     }
 
-    /// The time that a restore goes on from, given the inputs' watermark: all is emitted that was due by it.
+    /// The time that a restore continues from, given the inputs' watermark: all is emitted that was due by it.
     fn time_reached(&self, input_ms: i64) -> i64 {
         input_ms
     }
@@ -186,7 +187,7 @@ pub trait Operator: Send {
         Ok(OperatorSnapshot::default())
     }
 
-    /// Takes over captured state, before any input.
+    /// Restores captured state, before any input.
     fn restore(&mut self, _state: RestoredState<'_>) -> Result<(), OperatorError> {
         Ok(())
     }

@@ -46,7 +46,7 @@ impl BatchOrigins {
     }
 }
 
-/// The least `n` in `1..=rows` for which `holds(n)`, given that it holds for `rows` and for everything above the answer.
+/// The least `n` in `1..=rows` for which `holds(n)`, given that it holds for `rows` and for everything above the result.
 fn shortest_prefix(rows: usize, holds: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (1, rows);
     while low < high {
@@ -91,7 +91,7 @@ struct RecentBatches {
     kept_bytes: usize,
 }
 
-/// See the module.
+/// Finds the input record of a failing row.
 pub struct RowTracer {
     /// The Calcs at the start of the chain, with their labels.
     calcs: Vec<(String, Calc)>,
@@ -100,7 +100,7 @@ pub struct RowTracer {
 }
 
 impl RowTracer {
-    /// For a chain that begins with these Calcs. `remembers` says that a sink follows them which rejects rows.
+    /// For a chain that begins with these Calcs. `remembers`: whether a sink follows them which rejects rows.
     #[must_use]
     pub fn new(calcs: Vec<(String, Calc)>, remembers: bool) -> Self {
         Self {
@@ -209,8 +209,8 @@ mod tests {
             let error = first_error(&numbers(first..100), Some(&offsets(first as usize)), apply).unwrap();
             assert_eq!(error.to_string(), "41 is bad (input: offset 41)");
         }
-        assert_eq!(first_error(&numbers(0..41), None, apply), None);
-        assert_eq!(first_error(&numbers(0..0), None, apply), None);
+        assert!(first_error(&numbers(0..41), None, apply).is_none());
+        assert!(first_error(&numbers(0..0), None, apply).is_none());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The first rows of each key in some order: top-N, and with N = 1 the first or last row.
+//! Top-N: the first rows of each key in a sort order. With N = 1 it is deduplication.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;
@@ -6,6 +6,8 @@
 //! assert_eq!(best.rows("+I 1 5, +I 1 3, +I 1 1, +I 1 4"), "+I 1 5, +I 1 3, -D 1 3, +I 1 4");
 //! assert_eq!(best.rows("-U 1 4, +U 1 6"), "-U 1 4, +U 1 6");
 //! ```
+
+mod factory;
 
 use super::conversions::RowConversion;
 use super::time::{times_ms, window_closes_ms};
@@ -102,14 +104,14 @@ struct PendingBatch {
 struct RankOutput {
     schema: SchemaRef,
     decoder: RowDecoder,
-    places: Option<Vec<i64>>,
+    row_numbers: Option<Vec<i64>>,
     kinds: Vec<RowKind>,
 }
 
 impl RankOutput {
     fn push(&mut self, row: &RankedRow, index: usize, kind: RowKind) -> Result<(), StateError> {
-        if let Some(places) = &mut self.places {
-            places.push(index as i64 + 1);
+        if let Some(row_numbers) = &mut self.row_numbers {
+            row_numbers.push(index as i64 + 1);
         }
         self.kinds.push(kind);
         self.decoder.push(row.row())
@@ -144,8 +146,8 @@ impl RankOutput {
         if first >= shown.end {
             return Ok(());
         }
-        // Without the row, each place from its own on holds the next row instead.
-        let by_place = self.places.is_some();
+        // Without the row, each rank from its own on holds the next row instead.
+        let by_place = self.row_numbers.is_some();
         let mut change = |with, without, index, updates| {
             if adds {
                 self.replace(without, with, index, updates)
@@ -183,9 +185,9 @@ impl RankOutput {
             Ordering::Greater => rows.get(index - 1),
             Ordering::Less => rows.get(index + 1),
         };
-        if self.places.is_some() {
-            let mut places = moved.clone().zip(rows.iter_from(moved.start));
-            return places
+        if self.row_numbers.is_some() {
+            let mut row_numbers = moved.clone().zip(rows.iter_from(moved.start));
+            return row_numbers
                 .try_for_each(|(index, after)| self.replace(before(index), Some(after), index, true));
         }
         let (leaves, enters) = if from < to {
@@ -199,8 +201,8 @@ impl RankOutput {
 
     fn finish(&mut self) -> Result<RowBatch, OperatorError> {
         let mut columns = self.decoder.finish()?;
-        if let Some(places) = &mut self.places {
-            columns.push(Arc::new(Int64Array::from(std::mem::take(places))));
+        if let Some(row_numbers) = &mut self.row_numbers {
+            columns.push(Arc::new(Int64Array::from(std::mem::take(row_numbers))));
         }
         let kinds = std::mem::take(&mut self.kinds);
         Ok(RowBatch::new(
@@ -218,7 +220,7 @@ impl Rank {
         backend: &StateBackend,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
-        let index = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
+        let index = |index: u64| usize::try_from(index).unwrap_or(usize::MAX);
         let is_windowed = matches!(spec.emit, RankEmit::AtWindowEnd { .. });
         let conversions = RowConversion::all(&backend.history, 0)?;
         let convert = move |ranking: &mut RankState, version: usize| ranking.convert(&conversions[version]);
@@ -232,7 +234,7 @@ impl Rank {
             output: RankOutput {
                 schema,
                 decoder: RowDecoder::new(input.fields())?,
-                places: spec.numbered.then(Vec::new),
+                row_numbers: spec.numbered.then(Vec::new),
                 kinds: Vec::new(),
             },
             watermark_ms: NO_WATERMARK,
@@ -395,7 +397,7 @@ impl Operator for Rank {
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let again = self.table.tick(now_ms);
         if self.open.is_none() {
-            self.table.tidy()?;
+            self.table.run_maintenance()?;
         }
         Ok(Readiness::Ready(again))
     }

@@ -1,9 +1,10 @@
 //! Restoring window aggregations at another parallelism when their subtasks had reached different event times, as they do
-//! when an input has fallen silent: no window fires twice, and none is lost.
+//! when an input has become idle: no window fires twice, and none is lost.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::fixtures::{Input, result_schema, window_spec};
+use crate::testing::fixtures::{result_schema, window_spec};
+use crate::testing::generator::GeneratedInput;
 use arrow::array::AsArray;
 use arrow::datatypes::{Int64Type, TimestampMillisecondType};
 use holdfast_common::keygroup::{key_group, key_hash, range_of, subtask_of};
@@ -36,7 +37,7 @@ fn group_of(key: &str) -> u32 {
 fn operator((slide, size): (i64, i64)) -> WindowAggregate {
     WindowAggregate::new(
         &window_spec(slide, size),
-        &Input::schema(),
+        &GeneratedInput::schema(),
         result_schema(),
         GROUPS,
     )
@@ -60,7 +61,7 @@ impl World {
         let row = (Some(key.to_owned()), Some(1), "x".to_owned(), ts);
         let (operator, _) = &mut self.parts[owner];
         operator
-            .on_rows(0, Input::batch(&[row]).into(), &mut self.out)
+            .on_rows(0, GeneratedInput::batch(&[row]).into(), &mut self.out)
             .unwrap();
         self.late += operator.take_late_rows();
     }
@@ -140,45 +141,45 @@ fn two_keys() -> (String, String) {
 #[test]
 fn joining_a_fast_and_a_slow_subtask_fires_nothing_twice_and_drops_nothing() {
     let (slow, fast) = two_keys();
-    let mut world = World::new(2, (10, 10));
-    world.row(&slow, 5);
-    world.row(&fast, 5);
-    world.row(&fast, 15);
+    let mut runtime = World::new(2, (10, 10));
+    runtime.row(&slow, 5);
+    runtime.row(&fast, 5);
+    runtime.row(&fast, 15);
     // The second subtask's idle input is left out sooner: it closes a window that the first has open.
-    world.advance(1, 12);
-    world.rescale(1);
+    runtime.advance(1, 12);
+    runtime.rescale(1);
     // Late for its own key group, which had closed that window; in time for the other's.
-    world.row(&fast, 6);
-    world.row(&slow, 6);
-    assert_eq!(world.late, 1);
+    runtime.row(&fast, 6);
+    runtime.row(&slow, 6);
+    assert_eq!(runtime.late, 1);
     // Also over a second checkpoint, before event time has caught up.
-    world.rescale(2);
-    world.row(&fast, 7);
-    assert_eq!(world.late, 2);
-    world.rescale(3);
-    world.rescale(1);
-    world.row(&fast, 8);
-    assert_eq!(world.late, 3);
-    world.advance(0, 9);
-    world.end();
+    runtime.rescale(2);
+    runtime.row(&fast, 7);
+    assert_eq!(runtime.late, 2);
+    runtime.rescale(3);
+    runtime.rescale(1);
+    runtime.row(&fast, 8);
+    assert_eq!(runtime.late, 3);
+    runtime.advance(0, 9);
+    runtime.end();
     let expected = [(&slow, 10, 2), (&fast, 10, 1), (&fast, 20, 1)];
     let mut expected = expected.map(|(k, e, n)| (k.clone(), e, n)).to_vec();
     expected.sort();
-    assert_eq!(world.results(), expected);
+    assert_eq!(runtime.results(), expected);
 }
 
 #[test]
 fn splitting_keeps_what_each_half_had_closed() {
     let (slow, fast) = two_keys();
-    let mut world = World::new(2, (10, 30));
-    world.row(&slow, 5);
-    world.row(&fast, 5);
-    world.advance(1, 19);
-    world.rescale(4);
-    world.row(&slow, 6);
-    world.row(&fast, 6);
-    assert_eq!(world.late, 0, "both panes have windows left");
-    world.end();
+    let mut runtime = World::new(2, (10, 30));
+    runtime.row(&slow, 5);
+    runtime.row(&fast, 5);
+    runtime.advance(1, 19);
+    runtime.rescale(4);
+    runtime.row(&slow, 6);
+    runtime.row(&fast, 6);
+    assert_eq!(runtime.late, 0, "both panes have windows left");
+    runtime.end();
     // Windows that end at 10, 20 and 30 hold 5 and 6; the first two were fired for the fast key before 6 came.
     let expected = [
         (&slow, 10, 2),
@@ -190,7 +191,7 @@ fn splitting_keeps_what_each_half_had_closed() {
     ];
     let mut expected = expected.map(|(k, e, n)| (k.clone(), e, n)).to_vec();
     expected.sort();
-    assert_eq!(world.results(), expected);
+    assert_eq!(runtime.results(), expected);
 }
 
 proptest! {
@@ -202,21 +203,21 @@ proptest! {
     fn no_window_fires_twice(
         steps in prop::collection::vec((0u8..8, 0usize..12, 0i64..120), 1..80), slide in 5i64..20, times in 1i64..4,
     ) {
-        let mut world = World::new(2, (slide, slide * times));
+        let mut runtime = World::new(2, (slide, slide * times));
         let mut clock = 0;
         for (what, which, amount) in steps {
             match what {
-                0 => world.rescale(1 + (which % 4) as u32),
+                0 => runtime.rescale(1 + (which % 4) as u32),
                 1 | 2 => {
                     clock += amount / 4;
-                    let part = which % world.parts.len();
-                    world.advance(part, clock - amount / 8);
+                    let part = which % runtime.parts.len();
+                    runtime.advance(part, clock - amount / 8);
                 }
-                _ => world.row(&format!("k{which}"), clock + amount - 60),
+                _ => runtime.row(&format!("k{which}"), clock + amount - 60),
             }
         }
-        world.end();
-        let results = world.results();
+        runtime.end();
+        let results = runtime.results();
         let mut fired: BTreeMap<(&str, i64), u32> = BTreeMap::new();
         for (key, end, _) in &results {
             *fired.entry((key, *end)).or_default() += 1;

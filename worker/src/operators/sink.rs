@@ -1,7 +1,8 @@
-//! The end of a chain: hands rows to a writer, and keeps what was prepared until a checkpoint that covers it is
-//! complete in the log. Must not commit anything: that is the leader's decision.
+//! The sink operator: passes rows to a writer, and keeps its committables until a checkpoint that covers them is complete in
+//! the log. It never commits: the leader decides that.
 
-use super::FailureCause;
+use super::OperatorFailure;
+use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{
     Collector, END_WATERMARK, ErrorKind, Operator, OperatorError, OperatorSnapshot, SnapshotError,
     UpsertBuffer,
@@ -11,6 +12,8 @@ use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
 use holdfast_dataflow::connector::{Committable, ConnectorError, Readiness, SinkWriter};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::rows::Changelog;
 use holdfast_dataflow::rows::RowBatch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,8 +29,8 @@ pub struct SinkOperator {
     stages_output: bool,
     /// For a writer that takes upserts.
     upserts: Option<UpsertBuffer>,
-    /// Checkpoints that were prepared and are not settled; `None` until the prepare job's result is known.
-    unsettled: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
+    /// Checkpoints that were prepared and are not complete; `None` until the prepare job's result is known.
+    uncompleted: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
     /// Rows handed to the writer.
     rows: Arc<AtomicU64>,
 }
@@ -41,7 +44,7 @@ impl SinkOperator {
             commits,
             stages_output: false,
             upserts: None,
-            unsettled: BTreeMap::new(),
+            uncompleted: BTreeMap::new(),
             rows,
         }
     }
@@ -59,7 +62,7 @@ impl SinkOperator {
             None => self.writer.write(&rows.batch),
             Some(kinds) => self.writer.write_changelog(&rows.batch, kinds),
         };
-        written.map_err(|e| self.failed("the sink refused rows", e))
+        written.map_err(|e| self.failed("the sink failed to write rows", e))
     }
 
     /// For a writer whose rows no reader sees before they are committed.
@@ -87,7 +90,7 @@ impl SinkOperator {
         if inject::bug(bugs::PENDING_DROPPED) {
             return Ok(pending);
         }
-        for (earlier, committables) in &self.unsettled {
+        for (earlier, committables) in &self.uncompleted {
             let Some(committables) = committables else {
                 // Without the earlier result this checkpoint would not cover all rows before its barrier.
                 return Err(SnapshotError::Busy(format!(
@@ -98,10 +101,11 @@ impl SinkOperator {
         }
         if pending.len() > COMMITTABLES_PENDING_MAX {
             return Err(SnapshotError::Failed(OperatorError::from(
-                FailureCause::LimitExceeded(format!(
-                    "{} outputs wait for a checkpoint to complete; none has since checkpoint {}",
+                OperatorFailure::LimitExceeded(format!(
+                    "{} committables are waiting for a checkpoint to complete; none has completed since \
+                     checkpoint {}",
                     pending.len(),
-                    self.unsettled.keys().next().copied().unwrap_or_default()
+                    self.uncompleted.keys().next().copied().unwrap_or_default()
                 )),
             )));
         }
@@ -162,8 +166,8 @@ impl Operator for SinkOperator {
 
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let buffer_due = self.upserts.as_mut().and_then(|upserts| upserts.tick(now_ms));
-        let turn = self.writer.poll(now_ms);
-        Ok(match turn.map_err(|e| self.failed("the sink failed", e))? {
+        let readiness = self.writer.poll(now_ms);
+        Ok(match readiness.map_err(|e| self.failed("the sink failed", e))? {
             Readiness::Ready(writer_due) => Readiness::Ready(writer_due.into_iter().chain(buffer_due).min()),
             Readiness::Full => Readiness::Full,
         })
@@ -175,9 +179,9 @@ impl Operator for SinkOperator {
             .writer
             .prepare(checkpoint)
             // Rows that could not be closed are lost to this attempt: only replaying brings them back.
-            .map_err(|e| SnapshotError::Failed(self.failed("the sink cannot prepare", e)))?;
+            .map_err(|e| SnapshotError::Failed(self.failed("the sink failed to prepare its commit", e)))?;
         if self.commits {
-            self.unsettled.insert(checkpoint, None);
+            self.uncompleted.insert(checkpoint, None);
         }
         Ok(OperatorSnapshot {
             prepare: Some(job),
@@ -188,13 +192,32 @@ impl Operator for SinkOperator {
 
     fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         self.writer.notify_checkpoint_complete(checkpoint);
-        self.unsettled = self.unsettled.split_off(&CheckpointId(checkpoint.0 + 1));
+        self.uncompleted = self.uncompleted.split_off(&CheckpointId(checkpoint.0 + 1));
     }
 
     fn prepared(&mut self, checkpoint: CheckpointId, committables: Vec<Committable>) {
-        if let Some(entry) = self.unsettled.get_mut(&checkpoint) {
+        if let Some(entry) = self.uncompleted.get_mut(&checkpoint) {
             *entry = Some(committables);
         }
+    }
+}
+
+impl OperatorFactory for TableSpec {
+    fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
+        let feature_level = context.feature_level();
+        let sink = context.registry.sink(self)?;
+        let operator = SinkOperator::new(sink.writer(context.subtask)?, sink.commits(), context.written);
+        let upserts = (sink.changelog() == Changelog::Upsert).then(|| {
+            UpsertBuffer::new(
+                &self.primary_key,
+                context.retractions,
+                feature_level,
+                context.warnings,
+            )
+        });
+        Ok(Box::new(
+            operator.with_upserts(upserts).staging(sink.stages_output()),
+        ))
     }
 }
 
@@ -231,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_complete_rides_along_until_it_is_settled() {
+    fn pending_committables_are_carried_until_a_checkpoint_completes() {
         let mut sink = SinkOperator::new(Box::new(Nothing), true, Arc::default());
         assert_eq!(pending(&mut sink, 1).unwrap(), [0; 0]);
         // While the outcome of 1 is unknown, 2 would not cover all rows.
@@ -248,7 +271,7 @@ mod tests {
         assert_eq!(pending(&mut sink, 6).unwrap(), [0; 0]);
     }
 
-    /// Its file cannot be closed: the disk is full, say.
+    /// Its file cannot be closed: for example, the disk is full.
     struct Broken;
 
     impl SinkWriter for Broken {

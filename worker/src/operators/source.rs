@@ -1,5 +1,4 @@
-//! The head of a source task: polls a reader, computes columns, and generates watermarks per split. Must not know what
-//! lies behind the reader, nor when barriers pass.
+//! The head of a source task: polls a reader, computes columns, and generates watermarks per split.
 
 use super::origins::{BatchOrigins, first_error};
 use super::time::to_millis;
@@ -20,14 +19,14 @@ use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// What a turn of a source brought.
+/// The result of one step of a source.
 #[derive(Debug)]
 pub enum SourceStep {
     /// Rows in the table's schema.
     Rows(RowBatch),
-    /// The subtask's watermark; after [`SourceStep::Idle`] it also says that the subtask is back.
+    /// The subtask's watermark; after [`SourceStep::Idle`] it also marks the subtask active.
     Watermark(i64),
-    /// Every split has fallen silent: the subtask holds nobody back.
+    /// Every split is idle: the subtask does not hold back the watermark.
     Idle,
     /// Something happened that brings nothing; ask again.
     Again,
@@ -37,7 +36,7 @@ pub enum SourceStep {
     End,
 }
 
-/// See the module.
+/// The source operator of one subtask.
 pub struct SourceHead {
     reader: Box<dyn SourceReader>,
     computed: Option<Calc>,
@@ -57,8 +56,8 @@ pub struct SourceHead {
     idle: bool,
     /// Time in which this head waited for its input: the clock by which splits are silent.
     waited_ms: u64,
-    /// When the last turn was, and for how long it wanted to wait: not at all, unless no split had anything to read.
-    last_turn_ms: u64,
+    /// The time of the last step, and the delay that it asked for: zero, unless no split had anything to read.
+    last_step_ms: u64,
     waiting_ms: u64,
     /// What the last batch brought, if it could not go out at once: the rest of its rows, and watermarks between them.
     held: VecDeque<SourceStep>,
@@ -83,7 +82,7 @@ impl SourceHead {
     /// Around a reader that was given `restored`.
     ///
     /// # Errors
-    /// If the reader cannot say where it stands.
+    /// If the reader cannot snapshot its positions.
     pub fn new(
         spec: &SourceSpec,
         reader: Box<dyn SourceReader>,
@@ -110,7 +109,7 @@ impl SourceHead {
             emitted_ms: NO_WATERMARK,
             idle: false,
             waited_ms: 0,
-            last_turn_ms: now_ms,
+            last_step_ms: now_ms,
             waiting_ms: 0,
             held: VecDeque::new(),
             origins: None,
@@ -127,10 +126,10 @@ impl SourceHead {
 
     /// Hands the time and random bits to computed columns and the watermark.
     #[must_use]
-    pub fn with_runtime_context(mut self, world: &RuntimeContext) -> Self {
-        self.computed = self.computed.map(|calc| calc.with_runtime_context(world));
+    pub fn with_runtime_context(mut self, runtime: &RuntimeContext) -> Self {
+        self.computed = self.computed.map(|calc| calc.with_runtime_context(runtime));
         if let Some(watermark) = &mut self.watermark
-            && let Some(drawing) = watermark.expression.with_runtime_context(world)
+            && let Some(drawing) = watermark.expression.with_runtime_context(runtime)
         {
             watermark.expression = drawing;
         }
@@ -163,15 +162,15 @@ impl SourceHead {
     /// # Errors
     /// The attempt fails.
     pub fn step(&mut self, now_ms: u64) -> Result<SourceStep, OperatorError> {
-        let since_last_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_turn_ms, now_ms));
+        let since_last_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_step_ms, now_ms));
         self.waited_ms += since_last_ms.min(self.waiting_ms);
         let due = self.due(now_ms);
         self.waiting_ms = 0;
-        if let Some(turn) = due {
-            return Ok(turn);
+        if let Some(step) = due {
+            return Ok(step);
         }
-        if let Some(turn) = self.held.pop_front() {
-            return Ok(turn);
+        if let Some(step) = self.held.pop_front() {
+            return Ok(step);
         }
         match self.poll().map_err(failed)? {
             SourcePoll::Batch(batch) => self.on_rows(batch.split, batch.rows.into()),
@@ -233,7 +232,7 @@ impl SourceHead {
         }
         self.checked_at_ms = Some(now_ms);
         self.list_splits(&BTreeMap::new());
-        // Only when no split has anything to read: a file that nobody has opened yet is not silent.
+        // Only when no split has anything to read: a file that is not open yet is not idle.
         let is_waiting = self.waiting_ms > 0;
         if is_waiting {
             self.marks.tick(self.waited_ms);
@@ -288,7 +287,7 @@ impl SourceHead {
         Ok(())
     }
 
-    /// Moves a split's watermark on by the times of its next rows. Says before which of them the subtask's watermark must
+    /// Advances a split's watermark by the times of its next rows. Returns before which of them the subtask's watermark must
     /// be announced, and which one that is.
     fn observe(
         &mut self,
@@ -311,7 +310,7 @@ impl SourceHead {
         // Nearly always false: windows are longer than batches, and rows come in time.
         if self
             .window_ends
-            .lie_between(least_ms, self.emitted_ms, reached_ms)
+            .any_between(least_ms, self.emitted_ms, reached_ms)
         {
             let valid = |nulls: &Option<NullBuffer>, row| nulls.as_ref().is_none_or(|n| n.is_valid(row));
             let rows = (0..times.len()).map(|row| {
@@ -356,7 +355,7 @@ impl SourceHead {
     /// Where every split goes on.
     ///
     /// # Errors
-    /// Why the reader cannot say.
+    /// If the reader cannot snapshot its positions.
     pub fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         if inject::bug(bugs::SOURCE_OFFSET_AHEAD)
             && let Ok(SourcePoll::Batch(batch)) = self.reader.poll(BATCH_ROWS)
@@ -396,7 +395,7 @@ impl SourceHead {
             .collect())
     }
 
-    /// The origins of the rows that the last turn brought, of which there were so many.
+    /// The origins of the rows from the last step; `rows` is their number.
     pub fn take_origins(&mut self, rows: usize) -> Option<BatchOrigins> {
         Some(self.origins.as_mut()?.take(rows))
     }

@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::fixtures::{Input, Row, aggregates, result_schema, window_spec};
+use crate::testing::fixtures::{aggregates, result_schema, window_spec};
+use crate::testing::generator::{GeneratedInput, WindowResult};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Float64Array, Int32Array, Int64Array,
 };
@@ -20,7 +21,7 @@ use std::sync::Arc;
 const GROUPS: u32 = 16;
 
 impl Collector for Vec<RecordBatch> {
-    fn emit(&mut self, Rows { batch, .. }: Rows) -> Result<(), OperatorError> {
+    fn emit(&mut self, RowBatch { batch, .. }: RowBatch) -> Result<(), OperatorError> {
         self.push(batch);
         Ok(())
     }
@@ -37,7 +38,7 @@ fn advance(operator: &mut dyn Operator, watermark_ms: i64, out: &mut Vec<RecordB
     }
 }
 
-fn results(batches: &[RecordBatch]) -> Vec<Row> {
+fn results(batches: &[RecordBatch]) -> Vec<WindowResult> {
     let mut rows = Vec::new();
     for b in batches {
         let text = |c: usize, r: usize| {
@@ -66,7 +67,7 @@ fn results(batches: &[RecordBatch]) -> Vec<Row> {
 fn aggregation(slide: i64, size: i64) -> WindowAggregate {
     WindowAggregate::new(
         &window_spec(slide, size),
-        &Input::schema(),
+        &GeneratedInput::schema(),
         result_schema(),
         GROUPS,
     )
@@ -82,7 +83,7 @@ proptest! {
         rows in 1u64..400, keys in 1u64..8, slide in 5i64..80, times in 1i64..5, step in 1u64..60,
         rescale_at in 0u64..400, p in 1u32..4, to in 1u32..4,
     ) {
-        let input = Input { splits: 1, rows, keys, disorder_ms: 15 };
+        let input = GeneratedInput { splits: 1, rows, keys, disorder_ms: 15 };
         let mut parts: Vec<WindowAggregate> = (0..p).map(|_| aggregation(slide, slide * times)).collect();
         let mut width = p;
         let (mut out, mut watermark) = (Vec::new(), NO_WATERMARK);
@@ -94,7 +95,7 @@ proptest! {
             for (i, part) in parts.iter_mut().enumerate() {
                 let mine: Vec<_> = batch.iter().filter(|r| owner(r.0.as_deref(), width) == i as u32).cloned().collect();
                 if !mine.is_empty() {
-                    part.on_rows(0, Input::batch(&mine).into(), &mut out).unwrap();
+                    part.on_rows(0, GeneratedInput::batch(&mine).into(), &mut out).unwrap();
                 }
             }
             watermark = watermark.max(batch.iter().map(|r| r.3).max().unwrap() - 15);
@@ -147,7 +148,7 @@ fn late_rows_are_dropped_and_counted_and_order_is_fixed() {
     operator
         .on_rows(
             0,
-            Input::batch(&[at("b", 5), at("a", 5), at("c", 12)]).into(),
+            GeneratedInput::batch(&[at("b", 5), at("a", 5), at("c", 12)]).into(),
             &mut out,
         )
         .unwrap();
@@ -160,7 +161,11 @@ fn late_rows_are_dropped_and_counted_and_order_is_fixed() {
     // Pane [0, 10) still belongs to [0, 20): not late. Pane [-10, 0) belongs to nothing any more.
     out.clear();
     operator
-        .on_rows(0, Input::batch(&[at("a", 9), at("a", -1)]).into(), &mut out)
+        .on_rows(
+            0,
+            GeneratedInput::batch(&[at("a", 9), at("a", -1)]).into(),
+            &mut out,
+        )
         .unwrap();
     assert_eq!(operator.take_late_rows(), 1);
     advance(&mut operator, END_WATERMARK, &mut out);
@@ -177,7 +182,7 @@ fn late_rows_are_dropped_and_counted_and_order_is_fixed() {
 fn a_row_without_event_time_fails_with_the_columns_name() {
     let mut operator = aggregation(10, 10);
     let batch = RecordBatch::try_new(
-        Input::schema(),
+        GeneratedInput::schema(),
         vec![
             Arc::new(StringArray::from(vec!["a"])),
             Arc::new(Int64Array::from(vec![1])),
@@ -389,7 +394,7 @@ fn floats_decimals_strings_and_booleans() {
 fn state_of_other_aggregates_is_refused() {
     let mut operator = aggregation(10, 10);
     operator
-        .on_rows(0, Input::batch(&[at("a", 5)]).into(), &mut Vec::new())
+        .on_rows(0, GeneratedInput::batch(&[at("a", 5)]).into(), &mut Vec::new())
         .unwrap();
     let state = operator
         .snapshot(CheckpointId(1))
@@ -405,7 +410,7 @@ fn state_of_other_aggregates_is_refused() {
         .collect();
     spec.aggregates[0].function = AggregateFunction::Min;
     spec.aggregates[0].distinct = false;
-    let mut other = WindowAggregate::new(&spec, &Input::schema(), result_schema(), GROUPS).unwrap();
+    let mut other = WindowAggregate::new(&spec, &GeneratedInput::schema(), result_schema(), GROUPS).unwrap();
     let error = other
         .restore_panes(state.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())
         .unwrap_err()
@@ -418,7 +423,7 @@ fn state_of_other_aggregates_is_refused() {
         .restore_panes(damaged.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())
         .unwrap_err()
         .to_string();
-    assert!(error.contains("early"), "{error}");
+    assert!(error.contains("truncated"), "{error}");
 }
 
 #[test]
@@ -433,7 +438,7 @@ fn window_assignment_copies_a_row_per_window() {
         time_column: 3,
     };
     let ms = || DataType::Timestamp(TimeUnit::Millisecond, None);
-    let mut fields: Vec<Field> = Input::schema()
+    let mut fields: Vec<Field> = GeneratedInput::schema()
         .fields()
         .iter()
         .map(|f| f.as_ref().clone())
@@ -442,7 +447,11 @@ fn window_assignment_copies_a_row_per_window() {
     let mut operator = WindowAssign::new(&spec, Arc::new(Schema::new(fields))).unwrap();
     let mut out = Vec::new();
     operator
-        .on_rows(0, Input::batch(&[at("a", 5), at("b", 25)]).into(), &mut out)
+        .on_rows(
+            0,
+            GeneratedInput::batch(&[at("a", 5), at("b", 25)]).into(),
+            &mut out,
+        )
         .unwrap();
     while operator.has_more() {
         operator.drain(&mut out).unwrap();

@@ -1,4 +1,4 @@
-//! Timestamps of any unit as milliseconds, and back.
+//! Converts timestamps of any unit to milliseconds, and back.
 
 use super::OperatorError;
 use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A timestamp column in milliseconds, rounded down, with its nulls.
 ///
 /// # Errors
-/// If the column is no timestamp, or out of range in milliseconds.
+/// If the column is not a timestamp, or out of range in milliseconds.
 pub fn to_millis(array: &ArrayRef) -> Result<(ScalarBuffer<i64>, Option<NullBuffer>), OperatorError> {
     let nulls = array.nulls().filter(|n| n.null_count() > 0).cloned();
     let values = match array.data_type() {
@@ -50,7 +50,8 @@ pub fn times_ms(batch: &RecordBatch, column: usize) -> Result<ScalarBuffer<i64>,
     match to_millis(batch.column(column))? {
         (times_ms, None) => Ok(times_ms),
         _ => Err(OperatorError::invalid_row(format!(
-            "the event time '{}' of a row is NULL; leave such rows out with WHERE, or give them a time with COALESCE",
+            "the event time '{}' of a row is NULL; filter such rows out with WHERE, or give them a time with \
+             COALESCE",
             batch.schema().field(column).name()
         ))),
     }
@@ -89,7 +90,7 @@ fn scaled<T: ArrowTimestampType>(
 /// A timestamp array of the wanted type from milliseconds.
 ///
 /// # Errors
-/// If the type is no timestamp, or a value out of its range.
+/// If the type is not a timestamp, or a value out of its range.
 pub fn from_millis(values: &[i64], data_type: &DataType) -> Result<ArrayRef, OperatorError> {
     let DataType::Timestamp(unit, zone) = data_type else {
         return Err(OperatorError::invalid_plan(format!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 /// Counts the unknown retractions of one subtask of an operator.
 pub struct UnknownRetractions {
-    notes: Arc<Warnings>,
+    warnings: Arc<Warnings>,
     what: String,
     has_ttl: bool,
     unreported: u64,
@@ -14,9 +14,9 @@ pub struct UnknownRetractions {
 
 impl UnknownRetractions {
     /// For the operator with this label. `has_ttl`: whether its state expires.
-    pub fn new(notes: Arc<Warnings>, operator: &str, has_ttl: bool) -> Self {
+    pub fn new(warnings: Arc<Warnings>, operator: &str, has_ttl: bool) -> Self {
         Self {
-            notes,
+            warnings,
             what: format!("retractions of rows that are not in the state of {operator}"),
             has_ttl,
             unreported: 0,
@@ -28,7 +28,7 @@ impl UnknownRetractions {
         self.unreported += 1;
     }
 
-    /// Adds those that were counted since the last call to the task's notes.
+    /// Adds those that were counted since the last call to the task's warnings.
     pub fn report(&mut self) {
         if self.unreported == 0 {
             return;
@@ -46,7 +46,7 @@ impl UnknownRetractions {
                  KEY; in PostgreSQL set REPLICA IDENTITY FULL)"
             )
         };
-        self.notes
+        self.warnings
             .report(&self.what, std::mem::take(&mut self.unreported), cause);
     }
 }

@@ -1,4 +1,4 @@
-//! A row for each element of an array, or entry of a map. Nothing is kept.
+//! `UNNEST`: emits a row for each element of an array, or entry of a map. It has no state.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;
@@ -6,6 +6,7 @@
 //! assert_eq!(lines.rows("+I 1 5"), "+I 1 5, +I 1 6");
 //! ```
 
+use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{Collector, Operator, OperatorError, batch_of, fan_out};
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, UInt32Array, make_array};
 use arrow::buffer::NullBuffer;
@@ -131,5 +132,11 @@ impl Operator for Unnest {
             self.row = 0;
         }
         out.emit(rows)
+    }
+}
+
+impl OperatorFactory for UnnestSpec {
+    fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
+        Ok(Box::new(Unnest::new(self, context.output.clone())))
     }
 }

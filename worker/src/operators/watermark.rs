@@ -1,6 +1,5 @@
-//! Watermarks of a source subtask: the least over its splits. Pure: time is an argument, and it is the time in which
-//! the subtask waited for its input. While it was busy, or held up, nobody asked the splits, so their silence says nothing.
-//! Must not know readers.
+//! Watermarks of a source subtask: the minimum over its splits. Pure: time is an argument, and counts only while the subtask
+//! waits for input. While it is busy or backpressured the splits are not polled, so they cannot become idle.
 
 use super::NO_WATERMARK;
 use std::collections::BTreeMap;
@@ -56,7 +55,7 @@ pub struct SplitContribution {
 }
 
 impl SplitContribution {
-    /// The subtask's watermark once the split has come to `mark_ms`.
+    /// The subtask's watermark once the split has reached `mark_ms`.
     #[must_use]
     pub fn combined(self, mark_ms: i64) -> i64 {
         self.reached_ms.max(mark_ms.min(self.others_ms))
@@ -78,7 +77,7 @@ impl SplitWatermarks {
         }
     }
 
-    /// Adds a split, with what a restore says of it.
+    /// Adds a split with its restored watermark.
     pub fn add(&mut self, watermark_ms: i64, finished: bool, now_ms: u64) {
         let split = self.marks_ms.len();
         self.marks_ms.push(watermark_ms);
@@ -163,7 +162,7 @@ impl SplitWatermarks {
         })
     }
 
-    /// A split has come to its end.
+    /// A split has finished.
     pub fn finish(&mut self, split: usize) {
         if let Some(last) = self.live.remove(&split) {
             self.ended = Some(match self.ended.take() {
@@ -205,7 +204,7 @@ impl SplitWatermarks {
         }
     }
 
-    /// Whether every split has been silent for long, finished ones included, so that the whole subtask holds nobody back.
+    /// Whether every split is idle, finished ones included, so that the whole subtask does not hold back the watermark.
     #[must_use]
     pub fn all_idle(&self, now_ms: u64) -> bool {
         if self.idle_timeout_ms == 0 {
@@ -282,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_releases_and_a_late_riser_does_not_turn_time_back() {
+    fn idleness_releases_the_watermark_and_a_resumed_split_does_not_lower_it() {
         let mut w = SplitWatermarks::new(10);
         w.add(NO_WATERMARK, false, 0);
         w.add(NO_WATERMARK, false, 0);
@@ -299,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_with_a_backlog_is_not_silent() {
+    fn a_split_with_a_backlog_is_not_idle() {
         let mut w = SplitWatermarks::new(10);
         w.add(100, false, 0);
         w.add(50, false, 0);

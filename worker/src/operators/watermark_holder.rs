@@ -1,6 +1,6 @@
-//! Finds the split that holds the watermark of a source subtask, for the subtask's report. It samples the splits' watermarks
-//! once a second, so that rows cost nothing. The leader compares the reports of all subtasks and decides whether event time is
-//! stalled.
+//! Finds the split that holds back the watermark of a source subtask, for the subtask's report. It samples the splits'
+//! watermarks once a second, so that rows cost nothing. The leader compares the reports of all subtasks and decides whether
+//! event time is stalled.
 
 use super::NO_WATERMARK;
 use super::watermark::{MinWatermarkSplit, SplitWatermarks};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const SAMPLE_MS: u64 = 1000;
-/// A watermark that has stood still for this long has a holder. Shorter pauses are common: a leader election in Kafka, a
+/// A watermark that has not advanced for this long has a holder. Shorter pauses are common: a leader election in Kafka, a
 /// directory that is listed every few seconds.
 const HELD_MS: u64 = 15_000;
 /// Of that time the subtask must have waited for input this long. Otherwise it is busy or backpressured, and no split is at
@@ -32,13 +32,13 @@ pub struct SourceClock {
     pub waited_ms: u64,
 }
 
-/// See the module.
+/// Samples the watermarks of one subtask's splits.
 #[derive(Debug, Default)]
 pub struct HolderTracker {
     slot: EventTimeSlot,
     sampled_ms: Option<u64>,
     /// The subtask's watermark and its slowest split at the sample since which neither has moved.
-    standing: Option<StalledWatermark>,
+    stalled: Option<StalledWatermark>,
     /// The greatest watermark of any split, and when it was first seen.
     furthest: Option<(i64, u64)>,
 }
@@ -88,9 +88,9 @@ impl HolderTracker {
             since: clock,
         };
         let before = self
-            .standing
+            .stalled
             .filter(|before| !is_idle && before.position() == now.position());
-        let first = *self.standing.insert(before.unwrap_or(now));
+        let first = *self.stalled.insert(before.unwrap_or(now));
         let age_ms = clock.now_ms.saturating_sub(first.since.now_ms);
         let cause = (age_ms >= HELD_MS).then(|| cause(&first, &now, reader)).flatten();
         let holder = cause.map(|cause| SlowestSplit {

@@ -1,7 +1,7 @@
-//! Follows jobs' complete checkpoints with copies on the local disk, for the slots that this worker runs or is the standby of.
+//! Copies each job's completed checkpoints to the local disk, for the slots that this worker runs or is the standby of.
 //!
 //! Each job has one task. It copies one checkpoint to its end and then takes the newest, so a slow standby skips checkpoints
-//! and holds nobody up. What the worker's own tasks have written is there already.
+//! and delays nothing. What the worker's own tasks have written is there already.
 
 use super::local::{LocalCopies, LocalCopyError};
 use super::read::{RestoreError, read_manifest};
@@ -23,7 +23,7 @@ const DOWNLOADS_AT_ONCE: usize = 8;
 /// The pause after a checkpoint that was not copied whole, unless another one comes.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The copying tasks of one worker, by job.
 #[derive(Debug)]
 pub struct CheckpointFollowers {
     store: SnapshotStore,
@@ -62,10 +62,10 @@ impl CheckpointFollowers {
             });
             return;
         };
-        // From here on the leader hears of the job, and so tells when it is over.
+        // From here on heartbeats report the job, so the leader says when it has ended.
         self.copies.update(job, |_| {});
         self.copies
-            .note_complete(job, CheckpointId(checkpoint.checkpoint));
+            .on_checkpoint_complete(job, CheckpointId(checkpoint.checkpoint));
         if let Some(sender) = self.commands.get(&job) {
             sender.send_replace(command);
             return;
@@ -182,7 +182,7 @@ impl CheckpointFollower {
 
     async fn download(&self, object: ObjectRef) -> Result<(), LocalCopyError> {
         let bytes = object.size;
-        self.on_disk(move |copies| copies.check_room(bytes)).await?;
+        self.on_disk(move |copies| copies.check_space(bytes)).await?;
         let body = self.store.get(&object).await.map_err(RestoreError::from)?;
         self.on_disk(move |copies| copies.write(&object.path, &body))
             .await?;

@@ -1,8 +1,9 @@
 //! Copies of checkpoints' objects on the worker's disk, which outlive the process. They only save time: nothing is synced, the
 //! reader checks what it gets, and a copy that is missing or damaged is read from snapshot storage.
 //!
-//! A worker locks one directory `holdfast-local-state-N`. One that starts takes over a directory that has no owner, whoever has
-//! filled it, and reports its content to the leader. Beside the copies, `<job>.checkpoint` says which checkpoint is there whole.
+//! A worker locks one directory `holdfast-local-state-N`. One that starts takes over a directory that has no owner, whichever
+//! process filled it, and reports its content to the leader. Beside the copies, `<job>.checkpoint` names the checkpoint that
+//! is complete there.
 
 use crate::state::crash_points;
 use bytes::Bytes;
@@ -99,10 +100,10 @@ impl Directory {
                 }
             }
         }
-        Err(io::Error::other("no directory there can be locked"))
+        Err(io::Error::other("failed to lock any directory in it"))
     }
 
-    fn has_room(&self, bytes: u64) -> io::Result<bool> {
+    fn has_space(&self, bytes: u64) -> io::Result<bool> {
         let disk = rustix::fs::fstatvfs(&self.lock)?;
         let spare_blocks = disk.f_bavail.saturating_sub(disk.f_blocks / FREE_ONE_IN);
         Ok(spare_blocks.saturating_mul(disk.f_frsize) >= bytes)
@@ -146,8 +147,8 @@ impl CopyIndex {
     }
 }
 
-/// See the module. Its functions block unless they are `async` or say otherwise. The index is never locked during IO, since
-/// heartbeats read it.
+/// The local copies of one worker. Its functions block unless they are `async` or documented otherwise. The index is never
+/// locked during IO, since heartbeats read it.
 #[derive(Debug)]
 pub struct LocalCopies {
     root: PathBuf,
@@ -165,7 +166,7 @@ fn locate(path: &str) -> Option<(JobId, CheckpointId, String)> {
 }
 
 impl LocalCopies {
-    /// Takes over the copies that an ended process has left, if there are any.
+    /// Restores the copies that an ended process has left, if there are any.
     ///
     /// # Errors
     /// If a setting is wrong.
@@ -200,7 +201,7 @@ impl LocalCopies {
         })
     }
 
-    /// What the leader is told. It does not block.
+    /// The report for the leader. It does not block.
     #[must_use]
     pub fn report(&self) -> Vec<LocalState> {
         let state = |(job, copies): (&JobId, &JobCopies)| LocalState {
@@ -217,13 +218,13 @@ impl LocalCopies {
     }
 
     /// The checkpoint is complete, so its copies are not those of an aborted one. It does not block.
-    pub fn note_complete(&self, job: JobId, checkpoint: CheckpointId) {
+    pub fn on_checkpoint_complete(&self, job: JobId, checkpoint: CheckpointId) {
         if let Some(copies) = self.index.lock().jobs.get_mut(&job) {
             copies.complete = copies.complete.max(checkpoint);
         }
     }
 
-    /// Changes what the leader is told of a job. It does not block.
+    /// Changes a job's entry in the report for the leader. It does not block.
     pub(super) fn update(&self, job: JobId, change: impl FnOnce(&mut LocalState)) {
         change(&mut self.index.lock().jobs.entry(job).or_default().state);
     }
@@ -250,11 +251,11 @@ impl LocalCopies {
     }
 
     /// An error unless so many more bytes fit.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), LocalCopyError> {
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), LocalCopyError> {
         if self.index.lock().bytes + bytes > self.bytes_max {
             return Err(self.too_large());
         }
-        match self.directory().and_then(|directory| directory.has_room(bytes)) {
+        match self.directory().and_then(|directory| directory.has_space(bytes)) {
             Ok(true) => Ok(()),
             Ok(false) => Err(self.failed(io::Error::other("less than a tenth of the disk is free"))),
             Err(error) => Err(self.failed(error)),
@@ -273,7 +274,7 @@ impl LocalCopies {
         if self.size_of(path) == Some(bytes) {
             return Ok(());
         }
-        self.check_room(bytes)?;
+        self.check_space(bytes)?;
         let file = self
             .directory()
             .map_err(|error| self.failed(error))?
@@ -404,7 +405,7 @@ impl LocalCopies {
         });
     }
 
-    /// Notes that a checkpoint is here whole, also for the next process.
+    /// Records that a checkpoint's copy is complete, also for the next process.
     pub(super) fn record(
         &self,
         job: JobId,
@@ -431,14 +432,14 @@ impl LocalCopies {
     pub(super) fn remove_job(&self, job: JobId) {
         self.unlink([format!("{job}{RECORD_SUFFIX}")].iter());
         self.remove_where(job, |_, _| true);
-        // A checkpoint may have written one since; the leader hears of it.
+        // A checkpoint may have written one since; it is reported to the leader.
         self.index
             .lock()
             .jobs
             .retain(|id, copies| *id != job || !copies.files.is_empty());
     }
 
-    /// The answer is how many were removed.
+    /// Returns how many were removed.
     fn remove_where(&self, job: JobId, goes: impl Fn(&str, &CopyFile) -> bool) -> usize {
         let mut names = Vec::new();
         let mut index = self.index.lock();

@@ -1,14 +1,14 @@
-//! A task's state in snapshot storage: a list of objects, of which some may be older than the checkpoint. Must not know the
+//! A task's state in snapshot storage: a list of objects, of which some may be older than the checkpoint. Independent of the
 //! leader, operators or backends.
 //!
 //! ```text
-//! CapturedState ─ pieces ─▶ cut.rs ─ objects ─▶ reuse.rs ─ those that are new ─▶ write.rs ─▶ storage ─▶ read.rs
+//! CapturedState ─ chunks ─▶ splitter.rs ─ objects ─▶ reuse.rs ─ those that are new ─▶ write.rs ─▶ storage ─▶ read.rs
 //! ```
 //!
-//! The *part* of a subtask holds its splits, its event time and small keyed state. Large keyed state lies in *keyed objects*,
-//! each with a range of one operator's key groups. The part lists them for a restore, the manifest for the collector.
-//! From feature level 3 on, a table's keyed objects are runs ([`crate::state::runs`]), of which a checkpoint writes only those
-//! with changes. `verify.rs` checks the objects that are named again.
+//! The *part* of a subtask holds its splits, its event time and small keyed state. Large keyed state is stored in *keyed
+//! objects*, each with a range of one operator's key groups. The part lists them for a restore, the manifest for the
+//! collector. From feature level 3 on, a table's keyed objects are runs ([`crate::state::runs`]), of which a checkpoint
+//! writes only those with changes. `verify.rs` checks the objects that are named again.
 //!
 //! For local recovery and standbys, `local.rs` keeps copies of objects on the worker's disk, and `follow.rs` keeps them current.
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Calls to an object store that one deployment has under way; each takes a connection.
+/// Calls to an object store that one deployment has in progress; each takes a connection.
 const REMOTE_CALLS_MAX: usize = 128;
 /// Files of a directory that are read at the same time; each takes a thread.
 const LOCAL_CALLS_MAX: usize = 16;
@@ -21,7 +21,7 @@ const GAP_BYTES_MAX: u64 = 64 << 10;
 const RETRY_FOR: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// See the module. Clones share their limit.
+/// Reads byte ranges with bounded concurrency. Clones share their limit.
 #[derive(Debug, Clone)]
 pub(super) struct RangeReader {
     store: SnapshotStore,

@@ -1,5 +1,5 @@
-//! Reads a checkpoint back: the manifest by its digest, parts and keyed objects by their checksums. What is missing or does
-//! not match is damage; what the storage does not give now is not. Keyed objects are read while the tasks are built.
+//! Reads a checkpoint: the manifest by its digest, parts and keyed objects by their checksums. What is missing or does not
+//! match is damage; unavailable storage is not. Keyed objects are read while the tasks are built.
 //!
 //! State is found by operators' uids alone ([`remap`]).
 
@@ -95,7 +95,7 @@ impl From<StorageError> for RestoreError {
     }
 }
 
-/// The objects of snapshot storage, for one deployment. A local copy is read in place of its object, unless it is damaged.
+/// The objects of snapshot storage, for one deployment. A local copy is read instead of its object, unless it is damaged.
 #[derive(Debug)]
 pub struct StoredObjects {
     store: SnapshotStore,
@@ -130,7 +130,7 @@ impl StoredObjects {
         self
     }
 
-    /// Why an object was not read. The engine tells it as text only.
+    /// Why an object could not be read.
     #[must_use]
     pub fn failure(&self) -> Option<RestoreError> {
         self.failure.lock().clone()
@@ -201,7 +201,7 @@ impl StoredObjects {
     }
 }
 
-fn broke_off(error: tokio::task::JoinError) -> RestoreError {
+fn interrupted(error: tokio::task::JoinError) -> RestoreError {
     RestoreError::Interrupted(Arc::new(error))
 }
 
@@ -224,7 +224,7 @@ impl ObjectReader for StoredObjects {
             .map(|at| (requests[*at].0.clone(), requests[*at].1.clone()));
         let read = self.runtime.spawn(self.ranges.clone().read(wanted.collect()));
         let found = futures::executor::block_on(read)
-            .map_err(|error| self.failed("", broke_off(error)))?
+            .map_err(|error| self.failed("", interrupted(error)))?
             .map_err(|(path, error)| self.failed(&path, error.into()))?;
         for (at, found) in remote.into_iter().zip(found) {
             answers[at] = found;
@@ -270,7 +270,7 @@ impl KeyedObjects for StoredObjects {
             let read = self
                 .runtime
                 .spawn(async move { decode::<KeyedChunks>(&object, get.await?) });
-            read.await.map_err(broke_off)?
+            read.await.map_err(interrupted)?
         });
         let objects = futures::executor::block_on_stream(Box::pin(reads.buffered(OBJECTS_AT_ONCE)));
         Box::new(objects.flat_map(|object| match object {
@@ -464,7 +464,7 @@ async fn fetch_part(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::graph;
+    use crate::testing::fixtures::graph;
     use holdfast_common::config::Configuration;
     use holdfast_proto::snapshot::SubtaskPart;
     use holdfast_storage::{manifest_encode, manifest_sha256};
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn state_is_read_back_and_damage_is_told_from_absence_of_storage() {
+    async fn state_is_read_back_and_damage_differs_from_unavailable_storage() {
         let store = SnapshotStore::open("memory://restore-test", &Configuration::new()).unwrap();
         let restore = checkpoint(&store, "a", 1).await;
         let (wanted, graph) = (BTreeSet::from([VertexId(0)]), graph(2, 1, 1, 0));
@@ -560,7 +560,7 @@ mod tests {
         let store = SnapshotStore::open("memory://large-restore-test", &Configuration::new()).unwrap();
         let restore = checkpoint(&store, "large", 12 << 20).await;
         let is_slow = |path: &str| path.starts_with("large/") && path.ends_with(".part");
-        let _faults = crate::fixtures::slow_reads(is_slow, std::time::Duration::from_secs(18)).await;
+        let _faults = crate::testing::fixtures::slow_reads(is_slow, std::time::Duration::from_secs(18)).await;
         let state = fetch(
             &objects(&store),
             &restore,

@@ -1,14 +1,14 @@
-//! Which stored objects a task's next snapshot may name again. Pure.
+//! Decides which stored objects a task's next snapshot may reuse. Pure.
 //!
 //! The collector keeps what the newest complete checkpoint names, and no other one completes while a snapshot is taken. The
-//! task may not have heard yet which one that is: the last that it knows to be complete, or any that it has acknowledged
-//! since. An object is therefore named again only if all of these name it. Nothing is carried into another attempt.
+//! task may not know yet which one that is: the last that it knows to be complete, or any that it has acknowledged since. An
+//! object is therefore reused only if all of these name it. Nothing is carried into another attempt.
 
 use holdfast_common::{CheckpointId, layout};
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Stands for an object's content.
+/// A hash of an object's content.
 pub type ContentDigest = u128;
 
 /// The digest of an object.
@@ -32,7 +32,7 @@ impl ExcludedObjects {
     }
 }
 
-/// See the module.
+/// The objects that one task's recent checkpoints refer to.
 #[derive(Debug, Clone, Default)]
 pub struct ReusableObjects {
     kept: BTreeMap<ContentDigest, ObjectRef>,
@@ -86,7 +86,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Each checkpoint has some of four contents and completes or not. The task hears of that at once, late or never.
+        /// Each checkpoint has some of four contents and completes or not. The task is notified at once, late or never.
         #[test]
         fn only_what_the_newest_complete_checkpoint_names_is_named_again(
             checkpoints in prop::collection::vec((prop::collection::btree_set(0..4_u128, 0..4), any::<bool>(), 0..4_u64), 1..30)

@@ -1,4 +1,4 @@
-//! Cuts an operator's pieces into objects of bounded size. Pure.
+//! Splits an operator's state chunks into objects of bounded size. Pure.
 //!
 //! A cut falls where the last snapshot had one if it can, so that a key group that grows changes its own object only.
 
@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 /// several in memory. Within a key group an object ends at twice as many, and at a former cut from a quarter on.
 pub(super) const OBJECT_BYTES: usize = 4 << 20;
 
-/// See the module.
+/// Collects state chunks until they fill an object.
 pub(super) struct ObjectSplitter {
     object_bytes: usize,
     /// Key groups that began an object.
     former: BTreeSet<u32>,
-    pieces: Vec<KeyGroupState>,
+    chunks: Vec<KeyGroupState>,
     bytes: usize,
     has_cut: bool,
 }
@@ -29,26 +29,26 @@ impl ObjectSplitter {
         Self {
             object_bytes,
             former: between_groups.map(|pair| pair[1].first_group).collect(),
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             bytes: 0,
             has_cut: false,
         }
     }
 
-    /// Takes the next piece. The answer is the object that ends before it.
-    pub(super) fn push(&mut self, piece: KeyGroupState) -> Option<Vec<KeyGroupState>> {
-        let bytes_min = match self.pieces.last() {
+    /// Takes the next chunk. Returns the object that ends before it.
+    pub(super) fn push(&mut self, chunk: KeyGroupState) -> Option<Vec<KeyGroupState>> {
+        let bytes_min = match self.chunks.last() {
             None => usize::MAX,
-            Some(last) if last.key_group == piece.key_group => 2 * self.object_bytes,
-            Some(_) if self.former.contains(&piece.key_group) => self.object_bytes / 4,
+            Some(last) if last.key_group == chunk.key_group => 2 * self.object_bytes,
+            Some(_) if self.former.contains(&chunk.key_group) => self.object_bytes / 4,
             Some(_) => self.object_bytes,
         };
         let ended = (self.bytes >= bytes_min).then(|| {
             (self.bytes, self.has_cut) = (0, true);
-            std::mem::take(&mut self.pieces)
+            std::mem::take(&mut self.chunks)
         });
-        self.bytes += piece.encoded_len();
-        self.pieces.push(piece);
+        self.bytes += chunk.encoded_len();
+        self.chunks.push(chunk);
         ended
     }
 
@@ -57,9 +57,9 @@ impl ObjectSplitter {
         !self.has_cut && self.bytes <= bytes
     }
 
-    /// The pieces behind the last cut.
+    /// The chunks behind the last cut.
     pub(super) fn rest(self) -> Vec<KeyGroupState> {
-        self.pieces
+        self.chunks
     }
 }
 
@@ -70,11 +70,11 @@ mod tests {
 
     const BYTES: usize = 1000;
 
-    /// Pieces of these lengths, by key group.
+    /// Chunks of these lengths, by key group.
     fn cut(groups: &[Vec<usize>], former: &[Vec<KeyGroupState>]) -> Vec<Vec<KeyGroupState>> {
-        let named = former.iter().map(|pieces| KeyedObject {
-            first_group: pieces[0].key_group,
-            last_group: pieces[pieces.len() - 1].key_group,
+        let named = former.iter().map(|chunks| KeyedObject {
+            first_group: chunks[0].key_group,
+            last_group: chunks[chunks.len() - 1].key_group,
             ..KeyedObject::default()
         });
         let named: Vec<KeyedObject> = named.collect();
@@ -115,7 +115,7 @@ mod tests {
             groups in prop::collection::vec(prop::collection::vec(1..300_usize, 1..20), 1..30)
         ) {
             let objects = cut(&groups, &[]);
-            let lengths: Vec<usize> = objects.iter().flatten().map(|piece| piece.data.len()).collect();
+            let lengths: Vec<usize> = objects.iter().flatten().map(|chunk| chunk.data.len()).collect();
             prop_assert_eq!(lengths, groups.concat());
             for object in &objects {
                 prop_assert!((1..2 * BYTES + 310).contains(&object.iter().map(Message::encoded_len).sum()));

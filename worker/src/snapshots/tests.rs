@@ -20,13 +20,13 @@ use tokio_util::sync::CancellationToken;
 /// Twelve key groups of a megabyte are three objects.
 const LARGE: usize = 1 << 20;
 
-fn pieces(bytes: usize) -> Vec<KeyGroupState> {
-    let piece = |key_group| KeyGroupState {
+fn chunks(bytes: usize) -> Vec<KeyGroupState> {
+    let chunk = |key_group| KeyGroupState {
         table: "t".to_owned(),
         key_group,
         data: vec![key_group as u8; bytes].into(),
     };
-    (0..12).map(piece).collect()
+    (0..12).map(chunk).collect()
 }
 
 struct Task {
@@ -45,22 +45,22 @@ impl Task {
         }
     }
 
-    /// A piece without a table stands for a backend that fails there.
+    /// A chunk without a table simulates a backend that fails there.
     async fn write(
         &self,
         checkpoint: u64,
-        pieces: &[KeyGroupState],
+        chunks: &[KeyGroupState],
     ) -> Result<WrittenSnapshot, super::write::UploadError> {
-        let pieces = pieces.to_vec();
+        let chunks = chunks.to_vec();
         let operator = CapturedOperator {
             history: Vec::new(),
             uid: "op".to_owned(),
-            keyed: Some(crate::state::KeyedCapture::Pieces(Box::new(move |write| {
-                pieces
+            keyed: Some(crate::state::KeyedCapture::Chunks(Box::new(move |write| {
+                chunks
                     .into_iter()
-                    .try_for_each(|piece| match piece.table.is_empty() {
+                    .try_for_each(|chunk| match chunk.table.is_empty() {
                         true => Err(StateError::storage(std::io::Error::other("the disk is broken"))),
-                        false => write(piece),
+                        false => write(chunk),
                     })
             }))),
             operator: Vec::new(),
@@ -70,7 +70,7 @@ impl Task {
             operators: vec![operator],
             watermark_ms: Some(7),
             ended: false,
-            tally: RowCounts::default(),
+            row_counts: RowCounts::default(),
         };
         let origin = SnapshotOwner {
             job: JobId(1),
@@ -92,7 +92,7 @@ impl Task {
         SubtaskState::decode(self.store.get(written.part.as_ref().unwrap()).await.unwrap()).unwrap()
     }
 
-    /// The pieces of some key groups, or whether damage is why there are none.
+    /// The chunks of some key groups, or whether damage is why there are none.
     async fn read(&self, written: &WrittenSnapshot, groups: Range<u32>) -> Result<Vec<KeyGroupState>, bool> {
         let objects = Arc::new(StoredObjects::new(self.store.clone()));
         let vertex = VertexRestore {
@@ -110,30 +110,30 @@ impl Task {
                 .keyed("op", groups)
                 .collect::<Result<_, _>>()
         };
-        let pieces = holdfast_runtime::blocking(read).await.unwrap();
-        pieces.map_err(|_| objects.failure().unwrap().is_damaged())
+        let chunks = holdfast_runtime::blocking(read).await.unwrap();
+        chunks.map_err(|_| objects.failure().unwrap().is_damaged())
     }
 }
 
 #[tokio::test]
 async fn small_state_is_one_part_and_so_is_all_while_older_builds_may_read_it() {
-    for (name, level, pieces) in [
-        ("small", FEATURE_LEVEL, pieces(100)),
-        ("older", FIRST_LEVEL, pieces(LARGE)),
+    for (name, level, chunks) in [
+        ("small", FEATURE_LEVEL, chunks(100)),
+        ("older", FIRST_LEVEL, chunks(LARGE)),
     ] {
         let task = Task::new(name, level, &[]);
-        let written = task.write(1, &pieces).await.unwrap();
+        let written = task.write(1, &chunks).await.unwrap();
         let part = task.part(&written).await;
         assert_eq!((task.stored().await, part.version), (1, STATE_VERSION));
-        assert!(written.keyed.is_empty() && part.operators[0].keyed == pieces);
-        assert!(task.read(&written, 2..5).await.unwrap() == pieces[2..5]);
+        assert!(written.keyed.is_empty() && part.operators[0].keyed == chunks);
+        assert!(task.read(&written, 2..5).await.unwrap() == chunks[2..5]);
     }
 }
 
 #[tokio::test]
 async fn a_subtask_reads_only_the_objects_of_its_key_groups_and_notices_their_damage() {
-    let (task, pieces) = (Task::new("ranges", FEATURE_LEVEL, &[]), pieces(LARGE));
-    let written = task.write(1, &pieces).await.unwrap();
+    let (task, chunks) = (Task::new("ranges", FEATURE_LEVEL, &[]), chunks(LARGE));
+    let written = task.write(1, &chunks).await.unwrap();
     let ranges: Vec<_> = written
         .keyed
         .iter()
@@ -145,12 +145,12 @@ async fn a_subtask_reads_only_the_objects_of_its_key_groups_and_notices_their_da
         task.part(&written).await.version > STATE_VERSION,
         "the first release must refuse it"
     );
-    assert!(task.read(&written, 0..12).await.unwrap() == pieces);
+    assert!(task.read(&written, 0..12).await.unwrap() == chunks);
 
     let last = &written.keyed[2].object.as_ref().unwrap().path;
     let mut body = task.store.get_by_path(last).await.unwrap().to_vec();
     task.store.delete(vec![last.clone()]).await.unwrap();
-    assert!(task.read(&written, 3..8).await.unwrap() == pieces[3..8]);
+    assert!(task.read(&written, 3..8).await.unwrap() == chunks[3..8]);
     assert!(task.read(&written, 3..9).await == Err(true));
     body[LARGE / 2] ^= 1;
     task.store.put_new(last, body.into()).await.unwrap();
@@ -159,19 +159,19 @@ async fn a_subtask_reads_only_the_objects_of_its_key_groups_and_notices_their_da
 
 #[tokio::test]
 async fn what_is_unchanged_since_a_complete_checkpoint_is_named_again() {
-    let (task, mut pieces) = (Task::new("reuse", FEATURE_LEVEL, &[]), pieces(LARGE));
-    task.write(1, &pieces).await.unwrap();
-    let complete = task.write(2, &pieces).await.unwrap();
+    let (task, mut chunks) = (Task::new("reuse", FEATURE_LEVEL, &[]), chunks(LARGE));
+    task.write(1, &chunks).await.unwrap();
+    let complete = task.write(2, &chunks).await.unwrap();
     assert_eq!(task.stored().await, 4 + 4, "the first has not completed");
     task.writer.notify_checkpoint_complete(CheckpointId(2));
-    pieces[5].data = vec![99; LARGE].into();
-    let next = task.write(3, &pieces).await.unwrap();
+    chunks[5].data = vec![99; LARGE].into();
+    let next = task.write(3, &chunks).await.unwrap();
     assert_eq!(task.stored().await, 4 + 4 + 2);
     assert_eq!(
         [0, 1, 2].map(|at| next.keyed[at] == complete.keyed[at]),
         [true, false, true]
     );
-    assert!(task.read(&next, 0..12).await.unwrap() == pieces);
+    assert!(task.read(&next, 0..12).await.unwrap() == chunks);
 }
 
 #[tokio::test]
@@ -181,18 +181,18 @@ async fn checkpoints_that_are_not_incremental_share_nothing() {
         ("execution.checkpointing.data-inline-threshold", "0"),
     ];
     let task = Task::new("whole", FEATURE_LEVEL, &settings);
-    task.write(1, &pieces(10)).await.unwrap();
+    task.write(1, &chunks(10)).await.unwrap();
     task.writer.notify_checkpoint_complete(CheckpointId(1));
-    task.write(2, &pieces(10)).await.unwrap();
+    task.write(2, &chunks(10)).await.unwrap();
     assert_eq!(task.stored().await, 2 + 2);
 }
 
 #[tokio::test]
 async fn state_that_breaks_off_gets_no_part() {
-    let (task, mut pieces) = (Task::new("broken", FEATURE_LEVEL, &[]), pieces(LARGE));
-    pieces[9].table.clear();
+    let (task, mut chunks) = (Task::new("broken", FEATURE_LEVEL, &[]), chunks(LARGE));
+    chunks[9].table.clear();
     assert!(
-        task.write(1, &pieces)
+        task.write(1, &chunks)
             .await
             .unwrap_err()
             .to_string()
@@ -210,7 +210,7 @@ async fn an_attempt_that_is_over_leaves_no_state_in_storage() {
     let task = Task::new("over", FEATURE_LEVEL, &[]);
     task.over.cancel();
     assert!(
-        task.write(1, &pieces(LARGE))
+        task.write(1, &chunks(LARGE))
             .await
             .unwrap_err()
             .to_string()

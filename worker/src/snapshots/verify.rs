@@ -1,5 +1,5 @@
-//! Checks the stored objects that a task names again, a few with each checkpoint. The state of a missing or damaged one is
-//! written anew from the live state, before a restore needs it.
+//! Checks the stored objects that a task reuses, a few with each checkpoint. The state of a missing or damaged one is written
+//! anew from the live state, before a restore needs it.
 
 use futures::StreamExt;
 use holdfast_proto::snapshot::ObjectRef;
@@ -25,7 +25,7 @@ struct LastChecks {
     checksum_at: Instant,
 }
 
-/// See the module.
+/// Verifies the reused objects of one task.
 #[derive(Debug, Default)]
 pub(super) struct ObjectVerifier {
     /// By path, when each object's checks are due.
@@ -54,8 +54,8 @@ impl ObjectVerifier {
         self.damaged.lock().extend(paths);
     }
 
-    /// Checks those of the last snapshot's objects that are due, and the `suspects`. The answer says what is newly found wrong.
-    /// Storage that does not answer is no damage.
+    /// Checks those of the last snapshot's objects that are due, and the `suspects`. Returns the newly found damage.
+    /// Unavailable storage does not count as damage.
     pub(super) async fn verify(
         self: &Arc<Self>,
         store: &SnapshotStore,
@@ -121,7 +121,8 @@ mod tests {
         let store = SnapshotStore::open("memory://verify-test", &Configuration::new()).unwrap();
         let mut object = store.put_new("slowly-verified", "state".into()).await.unwrap();
         object.crc32c = 0;
-        let _faults = crate::fixtures::slow_reads(|path| path == "slowly-verified", 2 * CHECKS_TIMEOUT).await;
+        let _faults =
+            crate::testing::fixtures::slow_reads(|path| path == "slowly-verified", 2 * CHECKS_TIMEOUT).await;
         let (verifier, suspects) = (Arc::<ObjectVerifier>::default(), BTreeSet::new());
         let verify = || verifier.verify(&store, std::iter::once(&object), &suspects);
         assert_eq!(verify().await, [""; 0]);

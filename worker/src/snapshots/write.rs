@@ -35,7 +35,7 @@ const UPLOADS_AT_ONCE: usize = 3;
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
     /// The checkpoint was aborted, or the attempt has ended.
-    #[error("its checkpoint or its attempt is over")]
+    #[error("its checkpoint was aborted, or its attempt is over")]
     Cancelled,
     /// Snapshot storage failed.
     #[error("its state could not be stored: {0}")]
@@ -161,7 +161,7 @@ impl SnapshotWriter {
     }
 
     /// Later checkpoints name no object that a checkpoint before `written_before` wrote, and none of the `missing` ones. A
-    /// barrier may come before the trigger that says so; the leader then says it again.
+    /// barrier may come before the trigger that carries this; the leader then repeats it.
     pub fn exclude(&self, written_before: CheckpointId, missing: &[String]) {
         let mut excluded = self.excluded.lock();
         excluded.written_before = excluded.written_before.max(written_before);
@@ -204,7 +204,7 @@ impl SnapshotWriter {
             task.0,
             task.1,
         );
-        // A simulator runs blocking work on the thread that would have to make room.
+        // A simulator runs blocking work on the thread that would have to drain the channel.
         let room = if holdfast_runtime::is_simulated() {
             KEYED_OBJECTS_TASK_MAX
         } else {
@@ -297,7 +297,7 @@ struct ObjectEncoder {
     /// The operator that is being written still loads its state. It reads the old objects, so they stay whatever their age.
     is_loading: bool,
     reader: Option<Arc<StoredObjects>>,
-    /// By path, the digests of the objects that hold pieces.
+    /// By path, the digests of the objects that hold chunks.
     digests: BTreeMap<String, ContentDigest>,
     count: usize,
     to: mpsc::Sender<EncodedObject>,
@@ -307,7 +307,7 @@ impl ObjectEncoder {
     /// Writes an operator's keyed state.
     fn take(&mut self, uid: &str, capture: KeyedCapture) -> Result<WrittenKeyed, StateError> {
         let Some(inline_bytes_max) = self.format.inline_bytes_max else {
-            return collect(Some(capture)).map(WrittenKeyed::Pieces);
+            return collect(Some(capture)).map(WrittenKeyed::Chunks);
         };
         self.is_loading = matches!(&capture, KeyedCapture::Table(table) if table.is_loading());
         let capture = match capture {
@@ -318,26 +318,26 @@ impl ObjectEncoder {
         };
         let mut cutter = ObjectSplitter::new(OBJECT_BYTES, &self.reusable.last_of(uid));
         let mut objects = Vec::new();
-        capture.write_pieces(&mut |piece| {
+        capture.write_chunks(&mut |chunk| {
             objects.extend(
                 cutter
-                    .push(piece)
-                    .map(|pieces| self.put_pieces(pieces))
+                    .push(chunk)
+                    .map(|chunks| self.put_chunks(chunks))
                     .transpose()?,
             );
             Ok(())
         })?;
         if cutter.is_within(inline_bytes_max) {
-            return Ok(WrittenKeyed::Pieces(cutter.rest()));
+            return Ok(WrittenKeyed::Chunks(cutter.rest()));
         }
-        objects.push(self.put_pieces(cutter.rest())?);
+        objects.push(self.put_chunks(cutter.rest())?);
         Ok(WrittenKeyed::Objects(objects))
     }
 
-    fn put_pieces(&mut self, pieces: Vec<KeyGroupState>) -> Result<KeyedObject, StateError> {
-        let groups = || pieces.iter().map(|piece| piece.key_group);
+    fn put_chunks(&mut self, chunks: Vec<KeyGroupState>) -> Result<KeyedObject, StateError> {
+        let groups = || chunks.iter().map(|chunk| chunk.key_group);
         let (first_group, last_group) = (groups().min().unwrap_or(0), groups().max().unwrap_or(0));
-        let body = Bytes::from(KeyedChunks { chunks: pieces }.encode_to_vec());
+        let body = Bytes::from(KeyedChunks { chunks }.encode_to_vec());
         let digest = digest(&body);
         let object = match self
             .reusable
@@ -367,11 +367,11 @@ impl RunSink for ObjectEncoder {
         };
         self.count += 1;
         let path = object.path.clone();
-        let is_heard = match self.to.try_send(EncodedObject { path, body }) {
+        let is_notified = match self.to.try_send(EncodedObject { path, body }) {
             Err(TrySendError::Full(made)) => self.to.blocking_send(made).is_ok(),
             sent => sent.is_ok(),
         };
-        is_heard.then_some(object).ok_or(StateError::Cancelled)
+        is_notified.then_some(object).ok_or(StateError::Cancelled)
     }
 
     fn may_reuse(&self, path: &str) -> bool {
@@ -384,7 +384,7 @@ impl RunSink for ObjectEncoder {
     }
 }
 
-/// Writes a table as runs, or as pieces for the part if those take `inline_bytes_max` at most.
+/// Writes a table as runs, or as chunks for the part if those take `inline_bytes_max` at most.
 ///
 /// # Errors
 /// If the state backend or the storage fails.
@@ -393,8 +393,8 @@ pub fn write_table(
     inline_bytes_max: usize,
     sink: &mut dyn RunSink,
 ) -> Result<WrittenKeyed, StateError> {
-    if let Some(pieces) = table.small_pieces(inline_bytes_max)? {
-        return Ok(WrittenKeyed::Pieces(pieces));
+    if let Some(chunks) = table.small_chunks(inline_bytes_max)? {
+        return Ok(WrittenKeyed::Chunks(chunks));
     }
     let state = table.table_state();
     Ok(WrittenKeyed::Runs(write_runs(table, sink)?, state))
@@ -405,7 +405,7 @@ fn check_count(objects: usize) -> Result<(), StateError> {
         return Ok(());
     }
     Err(StateError::LimitExceeded(format!(
-        "it fills more than the {KEYED_OBJECTS_TASK_MAX} objects that one task may have; run the job with a greater \
-         parallelism.default"
+        "it needs more than the {KEYED_OBJECTS_TASK_MAX} objects that one task may have; run the job with a \
+         greater parallelism.default"
     )))
 }

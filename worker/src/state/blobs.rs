@@ -1,5 +1,6 @@
 //! A table of byte strings that the operator encodes and assigns to key groups itself, for state that is kept in columns. It
-//! has the store of a [`StateTable`](super::table::Table), and so its checkpoints, rollbacks and lazy restores, but no working set.
+//! has the store of a [`StateTable`](super::table::StateTable), and so its checkpoints, rollbacks and lazy restores, but no
+//! working set.
 //!
 //! A blob expires at a time that is part of its identity, and so needs no tombstone. The operator also does the compaction:
 //! [`BlobTable::next_to_compact`] names a key group whose blobs it may merge, and the next checkpoint rewrites that key group.
@@ -37,7 +38,7 @@ type BlobKey = [u8; 21];
 pub struct BlobId {
     /// It is dropped once [`BlobTable::expire`] has reached this time.
     pub expires_ms: i64,
-    /// Tells blobs of one time apart.
+    /// Distinguishes blobs with the same expiry time.
     pub number: u32,
 }
 
@@ -85,7 +86,7 @@ struct Compaction {
     captured: (CheckpointId, BTreeSet<u32>),
 }
 
-/// See the module.
+/// The blobs of one operator subtask.
 pub struct BlobTable {
     kind: TableKind,
     backend: StateBackend,
@@ -96,7 +97,7 @@ pub struct BlobTable {
     compaction: Compaction,
     /// Bytes of the disk that are yet to be searched for expired blobs.
     unswept_bytes: u64,
-    /// By the worker's clock: the last call of [`Self::tidy`], the last capture and the last search.
+    /// By the worker's clock: the last call of [`Self::run_maintenance`], the last capture and the last search.
     now_ms: Option<u64>,
     captured_ms: Option<u64>,
     swept_ms: u64,
@@ -162,7 +163,7 @@ impl BlobTable {
         })
     }
 
-    /// Changes distinct blobs of a key group, which replace about so many bytes. The answer is the bytes of their records.
+    /// Changes distinct blobs of a key group, which replace about so many bytes. Returns the bytes of their records.
     fn put(
         &mut self,
         group: u32,
@@ -260,8 +261,8 @@ impl BlobTable {
         }
     }
 
-    /// Does a little of the work that can wait. The answer is when it wants the next call.
-    pub fn tidy(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+    /// Does some background maintenance. Returns when it wants the next call.
+    pub fn run_maintenance(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
         self.now_ms = Some(now_ms);
         self.store.confirm(self.backend.checkpoints.completed());
         self.store.maintain()?;
@@ -280,7 +281,7 @@ impl BlobTable {
         })
     }
 
-    /// Captures it, with a `directory` that says what blobs there are.
+    /// Captures it, with a `directory` that lists the blobs.
     pub fn capture(&mut self, directory: Vec<u8>) -> Result<BlobCapture, StateError> {
         let checkpoints = &self.backend.checkpoints;
         let (checkpoint, completed) = (checkpoints.capturing(), checkpoints.completed());
@@ -299,7 +300,7 @@ impl BlobTable {
         })?;
         let listings = self.store.listings.lock().clone();
         if !listings.confirmed.runs.is_empty() {
-            // What compaction has written is no change of the state.
+            // What compaction has written is not a change of the state.
             let layers = |group: &u32| &store.layers[(group - store.first_group) as usize];
             let bytes: usize = compacted.iter().map(|group| layers(group).changed_bytes()).sum();
             store.changed_bytes = store.changed_bytes.saturating_sub(bytes as u64);
@@ -321,8 +322,8 @@ impl BlobTable {
         })))
     }
 
-    /// Takes over the runs of a checkpoint, and leaves its pieces. The answer is the directories of the former subtasks,
-    /// from which the caller fills [`Self::restored_times`].
+    /// Restores the runs of a checkpoint, and leaves its chunks. Returns the directories of the former subtasks, from which
+    /// the caller fills [`Self::restored_times`].
     pub fn restore(&mut self, state: &mut RestoredState<'_>) -> Result<Vec<Vec<u8>>, StateError> {
         let tables = state.stored.iter().flat_map(|stored| &stored.tables);
         let directories = tables.map(|table| table.directory.to_vec()).collect();
@@ -376,8 +377,8 @@ impl BlobCapture {
     pub fn take_group(&mut self, group: u32) -> Result<Vec<(BlobId, Vec<u8>)>, StateError> {
         let mut blobs = Vec::new();
         self.0.visit_state(group, &mut |record| {
-            let id = BlobId::of(record.key)
-                .ok_or_else(|| StateError::Corrupt("a key is none of a blob".to_owned()))?;
+            let id =
+                BlobId::of(record.key).ok_or_else(|| StateError::Corrupt("invalid blob key".to_owned()))?;
             blobs.push((id, content(record.value).to_vec()));
             Ok(())
         })?;

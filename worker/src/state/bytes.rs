@@ -1,4 +1,4 @@
-//! Little-endian writing and checked reading of state bytes. Must not know what the bytes mean.
+//! Little-endian writing and checked reading of state bytes. Independent of what the bytes mean.
 
 use super::StateError;
 
@@ -35,7 +35,7 @@ impl StateWriter {
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
-    /// A byte that says whether there is a time, then the time.
+    /// A byte for whether there is a time, then the time.
     pub fn time(&mut self, value: Option<i64>) {
         self.u8(u8::from(value.is_some()));
         if let Some(value) = value {
@@ -66,7 +66,7 @@ impl<'a> StateReader<'a> {
     fn take(&mut self, len: usize) -> Result<&'a [u8], StateError> {
         if self.rest.len() < len {
             return Err(StateError::Corrupt(format!(
-                "state ends {} bytes early",
+                "state is truncated: {} bytes are missing",
                 len - self.rest.len()
             )));
         }
@@ -153,7 +153,7 @@ impl<'a> StateReader<'a> {
             Ok(())
         } else {
             Err(StateError::Corrupt(format!(
-                "{} bytes too many in state",
+                "{} trailing bytes in state",
                 self.rest.len()
             )))
         }

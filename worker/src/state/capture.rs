@@ -1,4 +1,4 @@
-//! A table at a barrier. It shares the table's segments, and is read on a thread for blocking work.
+//! The snapshot of a state table at a barrier. It shares the table's segments, and is read on a thread for blocking work.
 
 use super::bytes::StateWriter;
 use super::layers::Layers;
@@ -14,19 +14,19 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Version of a piece, the format of small state and of feature levels 1 and 2: the clock, then for each key its bytes and
+/// Version of a chunk, the format of small state and of feature levels 1 and 2: the clock, then for each key its bytes and
 /// those of its value.
-pub(super) const PIECE_VERSION: u8 = 1;
-/// Bytes from which on a key group goes on in another piece.
-const PIECE_BYTES: usize = 1 << 20;
+pub(super) const STATE_CHUNK_VERSION: u8 = 1;
+/// The size at which a key group continues in another chunk.
+const STATE_CHUNK_BYTES: usize = 1 << 20;
 
-/// About so many empty key groups of a job have a piece with nothing but the clock.
-const CLOCK_PIECES_MAX: u32 = 128;
+/// About so many empty key groups of a job have a chunk with nothing but the clock.
+const CLOCK_CHUNKS_MAX: u32 = 128;
 
-/// The clock of the table that wrote a piece.
+/// The clock of the table that wrote a chunk.
 #[must_use]
-pub fn piece_clock_ms(piece: &KeyGroupState) -> Option<i64> {
-    Some(i64::from_le_bytes(*piece.data.get(1..)?.first_chunk()?))
+pub fn chunk_clock_ms(chunk: &KeyGroupState) -> Option<i64> {
+    Some(i64::from_le_bytes(*chunk.data.get(1..)?.first_chunk()?))
 }
 
 /// Takes records in their order.
@@ -39,7 +39,7 @@ pub(super) struct OwnState {
     pub compacted: BTreeSet<u32>,
 }
 
-/// See the module.
+/// A frozen view of one table.
 pub struct TableCapture {
     pub(super) name: &'static str,
     /// The job's number of key groups.
@@ -158,11 +158,11 @@ impl TableCapture {
         others.try_for_each(|record| visit_live(&record))
     }
 
-    /// All of the state as pieces, if they take `bytes_max` at most. The checkpoint then names no runs.
+    /// All of the state as chunks, if they take `bytes_max` at most. The checkpoint then names no runs.
     ///
     /// # Errors
     /// If the state backend fails.
-    pub fn small_pieces(&mut self, bytes_max: usize) -> Result<Option<Vec<KeyGroupState>>, StateError> {
+    pub fn small_chunks(&mut self, bytes_max: usize) -> Result<Option<Vec<KeyGroupState>>, StateError> {
         // Runs are a little larger than their records. State that has shrunk is noticed once they have been rewritten.
         let known_bytes = self
             .listings
@@ -172,11 +172,11 @@ impl TableCapture {
         if self.own.is_some() || self.is_loading() || known_bytes > bytes_max as u64 {
             return Ok(None);
         }
-        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        let (mut chunks, mut bytes) = (Vec::new(), 0);
         for group in self.key_groups() {
-            self.group_pieces(group, &mut |piece| {
-                bytes += piece.data.len();
-                pieces.push(piece);
+            self.group_chunks(group, &mut |chunk| {
+                bytes += chunk.data.len();
+                chunks.push(chunk);
                 Ok(())
             })?;
             if bytes > bytes_max {
@@ -186,22 +186,22 @@ impl TableCapture {
         self.table_listings
             .lock()
             .written(self.checkpoint, RunListing::default());
-        Ok(Some(pieces))
+        Ok(Some(chunks))
     }
 
-    /// Writes all of the state as pieces.
+    /// Writes all of the state as chunks.
     ///
     /// # Errors
     /// If the state backend fails, or `write` does.
-    pub fn write_pieces(mut self, write: WriteChunk<'_>) -> Result<(), StateError> {
+    pub fn write_chunks(mut self, write: WriteChunk<'_>) -> Result<(), StateError> {
         for group in self.key_groups() {
-            self.group_pieces(group, write)?;
+            self.group_chunks(group, write)?;
             self.release(group);
         }
         Ok(())
     }
 
-    fn group_pieces(&mut self, group: u32, write: WriteChunk<'_>) -> Result<(), StateError> {
+    fn group_chunks(&mut self, group: u32, write: WriteChunk<'_>) -> Result<(), StateError> {
         let (name, clock_ms, mut data) = (self.name, self.clock_ms, StateWriter::default());
         let mut end_piece = |data: &mut StateWriter| {
             write(KeyGroupState {
@@ -211,11 +211,11 @@ impl TableCapture {
             })
         };
         self.visit_state(group, &mut |record| {
-            if data.out.len() >= PIECE_BYTES {
+            if data.out.len() >= STATE_CHUNK_BYTES {
                 end_piece(&mut data)?;
             }
             if data.out.is_empty() {
-                data.u8(PIECE_VERSION);
+                data.u8(STATE_CHUNK_VERSION);
                 data.i64(clock_ms);
             }
             data.bytes(record.key);
@@ -225,9 +225,9 @@ impl TableCapture {
         // Empty key groups state the clock too. A subtask that began at zero would lose its values to another one's clock
         // at the next change of parallelism.
         let states_clock =
-            group == self.store.first_group || group.is_multiple_of(self.groups.div_ceil(CLOCK_PIECES_MAX));
+            group == self.store.first_group || group.is_multiple_of(self.groups.div_ceil(CLOCK_CHUNKS_MAX));
         if data.out.is_empty() && clock_ms != 0 && states_clock {
-            data.u8(PIECE_VERSION);
+            data.u8(STATE_CHUNK_VERSION);
             data.i64(clock_ms);
         }
         if data.out.is_empty() {

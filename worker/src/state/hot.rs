@@ -11,7 +11,7 @@ const HOT_VALUES_MAX: usize = 16;
 /// it adds a constant to the cost of each of those rows.
 const BYTES_PER_ROW: usize = 16;
 
-/// See the module.
+/// The large values of one table that were used recently.
 #[derive(Default)]
 pub struct HotValues {
     values: Vec<HotValue>,
@@ -41,7 +41,7 @@ impl HotValues {
 
     /// A batch has used a value that is not among the hot ones. The largest ones stay.
     #[inline]
-    pub fn note_use(&mut self, slot: EntryIndex, bytes: usize) {
+    pub fn record_use(&mut self, slot: EntryIndex, bytes: usize) {
         if bytes < LARGE_BYTES {
             return;
         }
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_large_value_stays_in_memory_until_it_is_no_longer_used() {
         let backend = StateBackend {
-            disks: Some(Arc::new(InMemoryStoreFactory(0))),
+            spill_stores: Some(Arc::new(InMemoryStoreFactory(0))),
             ..StateBackend::of(&holdfast_common::config::Configuration::new(), 8).unwrap()
         };
         let mut table = StateTable::new("test", &backend, None).unwrap();

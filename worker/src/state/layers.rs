@@ -32,7 +32,7 @@ pub struct Spilled {
     pub is_sealed: bool,
 }
 
-/// See the module.
+/// The segments of one key group.
 #[derive(Debug, Clone, Default)]
 pub struct Layers {
     segments: Vec<Arc<Segment>>,
@@ -181,7 +181,7 @@ impl Layers {
         })
     }
 
-    /// Merges some segments of one part. The answer is the bytes of the values that had expired.
+    /// Merges some segments of one part. Returns the bytes of the values that had expired.
     ///
     /// # Errors
     /// If the key group is too large.

@@ -6,7 +6,7 @@
 //! tag   = ff ff ff ff  version (u16)  00 80         absent for version 0
 //! ```
 //!
-//! No operator's encoding begins like a tag: it is no length, no flag, no count and no time.
+//! No operator's encoding begins like a tag: a tag is not a valid length, flag, count or time.
 
 use super::StateError;
 use super::bytes::{StateReader, StateWriter};

@@ -1,5 +1,5 @@
-//! Where operators keep their state: tables by key group, in memory or over a disk, and the pieces in which state is captured
-//! and restored. Must not know tasks, channels or connectors.
+//! State backends: keyed state tables in memory that may spill to disk, and the forms in which state is captured and
+//! restored. Independent of tasks, channels and connectors.
 
 pub mod blobs;
 pub mod bytes;
@@ -42,10 +42,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use capture::piece_clock_ms;
+pub use capture::chunk_clock_ms;
 pub use error::StateError;
 
-/// What a task has heard of its checkpoints, for its tables.
+/// The progress of a task's checkpoints, which its state tables read.
 #[derive(Debug, Default)]
 pub struct CheckpointProgress {
     capturing: AtomicU64,
@@ -88,7 +88,7 @@ pub struct StateBackend {
     /// The job's number of key groups.
     pub groups: u32,
     /// Where state goes that memory does not hold; `None` for `hashmap`, where memory holds all.
-    pub disks: Option<Arc<dyn SpillStoreFactory>>,
+    pub spill_stores: Option<Arc<dyn SpillStoreFactory>>,
     /// Checkpoints name the runs of earlier ones, so a restored checkpoint stays while it is being loaded.
     pub is_incremental: bool,
     /// State up to this size is stored in a checkpoint's part.
@@ -122,21 +122,21 @@ impl StateBackend {
     /// # Errors
     /// If this build does not have it.
     pub fn of(settings: &Configuration, groups: u32) -> Result<Self, StateError> {
-        let disks: Option<Arc<dyn SpillStoreFactory>> = match settings.get(&options::STATE_BACKEND)?.as_str()
-        {
-            "hashmap" => None,
-            #[cfg(feature = "rocksdb")]
-            "rocksdb" => Some(Arc::new(rocksdb::RocksStoreFactory::of(settings)?)),
-            other => {
-                return Err(StateError::Incompatible(format!(
-                    "this worker has no state backend '{other}'"
-                )));
-            }
-        };
+        let spill_stores: Option<Arc<dyn SpillStoreFactory>> =
+            match settings.get(&options::STATE_BACKEND)?.as_str() {
+                "hashmap" => None,
+                #[cfg(feature = "rocksdb")]
+                "rocksdb" => Some(Arc::new(rocksdb::RocksStoreFactory::of(settings)?)),
+                other => {
+                    return Err(StateError::Incompatible(format!(
+                        "this worker has no state backend '{other}'"
+                    )));
+                }
+            };
         let memory = Arc::<OperatorMemory>::default();
         Ok(Self {
             groups,
-            disks,
+            spill_stores,
             is_incremental: settings
                 .get_optional(&options::CHECKPOINT_INCREMENTAL)?
                 .unwrap_or(true),
@@ -160,50 +160,53 @@ impl StateBackend {
     /// # Errors
     /// If it cannot be made.
     pub fn disk(&self) -> Result<Option<Box<dyn SpillStore>>, StateError> {
-        self.disks.as_ref().map(|disks| disks.open()).transpose()
+        self.spill_stores
+            .as_ref()
+            .map(|spill_stores| spill_stores.open())
+            .transpose()
     }
 }
 
-/// Takes the pieces of captured state. They come in the order of their key groups, and a key group may have several.
+/// Takes the chunks of captured state. They come in the order of their key groups, and a key group may have several.
 pub type WriteChunk<'a> = &'a mut dyn FnMut(KeyGroupState) -> Result<(), StateError>;
 
-/// Writes all of an operator's keyed state as pieces.
+/// Writes all of an operator's keyed state as chunks.
 pub type ChunksCapture = Box<dyn FnOnce(WriteChunk<'_>) -> Result<(), StateError> + Send>;
 
 /// Keyed state that was captured, and is yet to be written on a thread for blocking work.
 pub enum KeyedCapture {
     /// State that can only be written whole.
-    Pieces(ChunksCapture),
+    Chunks(ChunksCapture),
     /// A table, which knows what has changed.
     Table(Box<TableCapture>),
 }
 
 impl KeyedCapture {
-    /// Writes all of it as pieces.
+    /// Writes all of it as chunks.
     ///
     /// # Errors
     /// If the backend cannot be read, or `write` fails.
-    pub fn write_pieces(self, write: WriteChunk<'_>) -> Result<(), StateError> {
+    pub fn write_chunks(self, write: WriteChunk<'_>) -> Result<(), StateError> {
         match self {
-            Self::Pieces(capture) => capture(write),
-            Self::Table(capture) => capture.write_pieces(write),
+            Self::Chunks(capture) => capture(write),
+            Self::Table(capture) => capture.write_chunks(write),
         }
     }
 }
 
-/// All pieces of a capture, in memory.
+/// All chunks of a capture, in memory.
 ///
 /// # Errors
 /// If the backend cannot be read.
 pub fn collect(capture: Option<KeyedCapture>) -> Result<Vec<KeyGroupState>, StateError> {
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     if let Some(capture) = capture {
-        capture.write_pieces(&mut |piece| {
-            pieces.push(piece);
+        capture.write_chunks(&mut |chunk| {
+            chunks.push(chunk);
             Ok(())
         })?;
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// The runs of a table that one subtask restores.
@@ -216,7 +219,7 @@ pub struct StoredTable {
     pub reader: Arc<dyn ObjectReader>,
 }
 
-/// What one subtask of an operator goes on from.
+/// The state that one subtask of an operator restores.
 pub struct RestoredState<'a> {
     /// The checkpoint.
     pub checkpoint: CheckpointId,
@@ -224,7 +227,7 @@ pub struct RestoredState<'a> {
     pub stored: Option<StoredTable>,
     /// An error once the attempt is cancelled: large state takes minutes to read, for which it must not hold the memory.
     pub check_cancelled: &'a dyn Fn() -> Result<(), StateError>,
-    /// The pieces of its other key groups. All of them together may exceed memory.
+    /// The chunks of its other key groups. All of them together may exceed memory.
     pub keyed: &'a mut dyn Iterator<Item = Result<KeyGroupState, StateError>>,
     /// Its key groups.
     pub groups: Range<u32>,

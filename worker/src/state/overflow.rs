@@ -1,4 +1,4 @@
-//! Where a table's segments go when the state backend has a disk and memory runs short.
+//! Spills a table's segments to disk when the state backend has a spill store and memory is low.
 //!
 //! A record's key on the disk is its position, big-endian, then its key. A tombstone is stored as an empty value while older
 //! records are still in snapshot storage. Spilled changes ([`Spilled`]) are copied to a file for each checkpoint.
@@ -46,7 +46,7 @@ impl SpillKeys {
     }
 }
 
-/// See the module.
+/// The spilled part of one table.
 pub struct Overflow {
     disk: Box<dyn SpillStore>,
     groups: u32,
@@ -176,8 +176,8 @@ impl Overflow {
         }))
     }
 
-    /// Adds the first `count` of a key group's restored records at most, beneath newer ones if it `has_newer`. The answer is
-    /// their bytes.
+    /// Adds the first `count` of a key group's restored records at most, beneath newer ones if it `has_newer`. Returns their
+    /// bytes.
     pub fn add_restored(&mut self, data: &[u8], count: usize, has_newer: bool) -> Result<usize, StateError> {
         let (mut records, mut batch) = (RecordIter(data), Vec::new());
         while batch.len() < count
@@ -200,7 +200,7 @@ impl Overflow {
         Ok(data.len() - records.0.len())
     }
 
-    /// Looks at the next `count` values, and deletes those that expired by `expired_ms`. The answer is their bytes.
+    /// Looks at the next `count` values, and deletes those that expired by `expired_ms`. Returns their bytes.
     pub fn sweep(&mut self, count: usize, expired_ms: i64) -> Result<u64, StateError> {
         let (mut left, mut expired, mut bytes) = (count.saturating_sub(self.sweep_ahead), Vec::new(), 0);
         self.sweep_ahead = self.sweep_ahead.saturating_sub(count);

@@ -3,7 +3,7 @@
 /// Items of a page.
 const PAGE: usize = 256;
 
-/// See the module.
+/// An append-only vector in pages of fixed size.
 pub struct Pages<T> {
     pages: Vec<Vec<T>>,
 }
@@ -30,7 +30,7 @@ impl<T> Pages<T> {
         &mut self.pages[at as usize / PAGE][at as usize % PAGE]
     }
 
-    /// Appends an item; the answer is its index.
+    /// Appends an item and returns its index.
     pub fn push(&mut self, item: T) -> u32 {
         let at = self.len();
         if (at as usize).is_multiple_of(PAGE) {

@@ -42,7 +42,7 @@ pub fn group_at(position: u64) -> u32 {
     (position >> 48) as u32
 }
 
-/// See the module.
+/// A key with its value, borrowed from a segment or a run.
 #[derive(Debug, Clone, Copy)]
 pub struct StateRecord<'a> {
     pub hash: u64,

@@ -1,7 +1,7 @@
-//! Brings a table's store to the state of a checkpoint: by a rollback if this worker still has it, else from snapshot storage.
+//! Restores a table's store from a checkpoint: by a rollback if this worker still has it, else from snapshot storage.
 
 use super::bytes::StateReader;
-use super::capture::PIECE_VERSION;
+use super::capture::STATE_CHUNK_VERSION;
 use super::crash_points;
 use super::record::StateRecord;
 use super::retained::free_in_background;
@@ -41,13 +41,13 @@ pub(super) fn retain(store: &mut RecordStore, backend: &StateBackend) {
     if let Some(retained) = &backend.retained {
         let store = std::mem::replace(store, RecordStore::new(0, &(0..0), None));
         if store.has_failed_to_load() {
-            retained.note_failed_load(backend.owner.job);
+            retained.record_failed_load(backend.owner.job);
         }
         retained.keep(backend.owner.clone(), store);
     }
 }
 
-/// Replaces or fills an empty store. The answer is the table's clock.
+/// Replaces or fills an empty store. Returns the table's clock.
 pub(super) fn restore(
     store: &mut RecordStore,
     kind: &TableKind,
@@ -57,7 +57,7 @@ pub(super) fn restore(
     let tables = || state.stored.iter().flat_map(|stored| &stored.tables);
     if let Some(other) = tables().find(|table| table.name != kind.name) {
         return Err(StateError::Incompatible(format!(
-            "table '{}' is not table '{}'",
+            "found state table '{}'; expected '{}'",
             other.name, kind.name
         )));
     }
@@ -97,12 +97,12 @@ pub(super) fn restore(
         }
     }
     let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
-    for piece in state.keyed.skip(lost) {
-        let piece = piece?;
-        let piece_clock_ms = restore_piece(store, kind, backend.groups, &piece).map_err(|error| {
-            error.context(format!("table '{}', key group {}", piece.table, piece.key_group))
+    for chunk in state.keyed.skip(lost) {
+        let chunk = chunk?;
+        let chunk_clock_ms = restore_chunk(store, kind, backend.groups, &chunk).map_err(|error| {
+            error.context(format!("table '{}', key group {}", chunk.table, chunk.key_group))
         })?;
-        clock_ms = clock_ms.max(piece_clock_ms);
+        clock_ms = clock_ms.max(chunk_clock_ms);
     }
     let mark = BarrierMark {
         checkpoint: state.checkpoint,
@@ -139,19 +139,19 @@ pub(super) fn restore(
     Ok(clock_ms)
 }
 
-/// The answer is the table's clock.
-fn restore_piece(
+/// Returns the table's clock.
+fn restore_chunk(
     store: &mut RecordStore,
     kind: &TableKind,
     groups: u32,
-    piece: &KeyGroupState,
+    chunk: &KeyGroupState,
 ) -> Result<i64, StateError> {
-    let mut from = StateReader::new(&piece.data);
+    let mut from = StateReader::new(&chunk.data);
     let version = from.u8()?;
-    if piece.table != kind.name || version != PIECE_VERSION {
+    if chunk.table != kind.name || version != STATE_CHUNK_VERSION {
         let name = kind.name;
         return Err(StateError::Incompatible(format!(
-            "version {version} is not version {PIECE_VERSION} of table '{name}'"
+            "unsupported version {version}; expected version {STATE_CHUNK_VERSION} of table '{name}'"
         )));
     }
     let clock_ms = from.i64()?;
@@ -168,13 +168,13 @@ fn restore_piece(
         return Ok(clock_ms);
     }
     records.sort_unstable_by(StateRecord::order);
-    let is_elsewhere = |record: &StateRecord<'_>| key_group(record.hash, groups) != piece.key_group;
+    let is_elsewhere = |record: &StateRecord<'_>| key_group(record.hash, groups) != chunk.key_group;
     if records.iter().any(is_elsewhere) || records.windows(2).any(|pair| pair[0].key == pair[1].key) {
         return Err(StateError::Corrupt(
-            "a key is in another key group, or there twice".to_owned(),
+            "a key is duplicated, or belongs to another key group".to_owned(),
         ));
     }
-    let segment = Segment::build(records.iter().copied(), records.len(), piece.data.len())?;
-    store.push_restored(piece.key_group, segment)?;
+    let segment = Segment::build(records.iter().copied(), records.len(), chunk.data.len())?;
+    store.push_restored(chunk.key_group, segment)?;
     Ok(clock_ms)
 }

@@ -35,7 +35,7 @@ impl StateOwner {
     }
 }
 
-/// See the module.
+/// The retained stores of one worker.
 #[derive(Default)]
 pub struct RetainedState {
     stores: Mutex<BTreeMap<JobId, Vec<(StateOwner, RecordStore)>>>,
@@ -90,7 +90,7 @@ impl RetainedState {
         free_in_background(discarded, bytes);
     }
 
-    /// Frees all stores before it returns. The answer is whether there were any.
+    /// Frees all stores before it returns. Returns whether there were any.
     pub fn discard_all(&self) -> bool {
         let stores = std::mem::take(&mut *self.stores.lock());
         stores.values().any(|of_job| !of_job.is_empty())
@@ -109,7 +109,7 @@ impl RetainedState {
 
     /// A table of the job met damage while it was loading a checkpoint. The next deployment loads everything before it starts, so
     /// that a damaged checkpoint is reported as such and an older one is restored.
-    pub(super) fn note_failed_load(&self, job: JobId) {
+    pub(super) fn record_failed_load(&self, job: JobId) {
         self.failed_loads.lock().insert(job);
     }
 

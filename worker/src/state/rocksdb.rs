@@ -19,7 +19,6 @@ use ::rocksdb::{
 };
 use holdfast_common::config::{Configuration, options};
 use parking_lot::Mutex;
-use std::fmt::Display;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -40,7 +39,7 @@ const KEYS_AT_ONCE: usize = 128;
 /// blocks would only displace those.
 const FILLS_CACHE_EVERY: u64 = 16;
 /// Bytes of frozen content that are read ahead at a time.
-const STRETCH_BYTES: usize = 1 << 20;
+const SCAN_BATCH_BYTES: usize = 1 << 20;
 /// Bytes of each file that a scan reads with one system call.
 const READAHEAD_BYTES: usize = 64 << 10;
 
@@ -97,10 +96,11 @@ impl RocksResources {
         (self.share_of(self.budget.buffer_bytes) / 2).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1)
     }
 
-    fn failed(&self, error: impl std::error::Error + Send + Sync + 'static) -> StateError {
+    fn failed(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> StateError {
+        let source: Box<dyn std::error::Error + Send + Sync> = error.into();
         StateError::RocksDb {
             directory: self.budget.root.as_path().into(),
-            source: Arc::new(error),
+            source: Arc::from(source),
         }
     }
 
@@ -140,7 +140,7 @@ impl RocksResources {
     }
 }
 
-/// See the module.
+/// Opens one RocksDB database for each state table.
 pub(super) struct RocksStoreFactory(Arc<RocksResources>);
 
 impl RocksStoreFactory {
@@ -148,7 +148,7 @@ impl RocksStoreFactory {
     pub(super) fn of(settings: &Configuration) -> Result<Self, StateError> {
         static IN_USE: Mutex<Vec<Weak<RocksResources>>> = Mutex::new(Vec::new());
         let budget = RocksBudget::read(settings)?;
-        // A worker beside this one may have died, and this attempt takes its place.
+        // A worker beside this one may have died, and this attempt replaces its tasks.
         scratch::sweep(&budget.root);
         let mut in_use = IN_USE.lock();
         in_use.retain(|shared| shared.strong_count() > 0);
@@ -212,7 +212,7 @@ impl RocksDatabase {
         })
     }
 
-    /// Visits the keys from `first` on. The answer is whether there are no more.
+    /// Visits the keys from `first` on. Returns whether there are no more.
     fn visit(
         &self,
         mut entries: DBRawIterator<'_>,
@@ -229,7 +229,7 @@ impl RocksDatabase {
         entries.status().map(|()| true).map_err(|e| self.shared.failed(e))
     }
 
-    /// Takes a snapshot, says so with an empty stretch, and answers requests for its content until there are no more.
+    /// Takes a snapshot, signals that with an empty reply, and answers requests for its content until there are no more.
     fn serve_frozen(
         &self,
         requests: &Receiver<KeyRange>,
@@ -246,7 +246,7 @@ impl RocksDatabase {
             let mut stretch = ScannedEntries::default();
             // An iterator keeps write buffers and files that were merged, so none lives while snapshot storage is waited for.
             self.visit(snapshot.raw_iterator_opt(reading), &first, &mut |key, value| {
-                if stretch.entries.out.len() >= STRETCH_BYTES {
+                if stretch.entries.out.len() >= SCAN_BATCH_BYTES {
                     stretch.next = Some(key.to_vec());
                     return Ok(false);
                 }
@@ -284,7 +284,7 @@ struct RocksStore {
     directory: Arc<ScratchDir>,
     shared: Arc<RocksResources>,
     writing: WriteOptions,
-    /// What RocksDB was told last.
+    /// The size that was last set in RocksDB.
     buffer_bytes: usize,
     reads: u64,
 }
@@ -302,12 +302,12 @@ impl RocksStore {
         if let Some(opening) = self.opening.take() {
             let opened = opening
                 .join()
-                .map_err(|_| self.shared.failed("opening it has panicked"))?;
+                .map_err(|_| self.shared.failed("opening the database panicked"))?;
             self.database = Some(Arc::new(opened?));
         }
         self.database
             .clone()
-            .ok_or_else(|| self.shared.failed("it is not open"))
+            .ok_or_else(|| self.shared.failed("the database is not open"))
     }
 
     /// A number that RocksDB reports; 0 before it is open.
@@ -348,7 +348,7 @@ impl SpillStore for RocksStore {
             .is_some_and(|opening| !opening.is_finished());
         let is_flushing = self.property("rocksdb.num-immutable-mem-table") > 0;
         let is_half_full = self.property("rocksdb.cur-size-active-mem-table") > self.buffer_bytes as u64 / 2;
-        // After an error nothing is flushed any more, and only a write tells so.
+        // After an error nothing is flushed any more, and only a write reports it.
         let has_failed = self.property("rocksdb.background-errors") > 0;
         is_opening || (is_flushing && is_half_full && !has_failed)
     }
@@ -366,7 +366,7 @@ impl SpillStore for RocksStore {
             return Ok(());
         };
         let family = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
-        let family = family.ok_or_else(|| shared.failed("it has no column family"))?;
+        let family = family.ok_or_else(|| shared.failed("the database has no column family"))?;
         let mut reading = ReadOptions::default();
         for (first, some) in (0..).step_by(KEYS_AT_ONCE).zip(keys.chunks(KEYS_AT_ONCE)) {
             self.reads += 1;
@@ -422,13 +422,13 @@ impl SpillStore for RocksStore {
         let next = move || {
             stretches
                 .recv()
-                .map_err(|_| shared.failed("the thread that reads it has ended"))?
+                .map_err(|_| shared.failed("the database's reader thread has stopped"))?
         };
         next()?;
         Ok(Box::new(move |first, end, visit| {
             let mut unread = Some(first.to_vec());
             while let Some(first) = unread {
-                // If the thread has ended, the missing answer says so.
+                // If the thread has ended, the missing reply shows it.
                 let _ = ask.send(KeyRange {
                     first,
                     end: end.map(<[u8]>::to_vec),
@@ -493,123 +493,4 @@ impl SpillFile for UnlinkedFile {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::testing::spill::InMemoryStoreFactory;
-    use std::path::Path;
-
-    type Entries = Vec<(Vec<u8>, Vec<u8>)>;
-
-    fn disks(root: &Path) -> RocksStoreFactory {
-        let settings = Configuration::from_pairs([
-            ("state.backend.rocksdb.localdir", root.to_str().unwrap()),
-            ("taskmanager.memory.managed.size", "4 mb"),
-        ]);
-        RocksStoreFactory::of(&settings.unwrap()).unwrap()
-    }
-
-    fn visited(limit: usize, run: impl FnOnce(EntryVisitor<'_>) -> Result<(), StateError>) -> Entries {
-        let mut entries = Vec::new();
-        let mut keep = |key: &[u8], value: &[u8]| {
-            entries.push((key.to_vec(), value.to_vec()));
-            Ok(entries.len() < limit)
-        };
-        run(&mut keep).unwrap();
-        entries
-    }
-
-    /// Writes several times the memory, and tells all that is read on the way. What is frozen is read at the end.
-    fn story(disks: &dyn SpillStoreFactory) -> Vec<Entries> {
-        let mut disk = disks.open().unwrap();
-        // The first one's write buffers shrink.
-        let _other = disks.open().unwrap();
-        let (mut read, mut frozen) = (Vec::new(), vec![disk.freeze().unwrap()]);
-        for round in 1..=12_u32 {
-            let keys: Vec<[u8; 4]> = (0..6000)
-                .step_by(round as usize % 3 + 1)
-                .map(u32::to_be_bytes)
-                .collect();
-            let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-            let mut found = Vec::new();
-            let mut keep = |at: usize, value: &[u8]| {
-                found.push((keys[at].to_vec(), value.to_vec()));
-                Ok(())
-            };
-            disk.get(&keys, &mut keep).unwrap();
-            read.push(found);
-            let value = [round as u8; 700];
-            let change = |at: usize| (at % 7 != round as usize % 7).then_some(&value[..at % 700]);
-            let changes: Vec<_> = keys
-                .iter()
-                .enumerate()
-                .map(|(at, key)| (*key, change(at)))
-                .collect();
-            disk.write(&changes).unwrap();
-            read.push(visited(50, |visit| {
-                disk.scan(&(round * 499).to_be_bytes(), visit)
-            }));
-            if round % 4 == 0 {
-                frozen.push(disk.freeze().unwrap());
-            }
-        }
-        drop(disk);
-        for mut frozen in frozen {
-            let (first, end) = (100_u32.to_be_bytes(), 900_u32.to_be_bytes());
-            read.push(visited(usize::MAX, |visit| frozen(&first, Some(&end), visit)));
-            read.push(visited(usize::MAX, |visit| frozen(&[], None, visit)));
-        }
-        read
-    }
-
-    #[test]
-    fn it_reads_what_a_sorted_map_reads() {
-        let root = tempfile::tempdir().unwrap();
-        let (found, expected) = (story(&disks(root.path())), story(&InMemoryStoreFactory(0)));
-        let last = expected.last().unwrap().iter();
-        assert!(last.map(|(_, value)| value.len()).sum::<usize>() > STRETCH_BYTES);
-        assert!(found == expected);
-    }
-
-    #[test]
-    fn attempts_share_the_memory_and_leave_no_files() {
-        let root = tempfile::tempdir().unwrap();
-        std::fs::create_dir(root.path().join("holdfast-rocksdb-1-1")).unwrap();
-        let first = disks(root.path()).open().unwrap();
-        assert_eq!(first.memory_bytes_max(), 2 << 20);
-        let second = disks(root.path()).open().unwrap();
-        assert_eq!(
-            [&first, &second].map(|disk| disk.memory_bytes_max()),
-            [1 << 20; 2]
-        );
-        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 2);
-        drop(first);
-        assert_eq!(second.memory_bytes_max(), 2 << 20);
-        drop(second);
-        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn the_default_budget_fits_a_small_worker() {
-        let working_mb = |pairs: &[(&str, &str)]| {
-            let settings = Configuration::from_pairs(pairs.iter().copied()).unwrap();
-            RocksBudget::read(&settings).unwrap().working_bytes >> 20
-        };
-        let limit = ("taskmanager.memory.limit", "200 mb");
-        assert_eq!(working_mb(&[limit]), 25);
-        assert_eq!(
-            working_mb(&[limit, ("taskmanager.memory.managed.size", "120 mb")]),
-            60
-        );
-    }
-
-    #[test]
-    fn a_directory_that_cannot_be_made_is_named_with_its_key() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let error = disks(file.path()).open().err().unwrap().0;
-        assert!(
-            error.contains(file.path().to_str().unwrap()) && error.contains("localdir"),
-            "{error}"
-        );
-    }
-}
+mod tests;

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 type KeyValue<'a> = (&'a [u8], &'a [u8]);
 
-/// See the module. It shares the table's segments, and keeps one key group's records.
+/// An iterator over a table's values. It shares the table's segments, and keeps one key group's records.
 pub struct TableScan {
     capture: TableCapture,
     unread: Range<u32>,

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Followed by a process id and a number.
 const PREFIX: &str = "holdfast-rocksdb-";
 
-/// Where a worker makes them. The default does not depend on the worker's name, which each start may draw anew.
+/// Where a worker makes them. The default does not depend on the worker's name, which each start may generate anew.
 ///
 /// # Errors
 /// If a setting is wrong.
@@ -80,7 +80,7 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "a directory of state stays behind");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove a state directory");
         }
     }
 }

@@ -16,7 +16,7 @@ struct Bucket {
     tags: u32,
 }
 
-/// See the module.
+/// An immutable sorted batch of records.
 #[derive(Debug)]
 pub struct Segment {
     data: Vec<u8>,
@@ -100,7 +100,7 @@ impl Segment {
         Ok(merged.with_obsolete_bytes(obsolete_bytes.saturating_sub(freed_bytes)))
     }
 
-    /// Says what a merge with all older segments would free.
+    /// Sets how many bytes a merge with all older segments would free.
     pub fn with_obsolete_bytes(self, obsolete_bytes: usize) -> Self {
         Self {
             obsolete_bytes,
@@ -134,7 +134,7 @@ impl Segment {
         prefetch_index(&self.buckets, bucket_of(hash, self.buckets.len() - 1));
     }
 
-    /// The second. The answer is whether the key may be here.
+    /// The second. Returns whether the key may be here.
     #[inline]
     pub fn prefetch_records(&self, hash: u64) -> bool {
         let records = self.candidates(hash);

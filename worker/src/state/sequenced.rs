@@ -13,7 +13,7 @@ pub trait SequencedItem {
     /// Bytes that sort as the item does; empty if only arrival counts.
     fn order(&self) -> &[u8];
 
-    /// All its bytes, which tell it from other items.
+    /// All its bytes, which distinguish it from other items.
     fn bytes(&self) -> &[u8];
 }
 
@@ -26,7 +26,8 @@ pub enum Ties {
     Last,
 }
 
-/// See the module. Sequence numbers and the index are not stored; they are rebuilt from the order of the items.
+/// Items in sort order, with ties in arrival order. Sequence numbers and the index are not stored; they are rebuilt from the
+/// order of the items.
 #[derive(Debug, Clone)]
 pub struct Sequenced<T> {
     /// Sorted by order, then by sequence number.

@@ -8,7 +8,8 @@ const LEAF_MAX: usize = 128;
 /// Children of an inner node at most; a search by index adds up half as many lengths.
 const CHILDREN_MAX: usize = 32;
 
-/// See the module. Only the root may be empty. Sparse nodes are not merged, so the depth follows the greatest length so far.
+/// A sequence with access by index. Only the root may be empty. Sparse nodes are not merged, so the depth follows the
+/// greatest length so far.
 #[derive(Debug, Clone)]
 pub struct CountedTree<T> {
     len: usize,
@@ -155,7 +156,7 @@ impl<T> CountedTree<T> {
         self.len += 1;
         let upper = match &mut self.node {
             TreeNode::Leaf(items) => {
-                // Most keys have one item, and a vector begins with room for four.
+                // Most keys have one item, and a vector begins with capacity for four.
                 if items.is_empty() {
                     items.reserve_exact(1);
                 }

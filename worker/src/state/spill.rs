@@ -1,15 +1,15 @@
-//! What a backend gives that holds more than memory: sorted bytes on a local disk, used in batches. Nothing on it outlives its
-//! owner; checkpoints are in snapshot storage, in a form that does not depend on the backend.
+//! The spill store of a backend that holds more than memory: sorted keys on a local disk, accessed in batches. Its content
+//! does not outlive its owner; checkpoints are in snapshot storage, in a format that does not depend on the backend.
 
 use super::StateError;
 use holdfast_common::config::options;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// Takes a key and its value; the answer is whether to go on.
+/// Takes a key and its value; returns whether to continue.
 pub type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, StateError>;
 
-/// Takes the place of a key that was asked for, and its value.
+/// Takes the index of a requested key, and its value.
 pub type LookupVisitor<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), StateError>;
 
 /// A disk's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on and
@@ -43,7 +43,7 @@ pub trait SpillStore: Send {
         0
     }
 
-    /// Tells the values of those `keys` that have one. The keys are sorted.
+    /// Visits the values of those `keys` that have one. The keys are sorted.
     fn get(&mut self, keys: &[&[u8]], found: LookupVisitor<'_>) -> Result<(), StateError>;
 
     /// Sets values, and deletes keys without one. The keys are sorted and distinct.
@@ -61,7 +61,7 @@ pub trait SpillStore: Send {
 
 /// Bytes that are written once and read once. The file ends with its last owner.
 pub trait SpillFile: Debug + Send + Sync {
-    /// The answer is the offset of the bytes.
+    /// Returns the offset of the bytes.
     fn append(&self, bytes: &[u8]) -> Result<u64, StateError>;
 
     /// Reads bytes that were appended.

@@ -1,11 +1,11 @@
-//! A table of state: a value for each key, used in batches. An operator loads the keys of a batch, changes their values in
-//! place, and settles the table.
+//! A keyed state table: a value for each key, used in batches. An operator loads the keys of a batch, changes their values in
+//! place, and ends the batch.
 //!
 //! Values that were used lately are decoded, in the working set. All of the state is in the store, encoded: missing values are
 //! loaded from it together, and changed ones are written to it together when a barrier comes or memory runs short.
 //!
-//! Values expire by the table's own clock, which runs with the worker's. A capture records it and a restore goes on from
-//! there, so the time for which a job stands still forgets nothing.
+//! Values expire by the table's own clock, which runs with the worker's. A capture records it and a restore continues from
+//! there, so nothing expires while a job is down.
 
 use super::bytes::{StateReader, StateWriter};
 use super::capture::TableCapture;
@@ -65,10 +65,10 @@ pub trait StateValue: Default + Clone + Send + Sync + 'static {
     fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError>;
 }
 
-/// Where a key's value is, from its loading until the table is settled.
+/// The index of a key's value, valid from its loading until the end of the batch.
 pub type EntryIndex = u32;
 
-/// See the module.
+/// The keyed state of one operator subtask.
 pub struct StateTable<V: StateValue> {
     kind: TableKind,
     backend: StateBackend,
@@ -146,8 +146,8 @@ impl<V: StateValue> StateTable<V> {
         self.kind.ttl_ms.is_some()
     }
 
-    /// Moves the clock on, which stands still in a table whose values never expire. The answer is when the table
-    /// wants its next tick, and [`Self::tidy`] after it.
+    /// Advances the clock, which is stopped in a table whose values never expire. Returns when the table wants its next tick,
+    /// and [`Self::run_maintenance`] after it.
     pub fn tick(&mut self, now_ms: u64) -> Option<Duration> {
         let before_ms = self.ticked_ms.replace(now_ms).unwrap_or(now_ms);
         if self.expires() {
@@ -169,7 +169,7 @@ impl<V: StateValue> StateTable<V> {
     }
 
     /// Between batches: does a little of the work that can wait.
-    pub fn tidy(&mut self) -> Result<(), StateError> {
+    pub fn run_maintenance(&mut self) -> Result<(), StateError> {
         self.store.confirm(self.backend.checkpoints.completed());
         self.store.expire(self.kind.expired_ms(self.clock_ms));
         self.store.maintain()?;
@@ -363,8 +363,8 @@ impl<V: StateValue> StateTable<V> {
         self.next_due_ms().is_some_and(|due_ms| due_ms <= time_ms)
     }
 
-    /// Loads some of the values that are due by `time_ms`, the earliest first. One that is still due when the table is
-    /// settled comes again.
+    /// Loads some of the values that are due by `time_ms`, the earliest first. One that is still due at the end of the batch
+    /// is loaded again.
     pub fn load_due(&mut self, time_ms: i64) -> Result<Vec<EntryIndex>, StateError> {
         let (mut keys, mut times) = (KeyBatch::default(), Vec::new());
         while times.len() < BATCH_ROWS / 4
@@ -388,7 +388,7 @@ impl<V: StateValue> StateTable<V> {
         Ok(due)
     }
 
-    /// Captures a settled table. It takes time in proportion to what has changed since the last capture.
+    /// Captures the table between two batches. It takes time in proportion to what has changed since the last capture.
     pub fn capture(&mut self) -> Result<KeyedCapture, StateError> {
         // Their copies are about to be resident, and must not count twice.
         self.backend.memory.set_large_value_bytes(0);
@@ -447,7 +447,7 @@ impl<V: StateValue> StateTable<V> {
         Ok(Some((key, value)))
     }
 
-    /// Takes over what a table of the same name has captured, with either backend.
+    /// Restores what a table of the same name has captured, with either backend.
     pub fn restore(&mut self, state: RestoredState<'_>) -> Result<(), StateError> {
         self.has_all_keys = false;
         self.clock_ms = restore::restore(&mut self.store, &self.kind, &self.backend, state)?;

@@ -1,4 +1,4 @@
-//! The keys of a table by the times at which they are due, and what a rollback needs of those that have fired.
+//! The timers of a table: its keys by due time, and the fired timers that a rollback must restore.
 //!
 //! A timer may be stale: the table compares it with the key's value when it fires. So a rollback only has to bring back the
 //! fired timers that its checkpoint had, and a key may have the same timer twice.
@@ -24,7 +24,7 @@ impl SetTimer {
     }
 }
 
-/// See the module.
+/// The timer queue of one table.
 pub struct Timers {
     waiting: BinaryHeap<Reverse<SetTimer>>,
     /// Those of the last complete checkpoint and of the last barrier that have fired since, in their order.

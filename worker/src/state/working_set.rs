@@ -15,7 +15,7 @@ use std::slice::from_ref;
 
 /// No timer.
 pub(super) const NEVER: i64 = i64::MAX;
-/// A flush asks for a value so many records before its turn, and for its entry twice as early.
+/// A flush prefetches a value this many records ahead, and its entry twice as early.
 const ENCODED_AHEAD: usize = 8;
 
 /// The order of the fields is for [`CachedEntry::prefetch`].
@@ -55,7 +55,7 @@ impl<V: StateValue> CachedEntry<V> {
         self.value.due_ms().map_or(NEVER, |due_ms| due_ms.min(NEVER - 1))
     }
 
-    /// Takes the store's value, whose timer is set already. The answer is the version of its layout.
+    /// Takes the store's value, whose timer is set already. Returns the version of its layout.
     fn decode(&mut self, value: &[u8]) -> Result<u16, StateError> {
         let (changed_ms, version, mut from) = layouts::split(value)?;
         (self.changed_ms, self.value) = (changed_ms, V::decode(&mut from)?);
@@ -120,7 +120,7 @@ pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// See the module.
+/// The cache of one table's decoded values.
 pub(super) struct WorkingSet<V> {
     pub entries: Pages<CachedEntry<V>>,
     index: HashTable<EntryIndex>,
@@ -233,7 +233,7 @@ impl<V: StateValue> WorkingSet<V> {
         let before = std::mem::replace(&mut entry.bytes, u32::try_from(bytes).unwrap_or(u32::MAX)) as usize;
         self.bytes = self.bytes - before + entry.bytes as usize;
         self.hot.forget(slot, before);
-        self.hot.note_use(slot, entry.bytes as usize);
+        self.hot.record_use(slot, entry.bytes as usize);
     }
 
     /// Ends a batch: forgets open entries that are empty, and sets the timers of the others. Their memory is counted if they
@@ -304,7 +304,7 @@ impl<V: StateValue> WorkingSet<V> {
         order
     }
 
-    /// Encodes a changed value, or the tombstone of an empty one. The answer is the bytes by which the state has shrunk.
+    /// Encodes a changed value, or the tombstone of an empty one. Returns the bytes by which the state has shrunk.
     #[inline]
     fn encode(&mut self, slot: EntryIndex, to: &mut EncodedChanges) -> u64 {
         let entry = self.entries.get_mut(slot);

@@ -1,4 +1,4 @@
-//! The checkpoints of a rehearsal: the barrier, and later its outcome.
+//! Checkpoints in the test harness: the barrier, and later the outcome.
 
 use super::{HarnessError, TestHarness};
 use crate::engine::{RestoreState, VertexRestore};
@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 pub struct TestCheckpointOutcome {
     /// Whether it is committed; else it is aborted.
     pub completes: bool,
-    /// Whether the tasks are told.
-    pub is_heard: bool,
+    /// Whether the tasks are notified.
+    pub is_notified: bool,
 }
 
 impl TestCheckpointOutcome {
     /// The usual one.
     pub const COMPLETE: Self = Self {
         completes: true,
-        is_heard: true,
+        is_notified: true,
     };
 }
 
@@ -28,9 +28,9 @@ impl TestHarness {
     pub fn checkpoint(&mut self) -> Result<(), HarnessError> {
         self.begin_checkpoint()?;
         // State is written while its tasks change it, as on a worker.
-        (0..self.roll(20)).try_for_each(|_| self.step())?;
+        (0..self.below(20)).try_for_each(|_| self.step())?;
         // As a rule in runs, however small the state is.
-        self.end_checkpoint(TestCheckpointOutcome::COMPLETE, |job| job.roll(8) == 0)
+        self.end_checkpoint(TestCheckpointOutcome::COMPLETE, |job| job.below(8) == 0)
     }
 
     /// Steps the tasks until all have captured their state for a new checkpoint.
@@ -42,7 +42,7 @@ impl TestHarness {
         self.until("a checkpoint", |job| job.captured.len() == tasks)
     }
 
-    /// Writes that state. `is_inline` says for each task whether its tables go into its part, and not into runs.
+    /// Writes that state. `is_inline` decides for each task whether its tables go into its part, and not into runs.
     pub fn end_checkpoint(
         &mut self,
         outcome: TestCheckpointOutcome,
@@ -75,9 +75,11 @@ impl TestHarness {
             self.objects.collect(completed)?;
         }
         match outcome {
-            TestCheckpointOutcome { is_heard: false, .. } => {}
+            TestCheckpointOutcome {
+                is_notified: false, ..
+            } => {}
             TestCheckpointOutcome { completes: true, .. } => {
-                self.attempt()?.broadcast(|| Mail::Settled(checkpoint))
+                self.attempt()?.broadcast(|| Mail::CheckpointComplete(checkpoint))
             }
             TestCheckpointOutcome { completes: false, .. } => {
                 self.attempt()?.broadcast(|| Mail::Abort(checkpoint))

@@ -1,4 +1,4 @@
-//! A query that is fed row by row, for the examples that open the operators' files. Whatever goes wrong panics.
+//! A query that is fed row by row, for the examples that open the operators' files. Any error panics.
 
 use super::{HarnessError, TestBackend, TestHarness};
 use holdfast_proto::snapshot::SubtaskState;
@@ -19,7 +19,7 @@ pub struct Example {
     backend: TestBackend,
 }
 
-fn sure<T>(result: Result<T, HarnessError>) -> T {
+fn or_panic<T>(result: Result<T, HarnessError>) -> T {
     result.unwrap_or_else(|failure| panic!("{failure}"))
 }
 
@@ -34,7 +34,7 @@ impl Example {
     #[must_use]
     pub fn on(query: &str, backend: TestBackend) -> Self {
         let mut job = TestHarness::new(&format!("{TABLES}{query}"), 0);
-        sure(job.start(1, backend));
+        or_panic(job.start(1, backend));
         Self { job, backend }
     }
 
@@ -45,12 +45,12 @@ impl Example {
             TestHarness::new(&format!("{TABLES}{query}"), 0),
             TestBackend::Named("hashmap"),
         );
-        sure(
+        or_panic(
             job.settings
                 .set("pipeline.plan-level", &level.to_string())
                 .map_err(HarnessError::from),
         );
-        sure(job.start(1, backend));
+        or_panic(job.start(1, backend));
         Self { job, backend }
     }
 
@@ -66,25 +66,25 @@ impl Example {
 
     /// Lets processing time pass.
     pub fn wait(&mut self, seconds: u64) -> String {
-        sure(self.job.rest());
+        or_panic(self.job.rest());
         self.job.wait(seconds * 1000);
-        self.news()
+        self.take_changes()
     }
 
-    /// Takes a checkpoint, and restores it after the job has stood still for a while.
+    /// Takes a checkpoint, and restores it after the job has been down for a while.
     pub fn restore_after(&mut self, seconds: u64) -> String {
-        sure(self.job.checkpoint());
+        or_panic(self.job.checkpoint());
         self.job.wait(seconds * 1000);
-        sure(self.job.start(1, self.backend));
-        self.news()
+        or_panic(self.job.start(1, self.backend));
+        self.take_changes()
     }
 
     /// The job's warnings, each as its text and its number.
     #[must_use]
-    pub fn notes(&self) -> Vec<String> {
-        let notes = self.job.notes().into_iter();
-        notes
-            .map(|note| format!("{}: {}", note.what, note.count))
+    pub fn warnings(&self) -> Vec<String> {
+        let warnings = self.job.warnings().into_iter();
+        warnings
+            .map(|warning| format!("{}: {}", warning.what, warning.count))
             .collect()
     }
 
@@ -102,9 +102,9 @@ impl Example {
             .collect()
     }
 
-    /// Goes on from [`Self::stored`] of the same query, which had been given the same rows.
+    /// Restores [`Self::stored`] of the same query, which had been given the same rows.
     pub fn restore(&mut self, mut stored: &[u8]) {
-        sure(self.job.checkpoint());
+        or_panic(self.job.checkpoint());
         for vertex in self
             .job
             .completed
@@ -112,18 +112,18 @@ impl Example {
             .flat_map(|state| state.vertices.values_mut())
         {
             vertex.parts[0].1 =
-                sure(SubtaskState::decode_length_delimited(&mut stored).map_err(HarnessError::from));
+                or_panic(SubtaskState::decode_length_delimited(&mut stored).map_err(HarnessError::from));
         }
-        sure(self.job.start(1, self.backend));
+        or_panic(self.job.start(1, self.backend));
     }
 
     fn feed(&mut self, tables: &[&str], rows: &str) -> String {
         tables.iter().for_each(|table| self.job.tables.feed(table, rows));
-        self.news()
+        self.take_changes()
     }
 
-    fn news(&mut self) -> String {
-        sure(self.job.rest());
+    fn take_changes(&mut self) -> String {
+        or_panic(self.job.rest());
         self.job.tables.take_written().join(", ")
     }
 }

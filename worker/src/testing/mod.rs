@@ -1,8 +1,12 @@
-//! Scripts run in one thread, for tests and for the examples that open the operators' files. Planner, tasks, channels and state
-//! are the real ones; tables are texts ([`tables`]), and a seed decides which task is next.
+//! The test harness runs scripts in one thread, for tests and for the examples that open the operators' files. Planner,
+//! tasks, channels and state are the real ones; tables are text ([`tables`]), and a seed decides which task runs next.
 
 mod checkpoints;
 mod example;
+#[cfg(test)]
+pub(crate) mod fixtures;
+#[cfg(test)]
+pub(crate) mod generator;
 pub mod objects;
 pub mod spill;
 pub mod tables;
@@ -30,12 +34,12 @@ use spill::InMemoryStoreFactory;
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tables::{Registry, Tables};
+use tables::{TestConnectors, TextTables};
 
-/// What went wrong in a rehearsal.
+/// Any error of a job in the harness.
 pub type HarnessError = Box<dyn Error>;
 
-/// Where a rehearsal's state lies.
+/// The state backend of a job in the harness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TestBackend {
     /// A value of `state.backend.type`.
@@ -45,15 +49,16 @@ pub enum TestBackend {
 }
 
 /// A clock that is moved by hand, or numbers that follow from a seed.
-struct Counter(AtomicU64);
+#[derive(Default)]
+pub(crate) struct SeededCounter(AtomicU64);
 
-impl Clock for Counter {
+impl Clock for SeededCounter {
     fn now_ms(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-impl Random for Counter {
+impl Random for SeededCounter {
     fn next_u64(&self) -> u64 {
         key_hash(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes())
     }
@@ -67,13 +72,13 @@ pub struct TestHarness {
     /// Settings of the cluster, as opposed to those of the script.
     pub settings: Configuration,
     /// What the job reads and writes.
-    pub tables: Arc<Tables>,
-    clock: Arc<Counter>,
-    dice: Arc<Counter>,
+    pub tables: Arc<TextTables>,
+    clock: Arc<SeededCounter>,
+    random: Arc<SeededCounter>,
     attempt: Option<SteppedAttempt>,
     finished: usize,
     last: CheckpointId,
-    /// What tasks have captured and prepared for the checkpoint that is under way.
+    /// What tasks have captured and prepared for the checkpoint that is in progress.
     captured: Vec<(VertexId, u32, CapturedState)>,
     prepared: Vec<Committable>,
     completed: Option<RestoreState>,
@@ -95,8 +100,8 @@ impl TestHarness {
             checkpoint_script: String::new(),
             settings: Configuration::new(),
             tables: Arc::default(),
-            clock: Arc::new(Counter(AtomicU64::new(0))),
-            dice: Arc::new(Counter(AtomicU64::new(seed << 32))),
+            clock: Arc::new(SeededCounter(AtomicU64::new(0))),
+            random: Arc::new(SeededCounter(AtomicU64::new(seed << 32))),
             attempt: None,
             finished: 0,
             last: CheckpointId(0),
@@ -110,8 +115,8 @@ impl TestHarness {
     }
 
     /// A number below `end`.
-    pub fn roll(&self, end: usize) -> usize {
-        (self.dice.next_u64() % end as u64) as usize
+    pub fn below(&self, end: usize) -> usize {
+        (self.random.next_u64() % end as u64) as usize
     }
 
     /// Moves processing time on.
@@ -122,7 +127,7 @@ impl TestHarness {
     /// Kills the attempt that runs, and starts one from the last complete checkpoint: on the same worker or, as the seed
     /// decides, on another one.
     pub fn start(&mut self, parallelism: usize, backend: TestBackend) -> Result<(), HarnessError> {
-        self.start_on(parallelism, backend, self.roll(3) != 0)
+        self.start_on(parallelism, backend, self.below(3) != 0)
     }
 
     /// The same on the worker of the last attempt, or on another one.
@@ -138,7 +143,7 @@ impl TestHarness {
         if !is_same_worker {
             self.retained = Arc::default();
         }
-        let (name, disks) = match backend {
+        let (name, spill_stores) = match backend {
             TestBackend::Named(name) => (name, None),
             TestBackend::Spilling(bytes) => (
                 "hashmap",
@@ -152,7 +157,7 @@ impl TestHarness {
             ("execution.buffer-timeout.interval", "0 ms"),
         ])?;
         base.merge(&self.settings);
-        let registry = Registry(self.tables.clone());
+        let registry = TestConnectors(self.tables.clone());
         let mut graph = holdfast_sql::plan(&self.script, &base, &registry)?;
         // A setting of the worker, which a plan leaves out.
         let inline_bytes_max = base.get(&CHECKPOINT_INLINE)?.0.to_string();
@@ -164,15 +169,15 @@ impl TestHarness {
             .as_ref()
             .map(|state| tables::by_uid(state, &graph))
             .transpose()?;
-        let world = RuntimeContext {
+        let runtime = RuntimeContext {
             clock: self.clock.clone(),
-            random: self.dice.clone(),
+            random: self.random.clone(),
         };
         self.attempt = Some(SteppedAttempt::start(
             graph,
             Arc::new(registry),
-            world,
-            disks,
+            runtime,
+            spill_stores,
             restore,
             self.retained.clone(),
         )?);
@@ -181,8 +186,8 @@ impl TestHarness {
 
     /// The warnings of the attempt that runs.
     #[must_use]
-    pub fn notes(&self) -> Vec<TaskWarning> {
-        self.attempt.iter().flat_map(SteppedAttempt::notes).collect()
+    pub fn warnings(&self) -> Vec<TaskWarning> {
+        self.attempt.iter().flat_map(SteppedAttempt::warnings).collect()
     }
 
     fn attempt(&mut self) -> Result<&mut SteppedAttempt, HarnessError> {
@@ -192,7 +197,7 @@ impl TestHarness {
     /// Steps one task, chosen by the seed.
     pub fn step(&mut self) -> Result<(), HarnessError> {
         let tasks = self.attempt()?.tasks();
-        self.step_task(self.roll(tasks), 1 + self.roll(3)).map(drop)
+        self.step_task(self.below(tasks), 1 + self.below(3)).map(drop)
     }
 
     /// Steps all tasks until none has work.
@@ -237,7 +242,7 @@ impl TestHarness {
                             sink_uid,
                             committables,
                         };
-                        self.attempt()?.tell_one(vertex, subtask, mail);
+                        self.attempt()?.send_to(vertex, subtask, mail);
                     }
                 }
                 other => return Err(format!("{other:?}").into()),
@@ -262,7 +267,7 @@ impl TestHarness {
         Err(format!("{what} does not come").into())
     }
 
-    /// Runs the job to its end. The answer is all changes that were committed.
+    /// Runs the job to its end. Returns all changes that were committed.
     pub fn finish(mut self) -> Result<Vec<String>, HarnessError> {
         let tasks = self.attempt()?.tasks();
         self.until("the end", |job| job.finished == tasks)?;
@@ -281,7 +286,7 @@ impl TestHarness {
         for attempt in 0..4 {
             let (parallelism, backend) = (
                 1 + (seed as usize + attempt) % 3,
-                backends[job.roll(backends.len())],
+                backends[job.below(backends.len())],
             );
             // Windows choose the form of their state themselves.
             let threshold = if (seed as usize + attempt) % 4 == 3 {
@@ -290,11 +295,11 @@ impl TestHarness {
                 "0 b"
             };
             job.settings.set(CHECKPOINT_INLINE.info.key, threshold)?;
-            for _ in 0..1 + job.roll(2) {
+            for _ in 0..1 + job.below(2) {
                 job.start(parallelism, backend)?;
-                (0..job.roll(25)).try_for_each(|_| job.step())?;
+                (0..job.below(25)).try_for_each(|_| job.step())?;
                 job.checkpoint()?;
-                (0..job.roll(10)).try_for_each(|_| job.step())?;
+                (0..job.below(10)).try_for_each(|_| job.step())?;
             }
         }
         job.finish()

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// See the module.
+/// The objects of a job's checkpoints.
 #[derive(Debug, Default)]
 pub struct InMemoryObjects {
     objects: Mutex<BTreeMap<String, Bytes>>,
@@ -39,7 +39,7 @@ impl InMemoryObjects {
     ) -> Result<SubtaskState, StateError> {
         state.write_with(|_, capture| match capture {
             KeyedCapture::Table(table) => write_table(*table, inline_bytes_max, &mut Arc::clone(self)),
-            pieces => collect(Some(pieces)).map(WrittenKeyed::Pieces),
+            chunks => collect(Some(chunks)).map(WrittenKeyed::Chunks),
         })
     }
 
@@ -154,7 +154,7 @@ impl KeyedObjects for InMemoryObjects {
         Box::new(
             objects
                 .into_iter()
-                .map(|object| Err(self.damaged(&object, "it holds no pieces"))),
+                .map(|object| Err(self.damaged(&object, "it holds no chunks"))),
         )
     }
 }

@@ -1,9 +1,8 @@
 //! Tables whose rows are text: `CREATE TABLE t (k INT, s STRING) ROWS('1 x, 2 null, -D 1 x')`.
 //!
-//! Commas or line ends part the rows, and spaces the values. A row may begin with its kind; a table with any takes rows back,
-//! as upserts if it has a primary key and lacks the option `'changelog' = 'retract'`.
-//! Timestamps are seconds since 1970. A sink, `ROWS('')`, takes upserts if it has a
-//! primary key, and else all changes.
+//! Commas or line ends part the rows, and spaces the values. A row may begin with its kind; a table with any has retractions,
+//! as upserts if it has a primary key and lacks the option `'changelog' = 'retract'`. Timestamps are seconds since 1970. A
+//! sink, `ROWS('')`, takes upserts if it has a primary key, and else all changes.
 
 use crate::engine::{RestoreState, VertexRestore, remap};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
@@ -30,13 +29,28 @@ const KINDS: [RowKind; 4] = [
 
 /// What the tables of one job share.
 #[derive(Default)]
-pub struct Tables {
+pub struct TextTables {
     /// Rows of the tables that have the option `fed`, and never end.
     fed: Mutex<BTreeMap<String, Vec<String>>>,
     written: Mutex<Vec<String>>,
+    /// Replaces the text of every source table.
+    source: Option<Arc<dyn Source>>,
 }
 
-impl Tables {
+impl TextTables {
+    /// Tables whose sinks are text, and whose rows all come from `source`.
+    pub fn with_source(source: Arc<dyn Source>) -> Arc<Self> {
+        Arc::new(Self {
+            source: Some(source),
+            ..Self::default()
+        })
+    }
+
+    /// The connectors of these tables.
+    pub fn registry(self: Arc<Self>) -> Arc<dyn ConnectorRegistry> {
+        Arc::new(TestConnectors(self))
+    }
+
     /// Appends rows to a table.
     pub fn feed(&self, table: &str, rows: &str) {
         self.fed
@@ -95,7 +109,7 @@ pub(super) fn by_uid(state: &RestoreState, graph: &JobGraph) -> Result<RestoreSt
 /// The rows that changes leave, sorted. With `key` they are upserts by that many first columns.
 ///
 /// # Errors
-/// If a row is taken back that was never given.
+/// If a row is retracted that was never inserted.
 pub fn fold(changes: &[String], key: Option<usize>) -> Result<Vec<String>, String> {
     let mut counts: BTreeMap<String, (&str, i64)> = BTreeMap::new();
     for change in changes {
@@ -187,23 +201,23 @@ fn bad(error: ArrowError) -> ConnectorError {
     ConnectorError::Data(error.to_string())
 }
 
-/// The connectors of a rehearsal.
-pub(super) struct Registry(pub Arc<Tables>);
+/// The connectors of the harness.
+pub(super) struct TestConnectors(pub Arc<TextTables>);
 
 /// A table in each of its roles.
 #[derive(Clone)]
-struct Table {
+struct TextTable {
     spec: TableSpec,
-    shared: Arc<Tables>,
+    shared: Arc<TextTables>,
     rows: Vec<String>,
     subtask: u32,
     /// The next row that is read.
     next: usize,
 }
 
-impl Registry {
-    fn table(&self, spec: &TableSpec) -> Arc<Table> {
-        Arc::new(Table {
+impl TestConnectors {
+    fn table(&self, spec: &TableSpec) -> Arc<TextTable> {
+        Arc::new(TextTable {
             spec: spec.clone(),
             shared: self.0.clone(),
             rows: spec
@@ -218,7 +232,7 @@ impl Registry {
     }
 }
 
-impl ConnectorRegistry for Registry {
+impl ConnectorRegistry for TestConnectors {
     fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
         const CONNECTORS: &[ConnectorDescriptor] = &[
             ConnectorDescriptor {
@@ -249,7 +263,7 @@ impl ConnectorRegistry for Registry {
     }
 
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-        Ok(self.table(table))
+        Ok(self.0.source.clone().unwrap_or_else(|| self.table(table)))
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
@@ -257,7 +271,7 @@ impl ConnectorRegistry for Registry {
     }
 }
 
-impl Source for Table {
+impl Source for TextTable {
     fn bounded(&self) -> bool {
         !self.spec.options.contains_key("fed")
     }
@@ -292,7 +306,7 @@ impl Source for Table {
     }
 
     fn lookup(&self, keys: &[usize], _: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
-        Ok(Box::new(Asked {
+        Ok(Box::new(TextLookup {
             table: self.clone(),
             keys: keys.to_vec(),
             found: None,
@@ -301,15 +315,15 @@ impl Source for Table {
 }
 
 /// A table that is looked up. It has all its rows, whatever their kinds.
-struct Asked {
-    table: Table,
+struct TextLookup {
+    table: TextTable,
     keys: Vec<usize>,
     found: Option<LookupResult>,
 }
 
-impl Lookup for Asked {
+impl Lookup for TextLookup {
     fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
-        let Table {
+        let TextTable {
             spec, shared, rows, ..
         } = &self.table;
         let all = shared.fed.lock().get(&spec.name).unwrap_or(rows).clone();
@@ -319,7 +333,7 @@ impl Lookup for Asked {
             let has_key = |row: &usize| {
                 let mut columns = keys
                     .iter()
-                    .zip(self.keys.iter().map(|place| table.column(*place)));
+                    .zip(self.keys.iter().map(|index| table.column(*index)));
                 columns.all(|(asked, own)| asked.is_valid(key) && *asked.slice(key, 1) == *own.slice(*row, 1))
             };
             let first = rows.len();
@@ -337,7 +351,7 @@ impl Lookup for Asked {
 }
 
 /// The first subtask reads all rows, which keeps their order.
-impl SourceReader for Table {
+impl SourceReader for TextTable {
     fn poll(&mut self, _max_rows: usize) -> Result<SourcePoll, ConnectorError> {
         let fed = self.shared.fed.lock();
         let left = &fed.get(&self.spec.name).unwrap_or(&self.rows)[self.next..];
@@ -380,7 +394,7 @@ impl SourceReader for Table {
     }
 }
 
-impl Sink for Table {
+impl Sink for TextTable {
     fn changelog(&self) -> Changelog {
         if self.spec.primary_key.is_empty() {
             Changelog::Retract
@@ -397,11 +411,15 @@ impl Sink for Table {
         }))
     }
 
+    fn writes_to_server(&self) -> bool {
+        self.spec.options.contains_key("writes-to-server")
+    }
+
     fn commits(&self) -> bool {
         true
     }
 
-    /// The rehearsal reads the committables itself.
+    /// The harness reads the committables itself.
     fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
         Ok(())
     }
@@ -411,7 +429,7 @@ impl Sink for Table {
     }
 }
 
-impl SinkWriter for Table {
+impl SinkWriter for TextTable {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
         self.write_changelog(rows, &vec![RowKind::Insert; rows.num_rows()])
     }

@@ -1,18 +1,18 @@
-//! Updates of a rehearsal's script, as the leader makes them.
+//! Updates of the harness's script, as the leader makes them.
 
-use super::tables::{self, Registry};
+use super::tables::{self, TestConnectors};
 use super::{HarnessError, TestHarness};
 use holdfast_dataflow::compatibility::{JobDescription, StateReport, compare, on_return};
 use holdfast_dataflow::graph::JobGraph;
 use std::sync::Arc;
 
 impl TestHarness {
-    /// The plan of a script over the rehearsal's tables, whatever connectors they name.
+    /// The plan of a script over the harness's tables, whatever connectors they name.
     pub fn plan(&self, script: &str) -> Result<JobGraph, HarnessError> {
         Ok(holdfast_sql::plan(
             &tables::expand(script),
             &self.settings,
-            &Registry(self.tables.clone()),
+            &TestConnectors(self.tables.clone()),
         )?)
     }
 

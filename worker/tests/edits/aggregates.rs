@@ -48,8 +48,8 @@ fn query(windows: Option<&str>, aggregates: &[usize]) -> String {
 
 fn choose(job: &TestHarness) -> Vec<usize> {
     let mut left: Vec<usize> = (0..AGGREGATES.len()).collect();
-    (0..2 + job.roll(5))
-        .map(|_| left.swap_remove(job.roll(left.len())))
+    (0..2 + job.below(5))
+        .map(|_| left.swap_remove(job.below(left.len())))
         .collect()
 }
 
@@ -62,8 +62,8 @@ fn each_aggregate_has_the_rows_since_it_started_empty() {
         let (mut rows, mut since) = (Vec::<(usize, Row)>::new(), BTreeMap::from([(0, 0), (3, 0)]));
         for _ in 0..4 {
             // Most keys get no row, and so stay in an earlier layout.
-            for _ in 0..1 + job.roll(5) {
-                let (key, row) = (job.roll(KEYS), (job.roll(4), job.roll(10)));
+            for _ in 0..1 + job.below(5) {
+                let (key, row) = (job.below(KEYS), (job.below(4), job.below(10)));
                 feed(&mut job, &format!("t: {key} {} {} 1", row.0, row.1));
                 rows.push((key, row));
             }
@@ -87,7 +87,7 @@ fn each_aggregate_has_the_rows_since_it_started_empty() {
                 );
                 since.entry(*index).or_insert(rows.len());
             }
-            if job.roll(2) == 0 {
+            if job.below(2) == 0 {
                 job.checkpoint().unwrap();
                 restart(&mut job);
             }

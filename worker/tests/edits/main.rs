@@ -38,7 +38,7 @@ fn started(script: &str, seed: u64) -> TestHarness {
 
 /// Another attempt, at any parallelism and on any backend.
 fn restart(job: &mut TestHarness) {
-    job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])
+    job.start(1 + job.below(3), BACKENDS[job.below(BACKENDS.len())])
         .unwrap();
 }
 

@@ -67,7 +67,7 @@ pub fn join(kind: &str, [left, right]: [&[Row]; 2], widths: [usize; 2], on: &Con
     rows
 }
 
-/// The rows of each partition whose numbers lie in `first..=last`, each with its number. An order's flag is `DESC`.
+/// The rows of each partition whose numbers are in `first..=last`, each with its number. An order's flag is `DESC`.
 pub fn top(
     rows: &[Row],
     keys: &[Expression],

@@ -59,7 +59,7 @@ fn half_done(script: &str, seed: u64) -> Result<TestHarness, HarnessError> {
         "execution.checkpointing.data-inline-threshold",
         if seed.is_multiple_of(4) { "1 mb" } else { "0 b" },
     )?;
-    job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])?;
+    job.start(1 + job.below(3), BACKENDS[job.below(BACKENDS.len())])?;
     for (name, rows) in tables(script) {
         job.tables.feed(name, &rows[..half(&rows)].join(", "));
     }
@@ -70,11 +70,16 @@ fn half_done(script: &str, seed: u64) -> Result<TestHarness, HarnessError> {
 
 /// Two scripts over the same tables.
 fn edit(seed: u64) -> (Case, Case) {
-    let (random, dice) = (Random::new(seed), Random::new(!seed));
+    let random = Random::new(seed);
+    let edit_choices = Random::new(!seed);
     let old = case(&random);
     let edited = (0..20).map(|_| {
         case(
-            &Random::new(seed).changed_at(random.drawn().saturating_sub(1 + dice.below(EDITED_DRAWS) as u64)),
+            &Random::new(seed).changed_at(
+                random
+                    .drawn()
+                    .saturating_sub(1 + edit_choices.below(EDITED_DRAWS) as u64),
+            ),
         )
     });
     let definitions = |case: &Case| {
@@ -85,7 +90,7 @@ fn edit(seed: u64) -> (Case, Case) {
     };
     let mut edited = edited.filter(|new| new.script != old.script && definitions(new) == definitions(&old));
     let mut new = edited.next().unwrap_or_else(|| case(&Random::new(seed)));
-    if dice.one_in(2) {
+    if edit_choices.one_in(2) {
         new.script = new.script.replace("ROWS('');", "ROWS('', 'path' = '/new');");
     }
     (old, new)
@@ -109,13 +114,13 @@ fn promise(report: &StateReport) -> Promise {
             .filter(|entry| entry.outcome != StateOutcome::Dropped)
     };
     let is_sink = |entry: &&StateEntry| entry.operator.starts_with("Sink:");
-    let is_plain = |entry: &StateEntry| entry.note.as_ref().is_none_or(|note| note.contains("copy"));
+    let is_plain = |entry: &StateEntry| entry.note.as_ref().is_none_or(|warning| warning.contains("copy"));
     let is_kept = |entry: &StateEntry| entry.outcome == StateOutcome::Kept && is_plain(entry);
     let is_filled = |entry: &StateEntry| {
         let is_partial = entry
             .note
             .as_ref()
-            .is_some_and(|note| note.contains("from now on"));
+            .is_some_and(|warning| warning.contains("from now on"));
         entry.outcome == StateOutcome::Filled && !entry.is_loss && !is_partial
     };
     let sink = planned().find(is_sink).unwrap();
@@ -135,8 +140,8 @@ fn promise(report: &StateReport) -> Promise {
 /// Runs a job to its end. The first attempt dies before its checkpoint.
 fn finish(mut job: TestHarness) -> Result<Vec<String>, HarnessError> {
     for attempt in 0..3 {
-        job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])?;
-        (0..job.roll(30)).try_for_each(|_| job.step())?;
+        job.start(1 + job.below(3), BACKENDS[job.below(BACKENDS.len())])?;
+        (0..job.below(30)).try_for_each(|_| job.step())?;
         if attempt > 0 {
             job.checkpoint()?;
         }

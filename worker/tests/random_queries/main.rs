@@ -1,7 +1,7 @@
 //! Random queries over random changelogs must leave the rows of a plain batch evaluation, in a retract sink or an upsert sink.
 //! Each job is killed three times and restored at another parallelism, on any state backend of this build.
 //!
-//! `HOLDFAST_TEST_CASES=N` runs N seeds in place of a few hundred, and `HOLDFAST_TEST_SEED=S` begins at S. A failure prints its
+//! `HOLDFAST_TEST_CASES=N` runs N seeds instead of a few hundred, and `HOLDFAST_TEST_SEED=S` begins at S. A failure prints its
 //! seed and its script.
 #![allow(clippy::unwrap_used)]
 
@@ -105,8 +105,8 @@ fn case(random: &Random) -> Case {
 fn run(script: &str, seed: u64) -> Result<Vec<String>, HarnessError> {
     let mut job = TestHarness::new(script, seed);
     for attempt in 0..4 {
-        job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])?;
-        (0..job.roll(60)).try_for_each(|_| job.step())?;
+        job.start(1 + job.below(3), BACKENDS[job.below(BACKENDS.len())])?;
+        (0..job.below(60)).try_for_each(|_| job.step())?;
         job.checkpoint()?;
         if attempt == 3 {
             job.rest()?;
@@ -114,8 +114,8 @@ fn run(script: &str, seed: u64) -> Result<Vec<String>, HarnessError> {
         // Every retraction in these tables has its row, and no row is late.
         // Equal rows do occur, and an upsert sink warns of them.
         let is_expected = |what: &str| what.starts_with("deletions after which an equal row remains");
-        if let Some(note) = job.notes().iter().find(|note| !is_expected(&note.what)) {
-            return Err(format!("the job warns: {note}").into());
+        if let Some(warning) = job.warnings().iter().find(|warning| !is_expected(&warning.what)) {
+            return Err(format!("the job warns: {warning}").into());
         }
     }
     job.finish()

@@ -28,7 +28,7 @@ enum Windows {
 }
 
 impl Windows {
-    /// What stands in `FROM`, and its rows.
+    /// The item of the `FROM` clause, and its rows.
     fn over(self, table: &Table) -> (String, Vec<Row>) {
         let call = |function: &str, partition: &str, seconds: &[i64]| {
             let intervals = crate::value::list(seconds, |seconds| format!("INTERVAL '{seconds}' SECOND"));

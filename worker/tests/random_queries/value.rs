@@ -9,7 +9,7 @@ use std::fmt;
 pub struct Random {
     first: u64,
     drawn: Cell<u64>,
-    /// The one draw that comes out differently.
+    /// The one random choice that is changed.
     changed: Option<u64>,
 }
 

@@ -198,7 +198,7 @@ impl World {
             && *s == stream
         {
             *heard_us = now_us;
-            return self.obey(worker, body);
+            return self.accept_epoch(worker, body);
         }
         // The first message of a stream that was asked for.
         let asked = self.workers[worker].asks.get(&node).map(|(s, _)| *s) == Some(stream);
@@ -220,7 +220,7 @@ impl World {
         let now_us = self.now_us;
         let w = &mut self.workers[worker];
         let cluster = ClusterId::from_bytes(&welcome.cluster_id).ok();
-        if epoch < w.ledger.epoch() || w.ledger.obey(epoch).is_err() || cluster.is_none() {
+        if epoch < w.ledger.epoch() || w.ledger.accept_epoch(epoch).is_err() || cluster.is_none() {
             return self.close_up(stream);
         }
         w.cluster = cluster;
@@ -245,7 +245,7 @@ impl World {
             Some(Proc::Worker(worker)),
             Event::Beat { worker, stream },
         );
-        let again: Vec<Said> = self.workers[worker].ledger.to_repeat().cloned().collect();
+        let again: Vec<Said> = self.workers[worker].ledger.to_resend().cloned().collect();
         for said in again {
             self.send_up(stream, said);
         }
@@ -372,7 +372,7 @@ impl World {
         }
     }
 
-    fn obey(&mut self, worker: usize, body: Body) {
+    fn accept_epoch(&mut self, worker: usize, body: Body) {
         if !matches!(body, Body::HeartbeatReply(_)) {
             self.note(12, worker as u64, 0, || format!("w{worker} hears {body:?}"));
         }
@@ -434,7 +434,7 @@ impl World {
                 let Ok(job) = JobId::from_bytes(&m.job_id) else {
                     return;
                 };
-                if w.ledger.obey(LeaderEpoch(m.leader_epoch)).is_err() {
+                if w.ledger.accept_epoch(LeaderEpoch(m.leader_epoch)).is_err() {
                     return;
                 }
                 let key = (job, AttemptId(m.attempt));
@@ -455,7 +455,7 @@ impl World {
         let job = JobId::from_bytes(job).ok()?;
         let key = (job, AttemptId(attempt));
         let w = &mut self.workers[worker];
-        w.ledger.obey(LeaderEpoch(epoch)).ok()?;
+        w.ledger.accept_epoch(LeaderEpoch(epoch)).ok()?;
         w.ledger.require_current(key.0, key.1).ok()?;
         self.check_epoch(worker, epoch);
         self.check_attempt(worker, key.0, key.1);
@@ -468,7 +468,7 @@ impl World {
         };
         let key = (job, AttemptId(command.attempt));
         let w = &mut self.workers[worker];
-        if w.ledger.obey(LeaderEpoch(command.leader_epoch)).is_err() {
+        if w.ledger.accept_epoch(LeaderEpoch(command.leader_epoch)).is_err() {
             return;
         }
         let Ok(old) = w.ledger.deploy(job, key.1) else {
@@ -488,7 +488,7 @@ impl World {
         };
         let attempt = AttemptId(command.attempt);
         let w = &mut self.workers[worker];
-        if w.ledger.obey(LeaderEpoch(command.leader_epoch)).is_err()
+        if w.ledger.accept_epoch(LeaderEpoch(command.leader_epoch)).is_err()
             || w.ledger.require_not_over(job, attempt).is_err()
         {
             return;

@@ -40,13 +40,13 @@ fn a_batch_is_divided_by_the_grant_but_never_inside_an_update() {
     );
     inbox.grant(Grant {
         rows: 4,
-        has_back_pressure: true,
+        is_backpressured: true,
     });
 
     let mut kinds = vec![Insert; 8];
     (kinds[1], kinds[2]) = (UpdateBefore, UpdateAfter);
     output.emit(RowBatch::new(batch, kinds)).unwrap();
-    assert!(output.has_back_pressure());
+    assert!(output.is_backpressured());
     let mut windows = Vec::new();
     while !inbox.is_empty() {
         let mut window = Vec::new();
@@ -61,5 +61,5 @@ fn a_batch_is_divided_by_the_grant_but_never_inside_an_update() {
         windows,
         [vec![vec![0, 1, 2]], vec![vec![3, 4], vec![5, 6]], vec![vec![7]]]
     );
-    assert!(!output.has_back_pressure());
+    assert!(!output.is_backpressured());
 }

@@ -1,9 +1,9 @@
-//! Buffer debloating: bounds the rows that wait before a task by the time that they take, so that barriers pass under back
-//! pressure. Pure: the task tells the time.
+//! Buffer debloating: bounds the rows that wait before a task by the time that they take, so that barriers pass under
+//! backpressure. Pure: the time is an argument.
 //!
-//! A task has a *limit*: the rows that it takes per target time of back pressure. Its channels share the limit, and a source
-//! reads half of it at once. Back pressure is a wait for a full sink, or for a channel whose receiver has back pressure itself.
-//! No other wait and no work lowers the limit, so a job that is bound by CPU keeps full batches.
+//! A task has a *limit*: the rows that it takes per target time of backpressure. Its channels share the limit, and a source
+//! reads half of it at once. Back pressure is a wait for a full sink, or for a channel whose receiver has backpressure
+//! itself. No other wait and no work lowers the limit, so a job that is bound by CPU keeps full batches.
 
 #[cfg(test)]
 mod tests;
@@ -17,10 +17,10 @@ const ROWS_MAX: usize = 1 << 20;
 const ROWS_AT_START: usize = 8;
 /// What remains of the measurements after each period, in which the task takes its limit or waits for the target time.
 const KEPT_PER_PERIOD: f64 = 0.875;
-/// How much a wait for input counts beside back pressure. A burst then meets a limit that is at most ten times too high,
-/// and a sender may be ten target times away before its round trips lower the limit.
+/// How much a wait for input counts beside backpressure. A burst then meets a limit that is at most ten times too high, and a
+/// sender may be ten target times away before its round trips lower the limit.
 const IDLE_WEIGHT: f64 = 0.1;
-/// Limits' worth of rows in a mini-batch under back pressure. A smaller one would emit more rows for the same input.
+/// Limits' worth of rows in a mini-batch under backpressure. A smaller one would emit more rows for the same input.
 const MINI_BATCH_LIMITS: usize = 4;
 /// The first mini-batch of a task that starts small. Each later one may be as large as all before it.
 const MINI_BATCH_ROWS_AT_START: usize = 256;
@@ -34,15 +34,15 @@ const HELD_ROWS_MIN: usize = 256;
 pub struct Debloating {
     /// How long the rows before a task may take.
     pub target_ms: u64,
-    /// Whether limits start small and follow the input's rate. If not, nothing is limited before there is back pressure.
+    /// Whether limits start small and follow the input's rate. If not, nothing is limited before there is backpressure.
     pub starts_small: bool,
 }
 
 /// What a task waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitReason {
-    /// Room in a sink, directly or through other tasks.
-    BackPressure,
+    /// A backpressured sink, directly or through other tasks.
+    Backpressure,
     /// Rows, or the end of a pause.
     Input,
 }
@@ -51,17 +51,17 @@ pub enum WaitReason {
 #[derive(Debug, Clone, Copy, Default)]
 struct ThroughputSample {
     rows: f64,
-    back_pressure: f64,
+    backpressure: f64,
     idle: f64,
 }
 
 impl ThroughputSample {
     fn waited(&self) -> f64 {
-        self.back_pressure + self.idle * IDLE_WEIGHT
+        self.backpressure + self.idle * IDLE_WEIGHT
     }
 }
 
-/// One task's limit. See the module.
+/// Computes the buffer limit of one task.
 #[derive(Debug)]
 pub struct Debloater {
     settings: Debloating,
@@ -73,11 +73,11 @@ pub struct Debloater {
     period: ThroughputSample,
     /// The rows of both, by channel.
     channel_rows: Vec<f64>,
-    /// The wait that is under way, and its start.
+    /// The wait that is in progress, and its start.
     waiting: Option<(WaitReason, u64)>,
     /// The most rows that an upsert buffer has held, and paused for, since it last held few.
     held_rows_max: usize,
-    /// Start and length of the pause that is under way.
+    /// Start and length of the pause that is in progress.
     pause_ms: Option<(u64, u64)>,
 }
 
@@ -123,7 +123,7 @@ impl Debloater {
         };
         let targets = now_ms.saturating_sub(since_ms) as f64 / self.settings.target_ms.max(1) as f64;
         match wait {
-            WaitReason::BackPressure => self.period.back_pressure += targets,
+            WaitReason::Backpressure => self.period.backpressure += targets,
             WaitReason::Input if self.settings.starts_small => self.period.idle += targets,
             WaitReason::Input => {}
         }
@@ -141,25 +141,21 @@ impl Debloater {
         let period = std::mem::take(&mut self.period);
         self.past = ThroughputSample {
             rows: self.past.rows * kept + period.rows,
-            back_pressure: self.past.back_pressure * kept + period.back_pressure,
+            backpressure: self.past.backpressure * kept + period.backpressure,
             idle: self.past.idle * kept + period.idle,
         };
         self.channel_rows.iter_mut().for_each(|rows| *rows *= kept);
         // Buffers further down take rows without a wait, so a rate is believed only step by step.
         let grown = limit + (period.rows.min(limit) / 2.0).ceil();
         let measured = self.past.rows / self.past.waited().max(f64::EPSILON);
-        let least = if self.has_back_pressure() {
-            1
-        } else {
-            ROWS_AT_START
-        };
+        let least = if self.is_backpressured() { 1 } else { ROWS_AT_START };
         self.limit = (grown.min(measured) as usize).clamp(least, ROWS_MAX);
         true
     }
 
-    /// Whether the task has had back pressure of late.
-    fn has_back_pressure(&self) -> bool {
-        self.past.back_pressure >= 1.0 - KEPT_PER_PERIOD
+    /// Whether the task has had backpressure of late.
+    fn is_backpressured(&self) -> bool {
+        self.past.backpressure >= 1.0 - KEPT_PER_PERIOD
     }
 
     /// What each channel may hold: its share of the recent rows, and at least an equal share.
@@ -171,7 +167,7 @@ impl Debloater {
                 ROWS_MAX => Grant::UNLIMITED.rows,
                 limit => (limit as f64 * equal_share.max(rows / all_rows)).ceil() as u32,
             },
-            has_back_pressure: self.has_back_pressure(),
+            is_backpressured: self.is_backpressured(),
         })
     }
 
@@ -184,7 +180,7 @@ impl Debloater {
     /// The rows that a mini-batch collects at most.
     #[must_use]
     pub fn mini_batch_rows(&self) -> usize {
-        match self.has_back_pressure() {
+        match self.is_backpressured() {
             true => self.limit * MINI_BATCH_LIMITS,
             false if self.settings.starts_small => self.rows_taken.max(MINI_BATCH_ROWS_AT_START),
             false => usize::MAX,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 const TARGET_MS: u64 = 100;
 const ROW_BYTES: usize = 16;
-/// Pieces of work that a task does in a millisecond at most.
-const TURNS_PER_MS: usize = 4;
+/// Units of work that a task does in a millisecond at most.
+const POLLS_PER_MS: usize = 4;
 
 fn settings(starts_small: bool) -> Debloating {
     Debloating {
@@ -78,7 +78,7 @@ impl Model {
             self.cpu_backlog = (self.cpu_backlog - self.cpu_rate).max(0.0);
             for index in 0..self.stages.len() {
                 self.stages[index].debloater.on_step(self.now_ms);
-                if let Err(Some(wait)) = (0..TURNS_PER_MS).try_for_each(|_| self.turn(index)) {
+                if let Err(Some(wait)) = (0..POLLS_PER_MS).try_for_each(|_| self.step_once(index)) {
                     self.stages[index].debloater.on_wait(wait, self.now_ms);
                 }
             }
@@ -86,8 +86,8 @@ impl Model {
         (self.written - before) / millis as f64
     }
 
-    /// One piece of work, or what the task waits for instead.
-    fn turn(&mut self, index: usize) -> Result<(), Option<WaitReason>> {
+    /// One unit of work, or what the task waits for instead.
+    fn step_once(&mut self, index: usize) -> Result<(), Option<WaitReason>> {
         self.pass_on(index)?;
         let stage = &mut self.stages[index];
         if stage.debloater.update() {
@@ -120,7 +120,7 @@ impl Model {
             }
             let is_full = self.sink_backlog > self.sink_rate * TARGET_MS as f64;
             return if is_full {
-                Err(Some(WaitReason::BackPressure))
+                Err(Some(WaitReason::Backpressure))
             } else {
                 Ok(())
             };
@@ -130,7 +130,7 @@ impl Model {
             let rows = grant.batch_rows().min(*output).min(BATCH_ROWS);
             let charge = grant.charge(rows, rows * ROW_BYTES);
             if !next.credit.take(charge) {
-                return Err(grant.has_back_pressure.then_some(WaitReason::BackPressure));
+                return Err(grant.is_backpressured.then_some(WaitReason::Backpressure));
             }
             next.channel
                 .push_back((self.now_ms + self.latency_ms, rows, charge));
@@ -160,7 +160,7 @@ impl Model {
     }
 }
 
-fn fan_outs() -> impl Strategy<KeyField = Vec<usize>> {
+fn fan_outs() -> impl Strategy<Value = Vec<usize>> {
     prop::collection::vec(prop::sample::select(vec![1, 1, 1, 2, 7]), 1..4)
 }
 
@@ -236,7 +236,7 @@ fn the_only_busy_channel_gets_the_whole_limit() {
     let mut debloater = Debloater::new(settings(true), 10);
     for period in 0..100 {
         debloater.on_rows(Some(3), 1000);
-        debloater.on_wait(WaitReason::BackPressure, period * TARGET_MS);
+        debloater.on_wait(WaitReason::Backpressure, period * TARGET_MS);
         debloater.on_step((period + 1) * TARGET_MS);
         assert!(debloater.update());
     }

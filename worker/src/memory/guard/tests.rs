@@ -145,7 +145,7 @@ fn small_state_is_not_blamed() {
     assert_eq!(worker.guard.report().unwrap().largest, None);
 }
 
-/// It waited for more room than an empty worker has.
+/// It waited for more memory than an empty worker has.
 #[test]
 fn a_job_that_has_not_filled_the_worker_fits_an_empty_one() {
     let mut worker = Worker::with(&[0, 150]);

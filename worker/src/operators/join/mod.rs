@@ -1,7 +1,7 @@
-//! Joins of two inputs. Each row meets the rows that the other side has for its key, and is kept for those to come.
+//! Joins of two inputs. Each row probes the other side's rows of its key, and is stored for later probes.
 //!
-//! A regular join says at once that a row has no pair, and takes that back when it gets one. A join that is bounded in time
-//! says so when it forgets the row, and takes nothing back.
+//! A regular outer join emits an unmatched row at once, and retracts it when a match arrives. An interval or window join
+//! emits it when the row expires, and is append-only.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;
@@ -14,11 +14,12 @@
 //! | file | holds |
 //! |---|---|
 //! | `rows` | the state of one key |
-//! | `probe` | a batch on its way through the other side's rows |
+//! | `probe` | a batch that probes the other side's rows |
 //! | `pairs` | how it finds its pairs, and what they emit |
 //! | `existence` | the same for semi and anti joins that only ask whether the other side has a row |
 
 mod existence;
+mod factory;
 mod pairs;
 mod probe;
 mod rows;
@@ -44,7 +45,7 @@ use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use probe::ProbeBatch;
-pub(super) use rows::KeyRows;
+use rows::KeyRows;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ pub struct Join {
     unknown: UnknownRetractions,
 }
 
-/// What the kind of a join says of the rows of one side.
+/// Which rows of one side are emitted without a row of the other side.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OuterEmission {
     /// They only come out in pairs.
@@ -99,14 +100,14 @@ impl Join {
         inputs: [&SchemaRef; 2],
         schema: SchemaRef,
         backend: &StateBackend,
-        world: &RuntimeContext,
+        runtime: &RuntimeContext,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let fields = inputs.iter().flat_map(|input| input.fields().iter().cloned());
         let mut spec = spec.clone();
         spec.condition = spec
             .condition
-            .map(|expr| expr.with_runtime_context(world).unwrap_or(expr));
+            .map(|expr| expr.with_runtime_context(runtime).unwrap_or(expr));
         // Single rows expire when their key is met. A key goes as a whole once the rows of both sides have.
         let ttls = spec.sides.each_ref().map(|side| side.ttl_ms);
         let expires = spec.time.is_none() && ttls.iter().any(Option::is_some);
@@ -282,7 +283,7 @@ impl Operator for Join {
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut again = self.table.tick(now_ms);
         if self.probe.is_none() {
-            self.table.tidy()?;
+            self.table.run_maintenance()?;
         }
         if self.by_processing_time() {
             self.time_ms = self.time_ms.max(now_ms as i64);

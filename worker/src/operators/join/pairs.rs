@@ -11,8 +11,8 @@ use arrow::array::Array;
 use holdfast_dataflow::operator::{JoinKind, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 
-/// Rows of the probe and kept rows with equal keys: for each such pair the row, and where the kept one lies. A change of two
-/// rows has two candidates side by side for each kept row.
+/// Rows of the probe and kept rows with equal keys: for each such pair the row, and the offset of the stored one. A change of
+/// two rows has two candidates side by side for each kept row.
 #[derive(Default)]
 struct Candidates {
     rows: Vec<u32>,
@@ -168,7 +168,7 @@ impl Join {
             OuterEmission::Unpaired if turns && self.spec.time.is_none() => Some(kind_of(!adds)),
             _ => None,
         };
-        // What goes is emitted before what takes its place.
+        // A retraction is emitted before the row that replaces it.
         if by_itself == Some(RowKind::Delete) {
             picks.push(None, Some(candidate), RowKind::Delete);
         }

@@ -1,4 +1,5 @@
-//! A batch of one side on its way through the other side's rows, and what each of its rows does to its own side.
+//! A batch of one side while it probes the other side's rows, and the change that each of its rows makes to its own side's
+//! state.
 //!
 //! A retraction and the row after it are one *change* if they have the same key. Their results are emitted side by side, and no
 //! row of the other side loses its last partner between them.
@@ -15,7 +16,7 @@ use arrow::compute::take;
 use holdfast_dataflow::operator::JoinSpec;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 
-/// See the module. The other side's rows stay where they are until it has ended.
+/// One input batch and the progress of its probe. The other side's rows stay where they are until it has ended.
 pub struct ProbeBatch {
     pub side: usize,
     pub rows: RowBatch,

@@ -1,4 +1,4 @@
-//! The rows that a join keeps for one key. Those of a side lie one after the other, in the order of their arrival.
+//! The rows that a join keeps for one key. Each side's rows are stored contiguously, in arrival order.
 //!
 //! A short side is scanned. A long one gets the indexes that its join needs, so that no operation costs more than the rows
 //! which it finds. Indexes are not stored.
@@ -16,14 +16,14 @@ use std::ops::RangeInclusive;
 
 /// Bytes before each row: its length (4), its pairs (4) and its time (8), all in little endian.
 const HEAD: usize = 16;
-/// In place of its pairs: the row was taken out, and its room is not given back yet.
+/// Replaces the match count of a row that was removed, until its space is reclaimed.
 const GONE: u32 = u32::MAX;
 /// Pairs are counted modulo 2^31, so that no count is [`GONE`].
 const PAIRS_MASK: u32 = u32::MAX >> 1;
 /// Bytes from which on a side is long.
 const INDEX_FROM_BYTES: usize = 4096;
 
-/// See the module.
+/// The rows of both sides for one key.
 #[derive(Clone, Default)]
 pub struct KeyRows {
     /// Left and right.
@@ -88,9 +88,9 @@ pub struct StoredRow<'a> {
     pub pairs: u32,
     /// Its time, or when it came.
     pub time_ms: i64,
-    /// Where it lies.
+    /// Its offset.
     pub offset: usize,
-    /// Where the next row lies.
+    /// The offset of the next row.
     pub next: usize,
 }
 
@@ -115,7 +115,7 @@ impl SideRows {
         self.bytes.len() >= INDEX_FROM_BYTES
     }
 
-    /// The first row from `offset` on, which is 0 or what a row has said.
+    /// The first row from `offset` on, which is 0 or a row's `next`.
     #[inline]
     pub fn at(&self, offset: usize) -> Option<StoredRow<'_>> {
         let mut kept = self.read(
@@ -197,7 +197,7 @@ impl SideRows {
         self.is_long() && self.by_time().is_none()
     }
 
-    /// Lets a long side find its rows by their times. A scan must not be under way.
+    /// Lets a long side find its rows by their times. A scan must not be in progress.
     pub fn index_times(&mut self) {
         if self.lacks_time_index() {
             let by_time = self.iter().map(|kept| kept.cursor()).collect();
@@ -491,10 +491,10 @@ pub(super) mod tests {
         #[test]
         fn a_long_side_keeps_the_rows_that_did_not_go(steps in prop::collection::vec((0u8..100, 0u8..120), 0..1500)) {
             let (mut side, mut model) = (SideRows::default(), Vec::new());
-            for (at, (dice, value)) in steps.into_iter().enumerate() {
+            for (at, (random, value)) in steps.into_iter().enumerate() {
                 let row = [value; 60];
                 // The side grows at first and shrinks later.
-                if dice < if at < 500 { 80 } else { 30 } {
+                if random < if at < 500 { 80 } else { 30 } {
                     side.push(&row, 0, 0);
                     model.push(value);
                 } else {

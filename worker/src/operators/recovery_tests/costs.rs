@@ -49,7 +49,7 @@ impl Filled {
         self.feed((0..CHANGED).map(|nth| nth * 100 + round), 1);
     }
 
-    /// The answer is the bytes of the runs that it writes.
+    /// Returns the bytes of the runs that it writes.
     fn checkpoint(&mut self) -> u64 {
         self.job.begin_checkpoint().unwrap();
         self.job

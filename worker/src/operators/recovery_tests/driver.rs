@@ -1,7 +1,7 @@
-//! Runs a query twice over the same inputs: undisturbed, and with checkpoints and failures by seed. After a failure the inputs
+//! Runs a query twice over the same inputs: undisturbed, and with seeded checkpoints and failures. After a failure the inputs
 //! since the checkpoint are given again, one by one, so both runs must have the same result after each input.
 
-use super::inputs::{self, Input};
+use super::inputs::{self, InputStep};
 use crate::testing::tables::fold;
 use crate::testing::{HarnessError, TestBackend, TestCheckpointOutcome, TestHarness};
 use holdfast_common::config::options::CHECKPOINT_INLINE;
@@ -24,7 +24,7 @@ const BACKENDS: &[TestBackend] = &[
 
 /// What is checked.
 #[derive(Clone, Copy)]
-pub struct Query<'a> {
+pub struct RecoveryQuery<'a> {
     pub sql: &'a str,
     /// Those of [`inputs::tables`] that it reads.
     pub tables: &'a [&'static str],
@@ -33,7 +33,7 @@ pub struct Query<'a> {
     pub upsert_key_len: Option<usize>,
 }
 
-impl<'a> Query<'a> {
+impl<'a> RecoveryQuery<'a> {
     pub fn of(sql: &'a str, tables: &'a [&'static str]) -> Self {
         Self {
             sql,
@@ -46,9 +46,9 @@ impl<'a> Query<'a> {
 
 /// How often each row is in a result. With a TTL that may be less than never.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Counts(BTreeMap<String, i64>);
+struct RowMultiset(BTreeMap<String, i64>);
 
-impl Counts {
+impl RowMultiset {
     fn apply(&mut self, changes: &[String]) {
         for change in changes {
             let (kind, row) = change.split_once(' ').unwrap();
@@ -66,16 +66,17 @@ impl Counts {
     }
 }
 
-fn give(job: &TestHarness, input: &Input) {
+fn give(job: &TestHarness, input: &InputStep) {
     match input {
-        Input::Rows(table, rows) => job.tables.feed(table, &rows.join(",")),
-        Input::Wait(millis) => job.wait(*millis),
+        InputStep::Rows(table, rows) => job.tables.feed(table, &rows.join(",")),
+        InputStep::Wait(millis) => job.wait(*millis),
     }
 }
 
 /// The result after each input, and all changes.
-fn undisturbed(script: &str, inputs: &[Input]) -> Result<(Vec<Counts>, Vec<String>), HarnessError> {
-    let (mut job, mut result, mut results) = (TestHarness::new(script, 0), Counts::default(), Vec::new());
+fn undisturbed(script: &str, inputs: &[InputStep]) -> Result<(Vec<RowMultiset>, Vec<String>), HarnessError> {
+    let (mut job, mut result, mut results) =
+        (TestHarness::new(script, 0), RowMultiset::default(), Vec::new());
     job.start(1, MEMORY)?;
     job.rest()?;
     for input in inputs {
@@ -91,32 +92,33 @@ fn undisturbed(script: &str, inputs: &[Input]) -> Result<(Vec<Counts>, Vec<Strin
 /// The run with failures.
 struct Disturbed<'a> {
     job: TestHarness,
-    query: Query<'a>,
-    inputs: &'a [Input],
+    query: RecoveryQuery<'a>,
+    inputs: &'a [InputStep],
     parallelism: usize,
     backend: TestBackend,
-    /// How many inputs were given: by now, at the barrier of the checkpoint that is under way, and at the last complete one.
+    /// How many inputs were given: by now, at the barrier of the checkpoint that is in progress, and at the last complete
+    /// one.
     given: usize,
     captured: Option<usize>,
     completed: usize,
     /// Whether this attempt has read all that it was restored from.
     has_loaded: bool,
-    result: Counts,
+    result: RowMultiset,
     /// What has happened, for a failure's message.
     trace: Vec<String>,
 }
 
 impl Disturbed<'_> {
     fn one_in(&self, count: usize) -> bool {
-        self.job.roll(count) == 0
+        self.job.below(count) == 0
     }
 
     fn restart(&mut self) -> Result<(), HarnessError> {
         if self.one_in(5) {
-            self.parallelism = 1 + self.job.roll(3);
+            self.parallelism = 1 + self.job.below(3);
         }
         if self.one_in(8) {
-            self.backend = BACKENDS[self.job.roll(BACKENDS.len())];
+            self.backend = BACKENDS[self.job.below(BACKENDS.len())];
         }
         let (is_same_worker, is_eager) = (self.one_in(2), self.one_in(3));
         let threshold = if self.one_in(6) { "3 kb" } else { "0 b" };
@@ -134,17 +136,17 @@ impl Disturbed<'_> {
         self.has_loaded = is_eager && !is_same_worker;
         for table in self.query.tables {
             let rows = self.inputs[..self.given].iter().map(|input| match input {
-                Input::Rows(name, rows) if name == table => rows.len(),
+                InputStep::Rows(name, rows) if name == table => rows.len(),
                 _ => 0,
             });
             self.job.tables.truncate(table, rows.sum());
         }
-        // State does not expire while its job stands still.
-        self.job.wait(self.job.roll(60_000) as u64);
+        // State does not expire while its job is down.
+        self.job.wait(self.job.below(60_000) as u64);
         self.job
             .start_on(self.parallelism, self.backend, is_same_worker)?;
         self.job.tables.take_written();
-        self.result = Counts::default();
+        self.result = RowMultiset::default();
         self.result.apply(self.job.committed());
         Ok(())
     }
@@ -161,9 +163,9 @@ impl Disturbed<'_> {
         };
         let mut outcome = TestCheckpointOutcome {
             completes: !self.one_in(5),
-            is_heard: !self.one_in(5),
+            is_notified: !self.one_in(5),
         };
-        if self.has_loaded && self.one_in(4) && self.job.objects.lose(self.job.roll(50)) {
+        if self.has_loaded && self.one_in(4) && self.job.objects.lose(self.job.below(50)) {
             self.trace.push("an object is lost".to_owned());
             outcome.completes = true;
         }
@@ -171,11 +173,11 @@ impl Disturbed<'_> {
         if outcome.completes {
             self.completed = captured;
         }
-        self.job.end_checkpoint(outcome, |job| job.roll(16) == 0)
+        self.job.end_checkpoint(outcome, |job| job.below(16) == 0)
     }
 
-    /// Lets the job come to rest, and compares its result.
-    fn rest(&mut self, results: &[Counts]) -> Result<(), HarnessError> {
+    /// Runs the job until it is idle, and compares its result.
+    fn rest(&mut self, results: &[RowMultiset]) -> Result<(), HarnessError> {
         self.job.rest()?;
         self.result.apply(&self.job.tables.take_written());
         // An upsert sink holds deletions back until a barrier or for some time.
@@ -193,7 +195,7 @@ impl Disturbed<'_> {
         }
     }
 
-    fn run(&mut self, results: &[Counts]) -> Result<(), HarnessError> {
+    fn run(&mut self, results: &[RowMultiset]) -> Result<(), HarnessError> {
         self.restart()?;
         self.rest(results)?;
         while let Some(input) = self.inputs.get(self.given) {
@@ -201,7 +203,7 @@ impl Disturbed<'_> {
             self.given += 1;
             if self.captured.is_none() && self.one_in(2) {
                 // The barrier comes before the input, behind it, or amid its results.
-                (0..self.job.roll(12)).try_for_each(|_| self.job.step())?;
+                (0..self.job.below(12)).try_for_each(|_| self.job.step())?;
                 self.begin_checkpoint()?;
             }
             self.rest(results)?;
@@ -218,8 +220,8 @@ impl Disturbed<'_> {
     }
 }
 
-/// The answer is the bytes that restores have read from runs.
-fn check_seed(query: Query<'_>, seed: u64) -> Result<u64, HarnessError> {
+/// Returns the bytes that restores have read from runs.
+fn check_seed(query: RecoveryQuery<'_>, seed: u64) -> Result<u64, HarnessError> {
     let script = format!(
         "SET 'pipeline.max-parallelism' = '{}'; SET 'table.exec.state.ttl' = '{} s'; {}{}",
         [4, 40, 16][seed as usize % 3],
@@ -241,14 +243,14 @@ fn check_seed(query: Query<'_>, seed: u64) -> Result<u64, HarnessError> {
         captured: None,
         completed: 0,
         has_loaded: false,
-        result: Counts::default(),
+        result: RowMultiset::default(),
         trace: Vec::new(),
     };
     let outcome = run.run(&results).and_then(|()| {
         let is_same = match query.upsert_key_len {
             Some(len) => fold(run.job.committed(), Some(len)) == fold(&changes, Some(len)),
             None => {
-                let mut committed = Counts::default();
+                let mut committed = RowMultiset::default();
                 committed.apply(run.job.committed());
                 results.last() == Some(&committed)
             }
@@ -262,7 +264,7 @@ fn check_seed(query: Query<'_>, seed: u64) -> Result<u64, HarnessError> {
 }
 
 /// Panics if a seed fails.
-pub fn check(query: Query<'_>) {
+pub fn check(query: RecoveryQuery<'_>) {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect(name));
     let first = number("HOLDFAST_TEST_SEED", 0);
     let cases = number("HOLDFAST_TEST_CASES", CASES);

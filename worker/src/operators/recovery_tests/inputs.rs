@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 const KEYS: usize = 40;
 
-/// Defines all tables, with this type of key. Their names say what they take.
+/// Defines all tables, with this type of key. Their names name their changelog modes.
 pub fn tables(key_type: &str) -> String {
     let table = |(name, more, mode): (&str, &str, &str)| {
         format!(
@@ -26,7 +26,7 @@ pub fn tables(key_type: &str) -> String {
 
 /// What a job is given between two rests.
 #[derive(Debug)]
-pub enum Input {
+pub enum InputStep {
     /// Rows of a table.
     Rows(&'static str, Vec<String>),
     /// Milliseconds of processing time.
@@ -35,37 +35,37 @@ pub enum Input {
 
 /// The first input of each table is large, so that later ones change a small part of the state. Some rows are late. The last
 /// inputs end all windows.
-pub fn random(dice: &TestHarness, tables: &[&'static str], count: usize) -> Vec<Input> {
+pub fn random(random: &TestHarness, tables: &[&'static str], count: usize) -> Vec<InputStep> {
     let mut present: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let (mut inputs, mut now_s) = (Vec::new(), -20);
     for nth in 0..count {
         let is_first = nth < tables.len();
-        if !is_first && dice.roll(5) == 0 {
-            inputs.push(Input::Wait(dice.roll(4000) as u64));
+        if !is_first && random.below(5) == 0 {
+            inputs.push(InputStep::Wait(random.below(4000) as u64));
             continue;
         }
-        let table = tables[if is_first { nth } else { dice.roll(tables.len()) }];
+        let table = tables[if is_first { nth } else { random.below(tables.len()) }];
         let present = present.entry(table).or_default();
-        now_s += dice.roll(7) as i64;
+        now_s += random.below(7) as i64;
         let row = |_| {
-            if table.ends_with("changes") && !present.is_empty() && dice.roll(3) == 0 {
-                let back = dice.roll(present.len().min(30));
+            if table.ends_with("changes") && !present.is_empty() && random.below(3) == 0 {
+                let back = random.below(present.len().min(30));
                 return format!("-D {}", present.remove(present.len() - 1 - back));
             }
-            let behind_s = dice.roll(if dice.roll(6) == 0 { 40 } else { 8 }) as i64;
-            let (key, text) = (dice.roll(KEYS), "x".repeat(dice.roll(20)));
-            let row = format!("{key} {} {nth}{text} {}", dice.roll(6), now_s - behind_s);
+            let behind_s = random.below(if random.below(6) == 0 { 40 } else { 8 }) as i64;
+            let (key, text) = (random.below(KEYS), "x".repeat(random.below(20)));
+            let row = format!("{key} {} {nth}{text} {}", random.below(6), now_s - behind_s);
             present.push(row.clone());
             match table {
-                "upserts" if dice.roll(4) == 0 => format!("-D {row}"),
+                "upserts" if random.below(4) == 0 => format!("-D {row}"),
                 "upserts" => format!("+U {row}"),
                 _ => row,
             }
         };
-        let len = if is_first { 60 } else { 1 + dice.roll(6) };
-        inputs.push(Input::Rows(table, (0..len).map(row).collect()));
+        let len = if is_first { 60 } else { 1 + random.below(6) };
+        inputs.push(InputStep::Rows(table, (0..len).map(row).collect()));
     }
-    let last = |table: &&'static str| Input::Rows(table, vec![format!("0 0 last {}", now_s + 1000)]);
+    let last = |table: &&'static str| InputStep::Rows(table, vec![format!("0 0 last {}", now_s + 1000)]);
     inputs.extend(tables.iter().map(last));
     inputs
 }

@@ -1,21 +1,21 @@
 //! Every stateful operator through checkpoints and recoveries: any sequence of rows, checkpoints (completed or aborted), lost
 //! objects, rollbacks and restores gives the rows of an undisturbed run. `costs` has what these may write and read.
 //!
-//! `HOLDFAST_TEST_CASES=N` runs N seeds for each query in place of a few, and `HOLDFAST_TEST_SEED=S` begins at S.
+//! `HOLDFAST_TEST_CASES=N` runs N seeds for each query instead of a few, and `HOLDFAST_TEST_SEED=S` begins at S.
 #![allow(clippy::unwrap_used)]
 
 mod costs;
 mod driver;
 mod inputs;
 
-use driver::{Query, check};
+use driver::{RecoveryQuery, check};
 
 const AGGREGATES: &str = "COUNT(*), SUM(v), MIN(v), MAX(s), COUNT(DISTINCT v), FIRST_VALUE(v), LAST_VALUE(s)";
 
 /// Checks a query without a TTL and with one.
-fn check_with_ttl(query: Query<'_>) {
+fn check_with_ttl(query: RecoveryQuery<'_>) {
     check(query);
-    check(Query {
+    check(RecoveryQuery {
         has_ttl: true,
         ..query
     });
@@ -35,14 +35,14 @@ fn windows(table: &'static str, function: &str, arguments: &str) {
          FROM TABLE({function}(TABLE {table}{partition}, DESCRIPTOR(ts){})) GROUP BY k, window_start, window_end",
         intervals.collect::<String>()
     );
-    check(Query::of(&sql, &[table]));
+    check(RecoveryQuery::of(&sql, &[table]));
 }
 
 #[test]
 fn group_aggregate() {
     for table in ["events", "changes"] {
         let sql = format!("SELECT k, {AGGREGATES} FROM {table} GROUP BY k");
-        check_with_ttl(Query::of(&sql, &[table]));
+        check_with_ttl(RecoveryQuery::of(&sql, &[table]));
     }
 }
 
@@ -52,7 +52,7 @@ fn regular_join() {
         let sql = format!(
             "SELECT a.k, a.v, b.s FROM changes a {kind} JOIN other_changes b ON a.k = b.k AND a.v <= b.v"
         );
-        check_with_ttl(Query::of(&sql, &["changes", "other_changes"]));
+        check_with_ttl(RecoveryQuery::of(&sql, &["changes", "other_changes"]));
     }
 }
 
@@ -63,7 +63,7 @@ fn semi_and_anti_join() {
         "NOT EXISTS (SELECT * FROM other_changes b WHERE a.k = b.k AND a.v < b.v)",
     ] {
         let sql = format!("SELECT k, v, s FROM changes a WHERE {condition}");
-        check_with_ttl(Query::of(&sql, &["changes", "other_changes"]));
+        check_with_ttl(RecoveryQuery::of(&sql, &["changes", "other_changes"]));
     }
 }
 
@@ -80,7 +80,7 @@ fn interval_and_window_join() {
         tumbled("other_events")
     );
     for sql in [interval, &window] {
-        check(Query::of(sql, &["events", "other_events"]));
+        check(RecoveryQuery::of(sql, &["events", "other_events"]));
     }
 }
 
@@ -90,12 +90,12 @@ fn rank() {
         let sql = format!(
             "SELECT k, v, n FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM {table}) WHERE n <= 3"
         );
-        check_with_ttl(Query::of(&sql, &[table]));
+        check_with_ttl(RecoveryQuery::of(&sql, &[table]));
     }
     let window = "SELECT k, v, n FROM (
                     SELECT *, ROW_NUMBER() OVER (PARTITION BY window_start, window_end, k ORDER BY v) AS n
                     FROM TABLE(TUMBLE(TABLE events, DESCRIPTOR(ts), INTERVAL '30' SECOND))) WHERE n <= 2";
-    check(Query::of(window, &["events"]));
+    check(RecoveryQuery::of(window, &["events"]));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn deduplication() {
         let sql = format!(
             "SELECT k, v, s FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k, v ORDER BY {order}) AS n FROM events) WHERE n = 1"
         );
-        check_with_ttl(Query::of(&sql, &["events"]));
+        check_with_ttl(RecoveryQuery::of(&sql, &["events"]));
     }
 }
 
@@ -131,7 +131,7 @@ fn sessions() {
     windows("events", "SESSION", "15");
     let rows = "SELECT k, v, window_start, window_end
                 FROM TABLE(SESSION(TABLE events PARTITION BY k, DESCRIPTOR(ts), INTERVAL '15' SECOND))";
-    check(Query::of(rows, &["events"]));
+    check(RecoveryQuery::of(rows, &["events"]));
 }
 
 #[test]
@@ -143,15 +143,15 @@ fn windows_over_changelogs() {
 
 #[test]
 fn changelog_normalize() {
-    check_with_ttl(Query::of("SELECT k, v, s FROM upserts", &["upserts"]));
+    check_with_ttl(RecoveryQuery::of("SELECT k, v, s FROM upserts", &["upserts"]));
 }
 
 #[test]
 fn upsert_materializer() {
     let sql = "CREATE TABLE sink (k INT, v INT, s STRING, PRIMARY KEY (k) NOT ENFORCED) ROWS('');
                INSERT INTO sink SELECT k, v, s FROM changes";
-    check_with_ttl(Query {
+    check_with_ttl(RecoveryQuery {
         upsert_key_len: Some(1),
-        ..Query::of(sql, &["changes"])
+        ..RecoveryQuery::of(sql, &["changes"])
     });
 }

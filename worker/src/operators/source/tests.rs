@@ -1,8 +1,9 @@
-//! The head of a source: when watermarks and silence are announced.
+//! The source operator: when it emits watermarks and becomes idle.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::fixtures::{Input, Minus};
+use crate::testing::fixtures::Minus;
+use crate::testing::generator::GeneratedInput;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourcePoll, SourceReader, SplitState as Split,
 };
@@ -41,7 +42,7 @@ impl SourceReader for Scripted {
 fn rows(split: usize, at: i64) -> SourcePoll {
     SourcePoll::Batch(SourceBatch {
         split,
-        rows: Input::batch(&[(None, None, String::new(), at)]),
+        rows: GeneratedInput::batch(&[(None, None, String::new(), at)]),
     })
 }
 
@@ -50,7 +51,7 @@ fn head(script: Vec<SourcePoll>, splits: usize, restored: &[SplitState], idle_ms
         name: "t".to_owned(),
         connector: "x".to_owned(),
         options: BTreeMap::new(),
-        schema: Input::schema(),
+        schema: GeneratedInput::schema(),
         ..TableSpec::default()
     };
     let watermark = Some(WatermarkSpec {
@@ -98,7 +99,7 @@ fn watermarks_come_at_most_once_an_interval_and_after_their_rows() {
 }
 
 #[test]
-fn a_silent_source_says_so_and_returns_before_its_rows() {
+fn an_idle_source_announces_it_and_becomes_active_before_its_rows() {
     let mut head = head(
         vec![
             rows(0, 100),
@@ -129,7 +130,7 @@ fn a_silent_source_says_so_and_returns_before_its_rows() {
 
 /// Others would go on without it, and its rows would be late.
 #[test]
-fn a_source_that_was_held_up_is_not_silent() {
+fn a_backpressured_source_is_not_idle() {
     let mut with_rows = head(vec![rows(0, 100), rows(0, 200)], 1, &[], 50);
     assert_eq!(turns(&mut with_rows, 0, 1), ["rows"]);
     assert_eq!(turns(&mut with_rows, 1000, 2), ["Watermark(95)", "rows"]);

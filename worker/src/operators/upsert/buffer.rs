@@ -1,9 +1,9 @@
 //! Turns the changes that reach an upsert sink into upserts and deletions.
 //!
-//! An update may arrive in two halves that lie far apart: a join retracts thousands of rows before it adds them again, and the
-//! halves may take different channels. The buffer therefore holds a retraction until a row of the same key replaces it, or until
-//! its round is over ([`crate::flow::rounds`]) or a barrier comes. Then it is a deletion. Later rows wait behind it, because a
-//! database can observe the order of changes to different keys.
+//! An update may arrive in two halves that are far apart: a join retracts thousands of rows before it adds them again, and
+//! the halves may take different channels. The buffer therefore holds a retraction until a row of the same key replaces it,
+//! or until its round is over ([`crate::flow::rounds`]) or a barrier comes. Then it is a deletion. Later rows wait behind it,
+//! because a database can observe the order of changes to different keys.
 
 use crate::flow::event::batch_bytes;
 use crate::flow::rounds::{ROUND_MS, Rounds};
@@ -27,12 +27,12 @@ const ROUNDS_WAITED_BY_CLOCK: u64 = 10;
 const WRITTEN_EARLY: &str =
     "deletions that were written before it was known whether an update replaces their rows";
 
-/// See the module.
+/// Buffers the retractions of one upsert sink subtask.
 pub struct UpsertBuffer {
     key: Vec<usize>,
     /// `None` if the plan guarantees that every retraction is replaced.
     deletes: Option<Deletes>,
-    notes: Arc<Warnings>,
+    warnings: Arc<Warnings>,
     keys: KeyBatch,
     queue: VecDeque<HeldBatch>,
     /// The number of the first batch of the queue. Batches are numbered as they come.
@@ -81,7 +81,7 @@ fn spread(hash: u64) -> u64 {
 impl UpsertBuffer {
     /// For a sink with this primary key.
     #[must_use]
-    pub fn new(key: &[usize], rule: &RetractionRule, feature_level: u32, notes: Arc<Warnings>) -> Self {
+    pub fn new(key: &[usize], rule: &RetractionRule, feature_level: u32, warnings: Arc<Warnings>) -> Self {
         let deletes = match rule {
             RetractionRule::SinkDeletes { deletes_are_final } => Some(Deletes {
                 are_final: *deletes_are_final,
@@ -92,7 +92,7 @@ impl UpsertBuffer {
         Self {
             key: key.to_vec(),
             deletes,
-            notes,
+            warnings,
             keys: KeyBatch::default(),
             queue: VecDeque::new(),
             first_batch: 0,
@@ -205,7 +205,7 @@ impl UpsertBuffer {
             return Ok(None);
         };
         if !is_complete {
-            self.notes.report(WRITTEN_EARLY, batch.waiting as u64, || {
+            self.warnings.report(WRITTEN_EARLY, batch.waiting as u64, || {
                 let mebibytes = HELD_BYTES_MAX >> 20;
                 format!(
                     "more than {mebibytes} MiB of changes waited in one subtask; raise the sink's parallelism"
@@ -239,7 +239,7 @@ impl UpsertBuffer {
         self.rounds = rounds;
     }
 
-    /// Tells the time. Returns when the buffer wants to be told again.
+    /// Advances the buffer's clock. Returns when to call it again.
     pub fn tick(&mut self, now_ms: u64) -> Option<Duration> {
         self.deletes.filter(|deletes| !deletes.has_rounds)?;
         self.rounds = self.rounds.of_source(now_ms);
@@ -247,7 +247,7 @@ impl UpsertBuffer {
         (!self.queue.is_empty()).then_some(Duration::from_millis(ROUND_MS))
     }
 
-    /// A barrier or the end of the input has come, so no update is under way: all rows may be written.
+    /// A barrier or the end of the input has come, so no update is in progress: all rows may be written.
     pub fn flush(&mut self) {
         self.flushed_before = self.first_batch + self.queue.len() as u64;
     }

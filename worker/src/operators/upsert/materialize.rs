@@ -29,15 +29,15 @@ pub struct Materialize {
     by_key: bool,
     /// See [`RetractionRule::MaterializeSourceRows`].
     has_source_rows: bool,
-    notes: Arc<Warnings>,
+    warnings: Arc<Warnings>,
 }
 
 impl Materialize {
-    pub fn new(rule: &RetractionRule, notes: Arc<Warnings>) -> Self {
+    pub fn new(rule: &RetractionRule, warnings: Arc<Warnings>) -> Self {
         Self {
             by_key: matches!(rule, RetractionRule::MaterializeByKey),
             has_source_rows: matches!(rule, RetractionRule::MaterializeSourceRows),
-            notes,
+            warnings,
         }
     }
 
@@ -53,7 +53,7 @@ impl Materialize {
         let is_source_delete = self.has_source_rows && rows.kind(row) == RowKind::Delete;
         if versions.remove(values) {
             if is_source_delete && versions.newest() == Some(values) && key.len() < rows.batch.num_columns() {
-                self.notes.report(DUPLICATES, 1, || {
+                self.warnings.report(DUPLICATES, 1, || {
                     format!(
                         "{}; if the source repeats rows, declare its PRIMARY KEY and set table.exec.source.cdc-events-duplicate",
                         describe_key(&rows.batch, key, row)
@@ -63,9 +63,10 @@ impl Materialize {
         } else if is_source_delete && holds_only_key(rows, row, key)? {
             versions.clear();
         } else if versions.newest().is_some() {
-            self.notes.report(UNMATCHED, 1, || {
+            self.warnings.report(UNMATCHED, 1, || {
                 format!(
-                    "{}; the row came before the job's first position, or its values have changed since, as a lookup's can",
+                    "{}; the row was inserted before the job's start position, or its values have changed since, \
+                     as a lookup's can",
                     describe_key(&rows.batch, key, row)
                 )
             });
@@ -99,14 +100,15 @@ impl UpsertRule for Materialize {
     /// Adjacent changes of one key are emitted as one. All others keep their order.
     fn apply(&self, state: &mut KeyedRows, rows: &RowBatch, slots: &[EntryIndex]) -> Result<(), StateError> {
         let encoder = RowEncoder::new(rows.batch.columns())?;
-        // An empty `before` stands for no row.
+        // An empty `before` means no row.
         let (mut before, mut values) = (Vec::new(), Vec::new());
         let mut first = 0;
         for run in slots.chunk_by(|a, b| a == b) {
             let versions = state.table.get_mut(run[0]);
             before.clear();
             before.extend_from_slice(versions.newest().unwrap_or_default());
-            // A key that changes and changes back is written again: an attempt that failed may have written what lay between.
+            // A key that changes and changes back is written again: an attempt that failed may have written the value in
+            // between.
             let mut has_changed = false;
             for row in first..first + run.len() {
                 values.clear();

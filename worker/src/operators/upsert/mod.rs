@@ -1,16 +1,18 @@
-//! Between upserts and changelogs. ChangelogNormalize, Recall and the SinkMaterializer keep whole rows by a key, and differ only
-//! in their [`UpsertRule`]. [`UpsertBuffer`] is the part of an upsert sink that tells updates from deletions.
+//! Conversions between upserts and retract changelogs. ChangelogNormalize, Recall and the SinkMaterializer keep whole rows by
+//! a key, and differ only in their [`UpsertRule`]. [`UpsertBuffer`] is the part of an upsert sink that distinguishes updates
+//! from deletions.
 
 mod buffer;
+mod factory;
 mod materialize;
 mod normalize;
 mod recall;
 mod versions;
 
 pub use buffer::UpsertBuffer;
-pub(super) use materialize::Materialize;
-pub(super) use normalize::Normalize;
-pub(super) use recall::Recall;
+use materialize::Materialize;
+use normalize::Normalize;
+use recall::Recall;
 
 use super::conversions::RowConversion;
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
@@ -24,7 +26,7 @@ use arrow::util::display::array_value_to_string;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
-pub(super) use versions::Versions;
+use versions::Versions;
 
 /// What an operator does with a batch, given the slot of each row's key.
 pub(super) trait UpsertRule: Send {
@@ -97,7 +99,7 @@ impl<R: UpsertRule> Operator for ByKey<R> {
 
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let again = self.state.table.tick(now_ms);
-        self.state.table.tidy()?;
+        self.state.table.run_maintenance()?;
         Ok(Readiness::Ready(again))
     }
 
@@ -110,7 +112,7 @@ impl<R: UpsertRule> Operator for ByKey<R> {
     }
 }
 
-/// The key of a row for a note, like `id = 7, region = eu`.
+/// The key of a row for a warning, like `id = 7, region = eu`.
 fn describe_key(batch: &RecordBatch, key: &[usize], row: usize) -> String {
     let part = |column: &usize| {
         let value = array_value_to_string(batch.column(*column), row).unwrap_or_default();

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 const UNKNOWN_KEYS: &str =
     "deletions and retractions that were skipped because the job has no row of their key";
-const UNKNOWN_KEY_CAUSES: &str =
-    "the row came before the job's first position, has expired by table.exec.state.ttl, or was deleted twice";
+const UNKNOWN_KEY_CAUSES: &str = "the row was inserted before the job's start position, has expired by table.exec.state.ttl, or was deleted \
+     twice";
 
 /// The rule of a [`holdfast_dataflow::operator::NormalizeSpec`].
 pub struct Normalize {
@@ -34,11 +34,11 @@ pub struct Normalize {
     /// The kind in which the deletion of a known row goes on. A filter lets every `-D` pass, since it may hold only the key, and
     /// tests `-U`: this spares the sink deletions of rows that it never had.
     known_delete: RowKind,
-    notes: Arc<Warnings>,
+    warnings: Arc<Warnings>,
 }
 
 impl Normalize {
-    pub fn new(rule: &RetractionRule, feature_level: u32, notes: Arc<Warnings>) -> Self {
+    pub fn new(rule: &RetractionRule, feature_level: u32, warnings: Arc<Warnings>) -> Self {
         let is_filtered = matches!(rule, RetractionRule::NormalizeByKey { is_filtered: true });
         Self {
             by_key: matches!(rule, RetractionRule::NormalizeByKey { .. }),
@@ -49,7 +49,7 @@ impl Normalize {
                 true => RowKind::UpdateBefore,
                 false => RowKind::Delete,
             },
-            notes,
+            warnings,
         }
     }
 }
@@ -75,7 +75,7 @@ impl UpsertRule for Normalize {
                 (Some(old), false) => state.emit(&old, self.known_delete)?,
                 (None, _) if self.passes_unknown_keys => state.emit(&values, kind)?,
                 (None, false) if forwards_unknown => state.emit(&values, RowKind::Delete)?,
-                (None, false) => self.notes.report(UNKNOWN_KEYS, 1, || {
+                (None, false) => self.warnings.report(UNKNOWN_KEYS, 1, || {
                     let key = describe_key(&rows.batch, &state.key, row);
                     format!("{key}; {UNKNOWN_KEY_CAUSES}")
                 }),

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 /// From this many rows on, a removal uses an index instead of comparing all rows.
 const INDEX_FROM_ROWS: usize = 32;
 
-/// See the module.
+/// The rows of one key, oldest first.
 #[derive(Clone, Default)]
 pub struct Versions {
     /// The newest is last. While there is an index, a removed row leaves an empty gap, but never at the end. A row has at least
@@ -183,9 +183,9 @@ mod tests {
         #[test]
         fn an_indexed_key_behaves_as_a_list(steps in prop::collection::vec((0u8..100, 0u8..60), 0..900)) {
             let (mut versions, mut model) = (Versions::default(), Vec::new());
-            for (step, (dice, value)) in steps.into_iter().enumerate() {
+            for (step, (random, value)) in steps.into_iter().enumerate() {
                 // The key grows at first and shrinks later.
-                if dice < if step < 300 { 75 } else { 25 } {
+                if random < if step < 300 { 75 } else { 25 } {
                     versions.push(&[value]);
                     model.push(value);
                 } else {

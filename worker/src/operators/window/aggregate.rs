@@ -1,5 +1,5 @@
-//! Aggregation of inserts per key and window, for `TUMBLE`, `HOP` and `CUMULATE`. Rows go into panes as long as the slide.
-//! When time closes a window, its panes are merged and the result is emitted, one bounded piece at a time. A barrier may pass
+//! Window aggregation over append-only input, for `TUMBLE`, `HOP` and `CUMULATE`. Rows go into panes as long as the slide.
+//! When time closes a window, its panes are merged and the result is emitted, one bounded batch at a time. A barrier may pass
 //! between two windows.
 //!
 //! ```
@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 /// What a window costs beside its keys, counted in keys.
 const WINDOW_KEYS: u32 = 64;
-/// Panes of a batch among which a row looks for its own. Beyond them a pane stands in the batch twice.
+/// Panes of a batch among which a row looks for its own. Beyond them a pane appears in the batch twice.
 const PANES_SEARCHED: usize = 32;
 
 /// The operator of a [`WindowAggregateSpec`] that has panes.
@@ -55,7 +55,7 @@ pub struct WindowAggregate {
     /// Window ends up to here are done.
     closed: Option<i64>,
     /// The watermark at which nothing was due last.
-    settled_ms: i64,
+    drained_ms: i64,
     /// End of the next window that is due.
     due: Option<i64>,
     /// That window, once it is begun, and the keys of it that are coming out.
@@ -81,7 +81,7 @@ struct ResultChunk {
     batches: Vec<RecordBatch>,
     rows: usize,
     /// Keys that may still be merged or sorted for it.
-    room: u32,
+    budget: u32,
 }
 
 impl WindowAggregate {
@@ -112,7 +112,7 @@ impl WindowAggregate {
             plans,
             decoder: KeyDecoder::new(spec.keys.iter().map(|k| input.field(*k).data_type().clone()))?,
             schema,
-            settled_ms: time.watermark_ms,
+            drained_ms: time.watermark_ms,
             time,
             closed: None,
             due: None,
@@ -134,7 +134,7 @@ impl WindowAggregate {
         Ok(self)
     }
 
-    /// [`Operator::restore`] from pieces in memory, of which those in `range` count.
+    /// [`Operator::restore`] from chunks in memory, of which those in `range` count.
     ///
     /// # Errors
     /// If the state is damaged or of another operator.
@@ -150,7 +150,7 @@ impl WindowAggregate {
             stored: None,
             check_cancelled: &|| Ok(()),
             keyed: &mut keyed
-                .filter(|piece| range.contains(&piece.key_group))
+                .filter(|chunk| range.contains(&chunk.key_group))
                 .cloned()
                 .map(Ok),
             groups: range.clone(),
@@ -182,26 +182,26 @@ impl WindowAggregate {
             // Windows without rows are done too. A key group ahead counts until now: it may have fired some of them.
             self.close(windows.closed_end(watermark_ms));
             self.time.ahead.advance(watermark_ms);
-            self.settled_ms = watermark_ms;
+            self.drained_ms = watermark_ms;
         }
     }
 
     /// Time has advanced, or rows have come.
-    fn look_for_due(&mut self) {
+    fn search_due(&mut self) {
         if self.due.is_none() && !self.panes.is_flushing() {
             self.find_due();
         }
     }
 
-    /// Goes on with the window that ends at `end_ms`, until it is done or the piece is full. The answer is whether it is done.
-    fn fire(&mut self, end_ms: i64, piece: &mut ResultChunk) -> Result<bool, OperatorError> {
+    /// Continues with the window that ends at `end_ms`, until it is done or the chunk is full. Returns whether it is done.
+    fn fire(&mut self, end_ms: i64, chunk: &mut ResultChunk) -> Result<bool, OperatorError> {
         let mut window = self
             .gathering
             .take()
             .map_or_else(|| self.panes.open(end_ms), Ok)?;
-        while piece.room > 0 && piece.rows < BATCH_ROWS {
+        while chunk.budget > 0 && chunk.rows < BATCH_ROWS {
             let Some(mut firing) = self.firing.take() else {
-                match self.panes.gather(&mut window, &mut piece.room)? {
+                match self.panes.gather(&mut window, &mut chunk.budget)? {
                     GatherStep::Working => {}
                     GatherStep::Parts(parts) => self.firing = Some(WindowFiring::of(parts)),
                     GatherStep::Done => return Ok(true),
@@ -210,11 +210,11 @@ impl WindowAggregate {
             };
             let has_fired = |hash| self.windows.closed_end(self.time.ahead_of(hash)) >= Some(end_ms);
             let wanted = |hash| self.time.ahead.is_empty() || !has_fired(hash);
-            match firing.step(&self.plans, wanted, &mut piece.room, BATCH_ROWS - piece.rows)? {
+            match firing.step(&self.plans, wanted, &mut chunk.budget, BATCH_ROWS - chunk.rows)? {
                 FiringStep::Working => {}
                 FiringStep::Keys(keys) => {
-                    piece.rows += keys.len();
-                    piece
+                    chunk.rows += keys.len();
+                    chunk
                         .batches
                         .push(self.results(end_ms, &firing.merging.pane, &keys)?);
                 }
@@ -254,7 +254,7 @@ impl WindowAggregate {
         batch_of(&self.schema, columns.collect::<Result<_, _>>()?, keys.len())
     }
 
-    /// Sorts a batch's rows by pane. The answer is how many are too late.
+    /// Sorts a batch's rows by pane. Returns how many are too late.
     fn split(&mut self, times: &[i64]) -> usize {
         let panes = &mut self.scratch.panes;
         panes.iter_mut().for_each(|(_, rows)| rows.clear());
@@ -322,7 +322,7 @@ impl WindowAggregate {
     /// skip an hour, whose windows all end at one instant.
     fn between_windows_ms(&self) -> Option<i64> {
         let done_ms = self.closed.map(|closed| self.windows.rowtime(closed));
-        let done_ms = done_ms.map_or(self.settled_ms, |done_ms| done_ms.max(self.settled_ms));
+        let done_ms = done_ms.map_or(self.drained_ms, |done_ms| done_ms.max(self.drained_ms));
         let closes = self.windows.closed_end(done_ms);
         (self.closed <= closes && closes < self.due).then_some(done_ms.min(self.time.watermark_ms))
     }
@@ -340,16 +340,16 @@ impl Operator for WindowAggregate {
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
         if self.time.on_watermark(watermark_ms) {
-            self.look_for_due();
+            self.search_due();
         }
         Ok(())
     }
 
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         if self.time.on_clock(now_ms) {
-            self.look_for_due();
+            self.search_due();
         }
-        let tick = self.panes.tidy(now_ms)?;
+        let tick = self.panes.run_maintenance(now_ms)?;
         let next_end = || self.windows.next_end(self.panes.starts().next()?, self.closed);
         let due = self
             .time
@@ -364,23 +364,23 @@ impl Operator for WindowAggregate {
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
         if self.panes.is_flushing() {
             self.panes.flush()?;
-            self.look_for_due();
+            self.search_due();
             return Ok(());
         }
-        let mut piece = ResultChunk {
+        let mut chunk = ResultChunk {
             batches: Vec::new(),
             rows: 0,
-            room: FIRING_KEYS_PER_STEP,
+            budget: FIRING_KEYS_PER_STEP,
         };
         // Small windows share a batch. It ends with a window where it can, since a barrier passes only there.
         let mut is_last = self.gathering.is_some();
         while let Some(end_ms) = self.due
-            && self.fire(end_ms, &mut piece)?
+            && self.fire(end_ms, &mut chunk)?
         {
             self.close(Some(end_ms));
             self.find_due();
-            piece.room = piece.room.saturating_sub(WINDOW_KEYS);
-            is_last |= piece.room < FIRING_KEYS_PER_STEP / 2 || piece.rows > BATCH_ROWS / 4;
+            chunk.budget = chunk.budget.saturating_sub(WINDOW_KEYS);
+            is_last |= chunk.budget < FIRING_KEYS_PER_STEP / 2 || chunk.rows > BATCH_ROWS / 4;
             // A window that is read from snapshot storage takes too long to wait for the next one.
             if is_last || self.panes.is_loading() {
                 break;
@@ -389,10 +389,10 @@ impl Operator for WindowAggregate {
         if let Some(batch) = self.held.take_if(|_| self.due.is_none()) {
             self.add(batch)?;
         }
-        match piece.batches.len() {
+        match chunk.batches.len() {
             0 => Ok(()),
-            1 => out.emit(piece.batches.remove(0).into()),
-            _ => out.emit(concat_batches(&self.schema, &piece.batches)?.into()),
+            1 => out.emit(chunk.batches.remove(0).into()),
+            _ => out.emit(concat_batches(&self.schema, &chunk.batches)?.into()),
         }
     }
 
@@ -415,7 +415,7 @@ impl Operator for WindowAggregate {
 
     fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         self.time.restore(state.watermark_ms, &state.reached);
-        self.settled_ms = state.watermark_ms;
+        self.drained_ms = state.watermark_ms;
         self.close(self.windows.closed_end(state.watermark_ms));
         self.panes.restore(state)?;
         if inject::bug(bugs::TIMER_LOST_ON_RESTORE)

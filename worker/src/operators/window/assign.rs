@@ -1,4 +1,4 @@
-//! Appends the bounds of a row's windows to the row, once per window. Must not know state: nothing is kept.
+//! Appends the bounds of a row's windows to the row, once per window. It has no state.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;

@@ -2,7 +2,7 @@
 //! into it, so that "the last day, every second" adds up some thirty of them each second instead of 86,400 panes.
 //!
 //! A block is kept if it has at most three quarters of the keys of its parts. So all blocks together have fewer keys than
-//! three times the panes, and what stands for a block has not many more keys than are distinct in it.
+//! three times the panes, and the parts that represent a block have not many more keys than are distinct in it.
 
 use super::bounds::WindowBounds;
 use super::firing::PaneMerge;
@@ -16,7 +16,7 @@ type BlockId = (u32, i64);
 
 /// Blocks of panes that get no rows any more, or hardly any.
 pub struct PaneBlocks {
-    /// None if it is not worth its room.
+    /// None if it is not worth its memory.
     known: HashMap<BlockId, Option<Pane>>,
     /// One that takes more than a step.
     growing: Option<(BlockId, PaneMerge)>,
@@ -29,7 +29,7 @@ pub struct PaneBlocks {
 struct Cover<'a> {
     panes: &'a BTreeMap<i64, Pane>,
     plans: &'a [AggregateCall],
-    room: &'a mut u32,
+    budget: &'a mut u32,
     parts: Vec<Pane>,
 }
 
@@ -46,7 +46,7 @@ impl PaneBlocks {
     }
 
     /// Panes and blocks that hold the keys of all panes from `from_ms` until `end_ms`. None if the keys that it merges have
-    /// used up `room`: the same call then goes on, before any pane changes.
+    /// used up `budget`: the same call then continues, before any pane changes.
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
@@ -55,14 +55,14 @@ impl PaneBlocks {
         panes: &BTreeMap<i64, Pane>,
         (from_ms, end_ms): (i64, i64),
         plans: &[AggregateCall],
-        room: &mut u32,
+        budget: &mut u32,
     ) -> Result<Option<Vec<Pane>>, StateError> {
         // The last pane may end beyond the end of time.
         let end = self.number(end_ms) + i64::from(end_ms == i64::MAX);
         let mut cover = Cover {
             panes,
             plans,
-            room,
+            budget,
             parts: Vec::new(),
         };
         let mut next = self.number(from_ms);
@@ -99,7 +99,7 @@ impl PaneBlocks {
         at_ms.div_euclid(self.slide_ms)
     }
 
-    /// Adds what stands for a block. False if there was no room to finish.
+    /// Adds the parts that represent a block. Returns false if the budget ran out first.
     fn add(&mut self, id: BlockId, cover: &mut Cover<'_>) -> Result<bool, StateError> {
         if let Some(Some(block)) = self.known.get(&id) {
             cover.parts.push(block.clone());
@@ -127,7 +127,7 @@ impl PaneBlocks {
             || PaneMerge::of(parts.iter().cloned().collect()),
             |(_, begun)| begun,
         );
-        if !merging.step(cover.plans, cover.room)? {
+        if !merging.step(cover.plans, cover.budget)? {
             self.growing = Some((id, merging));
             return Ok(false);
         }
@@ -146,13 +146,13 @@ impl PaneBlocks {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::fixtures::Input;
     use crate::keys::canonical::KeyBatch;
+    use crate::testing::generator::GeneratedInput;
     use holdfast_dataflow::operator::WindowKind;
     use proptest::prelude::*;
 
     fn add(panes: &mut BTreeMap<i64, Pane>, pane_ms: i64, key: u8) {
-        let batch = Input::batch(&[(Some(key.to_string()), None, String::new(), 0)]);
+        let batch = GeneratedInput::batch(&[(Some(key.to_string()), None, String::new(), 0)]);
         let (mut keys, mut numbers) = (KeyBatch::default(), Vec::new());
         keys.fill(&batch, &[0]).unwrap();
         panes

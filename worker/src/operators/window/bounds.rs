@@ -1,7 +1,7 @@
 //! Window arithmetic on milliseconds: panes (slices as long as the slide), windows made of panes, and what a watermark
-//! closes. Must not know rows or state.
+//! closes. Independent of rows or state.
 //!
-//! Panes and windows lie on the clocks of a zone, so that a day begins at its midnight. Watermarks are instants.
+//! Panes and windows are aligned to the local time of a zone, so that a day begins at its midnight. Watermarks are instants.
 
 use crate::operators::OperatorError;
 use holdfast_dataflow::operator::WindowKind;
@@ -50,7 +50,8 @@ impl WindowBounds {
         };
         if slide_ms <= 0 || size_ms < slide_ms || size_ms % slide_ms != 0 {
             return Err(OperatorError::invalid_plan(format!(
-                "windows of {size_ms} ms every {slide_ms} ms are not possible: the size must be a positive multiple of the slide"
+                "invalid window of {size_ms} ms every {slide_ms} ms: the size must be a positive multiple of the \
+                 slide"
             )));
         }
         Ok(Self {

@@ -1,5 +1,5 @@
-//! How far time has come for one subtask of a window operator: by its watermarks, or by the worker's clock. Pure: the time
-//! is an argument.
+//! The current time of one window subtask: event time by its watermarks, or processing time by the worker's clock. Pure: the
+//! time is an argument.
 //!
 //! Processing time never goes back, also over a restore on a worker whose clock is behind. So no row is late by it, and no
 //! window comes out twice.
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// An operator that waits for a time looks at the clock this often, which may be set forward meanwhile.
 const WAIT_MS_MAX: i64 = 1000;
 
-/// See the module.
+/// The time up to which a subtask's windows have closed.
 pub struct WindowClock {
     /// What ends by this time is due.
     pub watermark_ms: i64,
@@ -35,7 +35,7 @@ impl WindowClock {
         }
     }
 
-    /// Goes on from a checkpoint, at which single key groups may have `reached` more.
+    /// Restores a checkpoint, at which single key groups may have `reached` more.
     pub fn restore(&mut self, watermark_ms: i64, reached: &BTreeMap<u32, i64>) {
         self.watermark_ms = watermark_ms;
         self.ahead = GroupTimes::new(reached, watermark_ms);
@@ -45,12 +45,12 @@ impl WindowClock {
             .map(|clock_ms| clock_ms.max(furthest_ms.saturating_add(1)));
     }
 
-    /// The inputs' watermark has advanced. The answer is whether time has. The end of the input ends processing time too.
+    /// The inputs' watermark has advanced. Returns whether time has. The end of the input ends processing time too.
     pub fn on_watermark(&mut self, watermark_ms: i64) -> bool {
         (self.clock_ms.is_none() || watermark_ms == END_WATERMARK) && self.advance(watermark_ms)
     }
 
-    /// Tells the worker's time. The answer is whether time has advanced.
+    /// Sets the processing time. Returns whether time has advanced.
     pub fn on_clock(&mut self, now_ms: u64) -> bool {
         let Some(clock_ms) = &mut self.clock_ms else {
             return false;

@@ -1,11 +1,11 @@
-//! Where event time must be announced between two rows of one batch, so that the rows before a row alone decide whether it
-//! is late: as in Flink, and neither batches nor clocks. Pure. Must not know splits or readers.
+//! Finds where a watermark must be emitted inside a batch, so that only the preceding rows decide whether a row is late. As
+//! in Flink, lateness depends on neither batch boundaries nor clocks. Pure.
 //!
-//! A source works out the watermark of a whole batch at once and announces it now and then. Nobody can tell the difference
-//! unless a row comes after its window has ended: it would slip into a window that is still to fire. Right before such a
-//! row the watermark is announced, which happens at most once for each end of a window. A session may end at any moment, so
-//! in a job with sessions it happens before each row that is out of order and behind the watermark. For the first row of a
-//! key by event time every row behind the watermark is late, so there it happens before each of those.
+//! A source computes the watermark of a whole batch at once and announces it periodically. That makes no difference unless a
+//! row comes after its window has ended: it would slip into a window that is still to fire. Right before such a row the
+//! watermark is announced, which happens at most once for each end of a window. A session may end at any moment, so in a job
+//! with sessions it happens before each row that is out of order and behind the watermark. For the first row of a key by
+//! event time every row behind the watermark is late, so there it happens before each of those.
 
 use super::bounds::WindowBounds;
 use holdfast_dataflow::graph::JobGraph;
@@ -18,13 +18,13 @@ pub struct WindowEnds {
     /// Sessions end at any moment.
     has_sessions: bool,
     /// A deduplication by event time drops every row behind the watermark.
-    has_first_rows: bool,
+    has_deduplication: bool,
 }
 
 /// A row before which the watermark must be announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WatermarkCut {
-    /// The row's place in its batch.
+    /// The row's index in its batch.
     pub row: usize,
     /// The watermark that the rows before it have made.
     pub watermark_ms: i64,
@@ -48,7 +48,7 @@ impl WindowEnds {
             _ => false,
         });
         let mut ends = Self {
-            has_first_rows: specs().any(
+            has_deduplication: specs().any(
                 |spec| matches!(spec, OperatorSpec::Rank(rank) if matches!(rank.emit, RankEmit::FirstInTime { .. })),
             ),
             ..Self::default()
@@ -85,16 +85,16 @@ impl WindowEnds {
 
     /// Whether a window that a row of this time belongs to may end by `watermark_ms`, but not yet by `announced_ms`.
     #[must_use]
-    pub fn lie_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
+    pub fn any_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
         watermark_ms > announced_ms
-            && (self.has_first_rows && time_ms < watermark_ms
+            && (self.has_deduplication && time_ms < watermark_ms
                 || self.may_touch_session(time_ms, watermark_ms)
                 || self.regular_between(time_ms, announced_ms, watermark_ms))
     }
 
     /// Whether a row is behind the watermark, and not behind the one that was announced.
-    fn is_late_first_row(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
-        self.has_first_rows && (announced_ms..watermark_ms).contains(&time_ms)
+    fn is_late_for_deduplication(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
+        self.has_deduplication && (announced_ms..watermark_ms).contains(&time_ms)
     }
 
     /// A row joins a session that ends at its own time, and the watermark closes that one a millisecond before.
@@ -125,7 +125,7 @@ impl WindowEnds {
             let is_for_session = mark_ms < greatest_ms && self.may_touch_session(time_ms, watermark_ms);
             if watermark_ms > announced_ms
                 && (is_for_session
-                    || self.is_late_first_row(time_ms, announced_ms, watermark_ms)
+                    || self.is_late_for_deduplication(time_ms, announced_ms, watermark_ms)
                     || time_ms <= watermark_ms && self.regular_between(time_ms, announced_ms, watermark_ms))
             {
                 cuts.push(WatermarkCut { row, watermark_ms });
@@ -156,7 +156,7 @@ mod tests {
         WindowEnds {
             regular: vec![WindowBounds::new(kind).unwrap()],
             has_sessions: false,
-            has_first_rows: false,
+            has_deduplication: false,
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn every_row_behind_the_watermark_is_late_for_a_first_row() {
         let ends = WindowEnds {
-            has_first_rows: true,
+            has_deduplication: true,
             ..WindowEnds::default()
         };
         let rows = [10, 30, 25, 19, 12, 40, 31].map(|time_ms| (time_ms, time_ms - 5));
@@ -196,7 +196,7 @@ mod tests {
     fn sessions_need_one_before_each_row_that_is_out_of_order_and_behind() {
         let ends = WindowEnds {
             has_sessions: true,
-            has_first_rows: false,
+            has_deduplication: false,
             ..WindowEnds::default()
         };
         let rows_of = |times: &[i64], delay_ms: i64| {

@@ -1,5 +1,5 @@
-//! One window on its way out, in steps of bounded work: its panes are merged piece by piece, its keys are sorted in runs,
-//! and the runs are merged while they are emitted. Must not know event time or columns.
+//! Fires one window in steps of bounded work: its panes are merged incrementally, its keys are sorted in runs, and the runs
+//! are merged while they are emitted.
 
 use super::pane::Pane;
 use crate::aggregates::AggregateCall;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 /// Panes that become one.
 pub struct PaneMerge {
-    /// Complete once [`Self::step`] says so.
+    /// Complete once [`Self::step`] has finished.
     pub pane: Pane,
     /// Panes that are yet to be merged, and how many keys of the first one have been.
     parts: VecDeque<Pane>,
@@ -18,7 +18,7 @@ pub struct PaneMerge {
 }
 
 impl PaneMerge {
-    /// Of these, in the order of their times. The first one is copied if somebody else has it too.
+    /// Of these, in the order of their times. The first one is copied if it is shared.
     pub fn of(mut parts: VecDeque<Pane>) -> Self {
         Self {
             pane: parts.pop_front().unwrap_or_default(),
@@ -27,18 +27,18 @@ impl PaneMerge {
         }
     }
 
-    /// Merges as many keys as there is `room` for, and takes them off it. The answer is whether all are merged.
+    /// Merges as many keys as `budget` allows, and subtracts them from it. Returns whether all are merged.
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
-    pub fn step(&mut self, plans: &[AggregateCall], room: &mut u32) -> Result<bool, StateError> {
+    pub fn step(&mut self, plans: &[AggregateCall], budget: &mut u32) -> Result<bool, StateError> {
         while let Some(part) = self.parts.front()
-            && *room > 0
+            && *budget > 0
         {
             let count = part.keys().len() as u32;
-            let until = self.merged.saturating_add(*room).min(count);
+            let until = self.merged.saturating_add(*budget).min(count);
             self.pane.merge(part, self.merged..until, plans)?;
-            *room -= until - self.merged;
+            *budget -= until - self.merged;
             self.merged = until;
             if until == count {
                 self.parts.pop_front();
@@ -61,7 +61,7 @@ pub struct WindowFiring {
     heap: Vec<u32>,
 }
 
-/// What a step came to.
+/// The result of one step.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FiringStep {
     /// Nothing to emit yet.
@@ -83,7 +83,7 @@ impl WindowFiring {
         }
     }
 
-    /// Does at most [`FIRING_KEYS_PER_STEP`] keys' worth of work, and takes it off `room`. Only keys that are `wanted` are
+    /// Does at most [`FIRING_KEYS_PER_STEP`] keys' worth of work, and takes it off `budget`. Only keys that are `wanted` are
     /// emitted, and `keys_max` of them at most.
     ///
     /// # Errors
@@ -92,16 +92,16 @@ impl WindowFiring {
         &mut self,
         plans: &[AggregateCall],
         wanted: impl Fn(u64) -> bool,
-        room: &mut u32,
+        budget: &mut u32,
         keys_max: usize,
     ) -> Result<FiringStep, StateError> {
         if !self.merging.parts.is_empty() {
-            self.merging.step(plans, room)?;
+            self.merging.step(plans, budget)?;
             return Ok(FiringStep::Working);
         }
         let count = self.merging.pane.keys().len() as u32;
         if self.listed < count {
-            *room = room.saturating_sub(count - self.listed);
+            *budget = budget.saturating_sub(count - self.listed);
             self.list(count, wanted);
             if self.listed < count {
                 return Ok(FiringStep::Working);
@@ -213,7 +213,7 @@ mod tests {
         let schema = Arc::new(Schema::new(
             ["a", "b"].map(|n| Field::new(n, DataType::Int64, false)).to_vec(),
         ));
-        // Two columns: the first sixteen bytes of a key do not tell all keys apart.
+        // Two columns: the first sixteen bytes of a key do not distinguish all keys.
         let second: Int64Array = values.collect();
         let first = Int64Array::from(vec![7; second.len()]);
         let batch = RecordBatch::try_new(schema, vec![Arc::new(first), Arc::new(second)]).unwrap();
@@ -234,9 +234,9 @@ mod tests {
         let (mut found, mut steps) = (Vec::new(), 0);
         loop {
             steps += 1;
-            let mut room = FIRING_KEYS_PER_STEP;
+            let mut budget = FIRING_KEYS_PER_STEP;
             match firing
-                .step(&[], |hash| !hash.is_multiple_of(4), &mut room, BATCH_ROWS)
+                .step(&[], |hash| !hash.is_multiple_of(4), &mut budget, BATCH_ROWS)
                 .unwrap()
             {
                 FiringStep::Working => {}

@@ -1,6 +1,6 @@
-//! Key groups whose event time had gone further than that of the subtask which now owns them: after a restore at another
-//! parallelism their windows must not fire again, although the subtask goes on from the least of what its key groups had
-//! reached. Pure. Must not know panes.
+//! Key groups whose event time is ahead of that of the subtask which now owns them: after a restore at another parallelism
+//! their windows must not fire again, although the subtask restores the minimum of what its key groups had reached. Pure.
+//! Independent of panes.
 
 use crate::operators::NO_WATERMARK;
 use crate::state::StateError;
@@ -50,7 +50,7 @@ impl GroupTimes {
         self.ahead.get(group as usize).copied().unwrap_or(NO_WATERMARK)
     }
 
-    /// The subtask has reached a time: once nobody is ahead of it any more, nothing is left to heed.
+    /// The subtask has reached a time: once no key group is ahead of it, all entries are dropped.
     pub fn advance(&mut self, watermark_ms: i64) {
         if watermark_ms >= self.greatest_ms {
             self.ahead = Vec::new();
@@ -73,7 +73,7 @@ impl GroupTimes {
         out.out
     }
 
-    /// Adds what [`Self::encode`] wrote to `reached`, as far as it lies in `range`.
+    /// Adds what [`Self::encode`] wrote to `reached`, as far as it is in `range`.
     ///
     /// # Errors
     /// If the bytes are damaged or of another version.
@@ -89,7 +89,7 @@ impl GroupTimes {
         let version = from.u8()?;
         if version != VERSION {
             return Err(StateError::Incompatible(format!(
-                "event times of version {version}; this program reads {VERSION}"
+                "unsupported version {version} of stored event times; expected {VERSION}"
             )));
         }
         for _ in 0..from.u32()? {

@@ -1,4 +1,4 @@
-//! The open windows of one key, as a table of state keeps them. Must not know what time it is.
+//! The open windows of one key, as a state table stores them.
 
 use crate::aggregates::{AggregateCall, RetractableAccumulator};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
@@ -26,7 +26,7 @@ pub struct OpenWindow {
     pub rows: Vec<u8>,
 }
 
-/// See the module.
+/// The state of one key.
 #[derive(Clone, Default)]
 pub struct KeyWindows {
     /// In the order of their ends.
@@ -52,7 +52,7 @@ impl KeyWindows {
         self.open.get_mut(at).filter(|open| open.end_ms == end_ms)
     }
 
-    /// Makes one session of several, in the place of the first.
+    /// Merges several sessions into the first.
     ///
     /// # Errors
     /// If the state is of another kind than the plans.

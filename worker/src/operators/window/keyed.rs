@@ -1,8 +1,8 @@
-//! Windows that are kept key by key, in a table: sessions, whose bounds follow from a key's rows, and all windows over an input
-//! that takes rows back, which panes cannot do. A window comes out as its aggregates, or as its rows.
+//! Windows that are kept key by key, in a table: sessions, whose bounds follow from a key's rows, and all windows over an
+//! input with retractions, which panes cannot do. A window is emitted as its aggregates, or as its rows.
 //!
-//! As in Flink, a row is late for sessions if its own would have ended and it touches none that is open. A row that is taken
-//! back leaves its session's bounds as they are.
+//! As in Flink, a row is late for sessions if its own would have ended and it touches none that is open. A row that is
+//! retracted leaves its session's bounds as they are.
 //!
 //! ```
 //! # use holdfast_worker::testing::Example;
@@ -49,7 +49,7 @@ pub struct KeyedWindows {
     shape: WindowShape,
     plans: Vec<AggregateCall>,
     key_decoder: KeyDecoder,
-    /// Where windows come out as their rows, which stand before the spec's output.
+    /// Where windows are emitted as their rows, whose columns precede the spec's output.
     row_decoder: Option<RowDecoder>,
     schema: SchemaRef,
     table: StateTable<KeyWindows>,
@@ -188,8 +188,8 @@ impl KeyedWindows {
         })
     }
 
-    /// Puts a row into its windows that are open at `watermark_ms`. The answer is whether there are any.
-    fn place(
+    /// Puts a row into its windows that are open at `watermark_ms`. Returns whether there are any.
+    fn assign_windows(
         &mut self,
         slot: EntryIndex,
         (row, time_ms): (usize, i64),
@@ -308,7 +308,7 @@ impl KeyedWindows {
         for (_, window) in &ended {
             if window.running.len() != results.len() {
                 return Err(OperatorError::invalid_plan(
-                    "a window has the state of other aggregates".to_owned(),
+                    "a window's state does not match the operator's aggregates".to_owned(),
                 ));
             }
             let mut pairs = results.iter_mut().zip(&window.running);
@@ -395,7 +395,7 @@ impl Operator for KeyedWindows {
             if !self.time.ahead.is_empty() {
                 watermark_ms = watermark_ms.max(self.time.ahead_of(self.keys.hashes[row]));
             }
-            let is_placed = self.place(slot, (row, times[row]), watermark_ms, &mut batch)?;
+            let is_placed = self.assign_windows(slot, (row, times[row]), watermark_ms, &mut batch)?;
             self.late_rows += u64::from(!is_placed);
         }
         self.unknown.report();
@@ -410,7 +410,7 @@ impl Operator for KeyedWindows {
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         self.time.on_clock(now_ms);
         let tick = self.table.tick(now_ms);
-        self.table.tidy()?;
+        self.table.run_maintenance()?;
         let due = self.time.wait(|| self.table.next_due_ms());
         Ok(Readiness::Ready(due.into_iter().chain(tick).min()))
     }

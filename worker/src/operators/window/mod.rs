@@ -1,4 +1,4 @@
-//! Windows: which ones a row belongs to, what is kept of them, and when they come out.
+//! Window operators: assignment, state and firing.
 //!
 //! | operator | keeps |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `aggregate` | `panes`: a `pane` of columns for each slide, `blocks` of them, and what is `stored`; `firing` emits them |
 //! | `keyed` | `key_windows` in a table |
 //!
-//! `bounds` is their arithmetic. `progress` and `group_times` say what time it is, and `ends` when a source must tell it.
+//! `bounds` is their arithmetic. `clock` and `group_times` track time, and `ends` decides when a source must emit a watermark.
 
 mod aggregate;
 mod assign;
@@ -14,6 +14,7 @@ mod blocks;
 mod bounds;
 mod clock;
 mod ends;
+mod factory;
 mod firing;
 mod group_times;
 mod key_windows;
@@ -28,9 +29,9 @@ pub use assign::WindowAssign;
 pub(super) use bounds::last_instant_ms;
 pub use ends::WindowEnds;
 pub use group_times::GroupTimes;
-pub(super) use key_windows::KeyWindows;
-pub(super) use keyed::KeyedWindows;
-pub(super) use stored::read_panes;
+use key_windows::KeyWindows;
+use keyed::KeyedWindows;
+use stored::read_panes;
 
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,9 @@
-//! A pane and its bytes. It holds the keys that had rows in one slice of time, with their accumulators.
-//! Must not know when windows fire.
+//! A pane and its encoding. It holds the keys that had rows in one slice of time, with their accumulators. Independent of
+//! when windows fire.
 //!
-//! Capturing shares the panes' columns instead of copying or writing them: whoever makes them durable writes the bytes
-//! on a thread of its own, and a pane that gets rows meanwhile copies its columns first (one plain copy of memory, and
-//! none of the keys as long as no new one comes).
+//! Capturing shares the panes' columns instead of copying or writing them: the upload encodes them on another thread, and a
+//! pane that gets rows meanwhile copies its columns first (one plain copy of memory, and none of the keys as long as no new
+//! one comes).
 
 use crate::aggregates::{Accumulator, AggregateCall};
 use crate::keys::canonical::KeyBatch;
@@ -50,7 +50,7 @@ impl Pane {
         &self.accumulators
     }
 
-    /// The accumulators, with room for every key.
+    /// The accumulators, sized for every key.
     pub fn accumulators_mut(&mut self) -> &mut [Accumulator] {
         let len = self.keys.len();
         let accumulators = Arc::make_mut(&mut self.accumulators);
@@ -130,7 +130,7 @@ impl Pane {
                 ));
             }
             if !interner.intern(hash, key).1 {
-                return Err(StateError::Corrupt("a key stands there twice".to_owned()));
+                return Err(StateError::Corrupt("duplicate key".to_owned()));
             }
         }
         let numbers = first..interner.len();
@@ -207,7 +207,7 @@ impl ByGroup {
     }
 }
 
-/// Numbers that stand for the stored forms of these aggregates.
+/// Numbers that identify the stored forms of these aggregates.
 pub fn codes(plans: &[AggregateCall]) -> Vec<u8> {
     plans.iter().map(AggregateCall::code).collect()
 }
@@ -225,8 +225,8 @@ pub fn check_codes(stored: &[u8], plans: &[AggregateCall]) -> Result<(), StateEr
     }
 }
 
-/// A piece of a checkpoint: `count` panes of one key group, of which `put` writes the start and the run.
-pub fn piece(
+/// A state chunk of a checkpoint: `count` panes of one key group, of which `put` writes the start and the run.
+pub fn state_chunk(
     group: u32,
     plans: &[AggregateCall],
     count: usize,
@@ -256,12 +256,12 @@ fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[AggregateCall]) -> Opti
             sorted.pane.put(sorted.group(group).iter().copied(), out);
         }
     };
-    (!present.is_empty()).then(|| piece(group, plans, present.len(), put))
+    (!present.is_empty()).then(|| state_chunk(group, plans, present.len(), put))
 }
 
-/// These panes, by their starts, as a piece for each key group.
+/// These panes, by their starts, as a chunk for each key group.
 pub fn capture(panes: Vec<(i64, Pane)>, plans: Arc<[AggregateCall]>, groups: u32) -> KeyedCapture {
-    KeyedCapture::Pieces(Box::new(move |write| {
+    KeyedCapture::Chunks(Box::new(move |write| {
         let sort = |(start, pane)| (start, ByGroup::new(pane, groups));
         let sorted: Vec<_> = panes.into_iter().map(sort).collect();
         (0..groups)
@@ -274,7 +274,7 @@ pub fn capture(panes: Vec<(i64, Pane)>, plans: Arc<[AggregateCall]>, groups: u32
 pub type ChangePane<'a> =
     &'a mut dyn FnMut(i64, &mut dyn FnMut(&mut Pane) -> Result<(), StateError>) -> Result<(), StateError>;
 
-/// Reads a piece into the panes.
+/// Reads a chunk into the panes.
 ///
 /// # Errors
 /// If the bytes are damaged, of another version or of other aggregates.
@@ -284,7 +284,7 @@ pub fn decode(
     groups: u32,
     change: ChangePane<'_>,
 ) -> Result<(), StateError> {
-    read_piece(state, plans, groups, change).map_err(|e| {
+    read_state_chunk(state, plans, groups, change).map_err(|e| {
         e.context(format!(
             "key group {} of table '{}'",
             state.key_group, state.table
@@ -292,11 +292,11 @@ pub fn decode(
     })
 }
 
-/// How many panes a piece has, and their bytes.
+/// How many panes a chunk has, and their bytes.
 ///
 /// # Errors
 /// If it is of another table, another version or other aggregates.
-pub fn open_piece<'a>(
+pub fn open_state_chunk<'a>(
     state: &'a KeyGroupState,
     plans: &[AggregateCall],
 ) -> Result<(u32, &'a [u8]), StateError> {
@@ -309,14 +309,14 @@ pub fn open_piece<'a>(
     let version = from.u8()?;
     if version != VERSION {
         return Err(StateError::Incompatible(format!(
-            "state version {version}; this program reads {VERSION}"
+            "unsupported state version {version}; expected {VERSION}"
         )));
     }
     check_codes(from.bytes()?, plans)?;
     Ok((from.u32()?, &state.data[state.data.len() - from.remaining()..]))
 }
 
-fn read_piece(
+fn read_state_chunk(
     state: &KeyGroupState,
     plans: &[AggregateCall],
     groups: u32,
@@ -327,7 +327,7 @@ fn read_piece(
             "the job has only {groups} key groups"
         )));
     }
-    let (count, panes) = open_piece(state, plans)?;
+    let (count, panes) = open_state_chunk(state, plans)?;
     let mut from = StateReader::new(panes);
     for _ in 0..count {
         let start_ms = from.i64()?;

@@ -1,5 +1,5 @@
-//! Converts panes that were stored before an update changed the aggregates. Chunks have the tags of [`crate::state::layouts`].
-//! Pieces and directories have none: they are in the layout that their checkpoint had.
+//! Converts panes that were stored before an update changed the aggregates. Pane chunks have the tags of
+//! [`crate::state::layouts`]. State chunks and directories have none: they are in the layout that their checkpoint had.
 
 use super::pane;
 use crate::aggregates::AggregateCall;
@@ -16,7 +16,7 @@ struct FormerLayout {
     from: Vec<Option<usize>>,
 }
 
-/// See the module.
+/// The layouts that an operator's stored panes may have.
 pub struct PaneLayouts {
     /// Of the current layout.
     pub version: u16,
@@ -69,24 +69,27 @@ impl PaneLayouts {
         Ok(out.out)
     }
 
-    /// A piece of the restored checkpoint in the current layout.
-    pub fn piece(&self, piece: KeyGroupState) -> Result<KeyGroupState, StateError> {
+    /// A state chunk of the restored checkpoint in the current layout.
+    pub fn state_chunk(&self, state_chunk: KeyGroupState) -> Result<KeyGroupState, StateError> {
         let Some(former) = self.restored() else {
-            return Ok(piece);
+            return Ok(state_chunk);
         };
-        let (count, mut rest) = pane::open_piece(&piece, &former.plans)?;
+        let (count, mut rest) = pane::open_state_chunk(&state_chunk, &former.plans)?;
         let mut panes = StateWriter::default();
         for _ in 0..count {
             panes.i64(StateReader::new(rest).i64()?);
             rest = self.convert_run(former, &rest[size_of::<i64>()..], &mut panes)?;
         }
         StateReader::new(rest).finish()?;
-        Ok(pane::piece(piece.key_group, &self.plans, count as usize, |out| {
-            out.out.extend(panes.out)
-        }))
+        Ok(pane::state_chunk(
+            state_chunk.key_group,
+            &self.plans,
+            count as usize,
+            |out| out.out.extend(panes.out),
+        ))
     }
 
-    /// Appends the run at the front of `bytes` in the current layout. The answer is what follows it.
+    /// Appends the run at the front of `bytes` in the current layout. Returns what follows it.
     fn convert_run<'a>(
         &self,
         former: &FormerLayout,

@@ -1,4 +1,5 @@
-//! Panes in a table of blobs: encoded in memory or on a disk, and in incremental checkpoints. Must not know when windows fire.
+//! Panes in a table of blobs: encoded in memory or on a disk, and in incremental checkpoints. Independent of when windows
+//! fire.
 //!
 //! Rows are stored as partial aggregates, in *chunks* of one pane and key group that never change. So a row needs no lookup,
 //! and a checkpoint writes only the keys that got rows. Compaction merges the chunks of a pane.
@@ -28,7 +29,7 @@ const CHUNK_KEYS: usize = 256;
 /// What the record of a list's head takes, and what that of a chunk takes beside its content.
 const RECORD_BYTES: usize = 44;
 
-/// What stands before the run of a chunk.
+/// The header of a pane chunk.
 const LABEL_BYTES: usize = 2 * size_of::<i64>();
 
 /// Where a chunk's rows belong. `FIRST_VALUE`, `LAST_VALUE` and lists need chunks merged in this order.
@@ -148,7 +149,7 @@ impl ChunkMerger {
     }
 }
 
-/// See the module.
+/// The panes of one subtask that are in the state backend.
 pub struct StoredPanes {
     /// The blobs.
     pub table: BlobTable,
@@ -244,7 +245,7 @@ impl StoredPanes {
         blobs.into_iter().map(decode).collect()
     }
 
-    /// Adds one key group's keys of some panes, which come in their order. The answer is how many they are.
+    /// Adds one key group's keys of some panes, which come in their order. Returns how many they are.
     pub fn add(&mut self, group: u32, panes: &[(ChunkLabel, ByGroup)]) -> Result<usize, StateError> {
         let all = panes.iter().map(|(label, sorted)| GroupKeys {
             label: *label,
@@ -276,7 +277,7 @@ impl StoredPanes {
         Ok(chunks)
     }
 
-    /// Compacts a key group, if one is due. The answer is about how many keys it has merged.
+    /// Compacts a key group, if one is due. Returns about how many keys it has merged.
     pub fn compact(&mut self) -> Result<Option<usize>, StateError> {
         let Some(group) = self.table.next_to_compact() else {
             return Ok(None);
@@ -326,18 +327,18 @@ impl StoredPanes {
         Ok(self.table.capture(out.out)?.into_runs())
     }
 
-    /// Captures them as pieces, each of one key group and pane. One key group is in memory at a time.
-    pub fn capture_pieces(&mut self) -> Result<KeyedCapture, StateError> {
+    /// Captures them as chunks, each of one key group and pane. One key group is in memory at a time.
+    pub fn capture_state_chunks(&mut self) -> Result<KeyedCapture, StateError> {
         let mut capture = self.table.capture(Vec::new())?.without_runs();
         let (groups, merger) = (self.table.key_groups(), self.merger.clone());
-        Ok(KeyedCapture::Pieces(Box::new(move |write| {
+        Ok(KeyedCapture::Chunks(Box::new(move |write| {
             for group in groups {
                 let blobs = capture.take_group(group)?.into_iter();
                 let chunks = blobs
                     .filter(|(id, _)| id.number > 0)
                     .map(|(_, blob)| PaneChunk::decode(blob, &merger.layouts));
                 for (label, pane) in merger.merge(chunks.collect::<Result<_, _>>()?)? {
-                    write(pane::piece(group, &merger.plans, 1, |out| {
+                    write(pane::state_chunk(group, &merger.plans, 1, |out| {
                         out.i64(label.start_ms);
                         pane.put(0..pane.keys().len() as u32, out);
                     }))?;
@@ -353,7 +354,7 @@ impl StoredPanes {
         Ok(())
     }
 
-    /// Takes over the runs of a checkpoint, and leaves its pieces.
+    /// Restores the runs of a checkpoint, and leaves its state chunks.
     pub fn restore(&mut self, state: &mut RestoredState<'_>) -> Result<(), StateError> {
         let ChunkMerger { windows, layouts, .. } = &self.merger;
         for directory in self.table.restore(state)? {
@@ -380,7 +381,7 @@ fn read_directory(directory: &[u8], plans: &[AggregateCall], pane_ms: i64) -> Re
     let version = from.u8()?;
     if version != DIRECTORY_VERSION {
         return Err(StateError::Incompatible(format!(
-            "panes of version {version}; this program reads {DIRECTORY_VERSION}"
+            "unsupported version {version} of stored panes; expected {DIRECTORY_VERSION}"
         )));
     }
     pane::check_codes(from.bytes()?, plans)?;
@@ -427,8 +428,8 @@ pub fn read_panes(
                 .merge_run(chunk.run(), plans)?;
         }
     }
-    for piece in state.keyed {
-        pane::decode(&piece?, plans, backend.groups, &mut |start_ms, read| {
+    for state_chunk in state.keyed {
+        pane::decode(&state_chunk?, plans, backend.groups, &mut |start_ms, read| {
             read(panes.entry(start_ms).or_insert_with(|| Pane::new(plans)))
         })?;
     }

@@ -1,4 +1,4 @@
-//! Windows in rehearsed jobs, against their definitions.
+//! Windows in the test harness, against their definitions.
 #![allow(clippy::unwrap_used)]
 
 use super::clock::WindowClock;
@@ -18,9 +18,15 @@ type Row = (usize, usize, i64);
 type Contents = BTreeMap<(usize, i64, i64), Vec<usize>>;
 
 fn rows(seed: u64, disorder_s: usize) -> Vec<Row> {
-    let dice = TestHarness::new("", seed);
+    let random = TestHarness::new("", seed);
     (0..150)
-        .map(|n| (dice.roll(6), dice.roll(9), n - 40 - dice.roll(disorder_s) as i64))
+        .map(|n| {
+            (
+                random.below(6),
+                random.below(9),
+                n - 40 - random.below(disorder_s) as i64,
+            )
+        })
         .collect()
 }
 
@@ -127,7 +133,7 @@ fn a_row_is_late_by_the_rows_before_it_alone() {
             for attempt in 0..3 {
                 job.start(1, BACKENDS[(seed as usize + attempt) % 3]).unwrap();
                 for _ in 0..2 {
-                    (0..job.roll(30)).try_for_each(|_| job.step()).unwrap();
+                    (0..job.below(30)).try_for_each(|_| job.step()).unwrap();
                     job.checkpoint().unwrap();
                 }
             }
@@ -146,7 +152,7 @@ fn wide_hop(rows: &[Row]) -> Vec<String> {
     regular(rows, 1, |end| end - 90 * 60)
 }
 
-/// Goes on from the last checkpoint, and takes one as soon as results come out.
+/// Restores the last checkpoint, and takes one as soon as results come out.
 fn checkpoint_amid_results(job: &mut TestHarness, parallelism: usize) {
     job.start(parallelism, MEMORY).unwrap();
     job.tables.take_written();
@@ -225,7 +231,7 @@ fn windows_of_processing_time_end_by_the_clock_and_outlast_a_restore() {
     ] {
         let mut sums = Example::of(&query);
         sums.wait(3);
-        // Event time has no say.
+        // Event time is ignored.
         assert_eq!(sums.rows("1 5 900"), "", "{query}");
         assert_eq!(sums.wait(8), first, "{query}");
         assert_eq!(sums.rows("1 2 0"), "", "{query}");

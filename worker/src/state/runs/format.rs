@@ -25,7 +25,7 @@ const BLOCK_ENTRY_BYTES: usize = 20;
 /// A lookup asks dozens of deltas: with 16 bits a key, one in 200 is read in vain.
 const KEYS_PER_FILTER_WORD: usize = 4;
 
-/// The word of a filter and the bits in it that stand for a key. A run's keys share the low bits of their hashes and, in a
+/// The word of a filter and the bits in it that represent a key. A run's keys share the low bits of their hashes and, in a
 /// large key group, the high ones, so the hash is mixed again.
 #[inline]
 fn filter_bits(hash: u64, words: usize) -> (usize, u64) {
@@ -68,7 +68,7 @@ impl RunBuilder {
         self.body.len()
     }
 
-    /// Makes room for so many bytes of records and their index: a buffer that grows touches twice the memory.
+    /// Reserves space for so many bytes of records and their index: a buffer that grows touches twice the memory.
     pub fn reserve(&mut self, bytes: usize) {
         self.body.reserve(bytes + bytes / 8);
     }

@@ -1,6 +1,6 @@
 //! Which runs a checkpoint names, and which key groups the next one rewrites. Pure.
 //!
-//! The collector keeps only what complete checkpoints name. A table may not have heard yet whether its last checkpoints are
+//! The collector keeps only what complete checkpoints name. A table may not know yet whether its last checkpoints are
 //! complete, so it names a run again only if the last one that it knows to be complete and all later ones name it.
 
 use holdfast_common::CheckpointId;
@@ -13,7 +13,7 @@ const DELTAS_MAX: usize = 64;
 /// Generations that are merged into one.
 const DELTAS_MERGED: usize = 16;
 
-/// What a keyed object says of its run.
+/// The metadata of the run in a keyed object.
 pub fn run_of(keyed: &KeyedObject) -> Run {
     keyed.run.unwrap_or_default()
 }

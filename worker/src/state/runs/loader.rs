@@ -1,4 +1,4 @@
-//! Loads a checkpoint's key groups behind a table that is already in use.
+//! Lazy restore: loads a checkpoint's key groups in the background while the table is in use.
 
 use super::read::{RunSet, StoredTimers};
 use super::{DueOf, Loading};
@@ -100,17 +100,17 @@ enum LoadSource {
     Thread(Receiver<LoadedGroups>),
 }
 
-/// See the module.
+/// Loads the key groups of one table.
 pub struct StateLoader {
     /// Answers for the key groups that are not loaded yet.
     pub runs: Arc<RunSet>,
-    /// Stand in for the timers of those.
+    /// Replace the timers of the key groups that are not loaded yet.
     pub timers: StoredTimers,
     /// `None` until a thread is started.
     source: Option<LoadSource>,
     loading: Loading,
     groups_ahead: usize,
-    /// Tells the thread that the table is still there.
+    /// Shows the thread that the table is still there.
     wanted: Arc<()>,
     left: usize,
 }

@@ -48,7 +48,7 @@ pub trait ObjectReader: Debug + Send + Sync {
     /// If an object is missing or too short, or the storage fails.
     fn read_ranges(&self, requests: &[RangeRequest<'_>]) -> Result<Vec<Vec<Bytes>>, StateError>;
 
-    /// Records that an object is not as it was written. The answer says so.
+    /// Records that an object is damaged, and returns the error for it.
     fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError;
 
     /// Whether an object was found missing or damaged. Any other failure of a read is an outage, which may pass.
@@ -63,5 +63,5 @@ pub trait ObjectReader: Debug + Send + Sync {
     fn loading(&self) -> Loading;
 }
 
-/// Says when an encoded value is due; an error if the bytes are damaged.
+/// Returns when an encoded value is due; an error if the bytes are damaged.
 pub type DueOf = fn(&[u8]) -> Result<Option<i64>, StateError>;

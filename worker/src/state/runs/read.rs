@@ -287,7 +287,7 @@ impl RunSet {
         groups.iter().map(read_group).collect()
     }
 
-    /// Takes the records of the key groups before `end` off the front. The answer is their bytes and their number.
+    /// Takes the records of the key groups before `end` off the front. Returns their bytes and their number.
     fn take_groups_before<'a>(&self, records: &mut RecordIter<'a>, end: u32) -> (&'a [u8], usize) {
         let (all, mut count) = (records.0, 0);
         let mut ahead = records.clone();

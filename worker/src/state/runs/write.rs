@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 /// Bytes of bases that are rewritten for each byte that changed or was deleted.
 const REWRITE_FACTOR: u64 = 2;
-/// All bases are rewritten within this time even if nothing changes, so that an older checkpoint comes to share nothing with
-/// the newest.
+/// All bases are rewritten within this time even if nothing changes, so that an older checkpoint eventually shares nothing
+/// with the newest.
 const REWRITE_PERIOD_MS: u64 = 3_600_000;
 /// A run ends with its key group from an eighth of the state on, within these bounds: it stays in storage until all of its
 /// key groups are rewritten. It ends inside a key group at twice the upper bound.
@@ -102,7 +102,7 @@ impl<'a> RunSplitter<'a> {
         self.done_bytes + self.builder.bytes() as u64
     }
 
-    /// A base stands for every key group of its range, so it ends at a gap.
+    /// A base covers every key group of its range, so it ends at a gap.
     fn begin_group(&mut self, group: u32) -> Result<(), StateError> {
         let has_gap = self.run.is_base && self.open.is_some_and(|(_, last)| last + 1 != group);
         if has_gap || self.builder.bytes() >= self.run_bytes {
@@ -132,7 +132,7 @@ impl<'a> RunSplitter<'a> {
 
     fn end_run(&mut self) -> Result<(), StateError> {
         let builder = std::mem::take(&mut self.builder);
-        // An empty base says that its key groups are empty.
+        // An empty base records that its key groups are empty.
         let Some((first_group, last_group)) = self
             .open
             .take()
@@ -162,14 +162,14 @@ impl<'a> RunSplitter<'a> {
     }
 }
 
-/// Writes what has changed since the last complete checkpoint. The answer is all runs that this checkpoint names.
+/// Writes what has changed since the last complete checkpoint. Returns all runs that this checkpoint names.
 ///
 /// # Errors
 /// If the state backend or the storage fails.
 pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<Vec<KeyedObject>, StateError> {
     let mut listing = capture.listings.confirmed.clone();
     let (state_bytes, changed_bytes) = (listing.base_bytes(), capture.store.changed_bytes);
-    // Deltas and rewrites would come to more than the state. A table that is loading would have to read it all for that.
+    // Deltas and rewrites would be larger than the state. A table that is loading would have to read it all for that.
     let is_mostly_changed = changed_bytes * (1 + REWRITE_FACTOR) >= state_bytes && !capture.is_loading();
     let kept = capture.listings.kept();
     let mut rewritten = match is_mostly_changed && changed_bytes > 0 {

@@ -1,4 +1,4 @@
-//! Takes the key groups that a [`StateLoader`] has read into the store: into memory, or in small steps onto the disk.
+//! Moves the key groups that a [`StateLoader`] has read into the store: into memory, or in small steps onto the disk.
 
 use super::RecordStore;
 use crate::state::StateError;

@@ -53,7 +53,7 @@ pub struct FrozenStore {
     pub changed_bytes: u64,
 }
 
-/// See the module.
+/// The encoded records of one table.
 pub struct RecordStore {
     /// The job's number of key groups.
     groups: u32,
@@ -160,7 +160,7 @@ impl RecordStore {
         index.ok_or_else(|| StateError::Internal(format!("key group {group} belongs to another subtask")))
     }
 
-    /// Runs a change, and notes if it does not come to its end.
+    /// Runs a change, and marks the store broken if it does not finish.
     fn guarded<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Result<T, StateError>,
@@ -283,7 +283,7 @@ impl RecordStore {
             while store.layers[index].all().len() > SEGMENTS_MAX
                 && store.merge(index, Layers::smallest_pair)?
             {}
-            store.make_room()
+            store.free_memory()
         })
     }
 
@@ -299,7 +299,7 @@ impl RecordStore {
             .map_or(self.expired_now_ms, |mark| mark.expired_ms)
     }
 
-    /// Merges the segments of a key group that `choose` names. The answer is whether it has named any.
+    /// Merges the segments of a key group that `choose` names. Returns whether it has named any.
     fn merge(
         &mut self,
         index: usize,
@@ -320,7 +320,7 @@ impl RecordStore {
 
     /// Moves segments to the disk until the others fit, the largest key group's first. Confirmed ones go before the others,
     /// since those are what a rollback drops.
-    fn make_room(&mut self) -> Result<(), StateError> {
+    fn free_memory(&mut self) -> Result<(), StateError> {
         let Some(bytes_max) = self.segment_bytes_max().filter(|max| self.bytes > *max / 4) else {
             return Ok(());
         };

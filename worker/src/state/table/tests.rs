@@ -73,16 +73,16 @@ struct Subject {
     completed: Option<(CheckpointId, WrittenKeyed, Model)>,
 }
 
-/// What becomes of a checkpoint, and whether the task hears of it.
+/// What becomes of a checkpoint, and whether the task is notified.
 #[derive(Debug, Clone, Copy)]
 struct Outcome {
     completes: bool,
-    is_heard: bool,
+    is_notified: bool,
 }
 
 const COMPLETE: Outcome = Outcome {
     completes: true,
-    is_heard: true,
+    is_notified: true,
 };
 
 fn batch(keys: &[u32]) -> KeyBatch {
@@ -94,7 +94,7 @@ fn batch(keys: &[u32]) -> KeyBatch {
 impl Subject {
     fn new(disk_memory: Option<usize>, ttl_ms: Option<i64>) -> Self {
         let backend = StateBackend {
-            disks: disk_memory.map(|bytes| Arc::new(InMemoryStoreFactory(bytes)) as _),
+            spill_stores: disk_memory.map(|bytes| Arc::new(InMemoryStoreFactory(bytes)) as _),
             retained: Some(Arc::default()),
             owner: StateOwner {
                 groups: 0..GROUPS,
@@ -165,7 +165,7 @@ impl Subject {
         self.now_ms += millis;
         self.model.clock_ms += self.ttl_ms.map_or(0, |_| millis as i64);
         self.table.tick(self.now_ms);
-        self.table.tidy().unwrap();
+        self.table.run_maintenance().unwrap();
     }
 
     /// `meanwhile` runs between the barrier and the writing.
@@ -187,7 +187,9 @@ impl Subject {
             .map(|run| run.object.as_ref().unwrap().path.as_str());
         self.objects.retain(&paths.collect()).unwrap();
         match outcome {
-            Outcome { is_heard: false, .. } => {}
+            Outcome {
+                is_notified: false, ..
+            } => {}
             Outcome { completes: true, .. } => self.backend.checkpoints.on_complete(id),
             Outcome { completes: false, .. } => self.backend.checkpoints.on_abort(id),
         }
@@ -213,19 +215,19 @@ impl Subject {
             return Ok(());
         };
         self.model = model.clone();
-        let (pieces, stored) = match written {
-            WrittenKeyed::Pieces(pieces) => (pieces.clone(), None),
+        let (chunks, stored) = match written {
+            WrittenKeyed::Chunks(chunks) => (chunks.clone(), None),
             WrittenKeyed::Runs(runs, table) => {
                 let (runs, tables, reader) = (runs.clone(), vec![table.clone()], self.objects.clone());
                 (Vec::new(), Some(StoredTable { runs, tables, reader }))
             }
-            WrittenKeyed::Objects(_) => panic!("a table writes no objects of pieces"),
+            WrittenKeyed::Objects(_) => panic!("a table writes no objects of chunks"),
         };
         self.table.restore(RestoredState {
             checkpoint: *checkpoint,
             stored,
             check_cancelled: &|| Ok(()),
-            keyed: &mut pieces.into_iter().map(Ok),
+            keyed: &mut chunks.into_iter().map(Ok),
             groups: 0..GROUPS,
             watermark_ms: 0,
             reached: BTreeMap::new(),
@@ -275,7 +277,10 @@ fn step() -> impl Strategy<Value = Step> {
     let new_value =
         (any::<u8>(), len, prop::option::of(0..1000_i64)).prop_map(|(byte, len, due)| value(byte, len, due));
     let outcome = (prop::bool::weighted(0.8), prop::bool::weighted(0.8));
-    let outcome = outcome.prop_map(|(completes, is_heard)| Outcome { completes, is_heard });
+    let outcome = outcome.prop_map(|(completes, is_notified)| Outcome {
+        completes,
+        is_notified,
+    });
     let inline = prop_oneof![30 => Just(0), 1 => Just(usize::MAX)];
     prop_oneof![
         8 => (keys(), new_value).prop_map(|(keys, value)| Step::Update(keys, value)),
@@ -377,7 +382,7 @@ fn a_survivor_reads_nothing_and_a_replacement_only_what_it_needs() {
             0,
             Outcome {
                 completes: false,
-                is_heard: false,
+                is_notified: false,
             },
             |_| {},
         );
@@ -427,7 +432,7 @@ fn damage_that_shows_during_a_lazy_load_fails_the_next_restore_at_once() {
     let path = subject.runs()[0].object.as_ref().unwrap().path.clone();
     subject.objects.flip_bit(&path, 100);
     subject.restart(false).unwrap();
-    let error = subject.table.tidy().unwrap_err().to_string();
+    let error = subject.table.run_maintenance().unwrap_err().to_string();
     assert!(error.contains(&path) && error.contains("checksum"), "{error}");
     assert_eq!(subject.restart(true).unwrap_err().to_string(), error);
 }
@@ -455,7 +460,7 @@ fn keys_that_change_again_and_again_do_not_fill_the_disk() {
 fn keys_that_come_and_go_take_no_memory_while_checkpoints_fail() {
     let aborted = Outcome {
         completes: false,
-        is_heard: true,
+        is_notified: true,
     };
     let mut subject = Subject::filled(100, None, None);
     let mut sizes = Vec::new();

@@ -1,4 +1,4 @@
-//! Puts the panes of a window together, in steps of bounded work: from memory, or from the store by key group.
+//! Gathers the panes of a window, in steps of bounded work: from memory, or from the store by key group.
 
 use super::{COLUMN_BYTES_FACTOR, Panes};
 use crate::operators::window::blocks::PaneBlocks;
@@ -28,7 +28,7 @@ enum GatherMode {
     Done,
 }
 
-/// What a step of gathering came to.
+/// The result of one step of gathering.
 pub enum GatherStep {
     /// Nothing yet.
     Working,
@@ -75,16 +75,16 @@ impl Panes {
         })
     }
 
-    /// One step towards the window's next keys. What it merges or loads is taken off `room`.
-    pub fn gather(&mut self, window: &mut Gathering, room: &mut u32) -> Result<GatherStep, StateError> {
+    /// One step towards the window's next keys. What it merges or loads is taken off `budget`.
+    pub fn gather(&mut self, window: &mut Gathering, budget: &mut u32) -> Result<GatherStep, StateError> {
         if self.is_flushing() {
-            *room = room.saturating_sub(u32::try_from(self.flush()?).unwrap_or(u32::MAX));
+            *budget = budget.saturating_sub(u32::try_from(self.flush()?).unwrap_or(u32::MAX));
             return Ok(GatherStep::Working);
         }
         let starts = window.start_ms..window.end_ms;
         match &mut window.way {
             GatherMode::Memory => {
-                let Some(parts) = self.take(starts, room)? else {
+                let Some(parts) = self.take(starts, budget)? else {
                     return Ok(GatherStep::Working);
                 };
                 window.way = GatherMode::Done;
@@ -94,7 +94,7 @@ impl Panes {
                 match (groups.next(), cached.is_some()) {
                     (Some(group), true) => {
                         let bytes = self.load(group, starts, cached, None)?;
-                        *room = room.saturating_sub(1 + (bytes / BLOCK_BYTES_PER_KEY) as u32);
+                        *budget = budget.saturating_sub(1 + (bytes / BLOCK_BYTES_PER_KEY) as u32);
                     }
                     (None, true) => {
                         self.cache(starts, cached.take().unwrap_or_default());
@@ -117,7 +117,7 @@ impl Panes {
                 };
                 let mut keys = Pane::new(&self.plans);
                 self.load(group, starts, cached, Some(&mut keys))?;
-                *room = room.saturating_sub(1 + keys.keys().len() as u32);
+                *budget = budget.saturating_sub(1 + keys.keys().len() as u32);
                 Ok(if keys.keys().is_empty() {
                     GatherStep::Working
                 } else {
@@ -129,7 +129,7 @@ impl Panes {
     }
 
     /// Merges one key group of a window's uncached panes into `all`, and into `cached`, which is given up if they do not fit.
-    /// The answer is the bytes of their chunks.
+    /// Returns the bytes of their chunks.
     fn load(
         &mut self,
         group: u32,
@@ -172,7 +172,7 @@ impl Panes {
         if self.goes_on(starts.clone())
             && let Some(stored) = &mut self.stored
         {
-            // All panes of a cumulating window share their chunks' list, so the first one stands for those that have fired.
+            // All panes of a cumulating window share their chunks' list, so the first one represents those that have fired.
             self.memory.extract_if(starts.clone(), |_, _| true).for_each(drop);
             self.memory.insert(starts.start, Pane::new(&self.plans));
             for panes in [&mut self.uncached, &mut stored.starts] {
@@ -188,14 +188,14 @@ impl Panes {
     }
 
     /// The parts of a window in memory. Panes that no further window needs are taken, the others shared until they are merged.
-    fn take(&mut self, starts: Range<i64>, room: &mut u32) -> Result<Option<VecDeque<Pane>>, StateError> {
+    fn take(&mut self, starts: Range<i64>, budget: &mut u32) -> Result<Option<VecDeque<Pane>>, StateError> {
         self.is_measured = false;
         if let Some(blocks) = &mut self.blocks {
-            let room_before = *room;
-            let parts = blocks.cover(&self.memory, (starts.start, starts.end), &self.plans, room)?;
+            let room_before = *budget;
+            let parts = blocks.cover(&self.memory, (starts.start, starts.end), &self.plans, budget)?;
             self.bytes = self
                 .bytes
-                .saturating_add(BLOCK_BYTES_PER_KEY * (room_before - *room) as usize);
+                .saturating_add(BLOCK_BYTES_PER_KEY * (room_before - *budget) as usize);
             return Ok(parts.map(VecDeque::from));
         }
         let taken = if self.windows.cumulates {

@@ -1,4 +1,4 @@
-//! All panes of one subtask. `gather` puts those of a window together. Must not know what time it is.
+//! All panes of one subtask, in memory and in the state backend. `gather` collects those of one window.
 //!
 //! Rows go into columns in memory. Small state stays there, and a checkpoint shares the columns. Large state is *flushed* to
 //! [`StoredPanes`] at each barrier, and when memory runs short. A pane is then in one of three states:
@@ -42,7 +42,7 @@ const COLUMN_BYTES_FACTOR: usize = 2;
 const PANES_MEASURED_ALWAYS: usize = 16;
 const MEASURE_EVERY: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The window state of one subtask.
 pub struct Panes {
     windows: WindowBounds,
     plans: Arc<[AggregateCall]>,
@@ -162,13 +162,13 @@ impl Panes {
             blocks.forget(start_ms);
         }
         self.is_measured = false;
-        let has_disk = self.bytes_max().is_some();
+        let has_spill_store = self.bytes_max().is_some();
         let panes = match &self.stored {
             Some(stored) if stored.starts.contains(&start_ms) => &mut self.fresh,
             _ => &mut self.memory,
         };
         let pane = panes.entry(start_ms).or_insert_with(|| Pane::new(&self.plans));
-        if !has_disk {
+        if !has_spill_store {
             return change(pane);
         }
         let before = pane.bytes();
@@ -179,7 +179,7 @@ impl Panes {
 
     /// After changes: sends all panes on their way to the store if memory runs short.
     pub fn end_batch(&mut self) -> Result<(), StateError> {
-        // With some room to spare, or it would measure after every batch.
+        // With some slack, or it would measure after every batch.
         match self.bytes_max() {
             Some(bytes_max) if self.bytes > bytes_max && self.measure() > bytes_max / 4 * 3 => {
                 self.flush_all(false)
@@ -252,7 +252,7 @@ impl Panes {
         self.flush.is_some()
     }
 
-    /// Stores some of the rows that are on their way. The answer is about how many keys that has cost.
+    /// Stores some of the rows that are being flushed. Returns about how many keys that has cost.
     pub fn flush(&mut self) -> Result<usize, StateError> {
         let mut keys = 0;
         while let Some((flush, stored)) = self.flush.as_mut().zip(self.stored.as_mut())
@@ -278,8 +278,8 @@ impl Panes {
         Ok(())
     }
 
-    /// Does a little of the work that can wait, and reports the state's memory. The answer is when it wants the next call.
-    pub fn tidy(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+    /// Does some background maintenance, and reports the state's memory. Returns when it wants the next call.
+    pub fn run_maintenance(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
         let has_waited = now_ms.abs_diff(self.measured_ms) >= MEASURE_EVERY.as_millis() as u64;
         if !self.is_measured && (has_waited || self.memory.len() <= PANES_MEASURED_ALWAYS) {
             self.measured_ms = now_ms;
@@ -288,7 +288,7 @@ impl Panes {
         let Some(stored) = &mut self.stored else {
             return Ok(None);
         };
-        let again = stored.table.tidy(now_ms)?;
+        let again = stored.table.run_maintenance(now_ms)?;
         let bytes = self.bytes + stored.table.bytes();
         self.memory_bytes.store(bytes as u64, Ordering::Relaxed);
         Ok(again.or((!self.is_measured).then_some(MEASURE_EVERY)))
@@ -325,7 +325,7 @@ impl Panes {
                 while stored.compact()?.is_some() {}
                 return match self.inline_bytes_max {
                     Some(_) => stored.capture_runs(),
-                    None => stored.capture_pieces(),
+                    None => stored.capture_state_chunks(),
                 };
             }
             stored.skip_capture()?;
@@ -335,7 +335,7 @@ impl Panes {
         Ok(pane::capture(panes, self.plans.clone(), self.groups))
     }
 
-    /// Takes over a checkpoint. Runs are loaded lazily, and pieces at once.
+    /// Restores a checkpoint. Runs are loaded lazily, and chunks at once.
     pub fn restore(&mut self, mut state: RestoredState<'_>) -> Result<(), StateError> {
         let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
         if let Some(stored) = &mut self.stored {
@@ -354,12 +354,12 @@ impl Panes {
             ));
         }
         let (plans, groups) = (self.plans.clone(), self.groups);
-        for piece in state.keyed.skip(lost) {
-            let piece = match &self.stored {
-                Some(stored) => stored.layouts().piece(piece?)?,
-                None => piece?,
+        for state_chunk in state.keyed.skip(lost) {
+            let state_chunk = match &self.stored {
+                Some(stored) => stored.layouts().state_chunk(state_chunk?)?,
+                None => state_chunk?,
             };
-            pane::decode(&piece, &plans, groups, &mut |start_ms, read| {
+            pane::decode(&state_chunk, &plans, groups, &mut |start_ms, read| {
                 self.change(start_ms, false, read)
             })?;
             self.end_batch()?;

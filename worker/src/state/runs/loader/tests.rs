@@ -61,7 +61,7 @@ impl ObjectReader for Mutex<Storage> {
     }
 }
 
-/// Loads a base with one key after `spoil`. The answer is the key's value, and whether damage was found.
+/// Loads a base with one key after `spoil`. Returns the key's value, and whether damage was found.
 fn load(spoil: impl FnOnce(&mut Storage)) -> (Result<Vec<u8>, StateError>, bool) {
     let (mut builder, hash) = (RunBuilder::default(), key_hash(KEY));
     let (key, value) = (KEY, VALUE);

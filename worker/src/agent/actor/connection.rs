@@ -1,0 +1,203 @@
+//! The agent's connection to the leader: registration, heartbeats, outgoing messages, and the loss of the leader.
+
+use super::{Agent, AttachedLeader, LeaderConnection};
+use crate::agent::commands::received;
+use crate::agent::discovery::{DiscoveryResult, LeaderStream, MakeRegister, discover};
+use crate::agent::reported_warnings::ReportedWarnings;
+use crate::flow::cell::LeaderEvent;
+use holdfast_common::inject::points;
+use holdfast_common::limits::WORKER_LOG_BYTES_MAX;
+use holdfast_common::markers::HEARTBEAT_TIMED_OUT;
+use holdfast_common::{ClusterId, LeaderEpoch, inject};
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::worker_message::Body as WorkerBody;
+use holdfast_proto::control::{Heartbeat, Register, WorkerMessage};
+use holdfast_runtime::{host, log_tail};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+impl Agent {
+    pub(super) fn discover(&mut self) {
+        self.leaderless.begin();
+        self.graceful_shutdown
+            .iter_mut()
+            .for_each(|d| d.on_leader_event(false));
+        self.config.leader.send_replace(None);
+        let register = self.make_register();
+        let seen = self.fencing.epoch();
+        let known = [self.config.coordinators.clone(), self.fencing.members()];
+        self.connection =
+            LeaderConnection::Discovering(Box::pin(discover(known, register, seen, self.random.clone())));
+    }
+
+    fn make_register(&self) -> MakeRegister {
+        let (config, engine) = (Arc::clone(&self.config), self.engine.clone());
+        let (registration, started) = (Arc::clone(&self.registration), self.started);
+        Arc::new(move || {
+            let mut attempts = engine.report();
+            ReportedWarnings::default().retain_changed(&mut attempts);
+            let (cluster, epoch, leaving) = {
+                let registration = registration.lock().unwrap_or_else(PoisonError::into_inner);
+                (registration.cluster, registration.epoch, registration.leaving)
+            };
+            Register {
+                cluster_name: config.cluster_name.clone(),
+                cluster_id: cluster.map(|c| c.to_bytes().to_vec()).unwrap_or_default().into(),
+                resource_id: config.resource_id.clone(),
+                incarnation: config.incarnation.to_bytes().to_vec().into(),
+                data_addr: engine.data_addr(),
+                slots: config.slots,
+                version: crate::agent::run::VERSION.to_owned(),
+                pid: std::process::id(),
+                attempts,
+                leader_epoch_seen: epoch.0,
+                cpu_cores: host::cpu_cores(),
+                memory_bytes: crate::memory::limit_bytes(&config.settings),
+                age_ms: u64::try_from(started.elapsed().as_millis())
+                    .unwrap_or(u64::MAX)
+                    .max(1),
+                leaving,
+                feature_level: holdfast_common::features::FEATURE_LEVEL,
+                memory: engine.memory_report(),
+                local_states: config.copies.report(),
+            }
+        })
+    }
+
+    pub(super) fn attach(&mut self, session: LeaderStream) {
+        let welcome = &session.welcome;
+        let epoch = LeaderEpoch(welcome.leader_epoch);
+        let cluster = ClusterId::from_bytes(&welcome.cluster_id).ok();
+        if self.fencing.accept_epoch(epoch).is_err() || cluster.is_none() {
+            return self.detach("its registration reply has a stale epoch or an invalid cluster id");
+        }
+        {
+            let mut registration = self.registration.lock().unwrap_or_else(PoisonError::into_inner);
+            registration.cluster = cluster;
+            registration.epoch = epoch;
+        }
+        self.accepted("attach", epoch, None, None);
+        tracing::info!(
+            leader = welcome.leader_id,
+            addr = session.addr,
+            %epoch,
+            "attached to the leader"
+        );
+        let interval = Duration::from_millis(welcome.heartbeat_interval_ms.clamp(10, 60_000));
+        let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));
+        let now = Instant::now();
+        self.leaderless.end();
+        self.engine.on_leader_event(LeaderEvent::Found);
+        self.graceful_shutdown
+            .iter_mut()
+            .for_each(|d| d.on_leader_event(true));
+        self.config.leader.send_replace(Some(session.addr.clone()));
+        self.reported = ReportedWarnings::default();
+        self.connection = LeaderConnection::Attached(Box::new(AttachedLeader {
+            session,
+            last_message: now,
+            sequence: 0,
+            log_end: 0,
+            interval,
+            timeout,
+            next_heartbeat: now + interval,
+        }));
+        let again: Vec<WorkerBody> = self.fencing.to_resend().cloned().collect();
+        for body in again {
+            self.send(body);
+        }
+    }
+
+    pub(super) fn detach(&mut self, reason: &str) {
+        if let LeaderConnection::Attached(attached) = &self.connection {
+            inject::pass(points::WORKER_REATTACH);
+            let last_message = attached.last_message;
+            self.engine.on_leader_event(LeaderEvent::Lost { last_message });
+            tracing::warn!(
+                addr = attached.session.addr,
+                reason,
+                "lost the connection to the leader; tasks keep running"
+            );
+        }
+        self.discover();
+    }
+
+    /// Sends a message to the leader, if there is one.
+    pub(super) fn send(&mut self, body: WorkerBody) {
+        let LeaderConnection::Attached(attached) = &mut self.connection else {
+            return;
+        };
+        let message = WorkerMessage { body: Some(body) };
+        if attached.session.outgoing.try_send(message).is_err() {
+            self.detach("the queue of messages to it is full or closed");
+        }
+    }
+
+    /// Sends a message, and keeps it to resend to the next leader.
+    pub(super) fn send_reliably(&mut self, body: WorkerBody) {
+        self.fencing.keep(&body);
+        self.send(body);
+    }
+
+    pub(super) fn heartbeat(&mut self) {
+        let now = Instant::now();
+        let sent_ms = self.clock.now_ms();
+        let mut attempts = self.engine.report();
+        let LeaderConnection::Attached(attached) = &mut self.connection else {
+            return;
+        };
+        if now.duration_since(attached.last_message) >= attached.timeout {
+            let reason = format!("{HEARTBEAT_TIMED_OUT} {} ms", attached.timeout.as_millis());
+            return self.detach(&reason);
+        }
+        attached.sequence += 1;
+        attached.next_heartbeat = now + attached.interval;
+        self.reported.retain_changed(&mut attempts);
+        let (log, log_end) = log_tail::since(attached.log_end, WORKER_LOG_BYTES_MAX);
+        attached.log_end = log_end;
+        let body = WorkerBody::Heartbeat(Heartbeat {
+            log: log.into(),
+            log_end,
+            incarnation: self.config.incarnation.to_bytes().to_vec().into(),
+            attempts,
+            sent_ms,
+            sequence: attached.sequence,
+            local_states: self.config.copies.report(),
+            memory_used_bytes: host::memory_used_bytes(),
+            memory: self.engine.memory_report(),
+        });
+        self.send(body);
+    }
+}
+
+pub(super) async fn next_message(connection: &mut LeaderConnection) -> ConnectionEvent {
+    match connection {
+        LeaderConnection::Discovering(search) => ConnectionEvent::Found(search.await),
+        LeaderConnection::Attached(attached) => {
+            tokio::select! {
+                biased;
+                message = attached.session.incoming.message() => {
+                    attached.last_message = Instant::now();
+                    match message {
+                        Ok(Some(message)) => match received(message.body) {
+                            Ok(body) => ConnectionEvent::Message(body),
+                            Err(error) => ConnectionEvent::Lost(error.to_string()),
+                        },
+                        Ok(None) => ConnectionEvent::Lost("it closed the stream".to_owned()),
+                        Err(status) => ConnectionEvent::Lost(status.to_string()),
+                    }
+                }
+                () = tokio::time::sleep_until(attached.next_heartbeat) => ConnectionEvent::HeartbeatDue,
+            }
+        }
+    }
+}
+
+/// What the link brings.
+pub(super) enum ConnectionEvent {
+    Found(DiscoveryResult),
+    Message(Box<Body>),
+    Lost(String),
+    HeartbeatDue,
+}

@@ -1,0 +1,213 @@
+//! Builds the source and the operators of one task, and restores their state.
+
+use super::{InheritedState, TaskBuilder};
+use crate::engine::error::EngineError;
+use crate::engine::rejections::{DiscardingWriter, is_discarded};
+use crate::engine::restore::VertexState;
+use crate::flow::cell::TaskCell;
+use crate::operators;
+use crate::operators::{
+    Operator, OperatorContext, SinkOperator, SourceHead, SourceTiming, WindowEnds, operator_label,
+};
+use crate::state::retained::StateOwner;
+use crate::state::{RestoredState, StateBackend, StateError};
+use arrow::datatypes::SchemaRef;
+use holdfast_common::config::options::{IDLE_TIMEOUT, WATERMARK_INTERVAL};
+use holdfast_common::inject;
+use holdfast_common::inject::bugs;
+use holdfast_common::keygroup::range_of;
+use holdfast_dataflow::compatibility::OperatorMapping;
+use holdfast_dataflow::connector::{SinkContext, SourceContext, SplitState};
+use holdfast_dataflow::graph::{OperatorNode, Vertex};
+use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
+use holdfast_dataflow::rejection::Rejections;
+use std::sync::Arc;
+
+impl TaskBuilder<'_> {
+    pub(super) fn inherited<'s>(
+        &self,
+        node: &'s OperatorNode,
+        state: Option<VertexState<'s>>,
+    ) -> Result<InheritedState<'s>, EngineError> {
+        let edit = match self
+            .deployment
+            .restore
+            .as_ref()
+            .and_then(|restore| restore.mapping.as_ref())
+        {
+            Some(mapping) => mapping.operators.get(&node.uid).cloned().unwrap_or_default(),
+            None => OperatorMapping {
+                from: Some(node.uid.clone()),
+                ..OperatorMapping::default()
+            },
+        };
+        let Some(state) = state.filter(|_| node.spec.is_stateful() && edit.from.is_some()) else {
+            return Ok(InheritedState::default());
+        };
+        Ok(InheritedState {
+            state: Some(state),
+            history: Arc::new(state.history(&node.uid, &edit)?),
+            edit: Arc::new(edit),
+        })
+    }
+
+    pub(super) fn source(
+        &self,
+        vertex: &Vertex,
+        spec: &SourceSpec,
+        uid: &str,
+        subtask: u32,
+        state: Option<VertexState<'_>>,
+        rejections: &Arc<Rejections>,
+    ) -> Result<SourceHead, EngineError> {
+        let splits = state.map(|s| s.splits(uid)).unwrap_or_default();
+        let cell = self.cell(vertex.id, subtask)?;
+        let counters = &cell.counters;
+        let context = SourceContext {
+            job: self.deployment.job,
+            subtask,
+            parallelism: vertex.parallelism,
+            clock: self.env.clock.clone(),
+            bad_records: counters.bad.clone(),
+            warnings: counters.warnings.clone(),
+            wake: cell.wake(),
+            feature_level: self.deployment.feature_level,
+            rejections: Arc::clone(rejections),
+        };
+        let restored = splits
+            .iter()
+            .map(|s| SplitState {
+                split_id: s.split_id.clone(),
+                position: s.position.to_vec(),
+                finished: s.finished,
+            })
+            .collect();
+        let source = self.env.registry.source(&spec.table)?;
+        let reader = source.reader(context, restored)?;
+        if let Some((start, operator)) = reader
+            .continued_from()
+            .zip(self.deployment.graph.stateful_from(vertex))
+        {
+            let what = "source subtasks that continue from an earlier job's offsets with empty state";
+            counters.warnings.report(what, 1, || {
+                format!(
+                    "'{}' has not seen the earlier rows, whose state `holdfast update` would keep: {start}",
+                    operator.name
+                )
+            });
+        }
+        let setting = |option| self.deployment.settings.get(option);
+        let timing = SourceTiming {
+            watermark_interval: source
+                .watermark_interval()
+                .unwrap_or(setting(&WATERMARK_INTERVAL)?),
+            idle_timeout: source.idle_timeout().unwrap_or(setting(&IDLE_TIMEOUT)?),
+            window_ends: WindowEnds::of(&self.deployment.graph),
+        };
+        SourceHead::new(spec, reader, &splits, timing, self.env.clock.now_ms())
+            .map(|head| head.with_runtime_context(&self.env.runtime()))
+            .map(|head| head.reporting_to(counters.event_time.clone()))
+            .map_err(EngineError::Build)
+    }
+
+    pub(super) fn sink_context(
+        &self,
+        vertex: &Vertex,
+        cell: &TaskCell,
+        uid: String,
+        rejections: Arc<Rejections>,
+    ) -> SinkContext {
+        SinkContext {
+            job: self.deployment.job,
+            attempt: self.deployment.attempt,
+            uid,
+            subtask: cell.id.subtask,
+            parallelism: vertex.parallelism,
+            clock: self.env.clock.clone(),
+            tmp_dir: self.env.tmp_dir.clone(),
+            wake: cell.wake(),
+            warnings: cell.counters.warnings.clone(),
+            feature_level: self.deployment.feature_level,
+            rejections,
+        }
+    }
+
+    pub(super) fn operator(
+        &self,
+        vertex: &Vertex,
+        node: &OperatorNode,
+        inputs: &[SchemaRef],
+        cell: &TaskCell,
+        inherited: &InheritedState<'_>,
+        rejections: &Arc<Rejections>,
+    ) -> Result<Box<dyn Operator>, EngineError> {
+        if let OperatorSpec::Sink(table) = &node.spec {
+            let sink = self.env.registry.sink(table)?;
+            if is_discarded(self.deployment, sink.as_ref()) {
+                return Ok(Box::new(SinkOperator::new(
+                    Box::new(DiscardingWriter),
+                    false,
+                    Arc::default(),
+                )));
+            }
+        }
+        let (subtask, groups) = (cell.id.subtask, self.deployment.graph.max_parallelism);
+        let range = range_of(subtask, groups, vertex.parallelism);
+        let memory = self.env.memory.operator(&node.uid, subtask).unwrap_or_default();
+        let backend = StateBackend {
+            owner: StateOwner {
+                job: self.deployment.job,
+                attempt: self.deployment.attempt,
+                uid: node.uid.clone(),
+                groups: range.clone(),
+                restored: inherited
+                    .state
+                    .map(|state| state.checkpoint)
+                    .zip(inherited.edit.from.clone()),
+            },
+            history: inherited.history.clone(),
+            edit: inherited.edit.clone(),
+            checkpoints: cell.checkpoints.clone(),
+            retained: Some(self.env.retained.clone()),
+            memory_bytes: memory.gauge(),
+            memory,
+            ..self.backend.clone()
+        };
+        let context = OperatorContext {
+            inputs,
+            output: &node.schema,
+            retractions: &node.retractions,
+            backend: &backend,
+            runtime: self.env.runtime(),
+            registry: &*self.env.registry,
+            subtask: self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(rejections)),
+            label: operator_label(&node.name, &node.lines),
+            written: cell.counters.records_out.clone(),
+            warnings: cell.counters.warnings.clone(),
+        };
+        let mut operator = operators::build(&node.spec, context)?;
+        if let Some(state) = inherited.state {
+            let is_rescaled = state.parallelism() != vertex.parallelism;
+            let read =
+                range.start..range.end - u32::from(is_rescaled && inject::bug(bugs::RESCALE_LOSES_KEY_GROUP));
+            let check_cancelled = || match self.env.stop.is_cancelled() {
+                true => Err(StateError::Cancelled),
+                false => Ok(()),
+            };
+            let mut mine = state
+                .keyed(&node.uid, read.clone())
+                .map(|chunk| check_cancelled().and(chunk));
+            let restored = RestoredState {
+                checkpoint: state.checkpoint,
+                stored: state.stored_table(&node.uid, &read)?,
+                check_cancelled: &check_cancelled,
+                keyed: &mut mine,
+                groups: range.clone(),
+                watermark_ms: state.watermark_ms(subtask, vertex.parallelism),
+                reached: state.reached(&node.uid, &range, groups)?,
+            };
+            operator.restore(restored).map_err(EngineError::Restore)?;
+        }
+        Ok(operator)
+    }
+}

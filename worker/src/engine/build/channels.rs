@@ -1,0 +1,186 @@
+//! Builds a task's input and output channels: in memory within this process, and over a connection to other workers.
+
+use super::TaskBuilder;
+use crate::engine::api::Deployment;
+use crate::engine::error::EngineError;
+use crate::engine::input::InputChannel;
+use crate::engine::output::{ChannelTarget, OutEdge, OutputChannel, TaskOutput};
+use crate::engine::partition::RowPartitioner;
+use crate::exchange::{ConnectionChannel, Peer, PeerConnection, RemoteOutput};
+use crate::flow::cell::TaskCell;
+use crate::flow::channel::{Credit, Inbox};
+use holdfast_common::VertexId;
+use holdfast_common::config::options::BUFFER_TIMEOUT;
+use holdfast_dataflow::graph::{Edge, Partitioning, Vertex};
+use holdfast_dataflow::rows::RowBatch;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl TaskBuilder<'_> {
+    fn is_here(&self, slot: u32) -> bool {
+        self.deployment.my_slots.contains(&slot)
+    }
+
+    fn peer(&self, slot: u32) -> Peer {
+        let location = &self.deployment.slots[slot as usize];
+        Peer {
+            incarnation: location.incarnation,
+            addr: location.data_addr.clone(),
+        }
+    }
+
+    fn channel_id(&self, edge: &Edge, from: u32, to: u32) -> u32 {
+        let width = self.deployment.graph.vertex(edge.to).map_or(1, |v| v.parallelism);
+        self.first_channel.get(&edge.id).copied().unwrap_or(0) + from * width + to
+    }
+
+    /// Senders of a subtask over an edge.
+    fn senders(&self, edge: &Edge, subtask: u32) -> Vec<u32> {
+        match edge.partitioning {
+            Partitioning::Forward => vec![subtask],
+            _ => (0..self
+                .deployment
+                .graph
+                .vertex(edge.from)
+                .map_or(0, |v| v.parallelism))
+                .collect(),
+        }
+    }
+
+    pub(super) fn inputs(&mut self, vertex: &Vertex, subtask: u32) -> Result<Vec<InputChannel>, EngineError> {
+        let cell = self.cell(vertex.id, subtask)?;
+        let edges: Vec<Edge> = self.deployment.graph.inputs(vertex.id).cloned().collect();
+        let mut channels = Vec::new();
+        for edge in &edges {
+            for from in self.senders(edge, subtask) {
+                let id = self.channel_id(edge, from, subtask);
+                let inbox = if self.is_here(from) {
+                    self.local_channel(id, &cell, from).0
+                } else {
+                    self.remote_inbox(id, from, &cell)
+                };
+                channels.push(InputChannel::of(inbox, edge));
+            }
+        }
+        Ok(channels)
+    }
+
+    /// Both ends of a channel in this process, made by whichever end is built first.
+    fn local_channel(&mut self, id: u32, receiver: &TaskCell, sender_slot: u32) -> (Arc<Inbox>, Arc<Credit>) {
+        let sender = self.waker(sender_slot);
+        self.local
+            .entry(id)
+            .or_insert_with(|| {
+                let credit = Arc::new(Credit::new(sender));
+                (
+                    Arc::new(Inbox::new(receiver.waker.clone(), credit.clone())),
+                    credit,
+                )
+            })
+            .clone()
+    }
+
+    fn remote_inbox(&mut self, id: u32, from: u32, task: &Arc<TaskCell>) -> Arc<Inbox> {
+        let peer = self.peer(from);
+        let (stop, heartbeat_timeout) = (&self.env.stop, self.heartbeat_timeout);
+        let connection = self
+            .inbound
+            .entry(peer.incarnation)
+            .or_insert_with(|| PeerConnection::new(peer.addr, heartbeat_timeout, stop.clone()));
+        let inbox = Arc::new(Inbox::new(task.waker.clone(), connection.credit_return(id)));
+        connection.add(
+            id,
+            ConnectionChannel::In {
+                inbox: inbox.clone(),
+                task: task.clone(),
+            },
+        );
+        inbox
+    }
+
+    pub(super) fn output(
+        &mut self,
+        vertex: &Vertex,
+        subtask: u32,
+        cell: &Arc<TaskCell>,
+    ) -> Result<TaskOutput, EngineError> {
+        let edges: Vec<Edge> = self.deployment.graph.outputs(vertex.id).cloned().collect();
+        let mut out = Vec::new();
+        for edge in &edges {
+            let width = self.deployment.graph.vertex(edge.to).map_or(0, |v| v.parallelism);
+            let (partitioner, receivers) = match &edge.partitioning {
+                Partitioning::Forward => (RowPartitioner::single(), vec![subtask]),
+                Partitioning::Rebalance => (
+                    RowPartitioner::round_robin(width as usize, subtask as usize),
+                    (0..width).collect(),
+                ),
+                Partitioning::Hash(columns) => (
+                    RowPartitioner::hash(
+                        columns.clone(),
+                        self.deployment.graph.max_parallelism,
+                        width as usize,
+                    ),
+                    (0..width).collect(),
+                ),
+            };
+            let outlets = receivers
+                .into_iter()
+                .map(|to| self.outlet(edge, subtask, to, cell).map(OutputChannel::new))
+                .collect::<Result<Vec<_>, _>>()?;
+            let packed = edge.changes.then(|| RowBatch::packed_schema(&edge.schema));
+            out.push(OutEdge::new(partitioner, outlets, packed));
+        }
+        let linger = self.deployment.settings.get(&BUFFER_TIMEOUT)?;
+        let linger_ms = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
+        Ok(TaskOutput::new(out, cell.clone(), linger_ms))
+    }
+
+    fn outlet(
+        &mut self,
+        edge: &Edge,
+        from: u32,
+        to: u32,
+        sender: &Arc<TaskCell>,
+    ) -> Result<ChannelTarget, EngineError> {
+        let id = self.channel_id(edge, from, to);
+        if self.is_here(to) {
+            let receiver = self.cell(edge.to, to)?;
+            let (inbox, credit) = self.local_channel(id, &receiver, from);
+            return Ok(ChannelTarget::Local(inbox, credit));
+        }
+        let peer = self.peer(to);
+        let (stop, heartbeat_timeout) = (&self.env.stop, self.heartbeat_timeout);
+        let (_, connection) = self.outbound.entry(peer.incarnation).or_insert_with(|| {
+            let connection = PeerConnection::new(peer.addr.clone(), heartbeat_timeout, stop.clone());
+            (peer, connection)
+        });
+        let credit = Arc::new(Credit::new(sender.waker.clone()));
+        connection.add(
+            id,
+            ConnectionChannel::Out {
+                credit: credit.clone(),
+                task: sender.clone(),
+            },
+        );
+        Ok(ChannelTarget::Remote(RemoteOutput::new(
+            connection.clone(),
+            id,
+            credit,
+        )))
+    }
+}
+
+/// Every worker numbers the channels of the graph alike: edge by edge, sender by sender.
+pub(super) fn number_channels(deployment: &Deployment) -> Result<BTreeMap<u32, u32>, EngineError> {
+    let mut next = 0u32;
+    let mut first = BTreeMap::new();
+    for edge in &deployment.graph.edges {
+        first.insert(edge.id, next);
+        let width = |v: VertexId| deployment.graph.vertex(v).map_or(0, |v| v.parallelism);
+        next = width(edge.from)
+            .checked_mul(width(edge.to))
+            .and_then(|n| next.checked_add(n))
+            .ok_or_else(|| EngineError::Invalid("too many channels".to_owned()))?;
+    }
+    Ok(first)
+}

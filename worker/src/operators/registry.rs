@@ -1,0 +1,116 @@
+//! The registry of operators: one line for each, which leads from its specification to its [`OperatorFactory`].
+
+use super::inspector::StateInspector;
+use super::unknown_retractions::UnknownRetractions;
+use super::{Operator, OperatorError};
+use crate::state::StateBackend;
+use arrow::datatypes::SchemaRef;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, SinkContext};
+use holdfast_dataflow::expr::RuntimeContext;
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::operator as specs;
+use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::retractions::RetractionRule;
+use holdfast_dataflow::warnings::Warnings;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+/// What one subtask of an operator is built in.
+pub struct OperatorContext<'a> {
+    /// The schemas of its inputs.
+    pub inputs: &'a [SchemaRef],
+    /// The schema of what it emits.
+    pub output: &'a SchemaRef,
+    /// How it treats retractions.
+    pub retractions: &'a RetractionRule,
+    /// Its state backend.
+    pub backend: &'a StateBackend,
+    /// The clock and random source of its expressions.
+    pub runtime: RuntimeContext,
+    /// Connectors.
+    pub registry: &'a dyn ConnectorRegistry,
+    /// Who it is, for connectors.
+    pub subtask: SinkContext,
+    /// How messages name it.
+    pub label: String,
+    /// Counts the rows that a sink writes.
+    pub written: Arc<AtomicU64>,
+    /// Takes warnings for the user.
+    pub warnings: Arc<Warnings>,
+}
+
+/// Why an operator cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum BuildError {
+    /// Its table cannot be opened.
+    #[error(transparent)]
+    Connector(#[from] ConnectorError),
+    /// Its specification is not possible, or its backend fails.
+    #[error(transparent)]
+    Operator(#[from] OperatorError),
+}
+
+impl OperatorContext<'_> {
+    /// The schema of the input with this number.
+    pub(super) fn input(&self, number: usize) -> Result<&SchemaRef, OperatorError> {
+        let missing = || OperatorError::invalid_plan(format!("the operator has no input {number}"));
+        self.inputs.get(number).ok_or_else(missing)
+    }
+
+    /// The feature level at which the operator writes its state.
+    pub(super) fn feature_level(&self) -> u32 {
+        self.subtask.feature_level
+    }
+
+    /// Reports retractions of rows that the operator's state does not hold.
+    pub(super) fn unknown_retractions(&self, has_ttl: bool) -> UnknownRetractions {
+        UnknownRetractions::new(self.warnings.clone(), &self.label, has_ttl)
+    }
+}
+
+/// Implemented by each operator's specification, beside the operator.
+pub(super) trait OperatorFactory {
+    /// Reads the operator's state from a savepoint, if it has keyed state.
+    const STATE_INSPECTOR: Option<StateInspector> = None;
+
+    /// Creates one subtask of the operator, with empty state.
+    fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError>;
+}
+
+/// Declares the dispatch to [`OperatorFactory`] for each variant of [`OperatorSpec`].
+macro_rules! register_operators {
+    ($($variant:ident($spec:ty),)*) => {
+        /// Creates one subtask of an operator, with empty state.
+        ///
+        /// # Errors
+        /// See [`BuildError`].
+        pub fn build(spec: &OperatorSpec, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
+            match spec {
+                OperatorSpec::Source(_) => Err(OperatorError::invalid_plan("a source must be first in its chain").into()),
+                $(OperatorSpec::$variant(spec) => spec.create(context),)*
+            }
+        }
+
+        /// The inspector of the operators whose uids begin with `kind`.
+        pub(super) fn state_inspector(kind: &str) -> Option<StateInspector> {
+            let mut inspectors = [$(<$spec>::STATE_INSPECTOR,)*].into_iter().flatten();
+            inspectors.find(|inspector| inspector.kinds.contains(&kind))
+        }
+    };
+}
+
+register_operators! {
+    Calc(specs::CalcSpec),
+    WindowAssign(specs::WindowAssignSpec),
+    SessionAssign(specs::SessionAssignSpec),
+    WindowAggregate(specs::WindowAggregateSpec),
+    GroupAggregate(specs::GroupAggregateSpec),
+    Join(specs::JoinSpec),
+    LookupJoin(specs::LookupJoinSpec),
+    Rank(specs::RankSpec),
+    Unnest(specs::UnnestSpec),
+    Normalize(specs::NormalizeSpec),
+    Materialize(specs::MaterializeSpec),
+    Recall(specs::RecallSpec),
+    Sink(TableSpec),
+}
