@@ -20,6 +20,8 @@ mod jdbc {
     mod factory;
     pub(crate) use factory::JdbcFactory;
 }
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod kafka;
 mod monotonic_time;
 mod print;

@@ -117,6 +117,7 @@ fn collect(dir: &Path, found: &mut BTreeMap<String, String>) {
 fn is_test_code(path: &str) -> bool {
     path.starts_with("tests/")
         || path.starts_with("benches/")
+        || path.starts_with("fuzz/")
         || path.starts_with("jepsen/")
         || path.contains("/tests/")
         || path.contains("_tests/")

@@ -7,6 +7,8 @@ pub mod aggregates;
 pub mod engine;
 pub mod exchange;
 mod flow;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 pub mod inspect;
 pub mod keys;
 pub mod memory;

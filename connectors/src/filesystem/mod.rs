@@ -12,6 +12,9 @@ mod partition;
 mod path;
 mod sink;
 mod source;
+
+#[cfg(feature = "fuzzing")]
+pub use source::file_position;
 #[cfg(test)]
 mod tests;
 

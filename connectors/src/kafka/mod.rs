@@ -28,6 +28,9 @@ mod table;
 mod transactional_ids;
 mod writer;
 
+#[cfg(feature = "fuzzing")]
+pub use position::kafka_position;
+
 pub(crate) use factory::{KafkaFactory, UpsertKafkaFactory};
 use sink::KafkaSink;
 use source::KafkaSource;

@@ -150,6 +150,17 @@ impl PartitionPosition {
     }
 }
 
+/// Checks that a partition's position which decodes survives a round trip.
+#[cfg(feature = "fuzzing")]
+pub fn kafka_position(input: &[u8]) {
+    if let Some(position) = PartitionPosition::decode(input) {
+        assert_eq!(
+            PartitionPosition::decode(&position.encode(KAFKA_TOPIC_IDS)),
+            Some(position)
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

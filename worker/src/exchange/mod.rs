@@ -6,6 +6,8 @@ mod codec;
 mod connection;
 mod error;
 mod frame;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod liveness;
 mod manager;
 mod socket;

@@ -22,7 +22,7 @@ mod unnest;
 mod upsert;
 mod watermark;
 mod watermark_holder;
-mod window;
+pub(crate) mod window;
 
 pub use calc::Calc;
 pub use chain::{Chain, ChainNode};

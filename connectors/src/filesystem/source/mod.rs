@@ -25,4 +25,7 @@ pub(crate) mod tests;
 mod text_reader;
 mod utf16;
 
+#[cfg(feature = "fuzzing")]
+pub use position::file_position;
+
 pub(crate) use table::FileSource;

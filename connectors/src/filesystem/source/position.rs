@@ -229,6 +229,14 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 /// empty directory says that the directory was listed.
 pub(super) const LISTED: &str = "//";
 
+/// Checks that a file position which decodes survives a round trip.
+#[cfg(feature = "fuzzing")]
+pub fn file_position(input: &[u8]) {
+    if let Ok(position) = FilePosition::decode("x", input) {
+        assert_eq!(FilePosition::decode("x", &position.encode()).ok(), Some(position));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

@@ -80,6 +80,15 @@ impl State {
         Ok(state)
     }
 
+    /// Decodes the records of a snapshot without its checksum and digest, which random input would never match.
+    ///
+    /// # Errors
+    /// If they are invalid.
+    #[cfg(feature = "fuzzing")]
+    pub fn from_snapshot_records(records: &[u8]) -> Result<Self> {
+        Self::from_records(records)
+    }
+
     fn from_records(rest: &[u8]) -> Result<Self> {
         let mut reader = Reader { rest };
         let mut state = None;

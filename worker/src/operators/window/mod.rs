@@ -16,6 +16,8 @@ mod clock;
 mod ends;
 mod factory;
 mod firing;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod group_times;
 mod key_windows;
 mod keyed;

@@ -245,7 +245,7 @@ pub fn state_chunk(
 }
 
 /// One key group of these panes, if it has keys. Equal state has equal bytes up to the order in which keys came.
-fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[AggregateCall]) -> Option<KeyGroupState> {
+pub(super) fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[AggregateCall]) -> Option<KeyGroupState> {
     let present: Vec<_> = panes
         .iter()
         .filter(|(_, pane)| !pane.group(group).is_empty())

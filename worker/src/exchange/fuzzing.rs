@@ -1,28 +1,17 @@
-//! What a worker reads off another one's connection: frames, and the rows in them.
-#![no_main]
-#![allow(dead_code)]
+//! A fuzz target for what a worker reads from a peer: frames, and the rows in them.
 
+use super::codec::{decode_rows, encode_rows};
+use super::frame::Frame;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use bytes::Bytes;
-use codec::{decode_rows, encode_rows};
-use frame::{Frame, Hello};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-#[path = "../../../worker/src/exchange/codec.rs"]
-mod codec;
-#[path = "."]
-mod flow {
-    #[path = "../../../worker/src/flow/event.rs"]
-    pub mod event;
-}
-#[path = "../../../worker/src/exchange/frame.rs"]
-mod frame;
-
 const HEADER: usize = 21;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+/// The first byte chooses between a frame and rows, and the column types.
+pub fn exchange(input: &[u8]) {
     let Some((choice, rest)) = input.split_first() else {
         return;
     };
@@ -30,9 +19,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         0 => frames(rest),
         _ => rows(choice >> 1, rest),
     }
-});
+}
 
-/// Frames come back as they were read.
+/// A frame that was read survives a round trip.
 fn frames(input: &[u8]) {
     let mut bytes = input.to_vec();
     if bytes.len() >= HEADER {
@@ -43,9 +32,8 @@ fn frames(input: &[u8]) {
         bytes[17..HEADER].copy_from_slice(&crc.to_le_bytes());
     }
     let Some(frame) = read(&bytes) else { return };
-    // Texts are UTF-8 where they come from; what replaces other bytes is longer.
-    if matches!(&frame, Frame::Refused { reason: text, .. } | Frame::Hello(Hello { from_addr: text, .. }) if text.contains('\u{fffd}'))
-    {
+    // Invalid UTF-8 is replaced when it is read, which may make a string exceed its limit.
+    if format!("{frame:?}").contains(char::REPLACEMENT_CHARACTER) {
         return;
     }
     assert_eq!(read(&frame.encode()), Some(frame));
@@ -54,7 +42,7 @@ fn frames(input: &[u8]) {
 fn read(mut bytes: &[u8]) -> Option<Frame> {
     let Poll::Ready(frame) = pin!(Frame::read(&mut bytes)).poll(&mut Context::from_waker(Waker::noop()))
     else {
-        panic!("bytes in memory are there at once");
+        panic!("reading from memory never waits");
     };
     frame.ok()
 }
@@ -85,7 +73,10 @@ fn rows(choice: u8, input: &[u8]) {
         return;
     };
     for column in rows.columns() {
-        column.to_data().validate_full().expect("what was read is sound");
+        column
+            .to_data()
+            .validate_full()
+            .expect("decoded arrays are valid");
     }
     let again = encode_rows(&rows).expect("rows are written");
     assert_eq!(decode_rows(&again.into(), &schema).expect("and read"), rows);

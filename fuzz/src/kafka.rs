@@ -1,27 +1,24 @@
 //! Record batches as brokers send them.
-#![no_main]
 
 use bytes::Bytes;
 use holdfast_kafka::{BatchBuilder, Compression, KafkaBatch, batches};
-use libfuzzer_sys::{Corpus, fuzz_target};
 
 const CHECKED_FROM: usize = 21;
 
-fuzz_target!(|input: &[u8]| -> Corpus {
-    let Some(bytes) = sound(input) else {
-        return Corpus::Reject;
+/// Any bytes are rejected, or give records that survive a round trip.
+pub fn kafka(input: &[u8]) {
+    let Some(bytes) = with_checksums(input) else {
+        return;
     };
-    for batch in batches(&bytes) {
-        let Ok(mut batch) = batch else { return Corpus::Keep };
+    for mut batch in batches(&bytes).map_while(Result::ok) {
         if batch.unpack().is_ok() {
             read(&batch);
         }
     }
-    Corpus::Keep
-});
+}
 
 /// The input with the checksums that its batches should have.
-fn sound(input: &[u8]) -> Option<Bytes> {
+fn with_checksums(input: &[u8]) -> Option<Bytes> {
     let mut bytes = input.to_vec();
     let mut at = 0;
     while let Some(length) = bytes.get(at + 8..at + 12) {
@@ -53,12 +50,12 @@ fn read(batch: &KafkaBatch) {
     let written = builder
         .finish(Compression::None, None)
         .expect("records are written");
-    let again = batches(&written).next().expect("a batch").expect("a sound one");
+    let again = batches(&written).next().expect("a batch").expect("a valid one");
     let mut at = 0;
     for (time, key, value, headers) in records {
         let (record, next) = again
             .record(at)
-            .expect("a sound record")
+            .expect("a valid record")
             .expect("as many records");
         assert_eq!(
             (time, key, value, headers),

@@ -1,54 +1,15 @@
-//! A key group's windows, as checkpoints hold them.
-#![no_main]
-#![allow(dead_code)]
+//! A fuzz target for the window state of one key group, as checkpoints store it.
 
-use aggregates::accumulator::AggregateCall;
+use super::group_times::GroupTimes;
+use super::pane::{self, Pane};
+use crate::aggregates::AggregateCall;
 use arrow::datatypes::{DataType, Field, Schema};
 use holdfast_dataflow::operator::{AggregateFunction, AggregateSpec};
 use holdfast_proto::snapshot::KeyGroupState;
-use operators::{group_times::GroupTimes, pane};
 use std::collections::BTreeMap;
 
-#[path = "."]
-mod aggregates {
-    #[path = "../../../worker/src/aggregates/accumulator.rs"]
-    pub mod accumulator;
-    #[path = "../../../worker/src/aggregates/accumulator_state.rs"]
-    mod accumulator_state;
-    #[path = "../../../worker/src/aggregates/distinct.rs"]
-    mod distinct;
-    #[path = "../../../worker/src/aggregates/exact.rs"]
-    mod exact;
-    #[path = "../../../worker/src/aggregates/moments.rs"]
-    mod moments;
-}
-#[path = "../../../worker/src/keys/mod.rs"]
-mod keys;
-#[path = "."]
-mod operators {
-    #[path = "../../../worker/src/operators/window/group_times.rs"]
-    pub mod group_times;
-    #[path = "../../../worker/src/operators/window/pane.rs"]
-    pub mod pane;
-
-    pub const NO_WATERMARK: i64 = i64::MIN;
-}
-#[path = "."]
-mod state {
-    #[path = "../../../worker/src/state/bytes.rs"]
-    pub mod bytes;
-
-    #[derive(Debug, PartialEq, thiserror::Error)]
-    #[error("{0}")]
-    pub struct StateError(pub String);
-    impl From<arrow::error::ArrowError> for StateError {
-        fn from(error: arrow::error::ArrowError) -> Self {
-            Self(error.to_string())
-        }
-    }
-}
-
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+/// The first byte chooses between watermarks and panes, and the aggregates.
+pub fn window_state(input: &[u8]) {
     let Some((choice, rest)) = input.split_first() else {
         return;
     };
@@ -64,26 +25,29 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         return;
     }
     let plans = plans(choice >> 1);
-    // The state's first bytes say which version and which aggregates it has.
+    // The state starts with its version and the codes of its aggregates.
     let codes: Vec<u8> = plans.iter().map(AggregateCall::code).collect();
     let mut data = vec![1];
     data.extend_from_slice(&(codes.len() as u32).to_le_bytes());
     data.extend_from_slice(&codes);
     data.extend_from_slice(rest);
-    if let Some(written) = again(&data, &plans) {
-        assert_eq!(again(&written, &plans), Some(written));
+    if let Some(written) = round_trip(&data, &plans) {
+        assert_eq!(round_trip(&written, &plans), Some(written));
     }
-});
+}
 
 /// Reads a key group and writes it. One group has all keys.
-fn again(data: &[u8], plans: &[AggregateCall]) -> Option<Vec<u8>> {
+fn round_trip(data: &[u8], plans: &[AggregateCall]) -> Option<Vec<u8>> {
     let state = KeyGroupState {
         table: "windows".to_owned(),
         key_group: 0,
         data: data.to_vec().into(),
     };
     let mut panes = BTreeMap::new();
-    pane::decode(&state, &mut panes, plans, 1).ok()?;
+    pane::decode(&state, plans, 1, &mut |start, change| {
+        change(panes.entry(start).or_insert_with(|| Pane::new(plans)))
+    })
+    .ok()?;
     let sorted = panes
         .into_iter()
         .map(|(start, one)| (start, pane::ByGroup::new(one, 1)));

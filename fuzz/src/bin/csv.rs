@@ -1,4 +1,0 @@
-//! CSV files: see `formats.rs`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|input: &[u8]| holdfast_connectors::fuzz::csv(input));
