@@ -61,24 +61,20 @@ pub fn holdfast() -> Result<PathBuf> {
     Ok(found.insert(path).clone())
 }
 
-/// Unpacks the binary of a released commit into `dir`, from `shared/released` beside the workspace or above it.
+/// Puts the binary of a released commit into `dir`. `tests/released/binary` unpacks it, or builds it from its commit.
 ///
 /// # Errors
-/// If it is not there.
+/// If it can be neither found nor built.
 pub fn released(commit: &str, dir: &Path) -> Result<PathBuf> {
-    let name = format!("shared/released/{commit}.holdfast.xz");
-    let packed = workspace()
-        .ancestors()
-        .map(|above| above.join(&name))
-        .find(|path| path.exists());
-    let packed = packed.with_context(|| format!("there is no {name} beside the workspace or above it"))?;
     let program = dir.join("holdfast");
-    let mut unpack = Command::new("sh");
-    unpack
-        .args(["-c", r#"xz -dc "$0" > "$1" && chmod +x "$1""#])
-        .arg(packed)
-        .arg(&program);
-    run_command(unpack, "xz".to_owned(), wait::LATER)?.expect_code(0)?;
+    let status = Command::new(workspace().join("tests/released/binary"))
+        .arg(commit)
+        .arg(&program)
+        .status()?;
+    ensure!(
+        status.success(),
+        "failed to get the binary of release {commit}: {status}"
+    );
     Ok(program)
 }
 

@@ -1,0 +1,14 @@
+# shellcheck shell=bash
+# The Debian package, installed and used in a clean root. It packs the quick profile: `dist` takes too long here.
+# seconds: 200
+# covers: deploy/package deploy/test-package deploy/debian deploy/systemd examples
+
+test_package() {
+    local package
+    package=$(deploy/package --only deb --out "$CARGO_TARGET_DIR/packages" "$holdfast") && deploy/test-package "$package"
+}
+
+suite() {
+    step "package: tools" install_packages mmdebstrap systemd iproute2 binutils || return
+    step "package: test" test_package
+}

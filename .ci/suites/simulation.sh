@@ -1,0 +1,13 @@
+# shellcheck shell=bash
+# Whole clusters in deterministic simulation. Each seed can be replayed, and gives the same trace twice.
+# seconds: 1500
+# covers: coordinator/src coordinator/machine coordinator/raft worker/src/agent tests/src/sim
+
+suite() {
+    # Optimised: with the test command's settings a seed takes several times as long.
+    step "simulation: build" cargo build --locked --release --workspace --bin sim || return
+    step "simulation: core" "$sim" --core --seeds 0..5000
+    step "simulation: core, determinism" "$sim" --core --seeds 0..50 --check-determinism
+    step "simulation: full stack" "$sim" --seeds 0..500
+    step "simulation: full stack, determinism" "$sim" --seeds 0..10 --check-determinism
+}

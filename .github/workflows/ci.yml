@@ -1,0 +1,56 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    # Every night, all suites and the newest advisories.
+    - cron: "17 2 * * *"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    env:
+      CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+      # Enough for every suite whose files have changed.
+      CI_SECONDS_MAX: 14400
+      HOLDFAST_CI_SUITES: ${{ github.event_name == 'schedule' && 'all' || '' }}
+      HOLDFAST_CI_TARGET: /mnt/holdfast-ci-target
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The released binaries are built from their commits.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Install the oldest supported Rust
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+          rustup default "$version"
+          sudo install -d -o "$USER" "$HOLDFAST_CI_TARGET"
+      - uses: actions/cache@v4
+        with:
+          path: ${{ env.HOLDFAST_CI_TARGET }}/released/holdfast-*
+          key: released-${{ hashFiles('tests/released/*.interface') }}
+      - name: Run .ci/run as root, for network namespaces and disk images
+        run: |
+          git config --global --add safe.directory "$PWD"
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories

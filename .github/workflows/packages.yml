@@ -1,0 +1,40 @@
+name: Packages
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  package:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The packages need at least the glibc of the machine that builds them, so it is an old one.
+        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install the tools
+        run: |
+          version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+          rustup toolchain install "$version" --profile minimal
+          rustup default "$version"
+          sudo apt-get update -q
+          sudo apt-get install -q -y g++ libclang-dev binutils mmdebstrap iproute2
+      - name: Build the packages with the profile dist
+        run: deploy/package --out packages
+      - name: Test the Debian package
+        run: sudo deploy/test-package --require-rocksdb packages/*.deb
+      - name: Open the released data
+        run: |
+          tests/released/open.sh target/dist/holdfast
+          python3 tests/released/interface.py target/dist/holdfast
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ runner.arch }}
+          path: packages/
