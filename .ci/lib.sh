@@ -84,10 +84,9 @@ install_java() {
     command -v javac >/dev/null && command -v mvn >/dev/null || install_packages default-jdk-headless maven
 }
 
-# The fault harness, the simulator and the benchmarks, as the test command compiles them. The binary `holdfast` stays the one
-# without assertions.
+# The programs of the packages tests and jepsen. They come with the tests, so nothing is compiled twice for them.
 build_harnesses() {
-    cargo build --locked --release --config .cargo/assertions.toml --workspace --lib --bin jepsen --bin sim
+    $TEST_COMMAND --locked --no-run -q && cargo build --locked --release -q -p holdfast-shim
 }
 
 # Network namespaces, and file systems in images.

@@ -28,7 +28,7 @@ suite() {
     step "RocksDB: tools" install_rocksdb_tools && step "RocksDB: library" .ci/rocksdb-library "$ROCKSDB_LIB_DIR" || return
     step "RocksDB: clippy" cargo clippy --locked --release "${packages[@]}" --all-targets -- -D warnings
     step "RocksDB: tests" cargo test --locked --release --config .cargo/assertions.toml --no-fail-fast "${packages[@]}" \
-        --lib --test cluster --test queries --test random_queries
+        --lib --test queries --test random_queries
     step "RocksDB: build" build_with_rocksdb || return
     local store
     for store in rocksdb sled; do

@@ -87,7 +87,8 @@ fn build(target: &Path, binary: &Path) -> Result<()> {
     // Cargo leaves every build where the plain binary belongs. That one is put back, so that no benchmark measures assertions.
     let aside = plain.with_extension("plain");
     let had_plain = std::fs::rename(&plain, &aside).is_ok();
-    let built = cargo_build(target, &["--config", ".cargo/assertions.toml"]).and_then(|()| {
+    // With a test among its targets cargo turns on the features that tests use, and compiles no library a second time.
+let built = cargo_build(target, &["--config", ".cargo/assertions.toml", "--test", "e2e"]).and_then(|()| {
         std::fs::create_dir_all(binary.parent().context("the binary has no directory")?)?;
         Ok(std::fs::rename(&plain, binary)?)
     });

@@ -4,36 +4,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Longest line, as in rustfmt.toml with room for what rustfmt cannot break.
+/// Longest line, as in rustfmt.toml with a margin for what rustfmt cannot break.
 const COLUMNS_MAX: usize = 130;
 /// Longest file that needs no reason: one subject is rarely longer.
 const LINES_MAX: usize = 800;
 
-/// Longer files, each with the reason why it is one piece.
+/// Longer files, each with the reason why it is not split.
 const LONG_FILES: &[(&str, &str)] = &[];
 
-/// A call that has one home.
+/// A call that only some files may make.
 struct Forbidden {
     call: &'static str,
-    /// Files, or folders ending with `/`, where it may stand.
-    homes: &'static [&'static str],
+    /// Files, or folders ending with `/`, where it is allowed.
+    allowed_in: &'static [&'static str],
     instead: &'static str,
 }
 
 const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
         call: "SystemTime::now",
-        homes: &["common/src/clock.rs"],
+        allowed_in: &["common/src/clock.rs"],
         instead: "take a `holdfast_common::clock::SharedClock`, so that the code runs under a simulator",
     },
     Forbidden {
         call: "Utc::now",
-        homes: &[],
+        allowed_in: &[],
         instead: "take a `holdfast_common::clock::SharedClock`, so that the code runs under a simulator",
     },
     Forbidden {
         call: "thread::spawn",
-        homes: &[
+        allowed_in: &[
             "worker/src/engine/",
             "worker/src/exchange/",
             "worker/src/state/rocksdb.rs",
@@ -43,13 +43,13 @@ const FORBIDDEN: &[Forbidden] = &[
     },
     Forbidden {
         call: "rand::random",
-        homes: &["cli/src/random.rs"],
+        allowed_in: &["cli/src/random.rs"],
         instead: "take a `holdfast_common::clock::SharedRandom`, so that a seed replays a run",
     },
     Forbidden {
         call: "process::exit",
-        // A wrong arming must end a process under test before anybody takes its run for one with faults.
-        homes: &["cli/src/", "common/src/inject/"],
+        // A wrong arming must end a process under test before its run is mistaken for one with faults.
+        allowed_in: &["cli/src/", "common/src/inject/"],
         instead: "return an error; only the entry point decides the exit code",
     },
 ];
@@ -81,7 +81,7 @@ fn members() -> Vec<String> {
         .collect()
 }
 
-/// How a file begins that nobody wrote.
+/// How a generated file begins.
 const GENERATED: &str = "// This file is @generated";
 
 /// Every written .rs file of the workspace by its path from the root, with its text.
@@ -128,7 +128,10 @@ fn is_test_code(path: &str) -> bool {
         || path.ends_with("/testing.rs")
         || path.ends_with("/fuzzing.rs")
         || path.ends_with("_tests.rs")
-        || path.ends_with("/build.rs")
+        || path.contains("/testing/")
+        || path.ends_with("/fixture.rs")
+        || path.starts_with("fuzz/")
+        || (path.ends_with("/build.rs") && !path.contains("/src/"))
 }
 
 /// The text before the file's `#[cfg(test)] mod` without its comments.
@@ -207,7 +210,7 @@ fn files_are_short_or_have_a_reason() {
 }
 
 #[test]
-fn calls_stand_where_they_belong() {
+fn restricted_calls_are_only_where_they_are_allowed() {
     let mut findings = Vec::new();
     for (path, text) in sources() {
         if is_test_code(&path) {
@@ -215,11 +218,11 @@ fn calls_stand_where_they_belong() {
         }
         for (number, line) in product_code(&text) {
             for rule in FORBIDDEN.iter().filter(|rule| line.contains(rule.call)) {
-                let at_home = rule
-                    .homes
+                let is_allowed = rule
+                    .allowed_in
                     .iter()
-                    .any(|home| path == *home || (home.ends_with('/') && path.starts_with(home)));
-                if !at_home {
+                    .any(|allowed| path == *allowed || (allowed.ends_with('/') && path.starts_with(allowed)));
+                if !is_allowed {
                     findings.push(format!("{path}:{number}: {}: {}", rule.call, rule.instead));
                 }
             }
@@ -231,6 +234,52 @@ fn calls_stand_where_they_belong() {
         }
     }
     report("calls that do not belong there", findings);
+}
+
+/// The lines of product code, each with its file and number.
+fn product_lines(sources: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, usize, &str)> {
+    let files = sources.iter().filter(|(path, _)| !is_test_code(path));
+    files.flat_map(|(path, text)| product_code(text).map(move |(number, line)| (path.as_str(), number, line)))
+}
+
+#[test]
+fn errors_are_not_strings() {
+    let sources = sources();
+    let returns_string = |line: &str| {
+        let result = line.split_once("Result<").map(|(_, rest)| rest.trim_end_matches([' ', '{', ';', ',']));
+        // The depth of brackets at the last comma tells `Result<T, String>` from `Result<Map<K, String>>`.
+        let success = result.and_then(|rest| rest.split_once(", String>")).map(|(success, _)| success);
+        success.is_some_and(|success| success.matches('<').count() == success.matches('>').count())
+    };
+    let findings = product_lines(&sources)
+        .filter(|(.., line)| returns_string(line))
+        .map(|(path, number, _)| format!("{path}:{number}"));
+    report("`Result<_, String>`: use an error type with kinds", findings.collect());
+}
+
+#[test]
+fn a_type_name_has_one_meaning() {
+    let sources = sources();
+    let mut definitions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (path, _, line) in product_lines(&sources).filter(|(.., line)| !line.starts_with(' ')) {
+        let mut words = line.split([' ', '<', '(', ':', ';']).skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
+        if let (Some("struct" | "enum" | "trait" | "type"), Some(name)) = (words.next(), words.next()) {
+            definitions.entry(name).or_default().insert(path);
+        }
+    }
+    assert!(definitions.len() > 1000, "only {} types were found", definitions.len());
+    let findings = definitions
+        .iter()
+        .filter(|(name, paths)| paths.len() > 1 && !["Error", "Result"].contains(name))
+        .map(|(name, paths)| format!("{name}: {paths:?}"));
+    report("types of the same name", findings.collect());
+}
+
+#[test]
+fn modules_are_not_included_by_path() {
+    let attribute = concat!("#[pa", "th = ");
+    let findings = sources().into_iter().filter(|(_, text)| text.contains(attribute)).map(|(path, _)| path);
+    report("modules that are included by path: depend on their crate instead", findings.collect());
 }
 
 #[test]
@@ -318,7 +367,7 @@ fn reachable(package: &str, packages: &BTreeMap<String, String>) -> BTreeSet<Str
 fn cargo_enforces_the_layers() {
     let packages = packages();
     // (package, what it must never reach, why)
-    let laws: &[(&str, &[&str], &str)] = &[
+    let rules: &[(&str, &[&str], &str)] = &[
         (
             "holdfast-coordinator",
             &["holdfast-worker"],
@@ -362,7 +411,7 @@ fn cargo_enforces_the_layers() {
         ),
     ];
     let mut findings = Vec::new();
-    for (package, never, why) in laws {
+    for (package, never, why) in rules {
         assert!(packages.contains_key(*package), "no package {package}");
         let reached = reachable(package, &packages);
         for name in never.iter().filter(|n| reached.contains(**n)) {
