@@ -254,3 +254,6 @@ impl ClientCertVerifier for CertificateVerifier {
         self.algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests;
