@@ -40,8 +40,8 @@ impl Addresses {
         let (id, own) = validation::own_entry(config)?;
         let rest_host = validation::advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS)?;
         let rest = (rest_host, config.get(&options::REST_PORT)?);
-        // Where no host is named for this one's REST interface, others look for it where its RPC is: the default, `127.0.0.1`,
-        // would be themselves.
+        // Without a configured REST host, the RPC host is advertised, because the default, `127.0.0.1`, would point others at
+        // themselves.
         let told_host = match config.is_set(options::REST_ADDRESS.info.key) {
             true => rest.0.as_str(),
             false => host_of(&own).unwrap_or_default(),
@@ -60,7 +60,7 @@ impl Addresses {
                 config.get(&options::JOBMANAGER_PORT)?,
             )
         } else {
-            split(&own).ok_or_else(|| RunError::Setting(format!("'{own}' is no address")))?
+            split(&own).ok_or_else(|| RunError::Setting(format!("invalid address '{own}'")))?
         };
         let (rpc_host, rpc_port) = (&options::JOBMANAGER_BIND_HOST, &options::JOBMANAGER_BIND_PORT);
         let (rest_host, rest_port) = (&options::REST_BIND_ADDRESS, &options::REST_BIND_PORT);
@@ -74,7 +74,7 @@ impl Addresses {
 }
 
 impl Place {
-    /// The address that others use, with what the `bind` keys say over it.
+    /// The advertised address, overridden by the `bind` keys.
     fn read(
         config: &Configuration,
         (host, port): (String, u16),
@@ -117,11 +117,12 @@ impl Place {
         let listener = TcpListener::bind(socket).map_err(|error| {
             self.refuse(match error.kind() {
                 ErrorKind::AddrInUse => {
-                    "the port is in use by another process; stop that one or configure another port".to_owned()
+                    "the port is in use by another process; stop that one or configure another port"
+                        .to_owned()
                 }
                 ErrorKind::AddrNotAvailable => format!(
-                    "it is no address of this machine; if others reach this one there all the same, name one that can be \
-                     bound with '{}'",
+                    "it is not a local address; if others reach this machine at that address, set '{}' to a \
+                     local one",
                     self.host_key
                 ),
                 _ => error.to_string(),
@@ -133,7 +134,8 @@ impl Place {
             tracing::warn!(
                 address = self.address,
                 at = %socket,
-                "this name is the machine itself here: others do not reach it; set '{}' to 0.0.0.0",
+                "this name resolves to a loopback address here, which other machines cannot reach; set '{}' \
+                 to 0.0.0.0",
                 self.host_key
             );
         }
@@ -220,7 +222,7 @@ mod tests {
         let listed = [("high-availability.raft.peers", "1@0.0.0.0:7101")];
         let error = read(&listed).unwrap_err().to_string();
         assert!(error.contains("'jobmanager.bind-host'"), "{error}");
-        // Others are told what the list says.
+        // The advertised address is the one in the peer list.
         let (rpc, _) = bound(&[("jobmanager.rpc.address", "0.0.0.0")]);
         assert_eq!(rpc, "0.0.0.0:6123");
     }

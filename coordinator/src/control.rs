@@ -33,7 +33,7 @@ pub type Outgoing = mpsc::Sender<Result<CoordinatorMessage, Status>>;
 /// The same for who must not keep the stream open.
 type WeakOutgoing = mpsc::WeakSender<Result<CoordinatorMessage, Status>>;
 
-/// How often it is looked whether coordinators have come or gone.
+/// The interval between checks for membership changes.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(5);
 
 /// What reaches the leader's services from outside.
@@ -59,7 +59,7 @@ pub struct Active {
     pub events: mpsc::Sender<Event>,
 }
 
-/// Between the service and whoever leads: set while this coordinator leads and has claimed its epoch.
+/// Connects the gRPC service to the leader's services. Set while this coordinator is the leader and has claimed its epoch.
 #[derive(Clone)]
 pub struct Hub {
     active: Arc<watch::Sender<Option<Active>>>,
@@ -71,7 +71,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Nobody leads here yet.
+    /// A hub without an active leader.
     #[must_use]
     pub fn new(cluster_name: &str) -> Self {
         Self {
@@ -84,13 +84,13 @@ impl Hub {
         }
     }
 
-    /// The same, with somebody who hears all that workers say.
+    /// The same, with a collector that observes all worker messages.
     #[must_use]
     pub fn witnessed(self, witness: Option<SharedWitness>) -> Self {
         Self { witness, ..self }
     }
 
-    /// From now on the log tells who leads.
+    /// Sets the log that supplies the current leader.
     pub fn set_log(&self, log: Arc<dyn ReplicatedLog>) {
         let _ = self.log.set(log);
     }
@@ -113,7 +113,7 @@ impl Hub {
             return NotLeader::default();
         };
         let leadership = log.watch_leadership().borrow().clone();
-        // A leader that has not claimed its epoch yet sends nobody elsewhere: the worker tries again shortly.
+        // A leader that has not claimed its epoch yet does not redirect; the worker retries shortly.
         match leadership.leader.filter(|_| !leadership.is_leader) {
             Some(leader) => NotLeader {
                 leader_id: leader.0,
@@ -123,7 +123,7 @@ impl Hub {
         }
     }
 
-    /// Takes a worker in, or says why it must not come back as it is.
+    /// Admits a worker, or returns why it is rejected.
     fn admit(&self, session: SessionId, register: &Register) -> Result<Admitted, AdmissionError> {
         if register.cluster_name != *self.cluster_name {
             return Err(AdmissionError::WrongCluster {
@@ -156,7 +156,7 @@ impl Control for ControlService {
         let mut stream = request.into_inner();
         let first = tokio::time::timeout(RPC_DEADLINE, stream.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no registration came"))??;
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the worker's registration"))??;
         let Some(WorkerBody::Register(register)) = first.and_then(|m| m.body) else {
             return Err(Status::invalid_argument(
                 "the first message must be a registration",
@@ -172,7 +172,7 @@ impl Control for ControlService {
         if !register.cluster_id.is_empty() && own_ids.all(|id| register.cluster_id[..] != id.to_bytes()) {
             // Its list names this address by mistake, or the address has changed hands: its own cluster may be well.
             return Err(Status::failed_precondition(format!(
-                "this cluster '{}' is another one than the worker was attached to",
+                "the worker was registered with a different cluster than this cluster '{}'",
                 self.hub.cluster_name
             )));
         }
@@ -181,7 +181,11 @@ impl Control for ControlService {
             Ok(admitted) => admitted,
             Err(error) => {
                 let reason = error.to_string();
-                tracing::warn!(worker = register.resource_id, reason, "worker is refused");
+                tracing::warn!(
+                    worker = register.resource_id,
+                    reason,
+                    "rejected a worker's registration"
+                );
                 return Ok(one(Body::Refused(Refused { reason })));
             }
         };
@@ -220,11 +224,11 @@ fn one(body: Body) -> Response<Messages> {
     Response::new(Box::pin(tokio_stream::iter([Ok(message)])))
 }
 
-/// Tells a worker where the coordinators are whenever that has changed, until its stream ends.
+/// Sends a worker the coordinators' addresses whenever they change, until its stream ends.
 async fn tell_members(log: Arc<dyn ReplicatedLog>, worker: WeakOutgoing) {
     let mut told = Vec::new();
     loop {
-        // The greeting comes first.
+        // `Welcome` must be the first message.
         tokio::time::sleep(MEMBERS_PERIOD).await;
         let Some(outgoing) = worker.upgrade().filter(|outgoing| !outgoing.is_closed()) else {
             return;
@@ -265,7 +269,7 @@ async fn forward(
             Ok(Some(message)) => message,
             Ok(None) => break,
             Err(status) => {
-                tracing::debug!(session, %status, "a worker's stream broke");
+                tracing::debug!(session, %status, "a worker's connection failed");
                 break;
             }
         };
@@ -283,7 +287,7 @@ async fn forward(
                 }
             }
             Err(error) => {
-                tracing::warn!(session, %error, "a worker's stream is ended");
+                tracing::warn!(session, %error, "closing a worker's connection");
                 break;
             }
         }

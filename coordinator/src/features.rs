@@ -48,7 +48,7 @@ impl WorkerLevels {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a worker in, or says why its build does not fit a cluster with the level `in_force`.
+    /// Admits a worker, or returns why its version does not fit a cluster with the level `in_force`.
     pub(crate) fn admit(
         &self,
         session: u64,
@@ -78,8 +78,8 @@ impl WorkerLevels {
         })
     }
 
-    /// Refuses older workers from now on, unless some are attached: then it names them. One step, so that none slips in
-    /// between the look and the log's entry.
+    /// Rejects older workers from now on, or returns their names if some are registered. It is atomic, so that none registers
+    /// between the check and the log entry.
     pub(crate) fn close(&self) -> Result<(), Vec<String>> {
         let mut attached = self.lock();
         let older = attached
@@ -100,10 +100,13 @@ impl Drop for Admitted {
     }
 }
 
-/// Why this build must not go on in a cluster of this level, if it must not.
+/// Why this build cannot run in a cluster of this level, if it cannot.
 pub(crate) fn too_new(in_force: u32) -> Option<String> {
     (in_force > FEATURE_LEVEL).then(|| {
-        format!("the cluster has switched feature level {in_force} on, and this version has only {FEATURE_LEVEL}: upgrade it")
+        format!(
+            "the cluster has enabled feature level {in_force}, but this version supports only level \
+             {FEATURE_LEVEL}: upgrade it"
+        )
     })
 }
 

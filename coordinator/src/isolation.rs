@@ -20,7 +20,7 @@ const FULL_DEATHS: u32 = 2;
 /// Why a job gets workers of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Isolation {
-    /// Workers have died under it lately.
+    /// Workers have crashed recently while running it.
     Preferred {
         /// For how long it waits for such workers before it shares others.
         wait_ms: u64,

@@ -45,7 +45,7 @@ pub struct LiveWorker {
     pub memory: Option<MemoryReport>,
 }
 
-/// What a worker says of its machine; 0 for what it does not know.
+/// A worker's hardware; 0 where unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Machine {
     /// Processors that it may use.
@@ -85,15 +85,14 @@ pub struct LiveStandby {
 /// Subtasks by vertex and index.
 pub type LiveTasks = BTreeMap<(VertexId, u32), LiveTask>;
 
-/// What tasks tell the people who run the job, added up.
+/// The warnings of all tasks, summed.
 #[must_use]
 pub fn notes_of(tasks: &LiveTasks) -> Vec<TaskWarning> {
     notes::sum(tasks.values().flat_map(|task| &task.report.warnings))
 }
 
-/// As the log keeps them once the job has ended: the counters of all of them, or none if they are more than
-/// [`LAST_REPORTS_BYTES_MAX`], since an entry of the log has its limit. Notes take what room is left, and the counters of
-/// operators are kept if they fit beside all that.
+/// Encodes the last reports of an ended job for the log: the counters of all tasks, or none if they exceed
+/// [`LAST_REPORTS_BYTES_MAX`]. Warnings use the remaining space, and operators' counters are kept if they also fit.
 #[must_use]
 pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     let counters = tasks.values().map(|task| LastReport {
@@ -130,7 +129,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     if fits { whole } else { reports }.encode_to_vec().into()
 }
 
-/// The notes that the log has kept.
+/// The warnings that the log has kept.
 #[must_use]
 pub fn notes_from_log(bytes: &Bytes) -> Vec<TaskWarning> {
     LastReports::decode(bytes.clone()).unwrap_or_default().warnings
@@ -253,7 +252,7 @@ mod tests {
         );
         let mut many: LiveTasks = (0..20_000).map(|subtask| task(0, subtask)).collect();
         assert_eq!(tasks_to_log(&many), Bytes::new());
-        // Counters that are too many do not take the notes with them.
+        // Warnings are kept even if the counters are too large.
         for told in many.values_mut() {
             told.report.warnings.push(note(1));
         }

@@ -4,10 +4,10 @@
 use holdfast_proto::snapshot::TaskWarning;
 use prost::Message;
 
-/// Kinds of notes that are kept of a job: several tables with a handful each.
+/// The number of kinds of warnings that are kept per job: several tables with a handful each.
 const KINDS_MAX: usize = 32;
 
-/// Takes a heartbeat's notes over what was known of the task: a note that is missing has not changed, and so has an example.
+/// Merges a heartbeat's warnings into the task's known ones. A missing warning or example is unchanged.
 pub fn update(known: &mut Vec<TaskWarning>, news: Vec<TaskWarning>) {
     for new in news {
         match known.iter_mut().find(|note| note.message == new.message) {
@@ -22,7 +22,7 @@ pub fn update(known: &mut Vec<TaskWarning>, news: Vec<TaskWarning>) {
     }
 }
 
-/// The notes of several tasks, added up by their text. The first example stays.
+/// The warnings of several tasks, summed by their message. The first example is kept.
 #[must_use]
 pub fn sum<'a>(notes: impl IntoIterator<Item = &'a TaskWarning>) -> Vec<TaskWarning> {
     let mut sums: Vec<TaskWarning> = Vec::new();

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// How often a coordinator looks whether its consensus has stopped.
+/// The interval at which a coordinator checks whether its consensus has stopped.
 const FATAL_LOOK: Duration = Duration::from_millis(100);
 
 /// How long leadership may take to be handed over when the process is stopped in order.
@@ -56,12 +56,12 @@ pub enum RunError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// Snapshot storage cannot be opened.
-    #[error("cannot open snapshot storage (execution.checkpointing.dir): {0}")]
+    #[error("failed to open snapshot storage (execution.checkpointing.dir): {0}")]
     Storage(StorageError),
     /// Consensus has stopped; the process must end so that nothing is acknowledged that is not durable.
     #[error("consensus has stopped: {0}")]
     Fatal(String),
-    /// This coordinator is no member any more; started again, it would not be one either.
+    /// This coordinator is no longer a member, and a restart would not change that.
     #[error("{0}")]
     Removed(String),
     /// `holdfast recover` has moved the jobs to another cluster.
@@ -164,7 +164,7 @@ async fn run_until(
         outcome = until_the_end(shutdown, fatal(&handle), &mut leading, &mut api) => outcome,
         notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(RunError::TakenOver(notice)),
     };
-    // Whoever asks during the handover is answered by the next leader, through this coordinator.
+    // During the leadership transfer this coordinator forwards requests to the next leader.
     let stopping = stop_in_order(&handle, stop, leading);
     tokio::select! {
         () = stopping => {}
@@ -197,10 +197,10 @@ async fn until_the_end(
 /// process ends, so that another one leads.
 fn leading_ended(ended: Result<(), tokio::task::JoinError>) -> String {
     let reason = match ended {
-        Ok(()) => "the leader's services ended by themselves".to_owned(),
-        Err(error) => format!("the leader's services broke: {error}"),
+        Ok(()) => "the leader's services ended unexpectedly".to_owned(),
+        Err(error) => format!("the leader's services failed: {error}"),
     };
-    tracing::error!(reason, "this process ends, so that another coordinator leads");
+    tracing::error!(reason, "exiting, so that another coordinator becomes the leader");
     reason
 }
 
@@ -227,7 +227,7 @@ async fn stop_in_order(handle: &RaftHandle, stop: CancellationToken, leading: Jo
         }
     };
     if tokio::time::timeout(SHUTDOWN_DEADLINE, stopping).await.is_err() {
-        tracing::warn!("the coordinator did not stop in time and is ended all the same");
+        tracing::warn!("graceful shutdown timed out; exiting");
     }
 }
 
@@ -236,7 +236,7 @@ async fn fatal(handle: &RaftHandle) -> RunError {
         let fatal = handle.metrics().fatal;
         if let Some(error) = fatal.or_else(|| too_new(handle.state().feature_level).map(FatalError::Failed)) {
             let reason = error.to_string();
-            tracing::error!(reason, "consensus has stopped, this process ends");
+            tracing::error!(reason, "consensus has stopped; exiting");
             return match error {
                 FatalError::Removed { .. } => RunError::Removed(reason),
                 FatalError::Failed(_) => RunError::Fatal(reason),
@@ -295,7 +295,7 @@ fn named<T: std::str::FromStr<Err: std::fmt::Display>>(
 /// A setting that is wrong in a way that its type does not show.
 pub(crate) fn setting(key: &str, value: &str, reason: &str) -> RunError {
     RunError::Setting(format!(
-        "configuration key '{key}': '{value}' is refused: {reason}"
+        "invalid value '{value}' for configuration key '{key}': {reason}"
     ))
 }
 

@@ -31,7 +31,7 @@ impl LateStorage {
         }
     }
 
-    /// Tries it once, at the start. A coordinator that has been a member goes on without.
+    /// Tries to open the storage once, at the start. A coordinator that has been a member continues without it.
     ///
     /// # Errors
     /// For a setting that can never be right; at the first start also for storage that refuses, since that is most likely
@@ -41,11 +41,12 @@ impl LateStorage {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) if is_new || matches!(error, StorageError::Invalid(_)) => return Err(error),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("{} does not answer", self.url),
+            Err(_) => format!("{} is not responding", self.url),
         };
         tracing::error!(
             reason,
-            "snapshot storage is away; this coordinator starts without it, and checkpoints fail until it is back"
+            "snapshot storage is unavailable; this coordinator starts without it, and checkpoints fail until \
+             it is available"
         );
         Ok(())
     }
@@ -61,7 +62,7 @@ impl LateStorage {
             .await
             .unwrap_or_else(|_| {
                 let seconds = STORAGE_DEADLINE.as_secs();
-                let text = format!("{} cannot be opened within {seconds} s", self.url);
+                let text = format!("failed to open {}: timed out after {seconds} s", self.url);
                 Err(StorageError::Unavailable(text))
             })
     }

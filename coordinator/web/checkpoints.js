@@ -46,8 +46,8 @@ class Chart {
       const {left, width} = currentTarget.getBoundingClientRect();
       this.pointed = (clientX - left) / width;
     });
-    const told = pointed && `${this.format(this.value(pointed[1]))} · checkpoint ${pointed[1].id} at ${moment(pointed[1].trigger_timestamp)}`;
-    return card(this.title, told || (failed.size > 0 && h('span.failed-key', 'failed')), h('div.chart',
+    const readout = pointed && `${this.format(this.value(pointed[1]))} · checkpoint ${pointed[1].id} at ${moment(pointed[1].trigger_timestamp)}`;
+    return card(this.title, readout || (failed.size > 0 && h('span.failed-key', 'failed')), h('div.chart',
       h('div.scale', [top, top / 2, 0].map(value => h('span', this.format(value)))),
       h('svg', {
         viewBox: `0 0 ${slots} ${HEIGHT}`,
@@ -98,9 +98,9 @@ export class Checkpoints {
     return [
       figures(
         ['Completed', count(counts.completed),
-          pending ? `one under way: ${pending.num_acknowledged_subtasks} of ${pending.num_subtasks} tasks` : 'none under way'],
+          pending ? `one in progress: ${pending.num_acknowledged_subtasks} of ${pending.num_subtasks} tasks` : 'none in progress'],
         ['Failed', count(counts.failed), failed && `the last at ${moment(failed.failure_timestamp)}`],
-        ['Newest', completed ? bytes(completed.state_size) : DASH, completed && `${span(Math.max(0, job.now - completed.latest_ack_timestamp))} ago`],
+        ['Latest', completed ? bytes(completed.state_size) : DASH, completed && `${span(Math.max(0, job.now - completed.latest_ack_timestamp))} ago`],
         ['Restores', count(counts.restored), restored && `the last from checkpoint ${count(restored.id)}`]),
       this.history.length > 0 && h('div.columns', this.charts.map(chart => chart.render(this.history))),
       card('History', null, this.history.length ? this.table.render([...this.history].reverse()) : empty('No checkpoint has ended yet.')),

@@ -1,4 +1,4 @@
-// The cluster: what is wrong now, who leads, its jobs, members and workers, and its last failovers.
+// The cluster: its current problems, its leader, its jobs, members and workers, and its last failovers.
 
 import {h} from './dom.js';
 import {DASH, bytes, count, moment, plural, sentence, span} from './format.js';
@@ -35,9 +35,9 @@ export class ClusterView {
       sort: worker => worker.resource_id,
       cell: ({resource_id: name, data_addr: address}) => named(h('a', {href: `#/log/${encodeURIComponent(name)}`}, name), address),
     },
-    {title: 'Slots taken', sort: worker => worker.free_slots, cell: slots},
+    {title: 'Slots used', sort: worker => worker.free_slots, cell: slots},
     numbers('Memory', worker => this.memory.get(worker.resource_id) || null, bytes),
-    numbers('Heard', worker => worker.heartbeat_age_ms, ms => (ms === null ? DASH : `${span(ms)} ago`)),
+    numbers('Last heartbeat', worker => worker.heartbeat_age_ms, ms => (ms === null ? DASH : `${span(ms)} ago`)),
   ], 10);
 
   constructor(shared) {
@@ -80,7 +80,7 @@ export class ClusterView {
     const shown = problems.slice(0, PROBLEMS_SHOWN).map(({severity, what, advice, jid}) =>
       notice(severity === 'error' ? 'bad' : 'warn', sentence(what),
         [sentence(advice), '. ', jid && h('a', {href: `#/jobs/${jid}`}, 'Open the job')]));
-    return h('div.problems', problems.length ? shown : notice('good', 'Nothing is wrong'),
+    return h('div.problems', problems.length ? shown : notice('good', 'No problems'),
       problems.length > shown.length && h('p.remark', `And ${count(problems.length - shown.length)} more.`));
   }
 

@@ -1,4 +1,4 @@
-// A plan as a graph: a box for each vertex with its operators and, of a job, how it fares.
+// A plan as a graph: a box for each vertex with its operators and, of a job, its metrics.
 
 import {changing, h} from './dom.js';
 import {bytes, compact, lag, percent, watermark} from './format.js';
@@ -8,7 +8,7 @@ import {badge, hasEnded} from './parts.js';
 // Heights as in style.css.
 const BOX = {width: 300, head: 40, operator: 28, figures: 48, padding: 10, measures: 44};
 
-/** Shares of the last seconds in which a vertex, subtask or operator worked, waited for room downstream, and waited for input. */
+/** Shares of the last seconds in which a vertex, subtask or operator was busy, backpressured and idle. */
 export function shares({rates}) {
   const share = name => (rates ? rates[name] / 1000 : null);
   return {busy: share('busy-time'), blocked: share('backpressured-time'), idle: share('idle-time')};
@@ -20,7 +20,7 @@ export function timeBar(task) {
     h('i.busy', {style: `width: ${percent(busy ?? 0)}`}), h('i.blocked', {style: `width: ${percent(blocked ?? 0)}`}));
 }
 
-const BLOCKED = 'Waiting for room downstream, or for a database or broker: back pressure';
+const BLOCKED = 'Backpressured: waiting for downstream operators, a database or a broker';
 
 /** The time of a vertex: that of its operators together. */
 function measures(vertex) {
@@ -29,11 +29,11 @@ function measures(vertex) {
     timeBar(vertex),
     h('div.shares',
       h('span.busy', `busy ${percent(busy)}`),
-      h('span.blocked', {title: BLOCKED}, `blocked ${percent(blocked)}`),
+      h('span.blocked', {title: BLOCKED}, `backpressured ${percent(blocked)}`),
       h('span.idle', {title: 'Waiting for input, or while another vertex works in the same slot'}, `idle ${percent(idle)}`)));
 }
 
-/** How one operator fares. It is unknown until all subtasks have told. */
+/** One operator's metrics. They are unknown until all subtasks have reported. */
 function operatorFigures(vertex, operator = {}) {
   const {busy, blocked} = shares(operator);
   const isOver = hasEnded(vertex.status);

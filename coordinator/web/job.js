@@ -56,7 +56,7 @@ export class JobView {
     numbers('Out/s', task => task.rates?.['write-records'], compact),
     {title: 'Time', cell: timeBar},
     numbers('Busy', task => shares(task).busy, percent),
-    numbers('Blocked', task => shares(task).blocked, percent),
+    numbers('Backpressured', task => shares(task).blocked, percent),
     numbers('State', task => stateBytes(task, 'memory'), bytes),
     numbers('On disk', task => stateBytes(task, 'disk') || null, bytes),
     numbers('Watermark', task => task['current-watermark'], watermark),
@@ -140,14 +140,14 @@ export class JobView {
     return [
       h('div.columns.beside.graph-first',
         card('Graph', plural(tasks, 'task'),
-          vertices.size ? graph.render(job.plan, vertices) : empty('This coordinator cannot plan the script; its log says why.')),
-        card('SQL', 'an operator marks its lines',
+          vertices.size ? graph.render(job.plan, vertices) : empty('This coordinator cannot plan the script; see its log for the cause.')),
+        card('SQL', 'select an operator to highlight its lines',
           h('div.script', {tabindex: 0, role: 'region', 'aria-label': 'SQL'}, scriptLines(job.sql.trimEnd(), graph.lines(job.plan))))),
       vertex && this.renderSubtasks(vertex, [...vertices.keys()].indexOf(vertex.id)),
     ];
   }
 
-  /** With the figures of the chosen operator, or else of the whole vertex. */
+  /** With the metrics of the chosen operator, or else of the whole vertex. */
   renderSubtasks(vertex, number) {
     const index = this.graph.chosen?.vertex === vertex.id ? this.graph.chosen.index : -1;
     const name = vertex.chain?.[index]?.name;
@@ -160,15 +160,15 @@ function exceptions({entries, truncated}) {
   const item = entry => h('li',
     h('div.remark', [moment(entry.timestamp), `attempt ${entry.attempt}`, entry.taskName, entry.taskManagerId].filter(Boolean).join(' · ')),
     h('pre', entry.stacktrace));
-  return card('Exceptions', truncated ? 'newest first; older ones are gone' : 'newest first',
-    entries.length ? h('ol.exceptions', entries.map(item)) : empty('Nothing has gone wrong.'));
+  return card('Exceptions', truncated ? 'newest first; older ones were discarded' : 'newest first',
+    entries.length ? h('ol.exceptions', entries.map(item)) : empty('No exceptions.'));
 }
 
 function configuration(job, {'execution-config': execution}, checkpoints) {
   const settings = Object.entries(execution['user-config']);
   return h('div.columns',
     card('Settings', 'those that are not defaults', settings.length ? pairs(settings) : empty('All settings are defaults.')),
-    card('In force', null, pairs([
+    card('Effective configuration', null, pairs([
       ['Parallelism', `${job.parallelism}, at most ${job.maxParallelism}`],
       ['Restart strategy', execution['restart-strategy']],
       ['State backend', checkpoints.state_backend],
@@ -177,6 +177,6 @@ function configuration(job, {'execution-config': execution}, checkpoints) {
       ['Checkpoint timeout', span(checkpoints.timeout)],
       ['Pause between checkpoints', span(checkpoints.min_pause)],
       ['Checkpoints retained', checkpoints.num_retained],
-      ['Failed checkpoints borne', count(checkpoints.tolerable_failed_checkpoints)],
+      ['Tolerable failed checkpoints', count(checkpoints.tolerable_failed_checkpoints)],
     ])));
 }

@@ -1,4 +1,4 @@
-// Where a plan's vertices stand: in layers from the sources down, in an order that keeps edges from crossing.
+// The layout of a plan's vertices: in layers from the sources down, in an order that keeps edges from crossing.
 
 const GAP_ACROSS = 24;
 const GAP_DOWN = 52;
@@ -36,7 +36,7 @@ function assignLayers(nodes, boxes) {
   for (const node of nodes) {
     boxes.get(node.id).layer = Math.max(0, ...node.inputs.map(input => boxes.get(input.id).layer + 1));
   }
-  // A source stands right above its first reader.
+  // A source is placed right above its first reader.
   for (const source of nodes.filter(node => !node.inputs.length)) {
     const readers = nodes.filter(node => node.inputs.some(input => input.id === source.id));
     if (readers.length) boxes.get(source.id).layer = Math.min(...readers.map(node => boxes.get(node.id).layer)) - 1;

@@ -1,14 +1,14 @@
-// The end of a process's log: a worker's, or that of the coordinator that answers.
+// The end of a process's log: a worker's, or that of the connected coordinator.
 
 import {h} from './dom.js';
 import {card, empty} from './parts.js';
 import {get} from './rest.js';
 
 export class LogView {
-  /** `worker` is a name as it stands in an address. */
+  /** `worker` is a name as it appears in a URL. */
   constructor(worker) {
     this.worker = worker && new URLSearchParams(`name=${worker}`).get('name');
-    this.title = this.worker ? `Log of ${this.worker}` : 'Log of the coordinator that answers';
+    this.title = this.worker ? `Log of ${this.worker}` : 'Log of the connected coordinator';
   }
 
   async load() {

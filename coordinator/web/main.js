@@ -20,7 +20,7 @@ const [bar, banner, page] = ['bar', 'banner', 'page'].map(id => document.getElem
 
 /** What every view may read. */
 const shared = {cluster: null, problems: [], features: {}};
-// One for the page's life: a script and the rows of its query outlive a look at another view.
+// One for the page's life: a script and the rows of its query survive a switch to another view.
 const run = new RunView(shared);
 let shown = {};
 let timer;
@@ -70,7 +70,7 @@ function render() {
   const {view, loaded, error} = shown;
   document.title = loaded ? `${view.title} · Holdfast` : 'Holdfast';
   draw(bar, h('a.brand', {href: '#/'}, h('img', {src: icon, alt: ''}), h('span', 'Holdfast')), sections(), connection(), themeButton());
-  draw(banner, trouble());
+  draw(banner, connectionBanner());
   page.classList.toggle('outdated', loaded && Boolean(error));
   draw(page, h('div', {key: shown.key}, loaded ? view.render() : !error && empty('Loading…')));
 }
@@ -87,16 +87,16 @@ function connection() {
   if (shown.error && !shown.error.status) return h('span.connection.bad', 'No connection');
   if (!cluster) return h('span.connection');
   if (cluster.leader === null) return h('span.connection.bad', 'No leader');
-  const title = hasMoved() && 'The coordinator that served this page stopped answering. Another one has taken over.';
+  const title = hasMoved() && 'The coordinator that served this page stopped responding. Another one has taken over.';
   return h('span.connection.good', {title}, `Coordinator ${cluster.leader} leads`);
 }
 
-function trouble() {
+function connectionBanner() {
   const {error, loaded} = shown;
-  if (error) return notice('bad', sentence(error.message), loaded && 'This is the last that was known. The page keeps trying.');
+  if (error) return notice('bad', sentence(error.message), loaded && 'Showing the last known state. The page keeps retrying.');
   const isExplained = shown.view instanceof ClusterView;
   return shared.cluster?.leader === null && !isExplained &&
-    notice('warn', 'No coordinator leads', 'This is what one coordinator last knew. Running jobs go on.');
+    notice('warn', 'No coordinator is the leader', 'Showing one coordinator's last known state. Running jobs continue.');
 }
 
 function themeButton() {

@@ -33,7 +33,7 @@ export async function savepoint(job, mayStop) {
   if (!form) return;
   const directory = form.get('directory').trim() || undefined;
   const [route, fields] = form.get('stop') ? ['stop', {targetDirectory: directory}] : ['savepoints', {'target-directory': directory}];
-  await start(job.jid, route, fields, 'The savepoint was refused');
+  await start(job.jid, route, fields, 'The savepoint was rejected');
 }
 
 /** Changes the parallelism if the user confirms it. */
@@ -49,7 +49,7 @@ export async function rescale(job) {
     confirm: 'Rescale job',
     dismiss: 'Not now',
   });
-  if (form) await start(job.jid, 'rescales', {parallelism: Number(form.get('parallelism'))}, 'The rescale was refused');
+  if (form) await start(job.jid, 'rescales', {parallelism: Number(form.get('parallelism'))}, 'The rescale was rejected');
 }
 
 function result(operation) {

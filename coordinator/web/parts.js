@@ -1,4 +1,4 @@
-// What several views are built from: cards, figures, badges and tables.
+// What several views are built from: cards, metrics, badges and tables.
 
 import {changing, h} from './dom.js';
 import {count} from './format.js';

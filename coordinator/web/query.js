@@ -54,6 +54,6 @@ export class Query {
   render(cancelButton) {
     return card('Rows', [`${plural(this.total, 'row')}, newest first`, badge(this.status), h('a', {href: `#/jobs/${this.jid}`}, 'Job'), cancelButton],
       this.error && notice('bad', sentence(this.error)),
-      this.rows.length ? this.table.render(this.rows) : empty(hasEnded(this.status) ? 'The query gave no rows.' : 'Waiting for rows…'));
+      this.rows.length ? this.table.render(this.rows) : empty(hasEnded(this.status) ? 'The query returned no rows.' : 'Waiting for rows…'));
   }
 }

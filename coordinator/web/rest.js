@@ -14,10 +14,10 @@ let cluster = null;
 let moving = null;
 let asking = null;
 
-/** An answer that is no success. `line` and `column` point into a script. */
+/** An error response. `line` and `column` point into a script. */
 export class Refusal extends Error {
   constructor(status, body) {
-    super(body?.errors?.join('; ') ?? `the coordinator answered ${status}`);
+    super(body?.errors?.join('; ') ?? `the coordinator responded with status ${status}`);
     Object.assign(this, {status, line: body?.line, column: body?.column});
   }
 }
@@ -65,13 +65,13 @@ export async function request(method, path, {body, headers} = {}) {
       text = await answer.text();
     } catch {
       if (moves++ < 2 && (await leave(asked))) continue;
-      throw new Error('no coordinator answers');
+      throw new Error('no coordinator is responding');
     }
-    if (answer.status === 401 && (await logIn(token, token && 'The cluster does not know this token.'))) continue;
+    if (answer.status === 401 && (await logIn(token, token && 'Invalid token.'))) continue;
     const json = answer.headers.get('Content-Type')?.includes('json') ? JSON.parse(text) : text;
     if (answer.ok) return json;
-    const mayOnlyLook = answer.status === 403 && answer.headers.has('WWW-Authenticate') && path !== 'sql/explain';
-    if (mayOnlyLook && (await logIn(token, 'This token may only look. Enter one that may change the cluster.'))) continue;
+    const isReadOnly = answer.status === 403 && answer.headers.has('WWW-Authenticate') && path !== 'sql/explain';
+    if (isReadOnly && (await logIn(token, 'This token is read-only. Enter an admin token.'))) continue;
     throw new Refusal(answer.status, json);
   }
 }
@@ -102,7 +102,7 @@ async function logIn(refused, reason) {
   asking ??= ask({
     title: 'This cluster needs a token',
     body: [
-      h('p', reason || 'Its operator has one. This tab keeps the token until it is closed.'),
+      h('p', reason || 'Ask the cluster's operator for one. This tab keeps the token until it is closed.'),
       h('input', {name: 'token', type: 'password', 'aria-label': 'Token', required: true, pattern: '\\s*[!-~]+\\s*'}),
     ],
     confirm: 'Log in',

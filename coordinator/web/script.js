@@ -10,21 +10,21 @@ const TOKEN = /(--.*|\/\*[^]*?(?:\*\/|$))|('[^']*'?)|`[^`]*`?|(\b\d[\d.]*)|([A-Z
 /** A longer script is not coloured: that would slow typing. */
 const COLOURED_LENGTH_MAX = 50_000;
 
-/** The pieces of each line. */
+/** The tokens of each line. */
 function coloured(text) {
   const lines = [[]];
-  const add = (piece, kind) => piece.split('\n').forEach((part, at) => {
+  const add = (fragment, kind) => fragment.split('\n').forEach((part, at) => {
     if (at) lines.push([]);
     if (part) lines.at(-1).push(kind ? h('span', {class: kind}, part) : part);
   });
   let done = 0;
   for (const match of text.length > COLOURED_LENGTH_MAX ? [] : text.matchAll(TOKEN)) {
-    const [piece, comment, string, number, word] = match;
+    const [fragment, comment, string, number, word] = match;
     const kind = (comment && 'comment') || (string && 'string') || (number && 'literal') || (KEYWORDS.has(word?.toLowerCase()) && 'keyword');
     if (!kind) continue;
     add(text.slice(done, match.index));
-    add(piece, kind);
-    done = match.index + piece.length;
+    add(fragment, kind);
+    done = match.index + fragment.length;
   }
   add(text.slice(done));
   return lines;
@@ -39,8 +39,8 @@ export function scriptLines(text, marked, wrong) {
   if (last.marks !== marks) {
     const isMarked = new Set(marked);
     last.marks = marks;
-    last.drawn = h('div.lines', last.lines.map((pieces, at) =>
-      h('div.line', {class: (at + 1 === wrong && 'wrong') || (isMarked.has(at + 1) && 'marked')}, pieces)));
+    last.drawn = h('div.lines', last.lines.map((fragments, at) =>
+      h('div.line', {class: (at + 1 === wrong && 'wrong') || (isMarked.has(at + 1) && 'marked')}, fragments)));
   }
   return last.drawn;
 }

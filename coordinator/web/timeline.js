@@ -13,7 +13,7 @@ const CHANGE_MEANINGS = {
   checkpoint: 'The sources pause, and a checkpoint completes',
   switched: 'The log has the new script or parallelism',
   placed: 'Slots are chosen',
-  restored: 'All workers have read their state back',
+  restored: 'All workers have restored their state',
   running: 'All tasks run',
   confirmed: 'The new script has completed a checkpoint',
   failed: 'The failure is in the log',
@@ -24,7 +24,7 @@ const MEANINGS = {
   update: CHANGE_MEANINGS,
   rescale: CHANGE_MEANINGS,
   'leader-change': {
-    noticed: 'From the last message of the former leader until it was missed',
+    noticed: 'From the last message of the former leader until its failure was detected',
     elected: 'A majority has voted',
     restored: 'The new leader has applied the whole log and claimed its epoch',
     running: 'All workers have reported their tasks to the new leader',
@@ -33,7 +33,7 @@ const MEANINGS = {
   restart: {
     noticed: 'From the last message of the lost worker until the failure was in the log',
     placed: 'The restart strategy has waited, and slots are chosen',
-    restored: 'All workers have read their state back',
+    restored: 'All workers have restored their state',
     running: 'All tasks run',
     'caught-up': 'The sources have read as far as before the failure',
   },
@@ -52,12 +52,12 @@ function phases(event) {
 
 function costs(event) {
   const all = [
-    ['Between checkpoints', event['checkpoint-gap'], span, 'Exactly-once sinks show nothing new for this long'],
-    ['Output silent', event['output-silent'], span, 'The longest time in which no sink took a row, the usual pauses included'],
-    ['Rows worked again', event['rows-repeated'], count, 'Read after the restored checkpoint and before the failure'],
+    ['Between checkpoints', event['checkpoint-gap'], span, 'Exactly-once sinks commit no new output for this long'],
+    ['Output gap', event['output-silent'], span, 'The longest time in which no sink received a row, the usual pauses included'],
+    ['Rows reprocessed', event['rows-repeated'], count, 'Read after the restored checkpoint and before the failure'],
     ['Tasks restarted', event['tasks-restarted'], count],
   ];
-  // Each figure has its own place, so that events can be compared down the list.
+  // Each metric has its own column, so that events can be compared down the list.
   return h('dl.costs', all.map(([label, value, format, title], at) =>
     value !== null && h('div', {title, style: `grid-column: ${at % 2 + 1}`}, h('dt', label), h('dd', format(value)))));
 }
@@ -68,7 +68,7 @@ function eventItem(event, linksJobs) {
     h('div.story',
       h('h3', sentence(event.title),
         linksJobs && event.jid && [' · ', h('a', {href: `#/jobs/${event.jid}/timeline`}, event['job-name'] || event.jid)],
-        h('span.total', event.kind === 'worker-lost' && h('span.remark', 'noticed after '), event.open ? 'under way' : span(event.duration))),
+        h('span.total', event.kind === 'worker-lost' && h('span.remark', 'detected after '), event.open ? 'in progress' : span(event.duration))),
       h('p.cause', sentence(event.cause)),
       event.kind !== 'worker-lost' && phases(event)),
     costs(event));

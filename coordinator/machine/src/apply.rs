@@ -29,7 +29,7 @@ impl State {
         }
     }
 
-    /// Takes note of an entry at `index` that is none of the application's (an empty one, or a membership).
+    /// Advances over an entry at `index` that has no command (a blank entry or a membership).
     pub fn skip(&mut self, index: u64) {
         self.applied = self.applied.max(index);
     }

@@ -64,14 +64,15 @@ fn entry(job: &mut Job, id: CheckpointId) -> Result<&mut Checkpoint, Rejection> 
 
 fn reserve(job: &mut Job, count: u64) -> Outcome {
     if count == 0 || count > CHECKPOINT_RESERVE_MAX {
-        let text =
-            format!("1 to {CHECKPOINT_RESERVE_MAX} checkpoint numbers are reserved at once, not {count}");
+        let text = format!(
+            "invalid count {count} of checkpoint ids to reserve; expected 1 to {CHECKPOINT_RESERVE_MAX}"
+        );
         return Err(Rejection::Limit(text));
     }
     let first = job.next_checkpoint;
     let Some(next) = first.0.checked_add(count) else {
         return Err(Rejection::Limit(format!(
-            "job {} has no checkpoint numbers left",
+            "job {} has run out of checkpoint ids",
             job.id
         )));
     };
@@ -105,7 +106,8 @@ fn complete(
     }
     if number <= job.checkpoint_stats.newest_completed {
         let newest = job.checkpoint_stats.newest_completed;
-        let text = format!("checkpoint {number} of job {id} comes too late: {newest} is complete");
+        let text =
+            format!("checkpoint {number} of job {id} is superseded: checkpoint {newest} is already complete");
         return Err(Rejection::Conflict(text));
     }
     if number >= job.next_checkpoint {
@@ -121,8 +123,8 @@ fn complete(
     }
     if job.checkpoints.len() >= CHECKPOINTS_PER_JOB_MAX || checkpoint.manifest_path.len() > NAME_BYTES_MAX {
         return Err(Rejection::Limit(format!(
-            "job {id} has {} checkpoints of at most {CHECKPOINTS_PER_JOB_MAX}, with paths of at most \
-             {NAME_BYTES_MAX} bytes",
+            "job {id} exceeds a limit: it has {} checkpoints, the maximum is {CHECKPOINTS_PER_JOB_MAX}, and a \
+             path may have at most {NAME_BYTES_MAX} bytes",
             job.checkpoints.len()
         )));
     }
@@ -155,7 +157,7 @@ fn push_outcome(job: &mut Job, outcome: CheckpointOutcome) {
     let history = &mut job.checkpoint_stats.history;
     history.push_back(outcome);
     while history.len() > CHECKPOINT_HISTORY {
-        // The newest failure is told for as long as there is none newer, as in Flink.
+        // The latest failure is reported until there is a newer one, as in Flink.
         let newest_failed = history.iter().rposition(|outcome| outcome.failure.is_some());
         history.remove(usize::from(newest_failed == Some(0)));
     }

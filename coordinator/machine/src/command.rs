@@ -34,7 +34,7 @@ pub struct SessionSeq {
 pub enum Command {
     /// The first command: names the cluster. Later ones change nothing.
     InitCluster {
-        /// Drawn by the proposer.
+        /// Generated randomly by the proposer.
         cluster_id: ClusterId,
         /// The configured name.
         name: String,
@@ -50,7 +50,7 @@ pub enum Command {
     },
     /// A client opens a session; the entry's index becomes its number.
     OpenSession {
-        /// For people.
+        /// For display.
         client: String,
     },
     /// Raises the cluster's feature level (never lowers it). Only to what every member supports.
@@ -80,9 +80,9 @@ pub enum Command {
     },
     /// A job is submitted. With a key that was used before, the earlier job is answered.
     SubmitJob {
-        /// Drawn by the proposer.
+        /// Generated randomly by the proposer.
         job: JobId,
-        /// For people.
+        /// For display.
         name: String,
         /// The whole script.
         sql: String,
@@ -139,7 +139,8 @@ pub enum Command {
         failure: Failure,
         /// The restart strategy is exhausted: the job is FAILED.
         terminal: bool,
-        /// No failure of the job's (a worker was stopped in order, nobody led): the restart strategy does not count it.
+        /// Not the job's fault (a worker shut down gracefully, or there was no leader): the restart strategy does not count
+        /// it.
         excused: bool,
         /// The job was healthy for so long before this failure that the restart strategy forgets those before it.
         counts_anew: bool,
@@ -212,7 +213,7 @@ pub enum Command {
         /// Which.
         checkpoints: Vec<CheckpointId>,
     },
-    /// A retained checkpoint cannot be restored; it is passed over from now on.
+    /// A retained checkpoint cannot be restored and is skipped from now on.
     CheckpointDamaged {
         /// Current leader's epoch.
         epoch: LeaderEpoch,
@@ -282,7 +283,7 @@ pub enum Command {
         status: JobStatus,
         /// Why, if FAILED.
         reason: String,
-        /// What workers reported last of its tasks, for people; nothing here looks into it.
+        /// The last task reports, for display. Opaque to the state machine.
         last_reports: Bytes,
     },
     /// A cluster without running jobs takes a lost one's id and place. From feature level 3 on.
@@ -301,7 +302,7 @@ pub enum Command {
     RecordTimeline {
         /// Current leader's epoch.
         epoch: LeaderEpoch,
-        /// The events as they stand now.
+        /// The current versions of the events.
         entries: Vec<crate::state::TimelineEntry>,
     },
     /// Writes a key of the small key-value space that users and drills have.
@@ -341,7 +342,7 @@ pub struct CheckpointDetails {
 /// What the log answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// Done; nothing to tell.
+    /// Success without a result.
     Done,
     /// The cluster's identity (the first one).
     Cluster(ClusterId),
@@ -370,7 +371,7 @@ pub enum Response {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// Another leader has claimed its role since.
-    #[error("leader epoch {given} is over: the current one is {current}")]
+    #[error("leader epoch {given} is stale; the current epoch is {current}")]
     StaleEpoch {
         /// The command's.
         given: LeaderEpoch,
@@ -395,7 +396,9 @@ pub enum Rejection {
     #[error("{0}")]
     Limit(String),
     /// The session's answer to this request is no longer known; it may have been applied.
-    #[error("request {seq} of session {session} was acknowledged before and its answer is forgotten")]
+    #[error(
+        "request {seq} of session {session} was already acknowledged, and its response is no longer stored"
+    )]
     Forgotten {
         /// The session.
         session: u64,
@@ -418,13 +421,13 @@ pub enum FailureCause {
     /// Nothing.
     #[default]
     Other,
-    /// The same input fails in the same way. If the job has had this error before, it stands still.
+    /// The same input fails in the same way. If the job has had this error before, it enters a standstill.
     Permanent,
     /// A dry run has got past the error.
     Resolved,
     /// A worker has stopped the attempt for lack of memory.
     OutOfMemory {
-        /// The room that each slot of the next attempt needs.
+        /// The memory that each slot of the next attempt needs.
         slot_bytes: u64,
     },
     /// A worker of the attempt has died.

@@ -49,7 +49,10 @@ impl Damage {
 }
 
 fn does_not_wait(job: &Job) -> Rejection {
-    Rejection::Conflict(format!("job {} does not wait with damaged checkpoints", job.id))
+    Rejection::Conflict(format!(
+        "job {} is not waiting because of damaged checkpoints",
+        job.id
+    ))
 }
 
 fn report(job: &mut Job, message: String, now_ms: UnixMillis) {
@@ -108,7 +111,7 @@ fn accept(job: &mut Job, checkpoint: Option<CheckpointId>) -> Outcome {
     if let Some(id) = checkpoint.filter(|_| checkpoint != restorable) {
         let choice = restorable.map_or_else(String::new, |id| format!("checkpoint {id} or from "));
         return Err(Rejection::Conflict(format!(
-            "job {} cannot be restored from checkpoint {id}; it can go on from {choice}nothing",
+            "job {} cannot be restored from checkpoint {id}; it can restart from {choice}empty state",
             job.id
         )));
     }
@@ -124,7 +127,7 @@ fn accept(job: &mut Job, checkpoint: Option<CheckpointId>) -> Outcome {
 /// An attempt is about to start from the newest restorable checkpoint.
 pub(crate) fn go_back(job: &mut Job, now_ms: UnixMillis) -> Result<(), Rejection> {
     if job.damage.as_ref().is_some_and(Damage::is_waiting) {
-        let text = format!("job {} waits with damaged checkpoints", job.id);
+        let text = format!("job {} is waiting because its checkpoints are damaged", job.id);
         return Err(Rejection::Conflict(text));
     }
     let Some(damage) = job.damage.take() else {

@@ -100,7 +100,7 @@ pub const INVARIANTS: &[Invariant] = &[
     },
     Invariant {
         name: "keys-are-identities",
-        sentence: "workers and jobs stand under their own identity",
+        sentence: "workers and jobs are stored under their own id",
         check: |s| {
             let worker = s
                 .workers
@@ -154,7 +154,7 @@ pub const INVARIANTS: &[Invariant] = &[
     },
     Invariant {
         name: "checkpoint-numbers-are-reserved",
-        sentence: "every checkpoint stands under its number, which was reserved and is no greater than the newest",
+        sentence: "every checkpoint is stored under its id, which was reserved and is no greater than the newest",
         check: |s| {
             find_job(s, |j| {
                 j.checkpoints.iter().any(|(id, c)| {

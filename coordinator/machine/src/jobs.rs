@@ -67,7 +67,7 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outc
     }
 }
 
-/// The job, or the rejection that says that there is none.
+/// The job, or a `NotFound` rejection.
 pub(crate) fn find(state: &mut State, job: JobId) -> Result<&mut Job, Rejection> {
     state
         .jobs
@@ -137,7 +137,7 @@ fn submit(state: &mut State, command: &Command) -> Outcome {
         return Ok(Response::Submitted { job, existing: true });
     }
     if state.jobs.contains_key(id) {
-        // Identifiers are drawn at random per submission: the same one is the same submission, proposed again.
+        // Each submission generates a random id, so the same id means a retried proposal.
         return Ok(Response::Submitted {
             job: *id,
             existing: true,
@@ -155,7 +155,7 @@ fn submit(state: &mut State, command: &Command) -> Outcome {
         |job: &&Arc<Job>| options.has_unique_name && job.name == *name && !job.status.is_terminal();
     if let Some(other) = state.jobs.values().find(is_namesake) {
         return Err(Rejection::Conflict(format!(
-            "job {} has the name '{name}' already",
+            "job {} already has the name '{name}'",
             other.id
         )));
     }
@@ -218,24 +218,24 @@ fn admit(
     let limit = |text: String| Err(Rejection::Limit(text));
     if sql.len() > SQL_TEXT_BYTES_MAX {
         return limit(format!(
-            "the script has {} bytes, at most {SQL_TEXT_BYTES_MAX} are stored",
+            "the script is too large: it has {} bytes, and the limit is {SQL_TEXT_BYTES_MAX}",
             sql.len()
         ));
     }
     if name.len() > NAME_BYTES_MAX || key.is_some_and(|k| k.is_empty() || k.len() > NAME_BYTES_MAX) {
         return limit(format!(
-            "a job's name and its idempotency key have at most {NAME_BYTES_MAX} bytes"
+            "the job name or the idempotency key is too long; the limit is {NAME_BYTES_MAX} bytes"
         ));
     }
     if parallelism == 0 || parallelism > max_parallelism || max_parallelism > MAX_PARALLELISM_MAX {
         return limit(format!(
-            "parallelism {parallelism} and max parallelism {max_parallelism} must be in 1 <= parallelism <= max \
-             parallelism <= {MAX_PARALLELISM_MAX}"
+            "invalid parallelism {parallelism} or max parallelism {max_parallelism}; expected 1 <= \
+             parallelism <= max parallelism <= {MAX_PARALLELISM_MAX}"
         ));
     }
     let active = state.jobs.values().filter(|j| !j.status.is_terminal()).count();
     if active >= ACTIVE_JOBS_MAX {
-        return limit(format!("{ACTIVE_JOBS_MAX} jobs are active already"));
+        return limit(format!("too many active jobs; the limit is {ACTIVE_JOBS_MAX}"));
     }
     Ok(())
 }
@@ -246,7 +246,7 @@ fn cancel(state: &mut State, id: JobId) -> Outcome {
     match job.status {
         JobStatus::Cancelling | JobStatus::Canceled => Ok(Response::Done),
         JobStatus::Finished | JobStatus::Failed => Err(Rejection::Conflict(format!(
-            "job {id} cannot be cancelled: it is {} already",
+            "job {id} cannot be cancelled: it is already {}",
             job.status.as_str()
         ))),
         JobStatus::Created | JobStatus::Running | JobStatus::Restarting => {
@@ -274,18 +274,20 @@ fn start_attempt(
         )));
     }
     if job.pending_restore().is_some() {
-        return Err(Rejection::Conflict(format!("job {id} waits for its savepoint")));
+        return Err(Rejection::Conflict(format!(
+            "job {id} is waiting for its savepoint to be restored"
+        )));
     }
     if assignment.len() != job.parallelism as usize {
         let text = format!(
-            "job {id} needs {} slots, {} are assigned",
+            "job {id} needs {} slots, but {} are assigned",
             job.parallelism,
             assignment.len()
         );
         return Err(Rejection::Conflict(text));
     }
-    // Anything but the newest would do work again whose results are visible, or skip work: a checkpoint that completed
-    // while the leader was deciding must not be passed over.
+    // An older checkpoint would repeat or skip committed work. So a checkpoint that completed while the leader was deciding
+    // must not be skipped.
     let newest = job.latest_restorable().map(|c| c.id);
     if restore != newest {
         let text =
@@ -475,17 +477,17 @@ fn end(state: &mut State, id: JobId, status: JobStatus, reason: &str, last_repor
     let refused = |why: &str| {
         let (from, to) = (job.status.as_str(), status.as_str());
         Err(Rejection::Conflict(format!(
-            "job {id} cannot go from {from} to {to}: {why}"
+            "job {id} cannot change from {from} to {to}: {why}"
         )))
     };
     if !status.is_terminal() {
         return refused("a job ends as FINISHED, CANCELED or FAILED");
     }
     if job.status.is_terminal() {
-        return refused("it has ended already");
+        return refused("it has already ended");
     }
     if status == JobStatus::Canceled && job.status != JobStatus::Cancelling {
-        return refused("nobody has cancelled it");
+        return refused("no cancellation was requested");
     }
     if status == JobStatus::Finished {
         let complete = job
@@ -525,8 +527,8 @@ pub(crate) fn finish(job: &mut Job, status: JobStatus, now_ms: UnixMillis, last_
     transitions::job_ended(job, now_ms);
 }
 
-/// Drops the oldest ended job beyond the limit; first one of which nothing waits to be collected, since a job's record is what
-/// the collector finds its objects by. The one that has `just_ended` stays: somebody waits to hear how.
+/// Evicts the oldest ended job beyond the limit. Prefers one without objects to collect, because garbage collection finds
+/// objects through the job's record. The job that has `just_ended` stays, because a client may be waiting for its result.
 pub(crate) fn bound_ended(state: &mut State, just_ended: JobId) {
     let ended = state.jobs.values().filter(|j| j.status.is_terminal());
     if ended.clone().count() <= ENDED_JOBS_MAX {

@@ -45,7 +45,7 @@ pub(crate) fn put(
     }
     let before = place.as_ref().map_or(0, |entry| key.len() + entry.value.len());
     let after = key.len() + value.len();
-    // What makes room is allowed whatever there is.
+    // A write that frees space is always allowed.
     if after > before && state.kv_bytes - before + after > KV_BYTES_MAX {
         return Err(Rejection::Limit(format!(
             "keys and values have {} of {KV_BYTES_MAX} bytes already: delete some",

@@ -24,7 +24,7 @@ const CHECKPOINT_GAP: u64 = 1_000_000;
 pub struct Takeover {
     /// See [`generation`]; at least 1.
     pub generation: u32,
-    /// The id that this cluster was founded with. Its coordinators go on knowing each other by it.
+    /// The id that this cluster was founded with. Its coordinators keep identifying each other by it.
     pub founded_as: ClusterId,
 }
 
@@ -67,12 +67,12 @@ impl State {
         match (self.cluster.as_ref().map(|own| own.id), self.takeover) {
             (Some(own), Some(_)) if own == other => return Ok(()),
             (Some(own), Some(_)) => {
-                return conflict(format!("this cluster has recovered cluster {own} already"));
+                return conflict(format!("this cluster has already recovered cluster {own}"));
             }
             (Some(own), None) if own != other => {}
             _ => {
                 return conflict(format!(
-                    "cluster {other} is this one; recover it in a new, empty cluster"
+                    "cluster {other} cannot recover itself; recover it in a new, empty cluster"
                 ));
             }
         }
@@ -125,7 +125,7 @@ fn admit(state: &mut State, job: &Job) -> Outcome {
         .map(|own| own.created_ms)
     else {
         return Err(Rejection::Conflict(
-            "this cluster has not taken another one over".to_owned(),
+            "this cluster has not taken over another cluster".to_owned(),
         ));
     };
     let (id, now_ms) = (job.id, state.now_ms);
@@ -215,7 +215,7 @@ fn open_stop(job: &Job) -> Option<&Operation> {
         .find(|operation| operation.is_stop() && operation.is_open())
 }
 
-/// See the module.
+/// A job's state at one log position, as stored in snapshot storage for disaster recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobRecord {
     /// The configured name of its cluster.
@@ -385,7 +385,7 @@ fn adopt_attempt(job: &mut Job, newest: &Checkpoint) {
     });
 }
 
-/// An operation that cannot go on: records do not follow it, or lack its script.
+/// An operation that cannot continue, because records do not track it or lack its script.
 fn is_lost(operation: &Operation) -> bool {
     match operation.request.kind {
         OperationKind::Checkpoint { .. } | OperationKind::Savepoint { .. } => {

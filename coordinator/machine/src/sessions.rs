@@ -6,7 +6,7 @@ use crate::state::{KvEntry, Session, State};
 use holdfast_common::limits::{NAME_BYTES_MAX, SESSION_WINDOW, SESSIONS_MAX};
 use prost::bytes::Bytes;
 
-/// Opens a session; the least recently used one makes room beyond the limit.
+/// Opens a session. At the limit, the least recently used one is evicted.
 pub(crate) fn open(state: &mut State, index: u64, client: &str) -> Response {
     if state.sessions.len() >= SESSIONS_MAX {
         let oldest = state
@@ -36,7 +36,7 @@ pub(crate) fn apply_once(state: &mut State, index: u64, request: SessionSeq, com
         Err(rejection) => return Response::Rejected(rejection),
     }
     let response = state.execute(index, command);
-    // The command itself may have evicted the session (a flood of OpenSession); then nobody can ask again.
+    // The command itself may have evicted the session (a flood of OpenSession); then no retry is possible.
     if let Some(session) = state.sessions.get_mut(&request.session) {
         session.responses.insert(request.seq, remembered(&response));
     }
@@ -52,12 +52,13 @@ fn admit(state: &mut State, index: u64, request: SessionSeq) -> Result<Option<Re
     } = request;
     let session = state.sessions.get_mut(&id).ok_or_else(|| {
         Rejection::NotFound(format!(
-            "session {id} is unknown: it never existed or was unused for too long"
+            "session {id} is unknown: it never existed or has expired"
         ))
     })?;
     if acked_up_to >= seq {
         return Err(Rejection::Conflict(format!(
-            "request {seq} of session {id} acknowledges {acked_up_to}, an answer that cannot have been given yet"
+            "invalid request {seq} of session {id}: it acknowledges response {acked_up_to}, which cannot have \
+             been sent yet"
         )));
     }
     session.used_at = index;
@@ -79,7 +80,7 @@ fn admit(state: &mut State, index: u64, request: SessionSeq) -> Result<Option<Re
     }
     if session.responses.len() >= SESSION_WINDOW {
         return Err(Rejection::Limit(format!(
-            "session {id} has {SESSION_WINDOW} answers that it has not acknowledged: raise acked_up_to"
+            "session {id} has {SESSION_WINDOW} unacknowledged responses: raise acked_up_to"
         )));
     }
     Ok(None)

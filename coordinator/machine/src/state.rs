@@ -8,8 +8,8 @@ use prost::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Everything that is replicated. A copy takes next to no time, however much there is: the large maps share what they
-/// have in common, and a job is copied when it changes while a copy is held. Snapshots and digests live on that.
+/// The replicated state. Cloning it is cheap whatever its size: the large maps are persistent, and a job is copied on write.
+/// Snapshots and digests rely on that.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
     /// The last entry applied.
@@ -20,7 +20,7 @@ pub struct State {
     pub cluster: Option<Cluster>,
     /// Set once it has taken a lost cluster's place.
     pub takeover: Option<crate::recovery::Takeover>,
-    /// Who leads, as the log says.
+    /// The leader according to the log.
     pub leader: Option<LeaderClaim>,
     /// What every process of the cluster understands ([`holdfast_common::features`]).
     pub feature_level: u32,
@@ -51,9 +51,9 @@ pub struct TimelineEntry {
     pub id: String,
     /// Whose it is; `None` for the cluster's.
     pub job: Option<JobId>,
-    /// When it began; the oldest make room.
+    /// When it began. The oldest events are evicted first.
     pub at_ms: UnixMillis,
-    /// Its phases and figures, for people; nothing here looks into them.
+    /// Its phases and metrics, for display. Opaque to the state machine.
     pub record: Bytes,
 }
 
@@ -114,7 +114,7 @@ pub struct Worker {
 pub struct Job {
     /// Identity.
     pub id: JobId,
-    /// For people.
+    /// For display.
     pub name: String,
     /// The script.
     pub sql: String,
@@ -126,9 +126,9 @@ pub struct Job {
     pub parallelism: u32,
     /// Key groups.
     pub max_parallelism: u32,
-    /// Where it stands.
+    /// The current status.
     pub status: JobStatus,
-    /// When it came to stand there.
+    /// When it entered that status.
     pub status_ms: UnixMillis,
     /// When it was submitted.
     pub submitted_ms: UnixMillis,
@@ -147,8 +147,8 @@ pub struct Job {
     pub failures_forgotten: u64,
     /// Exceptions, newest last; bounded by [`holdfast_common::limits::EXCEPTIONS_PER_JOB`].
     pub exceptions: VecDeque<Failure>,
-    /// The permanent error at which the job stands still. Its attempts are dry runs until one gets past the error; they
-    /// share the number of the attempt that failed.
+    /// The permanent error that blocks the job. Its attempts are dry runs until one gets past the error; they share the
+    /// number of the attempt that failed.
     pub standstill: Option<Failure>,
     /// Why it waits for workers with more memory, until an attempt runs.
     pub out_of_memory: Option<OutOfMemory>,
@@ -160,7 +160,7 @@ pub struct Job {
     pub damage: Option<Damage>,
     /// A user has accepted that a sink which cannot retract output keeps that of the checkpoints up to this one; 0 if none has.
     pub output_kept_through: CheckpointId,
-    /// Next checkpoint number that nobody has reserved.
+    /// The first checkpoint id that is not reserved.
     pub next_checkpoint: CheckpointId,
     /// Completed checkpoints that are retained or retired but not yet collected.
     pub checkpoints: BTreeMap<CheckpointId, Checkpoint>,
@@ -168,7 +168,7 @@ pub struct Job {
     pub checkpoint_stats: CheckpointStats,
     /// The key it was submitted with.
     pub idempotency_key: Option<String>,
-    /// What workers had reported of its tasks when it ended, for people; empty until then, and if it was longer than
+    /// The last task reports when it ended, for display. Empty until then, and if they exceed
     /// [`holdfast_common::limits::LAST_REPORTS_BYTES_MAX`].
     pub last_reports: Bytes,
     /// How often its script, settings or parallelism have changed.
@@ -188,11 +188,11 @@ pub struct Job {
 pub struct OutOfMemory {
     /// With the operator and its size.
     pub failure: Failure,
-    /// The room that each slot of the next attempt needs.
+    /// The memory that each slot of the next attempt needs.
     pub slot_bytes: u64,
 }
 
-/// Where a job stands; Flink's words.
+/// A job's status, with Flink's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum JobStatus {
     /// Submitted; no attempt runs yet.
@@ -248,7 +248,7 @@ pub struct Checkpoint {
     pub id: CheckpointId,
     /// By which attempt.
     pub attempt: AttemptId,
-    /// Where its manifest lies.
+    /// The path of its manifest.
     pub manifest_path: String,
     /// Digest of the manifest.
     pub manifest_sha256: [u8; 32],
@@ -294,7 +294,7 @@ pub struct Damage {
     pub newest: CheckpointId,
     /// The checkpoints that it has spoiled.
     pub checkpoints: BTreeSet<CheckpointId>,
-    /// What is wrong with which objects, for people.
+    /// Descriptions of the missing and corrupt objects.
     pub objects: Vec<String>,
     /// Why going back would not give the exact result. The job waits while there are any.
     pub obstacles: Vec<String>,
@@ -344,7 +344,7 @@ pub struct CheckpointOutcome {
     pub failure: Option<String>,
 }
 
-/// What made an attempt fail, or an event that users must hear of.
+/// The cause of a failed attempt, or another event for the job's exception history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// When.
@@ -362,7 +362,7 @@ pub struct Failure {
 /// A client session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// For people.
+    /// For display.
     pub client: String,
     /// Every answer up to here is forgotten.
     pub acked_up_to: u64,

@@ -13,7 +13,8 @@ pub(crate) fn record(state: &mut State, entries: &[TimelineEntry]) -> Outcome {
         |e: &TimelineEntry| e.id.len() > NAME_BYTES_MAX || e.record.len() > TIMELINE_RECORD_BYTES_MAX;
     if entries.iter().any(too_long) {
         return Err(Rejection::Limit(format!(
-            "an event of the timeline has at most {TIMELINE_RECORD_BYTES_MAX} bytes, and its id {NAME_BYTES_MAX}"
+            "the timeline event is too large; the limits are {TIMELINE_RECORD_BYTES_MAX} bytes for the event \
+             and {NAME_BYTES_MAX} for its id"
         )));
     }
     for entry in entries {

@@ -80,13 +80,13 @@ fn claim(state: &mut State, index: u64, node: NodeId, incarnation: Incarnation) 
 
 fn register(state: &mut State, worker: &Worker) -> Outcome {
     if worker.resource_id.is_empty() || worker.resource_id.len() > NAME_BYTES_MAX {
-        let text = format!("a worker's resource id has 1 to {NAME_BYTES_MAX} bytes");
+        let text = format!("invalid worker resource id; expected 1 to {NAME_BYTES_MAX} bytes");
         return Err(Rejection::Limit(text));
     }
     let known = state.workers.get(&worker.resource_id);
     if known.is_none() && state.workers.len() >= WORKERS_MAX {
         return Err(Rejection::Limit(format!(
-            "{WORKERS_MAX} workers are registered already"
+            "too many registered workers; the limit is {WORKERS_MAX}"
         )));
     }
     // The same process registering again keeps its time: a repeated proposal changes nothing.

@@ -211,7 +211,7 @@ fn an_older_leader_commands_nothing() {
         log.put(late),
         Response::Rejected(Rejection::StaleEpoch { given: old, current })
     );
-    // Nor does anybody before the first claim.
+    // Every epoch is also rejected before the first claim.
     let early = Command::SetFeatureLevel {
         epoch: LeaderEpoch(0),
         level: 1,
@@ -499,7 +499,7 @@ fn ended_jobs_are_dropped_oldest_first() {
     assert!(!log.state.jobs.contains_key(&JobId(2)) && log.state.jobs.contains_key(&JobId(3)));
 }
 
-/// Failed jobs keep their checkpoints. They must not take all the room, so that nobody learns how the next one ended.
+/// Failed jobs keep their checkpoints. They must not fill the history, or the next job's result would be evicted at once.
 #[test]
 fn the_job_that_has_just_ended_is_never_the_one_that_is_dropped() {
     let mut log = Log::running();
@@ -554,7 +554,7 @@ fn sessions_remember_what_is_not_acknowledged() {
     assert!(conflict(&log.in_session(id, 4, 4, put(4))));
     let unknown = log.in_session(999, 1, 0, put(1));
     assert!(matches!(unknown, Response::Rejected(Rejection::NotFound(_))));
-    // A client that never acknowledges is stopped; one that does goes on, and a number in between is not lost.
+    // A client that never acknowledges is rejected. One that does can continue, and no sequence number in between is lost.
     for seq in 4..4 + SESSION_WINDOW as u64 - 1 {
         assert!(matches!(log.in_session(id, seq, 1, put(0)), Response::Kv(_)));
     }
@@ -636,7 +636,7 @@ fn an_unknown_command_is_an_error() {
 fn a_job_stands_still_from_a_repeated_permanent_error_until_it_is_resolved() {
     use FailureCause::{Other, Permanent, Resolved};
     let mut log = Log::running();
-    // Each failure with what holds once the next attempt has started: the error that it stands at, attempts, exceptions.
+    // Each failure with the expected state after the next attempt has started: the standstill's error, attempts, exceptions.
     let steps = [
         ("bad row", Permanent, None, 2, 1),
         ("bad row", Permanent, Some("bad row"), 2, 2),

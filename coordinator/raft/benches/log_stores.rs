@@ -18,7 +18,7 @@ struct Options {
     disk: bool,
 }
 
-/// Turns of growing and allocated files.
+/// Rounds of growing and preallocated files.
 const TURNS: usize = 5;
 
 fn options() -> Result<Options, Box<dyn std::error::Error>> {

@@ -38,7 +38,7 @@ pub struct Applied {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This coordinator does not lead (or cannot show that it does). The proposal was certainly not applied.
-    #[error("this coordinator does not lead; the leader is {}", leader.map_or("unknown".to_owned(), |l| format!("coordinator {l}")))]
+    #[error("this coordinator is not the leader; the leader is {}", leader.map_or("unknown".to_owned(), |l| format!("coordinator {l}")))]
     NotLeader {
         /// Who leads, as far as this one knows; `None` also while leadership is being handed over.
         leader: Option<NodeId>,
@@ -47,7 +47,7 @@ pub enum ProposeError {
     #[error("too many proposals are pending: try again shortly")]
     Busy,
     /// The entry is larger than the log takes. Not applied.
-    #[error("the entry has {bytes} bytes, the log takes at most {limit}")]
+    #[error("the log entry is too large: it has {bytes} bytes, and the limit is {limit}")]
     TooLarge {
         /// Encoded size.
         bytes: usize,
@@ -78,7 +78,7 @@ impl ProposeError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Only the leader changes members.
-    #[error("this coordinator does not lead; the leader is {}", leader.map_or("unknown".to_owned(), |l| format!("coordinator {l}")))]
+    #[error("this coordinator is not the leader; the leader is {}", leader.map_or("unknown".to_owned(), |l| format!("coordinator {l}")))]
     NotLeader {
         /// Who leads, as far as this one knows.
         leader: Option<NodeId>,
@@ -120,7 +120,7 @@ pub enum StartError {
     Locked {
         /// The directory.
         path: PathBuf,
-        /// Who holds it, if it says so.
+        /// The process id in the lock file, if there is one.
         holder: Option<u32>,
     },
     /// The directory belongs to another coordinator or cluster.
@@ -132,8 +132,8 @@ pub enum StartError {
     /// This build has no such log store.
     #[error("log store '{0}' is not part of this build: build with --features {0}")]
     LogStore(LogStoreKind),
-    /// What lies on disk is damaged or cannot be read.
-    #[error("cannot open the consensus data in {}: {source}", path.display())]
+    /// The data on disk is damaged or cannot be read.
+    #[error("failed to open the consensus data in {}: {source}", path.display())]
     Storage {
         /// What was opened.
         path: PathBuf,
@@ -188,16 +188,16 @@ impl TimingProfile {
         self.election_min() * 3 / 4
     }
 
-    /// How long a leader may be silent before a follower asks to be elected in its place, unless its process is known
-    /// to be gone: four times [`Self::election_max`]. On two processors, beside three processes that compute, three that
-    /// sync all the time, and a fault campaign at a higher priority, leaders were not heard for up to 400 ms.
+    /// How long a leader may be silent before a follower starts an election, unless its process is known to be gone: four
+    /// times [`Self::election_max`]. On two processors, beside three CPU-bound processes, three that sync continuously and a
+    /// fault campaign at a higher priority, heartbeats were delayed by up to 400 ms.
     #[must_use]
     pub fn patience(self) -> Duration {
         self.election_max() * 4
     }
 
-    /// How long after a leader's port began to refuse its followers forget its lease: one that lives is heard of until then.
-    /// Less would do where the operating system says that a process has ended.
+    /// The delay between a leader's port refusing connections and its followers dropping its lease. A live leader's next
+    /// heartbeat arrives within it. It could be shorter if the operating system confirmed that the process has ended.
     #[must_use]
     pub(crate) fn doubt(self) -> Duration {
         crate::hint::LATE + self.heartbeat() * 3 / 2
@@ -218,9 +218,9 @@ impl TimingProfile {
     }
 }
 
-/// A name in the configuration that stands for nothing.
+/// An invalid value of an enumerated configuration option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{given}' is none of: {expected}")]
+#[error("invalid value '{given}'; expected one of: {expected}")]
 pub struct UnknownName {
     given: String,
     expected: &'static str,
@@ -336,7 +336,7 @@ pub struct MemberInfo {
     pub applied: Option<u64>,
 }
 
-/// A look at consensus.
+/// A point-in-time view of consensus.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftMetrics {
     /// This coordinator.
@@ -359,12 +359,12 @@ pub struct RaftMetrics {
     pub digest_mismatch: Option<String>,
 }
 
-/// What the data directory says about itself.
+/// The identity that is stored in the data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirIdentity {
     /// The configured name of the cluster.
     pub cluster_name: String,
-    /// Drawn by the first leader; known once the first entry is applied.
+    /// Generated by the first leader; known once the first entry is applied.
     pub cluster_id: Option<ClusterId>,
     /// The coordinator.
     pub node_id: NodeId,

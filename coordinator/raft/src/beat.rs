@@ -13,9 +13,9 @@ use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between two looks at who answers.
+/// The interval between checks for unresponsive members.
 const LOOK: Duration = Duration::from_millis(500);
-/// A coordinator that has answered nothing that was sent within this time is told of in the log.
+/// A coordinator that has acknowledged nothing for this long is logged.
 const SILENT: Duration = Duration::from_secs(3);
 
 /// Beats while this coordinator leads, for as long as consensus runs.
@@ -38,7 +38,7 @@ pub(crate) async fn run(core: Weak<Core>) {
         {
             let Some(core) = core.upgrade() else { return };
             let beat = async |raft: &Raft| raft.trigger().heartbeat().await;
-            // Why consensus has stopped is noted by whoever watches it.
+            // The task that watches consensus records why it has stopped.
             if core.raft.ask(beat).await.is_err() {
                 return;
             }
@@ -50,10 +50,11 @@ pub(crate) async fn run(core: Weak<Core>) {
     }
 }
 
-/// Who does not answer this leader. Said once when it begins and once when it ends: openraft would say it of each message.
+/// The members that do not respond to this leader. Logged once at the start and once at the end; openraft would log every
+/// message.
 struct Silent {
     looked: Instant,
-    /// The others, and since when this leader has them: nobody has answered before that.
+    /// The other members, and since when this leader knows them. Their silence counts from then.
     known: BTreeMap<u64, Instant>,
     silent: BTreeSet<u64>,
 }
@@ -85,10 +86,10 @@ impl Silent {
             |(id, since): &(&u64, &Instant)| silence(metrics, **id).unwrap_or_else(|| now - **since) > SILENT;
         let ids: BTreeSet<u64> = known.iter().filter(silent).map(|(id, _)| *id).collect();
         for id in ids.difference(&self.silent) {
-            tracing::warn!(id, "a coordinator does not answer this leader");
+            tracing::warn!(id, "a coordinator is not responding to the leader's heartbeats");
         }
         for id in self.silent.difference(&ids) {
-            tracing::info!(id, "the coordinator answers again, or is no member any more");
+            tracing::info!(id, "the coordinator responds again, or is no longer a member");
         }
         (self.known, self.silent) = (known, ids);
     }

@@ -28,12 +28,12 @@ const ROUND: Duration = Duration::from_millis(50);
 /// Between two rounds while waiting to be added, or for the operator.
 const SLOW_ROUND: Duration = Duration::from_secs(1);
 
-/// What one peer says, reduced to what matters.
+/// The relevant part of a peer's probe response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
     /// It did not answer.
     Silent,
-    /// It refuses us, and says why.
+    /// It rejects the probe, with the reason.
     Refused(String),
     /// It has never been part of a cluster.
     Pristine { dir: DirId, peers_hash: u64 },
@@ -58,15 +58,15 @@ pub(crate) enum Decision {
     WaitToBeAdded,
     /// The cluster knows our number with another directory: an operator puts us in its place.
     WaitToReplace,
-    /// Never go on.
+    /// Stop with a fatal error.
     Refuse(String),
 }
 
-/// Decides from what all initial peers but us said. Pure.
+/// Decides from the replies of all other initial peers. Pure.
 pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTreeMap<u64, Reply>) -> Decision {
     for (id, reply) in replies {
         if let Reply::Refused(why) = reply {
-            return Decision::Refuse(format!("coordinator {id} says: {why}"));
+            return Decision::Refuse(format!("coordinator {id} refused: {why}"));
         }
     }
     let known_as = |reply: &Reply| match reply {
@@ -90,7 +90,8 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
         .find(|(_, r)| matches!(r, Reply::Silent | Reply::Between));
     let mistaken = replies.iter().find_map(|(id, reply)| match reply {
         Reply::Mistaken(other) => Some(format!(
-            "at the configured address of coordinator {id} answers coordinator {other}: correct the list of coordinators"
+            "the configured address of coordinator {id} belongs to coordinator {other}: correct \
+             high-availability.raft.peers"
         )),
         _ => None,
     });
@@ -99,7 +100,7 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
         (None, Some(mistake)) => return Decision::Refuse(mistake),
         // Who is silent may belong to a cluster in which that coordinator was replaced: then the list is merely old.
         (Some(_), Some(mistake)) => return Decision::Wait(mistake),
-        (Some((id, _)), None) => return Decision::Wait(format!("coordinator {id} does not answer yet")),
+        (Some((id, _)), None) => return Decision::Wait(format!("coordinator {id} is not responding yet")),
     }
     let mut dirs = BTreeMap::from([(me, my_dir)]);
     for (id, reply) in replies {
@@ -108,22 +109,23 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
         };
         if *peers_hash != my_peers_hash {
             return Decision::Wait(format!(
-                "coordinator {id} is configured with other coordinators than this one, or runs another version: make them equal"
+                "coordinator {id} has a different high-availability.raft.peers than this coordinator, or runs \
+                 another version: make them equal"
             ));
         }
         dirs.insert(*id, *dir);
     }
     match dirs.keys().next() {
         Some(lowest) if *lowest == me => Decision::Form(dirs),
-        Some(lowest) => Decision::Wait(format!("coordinator {lowest} forms the cluster")),
+        Some(lowest) => Decision::Wait(format!("waiting for coordinator {lowest} to form the cluster")),
         None => Decision::Wait("no coordinators".to_owned()),
     }
 }
 
-/// Asks one coordinator who it is. The error says why there is no answer of coordinator `id`.
+/// Probes one coordinator for its identity. The error is the reason why coordinator `id` gave no valid response.
 pub(crate) async fn who_is_at(core: &Core, id: Option<u64>, addr: &str) -> Result<pb::ProbeResponse, Reply> {
     let Ok(mut client) = core.peers.client(addr, Lane::Append) else {
-        return Err(Reply::Refused(format!("'{addr}' is no address")));
+        return Err(Reply::Refused(format!("invalid address '{addr}'")));
     };
     let request = pb::ProbeRequest {
         cluster_name: core.config.cluster_name.clone(),
@@ -152,7 +154,7 @@ async fn probe(core: &Core, id: Option<u64>, addr: &str) -> Reply {
         Err(reply) => return reply,
     };
     let (Ok(dir), Ok(prober_dir)) = (dir_from(&answer.dir), dir_from(&answer.prober_dir)) else {
-        return Reply::Refused("its answer is damaged".to_owned());
+        return Reply::Refused("its response is invalid".to_owned());
     };
     if answer.initialized {
         Reply::Formed {
@@ -196,18 +198,18 @@ pub(crate) async fn round(core: &Arc<Core>) -> Decision {
     decision
 }
 
-/// What an operator is told for as long as this coordinator waits to take a member's place.
+/// The advice for the operator while this coordinator waits to replace a member.
 pub(crate) fn replacement_wanted(core: &Core) -> Option<String> {
     let id = core.id();
     (core.is_successor.load(Ordering::Relaxed) && !core.identity.joined()).then(|| {
         format!(
-            "the cluster knows coordinator {id} with another data directory: the disk was wiped, is not mounted, or the \
-             number is used twice. If the old data are lost, run `holdfast members replace {id}`"
+            "the cluster knows coordinator {id} with another data directory: the disk was wiped or is not \
+             mounted, or the id is used twice. If the old data is lost, run `holdfast members replace {id}`"
         )
     })
 }
 
-/// Goes on until this coordinator is part of a cluster. A refusal stops the coordinator.
+/// Runs until this coordinator is part of a cluster. A rejection stops the coordinator.
 pub(crate) async fn run(core: Weak<Core>) {
     let mut said = String::new();
     loop {
@@ -253,13 +255,13 @@ pub(crate) async fn run(core: Weak<Core>) {
     }
 }
 
-/// Whether consensus here knows a membership. It is asked itself: its metrics are empty until it has read its log, and
-/// a coordinator that was started again would for that moment judge its cluster by the first list of peers.
+/// Whether openraft has a membership. It is asked directly, because its metrics are empty until it has read its log, and a
+/// restarted coordinator would then validate its cluster against the initial peer list.
 async fn is_member_of_one(core: &Core) -> bool {
     let known = core
         .raft
         .ask(|raft| raft.with_raft_state(|state| is_formed(state.membership_state.effective().membership())));
-    // Consensus that does not answer has failed, and says so elsewhere.
+    // If consensus does not respond it has failed, which is reported elsewhere.
     known.await.unwrap_or(true)
 }
 
@@ -283,7 +285,7 @@ async fn form(core: &Arc<Core>, dirs: &BTreeMap<u64, DirId>) -> Result<(), Boots
     tracing::info!(members = ?dirs.keys().collect::<Vec<_>>(), "forming the cluster");
     inject::point(points::RAFT_BOOTSTRAP).map_err(|error| BootstrapError::Initialize(error.into()))?;
     match core.raft.ask(|raft| raft.initialize(members)).await {
-        // Somebody else's vote or entry came first: then the cluster is there.
+        // Another coordinator's vote or entry came first, so the cluster exists.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
         Err(error) => return Err(BootstrapError::Initialize(error.into())),
     }

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-/// How long a request waits here while nobody is known to lead: about as long as votes take, or a hand-over. In a longer
-/// time without a leader the client had better ask somebody else.
+/// How long a request waits while no leader is known: about the duration of an election or a leadership transfer. After that
+/// the client should try another coordinator.
 const WITHOUT_LEADER: Duration = Duration::from_millis(50);
 
 /// The service.
@@ -22,13 +22,13 @@ pub(crate) struct ClientService {
     pub(crate) core: Arc<Core>,
 }
 
-/// What the client is told instead of an answer.
+/// Why a request was not executed.
 enum Refusal {
     NotLeader(pb::NotLeader),
     Status(Status),
 }
 
-/// The moment in which nobody is known to lead.
+/// A request's wait for a leader.
 struct Settling {
     until: Instant,
     leadership: watch::Receiver<Leadership>,
@@ -42,8 +42,8 @@ impl Settling {
         }
     }
 
-    /// Whether to ask again: nobody was known to lead, by whom the request would have been taken, and now it may be
-    /// different. Whoever is told so was refused: nothing is done twice.
+    /// Whether to retry: no leader was known, and that may have changed. The request was rejected, so a retry cannot apply it
+    /// twice.
     async fn has_changed<T>(&mut self, answer: &Result<T, ProposeError>) -> bool {
         let nobody = matches!(answer, Err(ProposeError::NotLeader { leader: None }));
         // A change that was there before the time was over would be taken after it too.
@@ -132,14 +132,14 @@ impl Client for ClientService {
         let client = request.into_inner().client;
         if client.len() > NAME_BYTES_MAX {
             return Err(Status::invalid_argument(format!(
-                "a client's name has at most {NAME_BYTES_MAX} bytes"
+                "the client name is too long; the limit is {NAME_BYTES_MAX} bytes"
             )));
         }
         let proposal = self.proposal(None, Command::OpenSession { client });
         let result = match self.propose(proposal).await {
             Ok(applied) => match applied.response {
                 Answer::Session(session) => Wire::Session(session),
-                other => return Err(Status::internal(format!("unexpected answer {other:?}"))),
+                other => return Err(Status::internal(format!("unexpected response {other:?}"))),
             },
             Err(Refusal::NotLeader(not_leader)) => Wire::NotLeader(not_leader),
             Err(Refusal::Status(status)) => return Err(status),
@@ -168,7 +168,7 @@ impl Client for ClientService {
             Some(Wanted::KvDelete(delete)) => Command::KvDelete { key: delete.key },
             None => {
                 return Err(Status::invalid_argument(
-                    "the request has no command that this version knows",
+                    "the request's command is missing or not supported by this version",
                 ));
             }
         };
@@ -194,8 +194,9 @@ impl Client for ClientService {
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {
         use pb::read_response::Result as Wire;
         let request = request.into_inner();
-        let consistency = pb::Consistency::try_from(request.consistency)
-            .map_err(|_| Status::invalid_argument("this version does not know that consistency"))?;
+        let consistency = pb::Consistency::try_from(request.consistency).map_err(|_| {
+            Status::invalid_argument("the requested consistency level is not supported by this version")
+        })?;
         if consistency == pb::Consistency::Linearizable {
             match self.read_index().await {
                 Ok(_) => {}
@@ -241,7 +242,7 @@ mod tests {
         assert!(!settling.has_changed(&elsewhere).await);
         assert!(!settling.has_changed(&Ok(())).await);
 
-        // Not for ever: neither without a change, nor with one after another.
+        // The wait is bounded, both without a change and with repeated changes.
         let mut settling = Settling::new(&leadership);
         assert!(!settling.has_changed(&nobody).await);
         assert!(settling.until <= Instant::now());

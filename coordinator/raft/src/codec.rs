@@ -24,7 +24,7 @@ pub(crate) fn dir_to(dir: DirId) -> Bytes {
     Bytes::copy_from_slice(&dir.0.to_be_bytes())
 }
 
-/// Empty stands for none.
+/// Empty bytes mean no directory.
 pub(crate) fn dir_from(bytes: &[u8]) -> Result<DirId> {
     if bytes.is_empty() {
         return Ok(DirId::default());

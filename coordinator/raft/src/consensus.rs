@@ -68,7 +68,7 @@ impl Consensus {
         self.raft.runtime_config().elect(allow);
     }
 
-    /// What openraft tells of itself, whenever it changes; copied, since holding it would block consensus.
+    /// openraft's current metrics. They are cloned, because holding the borrow would block consensus.
     pub(crate) fn metrics(&self) -> Metrics {
         self.metrics.borrow_watched().clone()
     }
@@ -92,7 +92,7 @@ impl Consensus {
 
     /// Stops openraft, and waits until it has.
     pub(crate) async fn stop(&self) {
-        // That it has stopped before is no failure.
+        // An earlier stop is not an error.
         let _ = self.raft.shutdown().await;
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Core {
     pub(crate) proposals: Semaphore,
     /// Held while members are changed.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// When a leader was last heard of.
+    /// When the last message of a leader arrived.
     pub(crate) leader_contact: Mutex<Option<Instant>>,
     /// When and why a leader was last given up.
     pub(crate) missed: Mutex<Option<(Instant, crate::Missed)>>,
@@ -92,8 +92,8 @@ impl Core {
         self.config.id.0
     }
 
-    /// Notes that a leader was heard of, where the network hands its message over: not even a disk that holds consensus
-    /// up makes it look silent.
+    /// Records contact with a leader. It is called when the message arrives from the network, so that a stalled disk does not
+    /// make the leader look silent.
     pub(crate) fn heard_leader(&self) {
         let now = Instant::now();
         let before = self.leader_contact.lock().replace(now);
@@ -108,7 +108,8 @@ impl Core {
         self.raft.metrics()
     }
 
-    /// Notes the first reason why the process must end. Whoever finds it finds that this coordinator does not lead.
+    /// Records the first reason why the process must exit. A reader that sees the reason also sees that this coordinator is
+    /// not the leader.
     pub(crate) fn fail(&self, reason: impl std::fmt::Display) {
         self.fail_with(FatalError::Failed(reason.to_string()));
     }
@@ -122,7 +123,7 @@ impl Core {
         if self.stopping.load(Ordering::Relaxed) {
             tracing::debug!(reason, "consensus has stopped");
         } else {
-            tracing::error!(reason, "consensus has stopped, this coordinator must end");
+            tracing::error!(reason, "consensus has stopped; this coordinator must exit");
         }
         // Both under the lock of the leadership that is watched: who wakes up finds the reason, and who has seen the
         // reason waits here for the leadership.
@@ -138,8 +139,8 @@ impl Core {
         self.fatal.get().is_some()
     }
 
-    /// Why consensus has stopped here, if it has. Never seen before [`crate::RaftHandle::watch_leadership`] says that
-    /// this coordinator does not lead: a stop that openraft alone knows of is published there first.
+    /// Why consensus has stopped here, if it has. It is never visible before [`crate::RaftHandle::watch_leadership`] reports
+    /// the loss of leadership: a stop that only openraft knows of is published there first.
     pub(crate) fn fatal(&self) -> Option<FatalError> {
         if !self.has_failed() {
             self.fail(describe(&self.raft.stopped()?));
@@ -171,13 +172,13 @@ impl Core {
         if self.is_named.load(Ordering::Relaxed) {
             return true;
         }
-        // One that is being removed stands in the applied membership alone, and may be needed to commit its removal.
+        // A member that is being removed is only in the applied membership, and may be needed to commit its own removal.
         let is_named = is_own(&self.raft_metrics().membership_config) || is_own(&self.view.membership.load());
         self.is_named.fetch_or(is_named, Ordering::Relaxed);
         is_named
     }
 
-    /// What stands in every request to a coordinator.
+    /// The header of every request to another coordinator.
     pub(crate) fn caller(&self, to: u64, to_dir: DirId) -> Caller {
         caller(&self.config, &self.identity, to, to_dir)
     }
@@ -198,7 +199,7 @@ pub(crate) fn caller(config: &RaftConfig, identity: &Identity, to: u64, to_dir: 
     }
 }
 
-/// Why consensus stopped, for people.
+/// Describes why consensus stopped.
 pub(crate) fn describe(fatal: &Fatal<TypeConfig>) -> String {
     match fatal {
         Fatal::Stopped => "it was shut down".to_owned(),

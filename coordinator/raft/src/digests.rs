@@ -19,7 +19,8 @@ use tokio::sync::mpsc;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Digests kept for comparison: half a minute.
 const DIGESTS_KEPT: usize = 16;
-/// States that wait for their digest. One more is passed over: only entries that both sides have are compared.
+/// The number of states that may wait for their digest. Further ones are skipped; only entries that both sides have are
+/// compared.
 const STATES_WAITING: usize = 2;
 
 /// Digests by the entry that the state is of, in the order in which they were taken.
@@ -38,7 +39,7 @@ impl Hasher {
             while let Some((index, state)) = due.recv().await {
                 match holdfast_runtime::background("raft-digest", move || state.digest()).await {
                     Ok(digest) => keep(&mut digests.lock(), index, digest),
-                    Err(error) => tracing::warn!(index, "no digest of the state: {error}"),
+                    Err(error) => tracing::warn!(index, "failed to compute the state digest: {error}"),
                 }
             }
         });
@@ -48,7 +49,10 @@ impl Hasher {
     /// Takes the digest of the state as of entry `index`, unless too many others wait.
     pub(crate) fn digest(&self, index: u64, state: State) {
         if self.states.try_send((index, state)).is_err() {
-            tracing::debug!(index, "no digest here: the ones before it are still being taken");
+            tracing::debug!(
+                index,
+                "skipping a state digest: earlier digests are still being computed"
+            );
         }
     }
 }
@@ -102,7 +106,7 @@ fn differing(ours: &VecDeque<(u64, Digest)>, theirs: &[pb::IndexDigest]) -> (u32
 fn note(core: &Core, other: u64, index: u64, theirs: &[u8], ours: &[u8]) {
     let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
     let text = format!(
-        "at entry {index} coordinator {other} has state {} and coordinator {} has state {}",
+        "at entry {index} coordinator {other} has state digest {} and coordinator {} has state digest {}",
         hex(theirs),
         core.id(),
         hex(ours)

@@ -19,11 +19,11 @@ pub(crate) enum Step {
     SyncDir,
 }
 
-/// Called before each step; an error stands for a crash or a full disk there.
+/// Called before each step. An error simulates a crash or a full disk there.
 pub(crate) trait Faults: Send + Sync {
     fn before(&self, step: Step) -> io::Result<()>;
 
-    /// Free bytes of a directory's disk; `None` if nobody can say.
+    /// Free bytes of a directory's disk; `None` if unknown.
     fn free(&self, dir: &Path) -> Option<u64> {
         free_bytes(dir)
     }

@@ -23,7 +23,7 @@ const PUBLISH_ENTRIES: usize = 512;
 /// A digest is taken at the first entry of every such span of the log's own time. All coordinators see the same log
 /// time, so that they take it at the same entries, whatever the rate.
 const DIGEST_PERIOD_MS: u64 = 2_000;
-/// And at every multiple of this index, should the log's time stand still.
+/// And at every multiple of this index, in case the log's time does not advance.
 const DIGEST_ENTRIES: u64 = 1 << 16;
 /// With this many keys a digest is taken half as often, with twice as many a third as often: hashing the whole state
 /// takes processor time.
@@ -110,7 +110,7 @@ impl StateMachine {
         }
     }
 
-    /// Readers first, answers second: whoever is answered finds the effect in the state.
+    /// Publish before responding, so that a client that has its response sees the effect in the state.
     fn publish(&mut self, answers: &mut Vec<(ApplyResponder<TypeConfig>, Response)>) {
         self.replica.publish();
         inject::pass(points::RAFT_APPLY_AFTER);
@@ -207,14 +207,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .await
             .map_err(io::Error::other)?;
         match read {
-            // The disk had no room for another one.
+            // The disk had no space for another snapshot.
             Ok(None) if self.snapshots.is_given_up() => {}
             Ok(read) => return Ok(read.map(|(meta, snapshot)| Snapshot { meta, snapshot })),
             // At the start there is nothing in memory to write instead.
             Err(error) if self.last_applied.is_none() => return Err(error),
             // An error would end this coordinator, and it could not start again: it has all of it in memory.
             Err(error) => {
-                tracing::error!(%error, "the snapshot cannot be read; another one is written in its place");
+                tracing::error!(%error, "failed to read the Raft snapshot; writing a new one");
                 self.snapshots.give_up_current();
             }
         }
@@ -230,7 +230,7 @@ fn check_position(meta: &SnapshotMeta, state: &State) -> io::Result<()> {
         return Ok(());
     }
     let text = format!(
-        "the snapshot says entry {said} and holds the state of entry {}",
+        "the snapshot's header names entry {said}, but its state is that of entry {}",
         state.applied
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
@@ -245,7 +245,7 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Encodes the state and stores it, if the disk has room for it. `false`: it has not.
+    /// Encodes the state and stores it. Returns `false` if the disk has no space for it.
     async fn write(&self) -> io::Result<(Snapshot, bool)> {
         inject::point(points::RAFT_SNAPSHOT_BUILD)?;
         check_position(&self.meta, &self.state)?;

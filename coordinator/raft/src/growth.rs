@@ -14,14 +14,13 @@ use tokio::sync::Notify;
 /// So many bytes of entries are enough, however few they are: they have to be read again after a restart.
 const AFTER_BYTES: u64 = 64 << 20;
 
-/// openraft passes over a request for a snapshot while one is being built. So it is asked again, as often as this,
-/// until one begins.
+/// openraft ignores a snapshot request while it builds one. So the request is repeated at this interval until a build begins.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Bytes that a snapshot leaves free.
 pub(crate) const ROOM_LEFT: u64 = 1 << 20;
 
-/// Before the disk's room is looked at again.
+/// The interval between checks of the free disk space.
 const ROOM_PAUSE: Duration = Duration::from_secs(10);
 
 /// What was applied since the last snapshot.
@@ -42,7 +41,7 @@ impl Growth {
     /// Of coordinator `id`. The coordinators begin at different distances from their first snapshot, and so do not
     /// write all at once later either: a quorum is always free of it.
     pub(crate) fn new(id: u64, after_entries: u64) -> Self {
-        // Multiples of the golden ratio: any few that follow one another lie well apart.
+        // Multiples of the golden ratio: consecutive ones are well spread.
         let ahead = u128::from(id.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         let part = |of: u64| u64::try_from((u128::from(of) * ahead) >> 64).unwrap_or(0);
         let ahead = (part(after_entries), part(AFTER_BYTES));
@@ -80,8 +79,8 @@ impl Growth {
         self.asked.store(false, Ordering::Relaxed);
     }
 
-    /// The leader's snapshot was installed. Counting from it, as the leader does, would make both write their next ones at
-    /// the same entry for ever.
+    /// The leader's snapshot was installed. Counting from it, as the leader does, would make both write all later snapshots
+    /// at the same entries.
     pub(crate) fn installed(&self, snapshot_bytes: usize) {
         self.begins();
         self.entries.store(self.ahead.0, Ordering::Relaxed);
@@ -95,7 +94,7 @@ impl Growth {
         last.saturating_add(last / 4).saturating_add(ROOM_LEFT)
     }
 
-    /// There was no room for a snapshot of this size: it is due again as soon as there is.
+    /// There was no space for a snapshot of this size. It is due again as soon as there is.
     pub(crate) fn put_off(&self, bytes: usize) {
         self.stored(bytes);
         if !self.asked.swap(true, Ordering::Relaxed) {
@@ -129,22 +128,22 @@ async fn ask(core: Option<Arc<Core>>) -> Option<()> {
     let core = core?;
     let (dir, wanted) = (snapshots_of(&core.config.data_dir), core.view.growth.room());
     let free = holdfast_runtime::blocking(move || free_bytes(&dir)).await;
-    // One that fills the disk would end this coordinator, and each of its next starts, while the log has room still.
+    // A snapshot that fills the disk would stop this coordinator, at every restart too, although the log still has space.
     if let Ok(Some(free)) = free
         && free < wanted
     {
         let dir = core.config.data_dir.display();
-        tracing::error!(free, wanted, %dir, "a snapshot is due and the disk has no room for it: the log grows until it has");
+        tracing::error!(free, wanted, %dir, "not enough disk space for a Raft snapshot; the log grows until there is");
         drop(core);
         tokio::time::sleep(ROOM_PAUSE).await;
         return Some(());
     }
-    // It fails only when consensus has stopped, which is told elsewhere.
+    // It fails only when consensus has stopped, which is reported elsewhere.
     let snapshot = async |raft: &Raft| raft.trigger().snapshot().await;
     core.raft.ask(snapshot).await.ok().map(drop)
 }
 
-/// `None`: there is nobody any more who could be asked.
+/// `None` if consensus has stopped.
 async fn ask_until_begun<F: Future<Output = Option<()>>>(growth: &Growth, ask: impl Fn() -> F) -> Option<()> {
     while growth.is_asked() {
         ask().await?;

@@ -77,13 +77,13 @@ impl RaftHandle {
         self.core.view.applied.subscribe()
     }
 
-    /// Who leads. Also changes when consensus stops: look at [`RaftMetrics::fatal`] then.
+    /// The current leadership. It also changes when consensus stops; check [`RaftMetrics::fatal`] then.
     #[must_use]
     pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.core.leadership.subscribe()
     }
 
-    /// A look at consensus.
+    /// A point-in-time view of consensus.
     #[must_use]
     pub fn metrics(&self) -> RaftMetrics {
         self.core.metrics()
@@ -133,7 +133,7 @@ impl RaftHandle {
         Box::pin(self.core.replace_member(id, addr))
     }
 
-    /// What to tell an operator, while this coordinator waits with an empty disk for [`Self::replace_member`].
+    /// The advice for the operator while this coordinator waits with an empty disk for [`Self::replace_member`].
     #[must_use]
     pub fn replacement_wanted(&self) -> Option<String> {
         crate::bootstrap::replacement_wanted(&self.core)
@@ -172,31 +172,31 @@ impl RaftHandle {
         if self.core.leadership.borrow().is_leader {
             match self.core.hand_over().await {
                 Ok(leader) => {
-                    tracing::info!(leader = leader.0, "leadership is handed over");
+                    tracing::info!(leader = leader.0, "leadership was transferred");
                     // Clients that were on their way here are sent on, and the new leader's first entries find a majority
                     // even if the other disk is slow.
                     tokio::time::sleep(LINGER).await;
                 }
-                Err(error) => tracing::info!(%error, "leadership was not handed over"),
+                Err(error) => tracing::info!(%error, "failed to transfer leadership"),
             }
         }
         if tokio::time::timeout(STOP_DEADLINE, self.core.raft.stop())
             .await
             .is_err()
         {
-            tracing::warn!("consensus did not stop in time");
+            tracing::warn!("timed out waiting for consensus to stop");
         }
         self.runtime.stop(STOP_DEADLINE).await;
     }
 
-    /// What the data directory says about itself.
+    /// The identity that is stored in the data directory.
     #[must_use]
     pub fn data_dir_identity(&self) -> DirIdentity {
         self.core.identity.public()
     }
 }
 
-/// Whether a leader has refused an entry only because no quorum has acknowledged it lately.
+/// Whether a leader has rejected an entry only because its lease has expired.
 pub(crate) fn lacks_lease(error: &WriteError) -> bool {
     matches!(
         error,
@@ -224,14 +224,14 @@ impl Core {
             }),
             Ok(Err(error)) => Err(self.write_error(error)),
             Err(_) => Err(ProposeError::Unknown(format!(
-                "no quorum has agreed within {RPC_DEADLINE:?}"
+                "timed out after {RPC_DEADLINE:?} waiting for a quorum"
             ))),
         }
     }
 
-    /// A leader takes no writes before a quorum has acknowledged it, which is a matter of one round trip when it is new
-    /// and of a busy machine's pause later: wait for that instead of sending everybody away, for as long as nobody else
-    /// would be elected. What is refused so was certainly not written.
+    /// A leader accepts no writes before a quorum has acknowledged it. That takes one round trip for a new leader, or the
+    /// length of a pause on a busy machine. So wait instead of rejecting the client, but no longer than an election timeout.
+    /// A write that is rejected this way was certainly not appended.
     async fn write(&self, command: LogCommand) -> Result<ClientWriteResponse<TypeConfig>, WriteError> {
         let started = Instant::now();
         loop {
@@ -248,12 +248,12 @@ impl Core {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => self.not_leader(&forward),
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-                ProposeError::Unknown("the leader changed while the entry was on its way".to_owned())
+                ProposeError::Unknown("the leader changed while the entry was being replicated".to_owned())
             }
             RaftError::APIError(other) => ProposeError::Unknown(other.to_string()),
             // It may have been written, and replicated, before consensus stopped here: the next leader may apply it.
             RaftError::Fatal(fatal) => ProposeError::Unknown(format!(
-                "consensus has stopped while the entry was on its way: {}",
+                "consensus stopped while the entry was being replicated: {}",
                 crate::core::describe(&fatal)
             )),
         }
@@ -261,7 +261,7 @@ impl Core {
 
     fn not_leader(&self, forward: &ForwardToLeader<TypeConfig>) -> ProposeError {
         match forward.reason {
-            // Whoever it is handed to leads in a moment: callers wait for that, as when nobody is known to lead.
+            // The transfer's target becomes the leader shortly, so callers wait as they do when no leader is known.
             ForwardReason::LeadershipTransfer => ProposeError::NotLeader { leader: None },
             ForwardReason::NotLeader | ForwardReason::LeaseExpired => ProposeError::NotLeader {
                 leader: forward
@@ -299,7 +299,7 @@ impl Core {
         let voters = metrics.membership_config.membership().get_joint_config();
         let (term, confirmations) = (read.committed_leader_id().term, &self.peers.confirmations);
         let confirmed = confirmations.quorum(self.id(), voters, term, began);
-        // Whoever hears nothing from its followers for longer has been replaced by then.
+        // A leader without responses from its followers for longer than this has been replaced.
         let patience = self.config.profile.patience();
         if tokio::time::timeout(patience, confirmed).await.is_err() {
             return Err(ProposeError::NotLeader { leader: None });
@@ -313,11 +313,11 @@ impl Core {
     }
 
     pub(crate) fn metrics(&self) -> RaftMetrics {
-        // Before the rest: whoever sees that consensus has stopped must not see that it leads.
+        // Read first, so that a caller never sees a stopped coordinator as the leader.
         let fatal = self.fatal();
         let metrics = self.raft_metrics();
         let mut leadership = crate::leadership::leadership_of(self, &metrics);
-        // openraft names a leader that is gone until there is another one: for ever, if a majority is gone with it.
+        // openraft reports a dead leader until there is a new one, which never happens if a majority is down.
         let heard = *self.leader_contact.lock();
         let silent = heard.is_none_or(|at| at.elapsed() > self.config.profile.patience() * 2);
         if silent && !leadership.is_leader {
@@ -389,7 +389,7 @@ mod tests {
     async fn what_became_of_a_write_is_said_as_it_is() {
         let cluster = Cluster::start(1).await;
         let core = &cluster.node(cluster.leader().await).core;
-        // While leadership is handed over, nobody leads: callers wait for the next leader.
+        // There is no leader during a leadership transfer, so callers wait for the next one.
         let forward = ForwardToLeader {
             leader_id: Some(1),
             leader_node: None,

@@ -25,7 +25,7 @@ const DIAL_DEADLINE: Duration = Duration::from_millis(200);
 const SHORT_LIVES: u32 = 16;
 /// A connection that lived for less was made to a process that is going, or one that takes none.
 const SHORT_LIFE: Duration = Duration::from_millis(2);
-/// One that lived for longer was idle, and says nothing.
+/// A connection that lasted longer was closed for being idle, which is not evidence of a crash.
 const LONG_LIFE: Duration = Duration::from_secs(1);
 /// What a dead leader has sent may be worked off so much later than its port refuses.
 pub(crate) const LATE: Duration = Duration::from_millis(10);
@@ -34,7 +34,7 @@ pub(crate) const APART: Duration = Duration::from_millis(10);
 /// Before a new connection after one that ended for another reason.
 const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Watches whoever leads, for as long as this coordinator follows.
+/// Watches the current leader for as long as this coordinator is a follower.
 pub(crate) async fn run(core: Weak<Core>) {
     let mut leadership = {
         let Some(core) = core.upgrade() else { return };
@@ -79,7 +79,7 @@ pub(crate) async fn run(core: Weak<Core>) {
     }
 }
 
-/// Holds a connection until it ends, and the one after it. True once the port refuses: nobody listens there any more.
+/// Keeps a connection open, and reconnects when it ends. Returns true once the port refuses connections.
 ///
 /// A dying process's connections may end a moment before its port closes, and a connection made in between is reset at
 /// once. So one more connection that succeeds proves nothing; it is held like the first.
@@ -94,7 +94,7 @@ where
             Ok(mut connection) => {
                 connected = true;
                 let since = Instant::now();
-                // What the other side sends (the greeting of its protocol) does not matter; that it ends does.
+                // The peer's data (its HTTP/2 preface) is irrelevant; only the end of the connection matters.
                 let mut bytes = [0; 64];
                 while matches!(connection.read(&mut bytes).await, Ok(n) if n > 0) {}
                 let life = since.elapsed();
@@ -105,7 +105,7 @@ where
             }
             // The same, with a reset that arrives before the dial has returned.
             Err(ErrorKind::ConnectionReset) if connected => short += 1,
-            // Never connected: that is no evidence of a death.
+            // Never connected, which is not evidence of a crash.
             Err(kind) => return connected && kind == ErrorKind::ConnectionRefused,
         }
     }
@@ -119,12 +119,12 @@ async fn dial(addr: &str) -> Result<holdfast_runtime::NetStream, ErrorKind> {
     }
 }
 
-/// Whether a leader was heard of after its port had refused.
+/// Whether a leader's message arrived after its port had refused a connection.
 fn lives(core: &Core, since: Instant) -> bool {
     (*core.leader_contact.lock()).is_some_and(|at| at > since + LATE)
 }
 
-/// Whether the leader whose lease was forgotten is heard of all the same: nobody else is to be voted for then.
+/// Whether the leader whose lease was dropped has sent a message since. No other candidate gets a vote then.
 pub(crate) fn is_heard_again(core: &Core) -> bool {
     let Some((term, since)) = *core.forgotten.lock() else {
         return false;
@@ -200,7 +200,7 @@ async fn campaign(core: &Arc<Core>, (dead, term): (u64, u64), since: Instant) {
             continue;
         }
         if newest != term {
-            // Somebody is a candidate already: give them a vote's time.
+            // Another coordinator is already a candidate, so give its election time to finish.
             term = newest;
             tokio::time::sleep(wait).await;
             continue;

@@ -31,7 +31,7 @@ pub(crate) struct DirLock {
 }
 
 impl DirLock {
-    /// Takes the lock, or says who holds it.
+    /// Takes the lock, or reports which process holds it.
     pub(crate) fn take(data_dir: &Path) -> Result<Self, StartError> {
         let storage = |error: io::Error| StartError::Storage {
             path: data_dir.to_owned(),
@@ -61,7 +61,7 @@ impl DirLock {
             }
             Err(error) => return Err(storage(error.into())),
         }
-        // For people, and for the message above: on a full disk it may be missing.
+        // Only for diagnostics and for the error above. It may be missing on a full disk.
         file.set_len(0).map_err(storage)?;
         file.rewind().map_err(storage)?;
         match file.write_all(std::process::id().to_string().as_bytes()) {
@@ -71,7 +71,7 @@ impl DirLock {
     }
 }
 
-/// The identity file, and what it says.
+/// The identity file and its content.
 #[derive(Debug)]
 pub(crate) struct Identity {
     path: PathBuf,
@@ -88,7 +88,7 @@ struct Record {
     peers_hash: u64,
 }
 
-/// Where the identity stands.
+/// The path of the identity file.
 fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("identity")
 }
@@ -106,7 +106,7 @@ pub(crate) fn cluster_name_of(data_dir: &Path) -> io::Result<String> {
 }
 
 impl Identity {
-    /// Reads the file, or draws an identity and writes it. `dir` is used only then.
+    /// Reads the file, or creates it with the directory id `dir`.
     pub(crate) fn open(config: &RaftConfig, dir: DirId) -> Result<Self, StartError> {
         let path = file(&config.data_dir);
         let storage = |source: io::Error| StartError::Storage {
@@ -146,7 +146,7 @@ impl Identity {
         self.record.lock().cluster_id
     }
 
-    /// Notes that the log is not empty any more, before anybody is told so.
+    /// Records that the log is no longer empty. Call it before acknowledging a vote or an entry.
     pub(crate) fn set_joined(&self) -> io::Result<()> {
         let mut record = self.record.lock();
         if record.joined {
@@ -161,7 +161,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Notes the cluster's identity. Another one than before is an error: entries of two clusters must not mix.
+    /// Records the cluster's id. A different id than before is an error, because entries of two clusters must not mix.
     pub(crate) fn set_cluster_id(&self, id: ClusterId) -> Result<(), BootstrapError> {
         let mut record = self.record.lock();
         match record.cluster_id {
@@ -201,13 +201,13 @@ fn check(record: &Record, config: &RaftConfig) -> Result<(), StartError> {
     let dir = config.data_dir.display();
     if record.cluster_name != config.cluster_name {
         return Err(StartError::Identity(format!(
-            "the data directory {dir} belongs to cluster '{}', the configuration says '{}'",
+            "the data directory {dir} belongs to cluster '{}', but the configuration names '{}'",
             record.cluster_name, config.cluster_name
         )));
     }
     if record.node_id != config.id.0 {
         return Err(StartError::Identity(format!(
-            "the data directory {dir} belongs to coordinator {}, the configuration says {}",
+            "the data directory {dir} belongs to coordinator {}, but the configuration names {}",
             record.node_id, config.id
         )));
     }

@@ -19,7 +19,7 @@ const KNOWS_ITS_DIRECTORY: u32 = 2;
 /// Addresses that a member's record remembers of those that it replaced.
 const FORMER_ADDRESSES_MAX: usize = 8;
 
-/// What a coordinator says of itself.
+/// The probe response of a coordinator that is to join.
 struct Applicant {
     dir: DirId,
     is_pristine: bool,
@@ -42,8 +42,8 @@ impl Core {
         match self.record_of(id) {
             Some(record) if record.dir == applicant.dir => self.promote_known(id, &addr).await,
             Some(_) => Err(MembershipError::Invalid(format!(
-                "coordinator {id} is a member already, with another data directory. If that one is lost, run \
-                 `holdfast members replace {id}`"
+                "coordinator {id} is already a member, with another data directory. If that directory is \
+                 lost, run `holdfast members replace {id}`"
             ))),
             None => {
                 self.require_fit(id, &addr, &applicant)?;
@@ -72,10 +72,11 @@ impl Core {
         self.finish_change().await?;
         let Some(addr) = named.clone().or_else(|| self.addr_of(id.0)) else {
             return Err(MembershipError::Invalid(format!(
-                "coordinator {id} is neither a member nor in high-availability.raft.peers: name its address"
+                "coordinator {id} is neither a member nor in high-availability.raft.peers: specify its \
+                 address"
             )));
         };
-        // Before anything is changed: a removal without a successor helps nobody.
+        // Check before any change, because a removal without a successor is useless.
         let applicant = self.meet(id, &addr.rpc).await?;
         let old = self.record_of(id);
         if old.as_ref().is_some_and(|old| old.dir == applicant.dir) {
@@ -96,7 +97,7 @@ impl Core {
         if old.is_some() {
             if id == self.config.id || recently_acked(self, &self.raft_metrics(), id.0) {
                 return Err(MembershipError::Later(format!(
-                    "coordinator {id} still runs with its data directory: stop it before it is replaced"
+                    "coordinator {id} is still running with its data directory: stop it before you replace it"
                 )));
             }
             self.remove_now(id).await?;
@@ -113,11 +114,11 @@ impl Core {
             .await
             .map_err(|reply| match reply {
                 Reply::Refused(why) => MembershipError::Invalid(why),
-                Reply::Mistaken(other) => {
-                    MembershipError::Invalid(format!("at {rpc} answers coordinator {other}, not {id}"))
-                }
+                Reply::Mistaken(other) => MembershipError::Invalid(format!(
+                    "the address {rpc} belongs to coordinator {other}, not {id}"
+                )),
                 _ => MembershipError::Later(format!(
-                    "coordinator {id} does not answer at {rpc}: start it first"
+                    "coordinator {id} is not responding at {rpc}: start it first"
                 )),
             })?;
         Ok(Applicant {
@@ -143,7 +144,8 @@ impl Core {
         }
         if applicant.feature_level < KNOWS_ITS_DIRECTORY.max(self.view.state.load().feature_level) {
             return Err(MembershipError::Invalid(format!(
-                "coordinator {id} at {rpc} runs a build that is too old to join: start it with the leader's"
+                "coordinator {id} at {rpc} runs a version that is too old to join: start it with the leader's \
+                 version"
             )));
         }
         Ok(())
@@ -163,8 +165,8 @@ impl Core {
         let rest_moves = !addr.rest.is_empty() && !known.rest.is_empty() && addr.rest != known.rest;
         if known.rpc != addr.rpc || rest_moves {
             return Err(MembershipError::Invalid(format!(
-                "coordinator {id} is a member already, at {known}. To move it, change its address in \
-                 high-availability.raft.peers of every coordinator, and start them again one by one"
+                "coordinator {id} is already a member, at {known}. To move it, change its address in \
+                 high-availability.raft.peers of every coordinator, and restart them one by one"
             )));
         }
         self.promote(id.0).await
@@ -179,7 +181,7 @@ fn new_record(addr: &MemberAddr, applicant: Applicant) -> NodeInfo {
     record
 }
 
-/// Where lists of peers may still look for a number that is at `now`.
+/// The former addresses that peer lists may still have for a member that is now at `now`.
 fn former_addresses(now: &str, configured: Option<&str>, old: Option<NodeInfo>) -> Vec<String> {
     let recorded = old
         .into_iter()

@@ -33,19 +33,19 @@ pub(crate) fn leadership_of(core: &Core, metrics: &Metrics) -> Leadership {
     }
 }
 
-/// As long as nobody else asks to be elected while this one is silent.
+/// As long as no follower would start an election during this leader's silence.
 fn lease(core: &Core) -> Duration {
     core.config.profile.patience()
 }
 
-/// When a leader that has lost its quorum sends no heartbeats: in every other stretch of two patiences.
+/// When a leader that has lost its quorum pauses its heartbeats: in every other period of two election timeouts.
 ///
-/// With five voters or more it may still reach one of the others, which, hearing it, would never vote for another leader
-/// that a quorum without this one could elect. It keeps trying in between, since nobody else may have been elected.
+/// With five or more voters it may still reach one follower, which would then never vote for a new leader that the remaining
+/// quorum could elect. It sends heartbeats between the pauses, because no other leader may have been elected.
 ///
-/// openraft has this too (`quorum_loss_probe_interval`), counted from its lease instead of from followers' patience: a
-/// leader that was held up for a quarter of a second, or whose followers were, then fell silent for longer than they
-/// wait, and was replaced without need.
+/// openraft has this too (`quorum_loss_probe_interval`), but counts from its lease instead of the followers' timeout. A
+/// leader that was stalled for a quarter of a second, or whose followers were, would pause for longer than they wait and be
+/// replaced needlessly.
 struct Quiet {
     patience: Duration,
     /// Since when this one leads, in the term.
@@ -97,7 +97,7 @@ pub(crate) async fn run(core: Weak<Core>) {
             core.peers
                 .be_quiet(quiet.holds(&now, answered, tokio::time::Instant::now()));
             core.leadership.send_if_modified(|was| {
-                // It may have failed since: what it says then is the last word.
+                // It may have failed since, and that takes precedence.
                 let changed = *was != now && !core.has_failed();
                 if changed {
                     if (was.leader, was.is_leader, was.term) != (now.leader, now.is_leader, now.term) {
@@ -120,9 +120,9 @@ pub(crate) async fn run(core: Weak<Core>) {
                 false => metrics.changed().await.is_ok(),
             }
         };
-        // The time matters too: a quorum that says nothing changes no metric.
+        // Also wake up on a timer, because a silent quorum changes no metric.
         if !tokio::time::timeout(lease / 8, changed).await.unwrap_or(true) {
-            // Why it ended, if that is known, is noted by asking.
+            // The call records the reason for the stop, if it is known.
             if let Some(core) = core.upgrade()
                 && core.fatal().is_none()
             {

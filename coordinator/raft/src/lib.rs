@@ -54,7 +54,7 @@ pub use start::RaftNode;
 pub use succession::{Missed, Succession};
 pub use survivor::read_state;
 
-/// What the log of a process that runs consensus leaves out at level `info`: its libraries' chatter, and their warnings for
-/// every message to a coordinator that is down, which a leader tells once.
+/// The log filter of a coordinator at level `info`. It hides the libraries' routine messages, and their warning for every
+/// message to a coordinator that is down, which the leader logs once.
 pub const LOG_FILTER: &str = "openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
      openraft::engine::handler::replication_handler=error,raft_log=warn,chunked_wal=warn";

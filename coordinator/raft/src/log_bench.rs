@@ -103,7 +103,7 @@ fn next(waiting: &mut VecDeque<Receiver<io::Result<Duration>>>) -> io::Result<Op
     };
     durable
         .recv_timeout(DEADLINE)
-        .map_err(|error| io::Error::other(format!("an append is not answered: {error}")))?
+        .map_err(|error| io::Error::other(format!("an append was not acknowledged: {error}")))?
         .map(Some)
 }
 
@@ -145,10 +145,10 @@ const FILES: usize = 3;
 /// Bytes of one write there: an entry of 256 bytes with its frame.
 const WRITTEN: usize = 300;
 
-/// How long one disk takes for a commit of three coordinators that share it: three files are written at one moment and
-/// synced, and the second one that is done counts. If `allocated`, the files have their length and their blocks
-/// beforehand, so that a write changes data alone; else each write makes its file longer, which the file system's
-/// journal has to note as well. One time per round, in rising order. `dir` is empty.
+/// How long one disk takes for a commit of three coordinators that share it: three files are written and synced concurrently,
+/// and the second to finish counts. If `allocated`, the files are preallocated, so that a write changes only data. Otherwise
+/// each write extends its file, which the file system must also journal. Returns one time per round, in ascending order.
+/// `dir` must be empty.
 ///
 /// # Errors
 /// If the disk fails.

@@ -27,7 +27,7 @@ const CAUGHT_UP_ENTRIES: u64 = 64;
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
 /// Between two tries to hand leadership over.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(2);
-/// Between two looks at progress.
+/// The interval between checks of replication progress.
 const POLL: Duration = Duration::from_millis(10);
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
@@ -62,8 +62,8 @@ impl Core {
             loop {
                 self.require_leader()?;
                 let metrics = self.raft_metrics();
-                // One that has died a moment ago looks well still, and the change itself may need its vote: then nothing
-                // would ever commit again. So it has to answer something that was sent since.
+                // A member that has just crashed still looks healthy, and the change may need its vote, in which case nothing
+                // would ever commit again. So it must acknowledge a message that was sent after this point.
                 let lives = silence(&metrics, id).is_some_and(|silence| silence < began.elapsed());
                 if lives && is_near(self, &metrics, id) {
                     return Ok::<(), MembershipError>(());
@@ -80,7 +80,8 @@ impl Core {
             .await
             .map_err(|_| {
                 MembershipError::Later(format!(
-                    "coordinator {id} listens now, but does not keep up with the log yet; it votes as soon as it does"
+                    "coordinator {id} was added as a learner and has not caught up with the log yet; it \
+                     becomes a voter when it has"
                 ))
             })??;
         self.require_disk(id).await?;
@@ -89,8 +90,8 @@ impl Core {
             .map(drop)
     }
 
-    /// A new member answers from memory while its disk hangs, and the entry that lets it vote may need its vote: there would
-    /// be no way back. An entry that changes nothing tells whether it writes.
+    /// A new member responds from memory even while its disk hangs, and the entry that promotes it may need its vote and
+    /// cannot be undone. A no-op entry shows whether it can write.
     async fn require_disk(&self, id: u64) -> Result<(), MembershipError> {
         let written = self.change(ChangeMembers::AddNodes(BTreeMap::new())).await?;
         let patience = Instant::now() + REMOVAL_PATIENCE;
@@ -98,7 +99,8 @@ impl Core {
             self.require_leader()?;
             if Instant::now() > patience {
                 return Err(MembershipError::Later(format!(
-                    "coordinator {id} answers and does not write: it is a member and votes once its disk does"
+                    "coordinator {id} responds, but its disk is not completing writes; it stays a learner and \
+                     becomes a voter when its disk recovers"
                 )));
             }
             tokio::time::sleep(POLL).await;
@@ -106,8 +108,8 @@ impl Core {
         Ok(())
     }
 
-    /// Ends a change that was left between its two entries, if there is one: of the two sets of voters the second stays.
-    /// Answers who is no member any more since.
+    /// Completes a change that was left in its joint configuration, if there is one, by keeping the new set of voters.
+    /// Returns the members that this removes.
     ///
     /// Every other change begins with this. openraft would mix the two, and the limits here reckon with one set.
     pub(crate) async fn finish_change(&self) -> Result<BTreeSet<u64>, MembershipError> {
@@ -115,21 +117,21 @@ impl Core {
         let [before, after] = membership.membership().get_joint_config().as_slice() else {
             return Ok(BTreeSet::new());
         };
-        tracing::warn!(voters = ?after, "finishing a membership change that was left half done");
-        // To add nobody to the second set is to go over to it.
+        tracing::warn!(voters = ?after, "completing an interrupted membership change");
+        // Adding no voter makes openraft leave the joint configuration.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
         Ok(before.difference(after).copied().collect())
     }
 
-    /// Answers the entry by which it was done. Whoever leaves the voters leaves the cluster: a learner is always one that is
-    /// to vote.
+    /// Returns the entry that completed the change. A member that is removed from the voters leaves the cluster, so every
+    /// learner is one that awaits promotion.
     pub(crate) async fn change(
         &self,
         change: ChangeMembers<u64, NodeInfo>,
     ) -> Result<LogId, MembershipError> {
         inject::point(points::RAFT_MEMBERSHIP).map_err(|error| MembershipError::Later(error.to_string()))?;
-        // On a busy machine the lease runs out for moments, also between a change's two entries. It is waited for as for any
-        // write: the same change once more goes on where the first has stopped.
+        // On a busy machine the lease expires briefly, also between the two entries of a change. Wait for it as for any
+        // write; repeating the change resumes it.
         let change = async {
             let started = Instant::now();
             loop {
@@ -149,7 +151,7 @@ impl Core {
             Ok(Ok(written)) => Ok(written.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
             Err(_) => Err(MembershipError::Unknown(format!(
-                "no quorum has agreed within {CHANGE_DEADLINE:?}"
+                "timed out after {CHANGE_DEADLINE:?} waiting for a quorum"
             ))),
         }
     }
@@ -157,8 +159,8 @@ impl Core {
     fn does_not_answer(&self, id: u64) -> MembershipError {
         let addr = self.addr_of(id).map_or_else(String::new, |addr| addr.rpc);
         MembershipError::Later(format!(
-            "coordinator {id} has stopped answering at {addr}: it is a member and does not vote. Start it, and it votes \
-             once it has the log; or remove it"
+            "coordinator {id} has stopped responding at {addr}; it stays a learner and does not vote. Start \
+             it, and it becomes a voter when it has caught up; or remove it"
         ))
     }
 
@@ -194,7 +196,7 @@ impl Core {
         }
         if voters.len() == 1 {
             return Err(MembershipError::Invalid(format!(
-                "coordinator {id} is the last one that votes"
+                "coordinator {id} is the last voter"
             )));
         }
         self.change(ChangeMembers::RemoveVoters(ids)).await.map(drop)
@@ -205,8 +207,8 @@ impl Core {
     async fn require_majorities(&self, voters: &BTreeSet<u64>, leaving: u64) -> Result<(), MembershipError> {
         let answers = |metrics: &Metrics, id| id == self.id() || recently_acked(self, metrics, id);
         self.wait_for_majorities(voters, leaving, answers).await?;
-        // Whoever answers may still not write: heartbeats are answered from memory while a disk hangs, this one's own
-        // included. An entry that changes nothing tells who does.
+        // A member that responds may still be unable to write: heartbeats are answered from memory while a disk hangs, this
+        // one's included. A no-op entry shows which members can.
         let written = self.change(ChangeMembers::AddNodes(BTreeMap::new())).await?;
         let writes = |metrics: &Metrics, id| matched(metrics, id) >= Some(written.index());
         self.wait_for_majorities(voters, leaving, writes).await
@@ -242,14 +244,14 @@ impl Core {
         };
         let named: Vec<String> = silent.iter().map(named).collect();
         Err(MembershipError::Later(format!(
-            "without coordinator {leaving} there would be no majority: silent, or without a disk that writes: {}. Nothing \
-             was changed. Start it, or remove it first",
+            "without coordinator {leaving} there would be no majority, because these are not responding or \
+             cannot write to disk: {}. Nothing was changed. Start or remove them first",
             named.join(", ")
         )))
     }
 
-    /// Hands leadership over before this coordinator stops. For a moment nobody may be near enough to take it, while
-    /// something large is on its way: it is asked again for as long as an election would take.
+    /// Transfers leadership before this coordinator stops. During a large write no follower may be caught up, so the transfer
+    /// is retried for the duration of an election.
     pub(crate) async fn hand_over(&self) -> Result<NodeId, MembershipError> {
         let until = Instant::now() + self.config.profile.election_max();
         let alone = self.raft_metrics().membership_config.voter_ids().count() <= 1;
@@ -276,7 +278,7 @@ impl Core {
             Some(NodeId(id)) if id == self.id() => return Ok(NodeId(id)),
             Some(NodeId(id)) => check_target(self, &metrics, id)?,
             None => best_target(self, &metrics).ok_or_else(|| {
-                MembershipError::Later("no other coordinator is caught up and heard of recently".to_owned())
+                MembershipError::Later("no other coordinator is reachable and caught up".to_owned())
             })?,
         };
         self.raft
@@ -292,22 +294,24 @@ impl Core {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        // There is no way back: until somebody leads, this one takes no writes. The others elect in any case.
+        // This cannot be undone: this coordinator accepts no writes until there is a leader. The others hold an election in
+        // any case.
         let deadline = self.config.profile.election_max() * 8;
         let leader = tokio::time::timeout(deadline, handed_over).await.map_err(|_| {
             MembershipError::Unknown(format!(
-                "coordinator {target} has not taken over within {deadline:?}"
+                "timed out after {deadline:?} waiting for coordinator {target} to become the leader"
             ))
         })?;
         Ok(NodeId(leader))
     }
 }
 
-/// A leader that is none any more cannot say that nothing has happened: what had begun, the next one finishes.
+/// A deposed leader cannot claim that nothing has happened, because the next leader completes a change that has begun.
 pub(crate) fn lost_on_the_way(error: MembershipError) -> MembershipError {
     match error {
         MembershipError::NotLeader { .. } => MembershipError::Unknown(
-            "leadership changed meanwhile. What had begun, the next leader finishes: look at `holdfast status`".to_owned(),
+            "the leader changed during the request. The next leader completes a change that has begun: check \
+             `holdfast status`".to_owned(),
         ),
         other => other,
     }
@@ -345,7 +349,7 @@ fn lag(metrics: &Metrics, id: u64) -> Option<u64> {
     )
 }
 
-/// Heard of recently, and with all but the last entries.
+/// Whether the member has responded recently and lacks only the last entries.
 pub(crate) fn is_near(core: &Core, metrics: &Metrics, id: u64) -> bool {
     recently_acked(core, metrics, id) && lag(metrics, id).is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES)
 }
@@ -353,12 +357,12 @@ pub(crate) fn is_near(core: &Core, metrics: &Metrics, id: u64) -> bool {
 fn check_target(core: &Core, metrics: &Metrics, id: u64) -> Result<u64, MembershipError> {
     if !metrics.membership_config.voter_ids().any(|voter| voter == id) {
         return Err(MembershipError::Invalid(format!(
-            "coordinator {id} does not vote"
+            "coordinator {id} is not a voter"
         )));
     }
     if !is_near(core, metrics, id) {
         return Err(MembershipError::Later(format!(
-            "coordinator {id} is not caught up or not heard of recently"
+            "coordinator {id} is not caught up or is not responding"
         )));
     }
     Ok(id)

@@ -14,19 +14,19 @@ use crate::types::LogId;
 use std::sync::Weak;
 use std::time::Duration;
 
-/// Between two looks.
+/// The interval between checks.
 const PERIOD: Duration = Duration::from_millis(500);
 /// After a step that failed.
 const PERIOD_AFTER_FAILURE: Duration = Duration::from_secs(5);
-/// A change is taken for abandoned only when it has stood for this many looks.
+/// A change counts as abandoned only when it is unchanged for this many checks.
 const ABANDONED_LOOKS: u32 = 2;
-/// Learners that still do not vote after so many looks are told of, once.
+/// Learners that are not promoted after this many checks are logged once.
 const SLOW_LOOKS: u32 = 60;
 
-/// The entry of a membership, and how many looks have found it.
+/// The log entry of a membership, and the number of checks that have seen it.
 type Standing = Option<(Option<LogId>, u32)>;
 
-/// Looks, on whoever leads.
+/// Runs the periodic check while this coordinator is the leader.
 pub(crate) async fn run(core: Weak<Core>) {
     let mut standing = None;
     let mut pause = PERIOD;
@@ -49,7 +49,7 @@ async fn look(core: &Core, standing: &mut Standing) -> Result<(), MembershipErro
         return Ok(());
     };
     let metrics = core.raft_metrics();
-    // Without a quorum an entry would only stand in the way, and one that was replaced unawares has none.
+    // Without a quorum the entry would only block others, and a deposed leader has no quorum.
     if !leadership_of(core, &metrics).quorum_ok {
         *standing = None;
         return Ok(());
@@ -69,13 +69,14 @@ async fn look(core: &Core, standing: &mut Standing) -> Result<(), MembershipErro
     }
     let learners: Vec<u64> = membership.learner_ids().collect();
     if let Some(id) = learners.iter().find(|id| is_near(core, &metrics, **id)) {
-        tracing::info!(id, "a coordinator that was added has the log now: it is to vote");
+        tracing::info!(id, "a learner has caught up; promoting it to a voter");
         return core.promote(*id).await;
     }
     if looks == SLOW_LOOKS && !learners.is_empty() {
         tracing::warn!(
             ?learners,
-            "coordinators that were added do not vote yet: they do not answer, or lack entries. Start or remove them"
+            "added coordinators are still learners, because they are not responding or have not caught up. \
+             Start or remove them"
         );
     }
     Ok(())

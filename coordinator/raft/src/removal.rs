@@ -20,12 +20,12 @@ use tonic::Status;
 const REMOVED_AT: &str = "holdfast-not-a-member-at";
 /// Without a leader for this long: elections take a tenth of it.
 const SILENCE: Duration = Duration::from_secs(3);
-/// Between two looks, and two questions.
+/// The interval between checks, and between rounds of requests.
 const PERIOD: Duration = Duration::from_secs(1);
 /// One question to one coordinator.
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
-/// Refuses a caller that is not in the membership as applied here, and says as of which entry.
+/// Rejects a caller that is not in the applied membership, and reports that membership's log index.
 pub(crate) fn require_member(membership: &StoredMembership, from: u64, dir: DirId) -> Result<(), Status> {
     if !is_formed(membership.membership()) || membership.get_node(&from).is_some_and(|node| node.dir == dir) {
         return Ok(());
@@ -43,7 +43,7 @@ fn removed_at(status: &Status) -> Option<u64> {
     status.metadata().get(REMOVED_AT)?.to_str().ok()?.parse().ok()
 }
 
-/// Asks while no leader is heard of; ends the coordinator if it was removed.
+/// Asks the others while there is no leader, and stops the coordinator if it was removed.
 pub(crate) async fn run(core: Weak<Core>) {
     let started = Instant::now();
     loop {
@@ -76,7 +76,7 @@ pub(crate) async fn run(core: Weak<Core>) {
     }
 }
 
-/// Asks everybody; the newest answer that this coordinator is no member, and whose it is.
+/// Asks all members. Returns the newest response that this coordinator is not a member, and its sender.
 async fn asked(core: &Core, membership: &StoredMembership) -> Option<(u64, u64)> {
     let mut others: BTreeMap<u64, (String, DirId)> = BTreeMap::new();
     for (id, addr) in &core.config.peers {

@@ -95,7 +95,7 @@ impl Replica {
         self.repeat.batch_over = true;
     }
 
-    /// Takes note of an entry without a command.
+    /// Advances over an entry without a command.
     pub(crate) fn skip(&mut self, index: u64) {
         self.writable().skip(index);
         self.batch.push(Applied::Skip(index));

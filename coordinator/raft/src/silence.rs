@@ -35,7 +35,10 @@ pub(crate) async fn run(core: Weak<Core>) {
             let Some(core) = core.upgrade() else { return };
             let now = Instant::now();
             if let Some(late) = watch.woke(now) {
-                tracing::warn!(late_ms = late.as_millis(), "this process was held up");
+                tracing::warn!(
+                    late_ms = late.as_millis(),
+                    "this process was paused or starved of CPU time"
+                );
             }
             // Copied out of their locks one after the other: no lock is taken under another one here.
             let heard = *core.leader_contact.lock();
@@ -64,7 +67,7 @@ fn known_gone(core: &Core, heard: Option<Instant>) -> bool {
     }
     let metrics = core.raft_metrics();
     let followed = metrics.current_term == term && metrics.current_leader == Some(leader);
-    // An election that is under way has a newer term; it must go on if the first candidate fails.
+    // A running election has a newer term, and must continue if the first candidate fails.
     let unsettled = followed || metrics.current_leader.is_none();
     // Its port refused and it lives all the same: a firewall may do that.
     let lives = heard.is_some_and(|at| at > since + core.config.profile.heartbeat());
@@ -80,13 +83,13 @@ struct Watch {
     period: Duration,
     patience: Duration,
     spread: Duration,
-    /// This part is added to the patience: candidates that wake up together split the votes.
+    /// The random part of the timeout. Candidates that start together split the vote.
     extra: Option<Duration>,
-    /// When it last looked.
+    /// The time of the last check.
     woke: Instant,
-    /// What was silent before is forgiven: this process could not have heard it.
+    /// Silence before this time is ignored, because this process was not running.
     deaf_until: Option<Instant>,
-    /// When that began, however often it was held up since.
+    /// When the stalls began, however many have followed.
     deaf_from: Instant,
 }
 
@@ -103,7 +106,7 @@ impl Watch {
         }
     }
 
-    /// Notes that this process is awake; answers for how long it was held up, if for long.
+    /// Records that this process is running. Returns the length of the stall, if there was a long one.
     fn woke(&mut self, now: Instant) -> Option<Duration> {
         let late = (now - self.woke).saturating_sub(self.period);
         self.woke = now;
@@ -120,16 +123,16 @@ impl Watch {
         (late > self.patience / 8).then_some(late)
     }
 
-    /// Whether the leader, last heard at `heard`, is silent for too long. No leader was ever heard at the start and
-    /// after a lost election: then there is nothing to wait for.
+    /// Whether the leader, whose last message arrived at `heard`, has timed out. There is no last message at the start and
+    /// after a lost election, and then there is nothing to wait for.
     fn is_silent(&mut self, heard: Option<Instant>, now: Instant, random: &SharedRandom) -> bool {
         let Some(heard) = heard else { return true };
         let spread = u64::try_from(self.spread.as_micros()).unwrap_or(u64::MAX).max(1);
         let extra = *self
             .extra
             .get_or_insert_with(|| Duration::from_micros(random.next_u64() % spread));
-        // What lies in the queues is worked off in a few heartbeats' time after having been held up.
-        // One that is held up again and again, by a limit of its processor time, has to judge all the same.
+        // After a stall, queued messages are processed within a few heartbeats. A process that stalls repeatedly, for example
+        // under a CPU quota, must still time out eventually.
         let deaf = self.deaf_until.is_some_and(|at| now < at + self.period * 3)
             && now - self.deaf_from < self.patience * 2;
         let silent = now - heard > self.patience + extra && !deaf;

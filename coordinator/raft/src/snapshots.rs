@@ -24,12 +24,12 @@ const VERSION: u32 = 1;
 const PREFIX_BYTES: usize = 8 + 4 + 4 + 4;
 const EXTENSION: &str = "snapshot";
 
-/// Where a coordinator's snapshots lie.
+/// The directory of a coordinator's snapshots.
 pub(crate) fn snapshots_of(data_dir: &Path) -> PathBuf {
     data_dir.join("snapshots")
 }
 
-/// The directory, and what is known to lie in it.
+/// The snapshot directory and its known content.
 #[derive(Clone)]
 pub(crate) struct SnapshotDir {
     inner: Arc<Inner>,
@@ -39,7 +39,7 @@ struct Inner {
     dir: PathBuf,
     cluster_name: String,
     faults: Box<dyn Faults>,
-    /// Building and installing take turns, so that an older snapshot never replaces a newer one.
+    /// Serializes building and installing, so that an older snapshot never replaces a newer one.
     writing: Mutex<()>,
     /// Held for moments only: consensus asks for it while the next one is being written.
     current: Mutex<Option<Current>>,
@@ -152,7 +152,7 @@ impl SnapshotDir {
         !self.inner.damaged.lock().is_empty()
     }
 
-    /// Stores a snapshot as [`Self::store`] does, if the disk has room for it. `false`: it has not.
+    /// Stores a snapshot as [`Self::store`] does. Returns `false` if the disk has no space for it.
     pub(crate) fn store_if_it_fits(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<bool> {
         if !self.has_room(body.len()) {
             return Ok(false);
@@ -163,7 +163,7 @@ impl SnapshotDir {
         }
     }
 
-    /// Whether a snapshot of this size leaves something free for the log, as far as anybody can say.
+    /// Whether a snapshot of this size leaves space for the log. True if the free space is unknown.
     fn has_room(&self, bytes: usize) -> bool {
         let wanted = ROOM_LEFT.saturating_add(bytes as u64);
         let free = self.inner.faults.free(&self.inner.dir);

@@ -77,11 +77,11 @@ impl RaftNode {
     /// Opens the data directory, starts consensus on a runtime of its own, and serves the listener: consensus, the
     /// key-value service, and `extra`, whose handlers must be light since they run on that runtime too.
     ///
-    /// Returns once this coordinator takes part, or waits for the others; forming a cluster goes on behind it.
+    /// Returns once this coordinator takes part or waits for the others. Bootstrapping continues in the background.
     ///
     /// # Errors
     /// See [`StartError`]. Nothing is left running.
-    // Boxed here, as the methods of the handle are: else every crate that calls them would compile openraft anew.
+    // Boxed, like the handle's methods, so that calling crates do not compile openraft again.
     #[must_use]
     pub fn start(
         config: RaftConfig,
@@ -168,18 +168,18 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
     let refuse = |text: String| Err(StartError::Config(text));
     if !config.peers.contains_key(&config.id) {
         return refuse(format!(
-            "coordinator {} is not in its own list of coordinators",
+            "coordinator {} is missing from its own high-availability.raft.peers",
             config.id
         ));
     }
     if config.id.0 == 0 {
-        return refuse("coordinators are numbered from 1".to_owned());
+        return refuse("invalid coordinator id 0; ids start at 1".to_owned());
     }
     if config.cluster_name.is_empty() {
-        return refuse("the cluster has no name".to_owned());
+        return refuse("the cluster name is empty".to_owned());
     }
     if config.snapshot_after_logs == 0 {
-        return refuse("a snapshot needs at least one entry".to_owned());
+        return refuse("the snapshot interval must be at least one log entry".to_owned());
     }
     Ok(())
 }
@@ -232,13 +232,13 @@ async fn open(
     let read = |error: std::io::Error| storage(&log_dir, error);
     let empty = log.is_empty().map_err(read)?;
     if !empty {
-        // Whoever formed the cluster may have died before it could note that.
+        // The coordinator that formed the cluster may have crashed before it recorded that.
         identity.set_joined().map_err(read)?;
     }
     if identity.joined() && empty {
         return Err(StartError::Identity(format!(
-            "coordinator {} has taken part in the cluster, but its log in {} is empty: the disk was wiped, or another \
-             log store was configured. {REJOIN}",
+            "coordinator {} has been a member of the cluster, but its log in {} is empty: the disk was wiped, \
+             or another log store was configured. {REJOIN}",
             config.id,
             log_dir.display()
         )));
@@ -287,7 +287,7 @@ async fn open(
 
 /// What to do with a coordinator whose data are of no use any more.
 pub(crate) const REJOIN: &str =
-    "Empty its data directory, start it again and run `holdfast members replace` with its number";
+    "Empty its data directory, start it again and run `holdfast members replace` with its id";
 
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let (_, min, max) = config.profile.millis();
@@ -302,7 +302,7 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // It would be silent for a patience once its quorum was for a lease: see `leadership::Quiet`.
+        // It would pause for an election timeout as soon as its lease expires; see `leadership::Quiet`.
         quorum_loss_probe_interval: None,
         removed_leader_step_down: StepDownPolicy::After(max),
         // They are asked for when they are due: see `growth`.
@@ -314,7 +314,8 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         max_payload_entries: 256,
         max_append_entries: Some(1024),
         api_channel_size: Some(8192),
-        // openraft's clock goes on filling it while a vote waits for the disk, and then nobody can empty it: hours of ticks.
+        // openraft's clock keeps filling this queue while a vote waits for the disk, and nothing drains it meanwhile. It
+        // holds hours of ticks.
         notification_channel_size: Some(1 << 20),
         state_machine_channel_size: Some(256),
         api_batch_capacity: 1024,
@@ -342,7 +343,7 @@ fn serve(core: &Arc<Core>, listener: BoundListener, extra: tonic::service::Route
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .add_routes(extra.add_service(raft).add_service(client));
-    let refused = |error: &std::io::Error| tracing::warn!(%error, "an RPC connection could not be accepted");
+    let refused = |error: &std::io::Error| tracing::warn!(%error, "failed to accept an RPC connection");
     let serving = router.serve_with_incoming(holdfast_runtime::incoming(listener, refused));
     let core = Arc::downgrade(core);
     tokio::spawn(async move {

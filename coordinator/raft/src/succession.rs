@@ -13,21 +13,21 @@ use tokio::time::Instant;
 pub enum Missed {
     /// Its port refused a connection.
     Gone,
-    /// Nothing was heard of it.
+    /// Its heartbeats timed out.
     Silent,
 }
 
 /// The end of the last leader that this coordinator followed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Succession {
-    /// Since its last message; `None` if this process has followed nobody.
+    /// The time since its last message; `None` if this process has never followed a leader.
     pub heard_ago: Option<Duration>,
     /// Since it was given up, and why; `None` if it has handed over.
     pub missed_ago: Option<(Duration, Missed)>,
 }
 
 impl Core {
-    /// Notes that the leader is given up. Only the first time after its last message counts.
+    /// Records that the leader is considered dead. Only the first call after its last message counts.
     pub(crate) fn miss_leader(&self, why: Missed) {
         if self.missed_since_heard().is_none() {
             *self.missed.lock() = Some((Instant::now(), why));

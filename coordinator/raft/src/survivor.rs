@@ -16,7 +16,7 @@ const READ_BYTES: usize = 4 << 20;
 /// The state after the last entry that this coordinator knows to be committed. A later one may have been overruled.
 ///
 /// # Errors
-/// If the directory is no coordinator's, is in use, or is damaged.
+/// If the directory is not a coordinator's, is in use, or is damaged.
 pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
     let unreadable = |source: io::Error| StartError::Storage {
         path: data_dir.to_owned(),
@@ -48,7 +48,7 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
             let next = state.applied + 1;
             let entries = log.read(next..committed + 1, READ_BYTES)?;
             if entries.first().is_none_or(|entry| entry.log_id.index() != next) {
-                return Err(io::Error::other(format!("its log lacks entry {next}")));
+                return Err(io::Error::other(format!("entry {next} is missing from its log")));
             }
             for entry in entries {
                 let index = entry.log_id.index();

@@ -100,14 +100,14 @@ pub fn lose_disk(data_dir: &Path) -> std::io::Result<()> {
     std::fs::remove_dir_all(data_dir)
 }
 
-/// How long syncs of the log take from now on, in turn; at least one.
+/// Sets the durations of the log's next syncs, used in rotation; at least one.
 pub fn set_sync_times(data_dir: &Path, times: Vec<Duration>) {
     if !times.is_empty() {
         disk(&log_dir(data_dir)).lock().sync_takes = times;
     }
 }
 
-/// From now on syncs of the log fail, until [`lose_power`] stands for a new disk controller.
+/// Makes the log's syncs fail until [`lose_power`] resets the disk.
 pub fn fail_syncs(data_dir: &Path) {
     disk(&log_dir(data_dir)).lock().sync_fails = true;
 }
@@ -176,11 +176,11 @@ pub enum LogWrite {
     Committed(EntryId),
     /// Everything behind this entry is gone.
     Truncated(Option<EntryId>),
-    /// A snapshot has everything up to this entry, which may lie behind the log's end.
+    /// A snapshot covers everything up to this entry, which may be beyond the log's end.
     Purged(EntryId),
 }
 
-/// What has happened to a log since somebody last looked.
+/// The changes of a log since the last read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogNews {
     /// So many of the last writes that were known then are gone, with the machine's power.

@@ -59,7 +59,7 @@ pub(crate) struct NodeInfo {
     pub(crate) former_rpc: Vec<String>,
 }
 
-/// Names a data directory: drawn at its first start.
+/// Identifies a data directory. Generated randomly at its first start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DirId(pub(crate) u128);
 

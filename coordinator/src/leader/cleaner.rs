@@ -78,7 +78,7 @@ pub fn to_collect(job: &Job, orphans_below: Option<CheckpointId>) -> Option<Coll
     })
 }
 
-/// Where a checkpoint lies.
+/// The storage location of a checkpoint.
 #[must_use]
 pub fn stored(checkpoint: &Checkpoint) -> StoredCheckpoint {
     StoredCheckpoint {

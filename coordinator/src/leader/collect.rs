@@ -20,10 +20,10 @@ const TROUBLES_MAX: usize = 3;
 /// Objects deleted by one call.
 const DELETE_BATCH: usize = 500;
 
-/// Carries out one piece of collection. Returns the retired checkpoints whose objects are gone.
+/// Executes one round of garbage collection. Returns the retired checkpoints whose objects are deleted.
 ///
 /// # Errors
-/// What hindered it, for people; it can be repeated.
+/// If the storage fails. The collection can be retried.
 pub async fn collect(
     store: &dyn Snapshots,
     manifests: &ManifestCache,
@@ -56,7 +56,7 @@ pub async fn collect(
         if gone.is_empty() {
             return Err(error);
         }
-        tracing::warn!(%job, %error, "some objects of retired checkpoints could not be deleted");
+        tracing::warn!(%job, %error, "failed to delete some objects of retired checkpoints");
     }
     if inject::bug(bugs::COLLECT_BY_AGE)
         && let Some(newest) = work.kept.last()

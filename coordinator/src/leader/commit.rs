@@ -22,7 +22,7 @@ const DEATH_BACKOFF: Backoff = Backoff::from_millis(1_000, 5_000);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Deaths {
     count: u32,
-    /// Nobody is asked before.
+    /// No worker is asked before this time.
     pub wait_until_ms: u64,
 }
 
@@ -80,7 +80,7 @@ pub struct CommitTask {
     asked: Option<(Incarnation, u64)>,
     /// A worker has died while it was asked.
     was_fatal: bool,
-    /// A slice was passed over.
+    /// A slice was skipped.
     is_partial: bool,
     /// Who has refused the current slice for good.
     refused: BTreeSet<Incarnation>,
@@ -125,7 +125,7 @@ impl CommitTask {
                 return None;
             }
             self.asked = None;
-            self.delay(now_ms, format!("worker {worker} did not answer in time"));
+            self.delay(now_ms, format!("timed out waiting for worker {worker}"));
         }
         if now_ms < self.retry_at_ms || self.reading {
             return None;
@@ -180,8 +180,9 @@ impl CommitTask {
         false
     }
 
-    /// A worker says that the current slice can never be committed. Once all `workers` have had their turn, since it may be
-    /// that one's view of the storage, those behind it must not be lost with it. True if it was the last one.
+    /// A worker reports that the current slice can never be committed. The cause may be that worker's view of the storage, so
+    /// all `workers` are tried. Then the slice is skipped, so that later slices are not lost with it. True if it was the last
+    /// slice.
     pub fn refused(&mut self, worker: Incarnation, workers: &[Incarnation]) -> bool {
         self.refused.insert(worker);
         if workers.iter().any(|other| !self.refused.contains(other)) {
@@ -234,7 +235,7 @@ impl CommitTask {
         if was_asked {
             self.was_fatal = true;
             self.asked = None;
-            self.delay(now_ms, format!("worker {worker} ended while it committed"));
+            self.delay(now_ms, format!("worker {worker} was lost during the commit"));
         }
         was_asked
     }

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Every so many heartbeats a worker's attempts are compared with the log.
 const STALE_LOOK: u64 = 5;
-/// Wait before a deadline that has passed without effect is looked at again.
+/// The delay before a deadline that has passed without effect is checked again.
 const PASSED_PAUSE_MS: u64 = 50;
 
 /// What a leader knows from its start on.
@@ -175,8 +175,8 @@ impl Core {
         jobs.chain(self.registry.next_deadline()).min()
     }
 
-    /// When to step again with [`Input::Tick`]. What was due in the last one and had no effect is looked at again a little
-    /// later, never in a loop. Other steps in between do not put that off: workers speak all the time.
+    /// When to step again with [`Input::Tick`]. A deadline that was due in the last tick and had no effect is checked again
+    /// after a delay, never in a busy loop. Other steps do not postpone that, because workers send messages continuously.
     #[must_use]
     pub fn next_tick(&self, stepped: Now, state: &State) -> Option<u64> {
         let at_ms = self.next_deadline(stepped, state)?;
@@ -302,8 +302,8 @@ impl Core {
                     session,
                     body: Box::new(Body::HeartbeatReply(HeartbeatReply { sequence })),
                 });
-                // The others have their turn with the next tick, at most one interval away: with many workers and jobs,
-                // looking at all of them at each heartbeat would leave no time to hear the next.
+                // The other jobs are reconciled at the next tick, at most one interval away. With many workers and jobs,
+                // reconciling all at each heartbeat would leave no time for the next heartbeat.
                 let mut changed = false;
                 for job in concerned {
                     changed |= self.reconcile_job(now, state, job, out);
@@ -387,7 +387,7 @@ impl Core {
         }
     }
 
-    /// The next heartbeat will list the attempt; until then this stands for it.
+    /// A placeholder until the next heartbeat lists the attempt.
     fn note_deployed(&mut self, worker: Incarnation, job: JobId, attempt: holdfast_common::AttemptId) {
         if self.registry.report(worker, job, attempt).is_none() {
             self.registry.add_report(worker, job, attempt);
@@ -410,7 +410,7 @@ impl Core {
                     self.note(
                         out,
                         Level::Warn,
-                        format!("the log refused a worker's registration: {rejection}"),
+                        format!("the log rejected a worker's registration: {rejection}"),
                     );
                 }
                 // The worker may have gone meanwhile.
@@ -470,7 +470,7 @@ impl Core {
         }
     }
 
-    /// Slots may have become free: jobs that wait for some look again. Only then: each of them looks at every worker.
+    /// Slots may have become free, so waiting jobs try again. They do so only then, because each scans all workers.
     fn wake_waiting(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
         let waiting = self.jobs.iter().filter(|(_, s)| s.waits_for_slots());
         for (_, job) in in_turn(state, waiting.map(|(id, _)| *id)) {
@@ -485,7 +485,7 @@ impl Core {
                 self.jobs.entry(*id).or_insert_with(|| Supervisor::new(job, now));
             }
         }
-        // Slots of attempts that this leader has not looked at yet are taken all the same.
+        // Slots of attempts that this leader has not reconciled yet are still in use.
         let fresh: Vec<JobId> = self
             .jobs
             .keys()

@@ -10,7 +10,7 @@ use holdfast_machine::state::{JobStatus, State};
 use holdfast_proto::control::coordinator_message::Body;
 use std::io;
 
-/// A message is about to be sent to a worker. An error stands for a worker that does not take it.
+/// A message is about to be sent to a worker. An error simulates a worker that does not read it.
 #[inline]
 pub(super) fn before_send(state: &State, body: &Body) -> io::Result<()> {
     match body {
@@ -30,7 +30,7 @@ fn is_cancelling(state: &State, job: &[u8]) -> bool {
         .is_some_and(|job| job.status == JobStatus::Cancelling)
 }
 
-/// A command is about to be proposed. An error stands for a proposal whose outcome nobody tells.
+/// A command is about to be proposed. An error simulates a proposal with an unknown outcome.
 #[inline]
 pub(super) fn before_proposal(command: &Command) -> io::Result<()> {
     match command {
@@ -48,7 +48,7 @@ pub(super) fn before_proposal(command: &Command) -> io::Result<()> {
     }
 }
 
-/// Something has come from outside. An error at an acknowledgement stands for a stream that broke before it was heard.
+/// An input has arrived. An error at an acknowledgement simulates a stream that broke before it was received.
 #[inline]
 pub(super) fn heard(input: Input) -> Input {
     match input {

@@ -38,7 +38,7 @@ impl Core {
             out,
             Level::Info,
             format!(
-                "worker '{}' is attached with {} slots, data at {}",
+                "worker '{}' registered with {} slots and data address {}",
                 entry.resource_id, entry.slots, entry.data_addr
             ),
         );
@@ -104,7 +104,7 @@ impl Core {
             .map(|worker| LostWorker {
                 resource_id: worker.resource_id.clone(),
                 incarnation: worker.incarnation,
-                reason: "it went before it was registered".to_owned(),
+                reason: "it disconnected before its registration was complete".to_owned(),
                 excused: true,
                 memory: None,
             })
@@ -114,7 +114,7 @@ impl Core {
         }
     }
 
-    /// Tells a worker to stop attempts that are not current: it was away when they were replaced.
+    /// Cancels a worker's stale attempts, which were replaced while it was disconnected.
     pub(super) fn cancel_stale(
         &self,
         state: &State,
@@ -136,7 +136,7 @@ impl Core {
                     out,
                     Level::Info,
                     format!(
-                        "worker '{}' runs attempt {} of job {}, which is over: it is told to stop it",
+                        "worker '{}' runs stale attempt {} of job {}; cancelling it",
                         entry.resource_id, report.attempt, report.job
                     ),
                 );
@@ -153,7 +153,8 @@ impl Core {
     }
 }
 
-/// The log says that the job's current attempt has failed: it ran, or was deployed, and the job waits for the next one.
+/// Whether the log records the job's current attempt as failed: it was running or deployed, and the job waits for the next
+/// one.
 fn has_failed(job: &Job) -> bool {
     job.status == JobStatus::Restarting && job.attempt.as_ref().is_some_and(|a| a.running_ms.is_some())
 }

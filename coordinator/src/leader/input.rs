@@ -37,7 +37,7 @@ pub struct Now {
 pub enum Input {
     /// A worker has registered on a new stream.
     Attached(Box<Hello>),
-    /// A worker says something.
+    /// A message from a worker.
     Message {
         /// On which stream.
         session: SessionId,
@@ -53,10 +53,10 @@ pub enum Input {
     Redialed {
         /// Which.
         incarnation: Incarnation,
-        /// Nobody listens there any more.
+        /// The connection was refused.
         refused: bool,
     },
-    /// Somebody listens at the address of a worker that was probed.
+    /// A probed worker's address accepts connections.
     Listens {
         /// Which.
         incarnation: Incarnation,
@@ -150,7 +150,7 @@ pub struct Hello {
     pub machine: Machine,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
-    /// For how long its process has run; 0 if it does not say.
+    /// The uptime of its process; 0 if not reported.
     pub age_ms: u64,
     /// It waits to leave.
     pub leaving: bool,
@@ -190,7 +190,7 @@ pub enum FromWorker {
         local_states: LocalStates,
         /// Memory that its process takes.
         memory_used_bytes: u64,
-        /// Its limit and its room, if it knows them.
+        /// Its memory limit and available memory, if known.
         memory: Option<MemoryReport>,
     },
     /// Its share of the attempt could run.
@@ -327,7 +327,7 @@ pub struct TaskAck {
 /// Something is to be done.
 #[derive(Debug)]
 pub enum Effect {
-    /// Tell a worker.
+    /// Send a message to a worker.
     Send {
         /// On which stream.
         session: SessionId,
@@ -346,7 +346,7 @@ pub enum Effect {
         /// Where.
         data_addr: String,
     },
-    /// Find out whether anybody takes a connection at a worker's address. Only success is answered.
+    /// Check whether a worker's address accepts connections. Only success is reported.
     Probe {
         /// Which.
         incarnation: Incarnation,
@@ -407,7 +407,7 @@ pub enum Effect {
     },
     /// Copy a savepoint, or plan an update or a rescale.
     Operate(Box<OperationWork>),
-    /// Tell people.
+    /// Write a log message.
     Note {
         /// How loud.
         level: Level,
@@ -418,16 +418,16 @@ pub enum Effect {
     },
 }
 
-/// How loud a note is.
+/// The severity of a log message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Of interest when something is being looked for.
+    /// Details for debugging.
     Debug,
     /// The course of things.
     Info,
     /// Something went wrong and is being dealt with.
     Warn,
-    /// Somebody should look.
+    /// Needs an operator's attention.
     Error,
 }
 
@@ -445,7 +445,7 @@ pub struct CollectWork {
     pub orphans_below: Option<CheckpointId>,
 }
 
-/// Where a checkpoint of the log lies.
+/// The storage location of a checkpoint in the catalogue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredCheckpoint {
     /// Its number.

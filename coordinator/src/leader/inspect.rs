@@ -36,9 +36,9 @@ pub struct Search {
     pub newest: CheckpointId,
     /// Those that come into question, oldest first.
     pub checkpoints: Vec<StoredCheckpoint>,
-    /// Of these, the ones that are not chosen even if they look whole.
+    /// Those of them that are not chosen even if they appear intact.
     pub distrusted: BTreeSet<CheckpointId>,
-    /// What the search before has found: its faults are looked at first, and its choice is not read again.
+    /// The previous search's result. Its faults are checked first, and the checkpoint that it chose is not read again.
     pub before: Option<Finding>,
 }
 
@@ -167,7 +167,8 @@ async fn obstacles(
     let job = &search.job;
     if job.mapping_of(restorable.unwrap_or_default()).is_some() {
         return Ok(vec![
-            "another script, or the job of a savepoint, has computed the results since then".to_owned(),
+            "the results since then were computed by another script, or by the job that took the savepoint"
+                .to_owned(),
         ]);
     }
     let triggered_ms = |id: CheckpointId| job.checkpoints.get(&id).map(|c| c.triggered_ms);

@@ -28,14 +28,14 @@ use tokio::sync::Semaphore;
 const MANIFESTS_MAX: usize = 1024;
 /// Checkpoints by which a storage without a mark is recognised.
 const KNOWN_MAX: usize = 16;
-/// Wait before a storage that could not be marked is looked at again.
+/// The delay before marking the storage is retried.
 const MARK_RETRY: Duration = Duration::from_secs(1);
 /// A process that was killed closes its sockets one after another, so one successful dial proves little: waits before
 /// each dial, in milliseconds.
 const REDIAL_AFTER_MS: [u64; 8] = [0, 5, 10, 20, 40, 80, 160, 320];
 
-/// Ended jobs whose objects are looked for at once. A new leader looks after all that are remembered, just when those that
-/// run need their manifests.
+/// The number of ended jobs that are cleaned up concurrently. A new leader cleans up after all ended jobs, just when the
+/// running ones need their manifests.
 const CLEANUPS_MAX: usize = 4;
 
 /// Manifests by job and checkpoint.
@@ -44,7 +44,7 @@ pub struct ManifestCache {
     manifests: Mutex<Manifests>,
 }
 
-/// With the number of the call that brought each: the oldest makes room.
+/// Each manifest has the sequence number of its insertion; the oldest is evicted.
 #[derive(Debug, Default)]
 struct Manifests {
     calls: u64,
@@ -106,9 +106,9 @@ pub struct Io {
     pub clock: SharedClock,
     /// The cluster.
     pub cluster: ClusterId,
-    /// Manifests read or written lately.
+    /// Recently read or written manifests.
     pub manifests: Arc<ManifestCache>,
-    /// Turns of ended jobs.
+    /// Limits the concurrent cleanups of ended jobs.
     pub turns: Arc<CleanupTurns>,
 }
 
@@ -121,7 +121,7 @@ impl Io {
                 response: applied.response,
             }),
             Err(error) => {
-                tracing::error!(%error, "a proposal cannot be answered: consensus has stopped");
+                tracing::error!(%error, "failed to propose a log entry");
                 None
             }
         }
@@ -154,7 +154,7 @@ impl Io {
             };
             match read_manifest(self.snapshots.as_ref(), &self.manifests, job.id, &stored).await {
                 Ok(manifest) => return fitted(&manifest, shape),
-                // Whoever restores it finds that too, and passes it over.
+                // The restore finds the damage too, and skips this checkpoint.
                 Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
                 Err(error) => {
                     let error = JobPlanError::ManifestUnavailable {
@@ -253,14 +253,14 @@ impl Io {
         kept.map(|c| c.manifest_path.clone()).take(KNOWN_MAX).collect()
     }
 
-    /// Marks snapshot storage as this cluster's, as soon as it answers: nobody uses it before.
+    /// Marks snapshot storage as this cluster's as soon as it is available. It is not used before.
     pub async fn mark_storage(self) -> Option<Input> {
         let mut said = String::new();
-        // Looked up each time: whoever has lost the old storage for good cancels its jobs, and starts anew.
+        // Read each time, because a user whose old storage is lost for good cancels its jobs and starts over.
         while let Err(error) = deadline(self.snapshots.mark(self.cluster, self.kept_manifests())).await {
             let reason = error.to_string();
             if said != reason {
-                tracing::error!(reason, "no checkpoint can be taken");
+                tracing::error!(reason, "snapshot storage is not usable; checkpoints will fail");
                 said = reason;
             }
             tokio::time::sleep(MARK_RETRY).await;
@@ -431,7 +431,7 @@ async fn deadline<T>(operation: impl Future<Output = Result<T, StorageError>>) -
         .await
         .unwrap_or_else(|_| {
             Err(StorageError::Unavailable(format!(
-                "snapshot storage did not answer within {} s",
+                "snapshot storage timed out after {} s",
                 STORAGE_DEADLINE.as_secs()
             )))
         })

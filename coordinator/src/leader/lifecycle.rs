@@ -86,7 +86,7 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
         tracing::info!(node = %deps.node, %epoch, term, "this coordinator leads");
         let began = Instant::now();
         let ended = serve(&deps, (epoch, term), cluster, &manifests, stop.clone()).await;
-        tracing::info!(node = %deps.node, %epoch, reason = ?ended, "leading has ended");
+        tracing::info!(node = %deps.node, %epoch, reason = ?ended, "this coordinator is no longer the leader");
         if ended == Ended::Stopped {
             return;
         }
@@ -135,10 +135,10 @@ async fn serve(
     ended
 }
 
-/// Reads everything that is committed, names the cluster if nobody has, and claims the role. `None` if that fails.
+/// Applies all committed entries, initialises the cluster if necessary, and claims leadership. `None` if that fails.
 async fn claim(deps: &LeaderDeps) -> Option<(LeaderEpoch, ClusterId)> {
     if let Err(error) = deps.log.read_index().await {
-        tracing::debug!(%error, "cannot lead yet");
+        tracing::debug!(%error, "cannot act as the leader yet; retrying");
         return None;
     }
     let log = deps.log.as_ref();
@@ -156,16 +156,16 @@ async fn claim(deps: &LeaderDeps) -> Option<(LeaderEpoch, ClusterId)> {
     };
     let applied = propose_until_answered(log, &deps.clock, command).await.ok()?;
     let Response::Epoch(epoch) = applied.response else {
-        tracing::error!(response = ?applied.response, "the log refused a claim of leadership");
+        tracing::error!(response = ?applied.response, "the log rejected this coordinator's leadership claim");
         return None;
     };
-    // Whoever does not learn that its claim is in the log makes another one.
+    // If the claim's outcome is unknown, another claim is made.
     inject::point(points::LEADER_CLAIMED).ok()?;
     let cluster = deps.log.state().cluster.as_ref()?.id;
     Some((epoch, cluster))
 }
 
-/// False if told to stop.
+/// False if the coordinator is shutting down.
 async fn wait_to_lead(leadership: &mut watch::Receiver<Leadership>, stop: &CancellationToken) -> bool {
     loop {
         let may_lead = {

@@ -20,7 +20,7 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     /// Proposes; answers when the entry is applied here.
     ///
     /// # Errors
-    /// If it is not applied, or nobody knows.
+    /// If it is not applied, or the outcome is unknown.
     async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError>;
     /// Waits until the local state holds everything that was committed when this was called.
     ///
@@ -76,9 +76,9 @@ impl ReplicatedLog for RaftHandle {
     }
 }
 
-/// Proposes until the log gives a definite answer, and until the local state shows it. Proposing again is safe: entries
-/// of one leader keep their order, so when the second copy is answered, the first was applied before or never will be;
-/// the caller looks at the state. Goes on until it is dropped if this coordinator no longer leads.
+/// Proposes until the log gives a definite answer, and until the local state shows it. Proposing again is safe: entries of
+/// one leader keep their order, so when the second copy is answered, the first was applied before or never will be; the
+/// caller looks at the state. If this coordinator is no longer the leader, it retries until it is dropped.
 ///
 /// # Errors
 /// If consensus has stopped on this coordinator.
@@ -103,7 +103,8 @@ pub async fn propose_until_answered(
                 return Ok(applied);
             }
             Err(ProposeError::TooLarge { bytes, limit }) => {
-                let text = format!("the entry has {bytes} bytes, the log takes at most {limit}");
+                let text =
+                    format!("the log entry is too large: it has {bytes} bytes, and the limit is {limit}");
                 return Ok(Applied {
                     index: log.state().applied,
                     response: Response::Rejected(Rejection::Limit(text)),
@@ -111,7 +112,7 @@ pub async fn propose_until_answered(
             }
             Err(error @ ProposeError::Stopped(_)) => return Err(error),
             Err(error) => {
-                tracing::debug!(%error, "proposal is made again");
+                tracing::debug!(%error, "retrying a proposal");
                 tokio::time::sleep(PROPOSE_RETRY).await;
             }
         }

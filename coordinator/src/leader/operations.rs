@@ -23,7 +23,7 @@ use tokio::time::Instant;
 const RETRY_FOR: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The next piece of work of an operation, which follows from its kind and status.
+/// An operation's next asynchronous step, which follows from its kind and status.
 #[derive(Debug, Clone)]
 pub struct OperationWork {
     /// As the log has it.
@@ -41,7 +41,7 @@ pub enum OperationOutcome {
     Imported(Checkpoint),
     /// An update or a rescale is planned.
     Planned(Box<PlannedChange>),
-    /// With the reason, for people.
+    /// With the error message.
     Failed(String),
 }
 
@@ -102,7 +102,7 @@ where
                 if error.is_retriable()
                     && first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_FOR =>
             {
-                tracing::warn!(%error, "cannot copy a savepoint; retrying");
+                tracing::warn!(%error, "failed to copy a savepoint; retrying");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
             result => return result,
@@ -208,7 +208,7 @@ async fn dispose(
     Ok(OperationOutcome::Done)
 }
 
-/// What a checkpoint says of its state.
+/// A checkpoint's description of its state.
 ///
 /// # Errors
 /// If a later release has described it in a way that this one does not read.
@@ -226,7 +226,7 @@ pub fn description_of(manifest: &Manifest) -> Result<JobDescription, OperationEr
     })
 }
 
-/// The state that an update goes on from, and whether it is drained. That is the job's own plan, unless another script or
+/// The state that an update starts from, and whether it is drained. That is the job's own plan, unless another script or
 /// another version's plan took the newest checkpoint.
 ///
 /// # Errors
@@ -335,7 +335,7 @@ async fn plan_rescale(io: &Io, job: &Job, parallelism: u32) -> Result<OperationO
         .map(|vertex| vertex.parallelism)
         .max()
         .unwrap_or(parallelism);
-    // The job's fingerprint goes on telling that its checkpoints have another version's uids.
+    // The job keeps its fingerprint, which shows that its checkpoints have another version's uids.
     let (fingerprint, planned) = match io.planner.shape(job).await?.fingerprint == job.fingerprint {
         true => (shape.fingerprint.clone(), shape.into()),
         false => (job.fingerprint.clone(), io.fit(job, Ok(shape)).await),

@@ -22,7 +22,7 @@ pub struct Candidate {
     pub incarnation: Incarnation,
     /// Where other workers reach it.
     pub data_addr: String,
-    /// When its process started; 0 if nobody knows.
+    /// When its process started; 0 if unknown.
     pub started_ms: UnixMillis,
     /// Slots that no other job holds.
     pub free_slots: u32,
@@ -37,7 +37,7 @@ pub enum Prefer {
     StartedAfter(UnixMillis),
 }
 
-/// There is not enough room.
+/// There are not enough free slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the job needs {needed} slots and only {free} are free on {workers} workers; start more workers, raise taskmanager.numberOfTaskSlots or lower parallelism.default"
@@ -114,7 +114,7 @@ impl<'a> Worker<'a> {
 }
 
 /// Water-filling: the next slot raises the lowest level; ties go to a worker that is preferred, then to the one with more
-/// room.
+/// free slots.
 fn least_loaded<'w, 'a>(workers: &'w mut [Worker<'a>], prefer: Prefer) -> Option<&'w mut Worker<'a>> {
     workers
         .iter_mut()

@@ -24,7 +24,7 @@ const REPLAY_CHECK_DEADLINE: Duration = Duration::from_secs(120);
 /// Snapshot storage as the leader uses it.
 #[async_trait]
 pub trait Snapshots: Send + Sync + 'static {
-    /// Creates an object; the same content again is no error.
+    /// Creates an object. Writing the same content again is not an error.
     ///
     /// # Errors
     /// If it is not durably there.
@@ -57,7 +57,7 @@ pub trait Snapshots: Send + Sync + 'static {
     /// # Errors
     /// If the storage does not answer.
     async fn list(&self, prefix: &str) -> Result<Vec<String>, StorageError>;
-    /// Deletes; missing objects are no error.
+    /// Deletes objects. Missing objects are not an error.
     ///
     /// # Errors
     /// If the storage does not answer.
@@ -73,7 +73,9 @@ pub trait Snapshots: Send + Sync + 'static {
     /// # Errors
     /// If it cannot be opened, or this storage is none.
     async fn store(&self) -> Result<SnapshotStore, StorageError> {
-        Err(StorageError::Invalid("this storage has no savepoints".to_owned()))
+        Err(StorageError::Invalid(
+            "this storage does not support savepoints".to_owned(),
+        ))
     }
 }
 
@@ -176,21 +178,23 @@ impl Shapes for holdfast_planner::Planner {
             holdfast_runtime::blocking(move || replay::obstacles(&graph, registry.as_ref(), &rewind));
         match tokio::time::timeout(REPLAY_CHECK_DEADLINE, asking).await {
             Ok(Ok(obstacles)) => obstacles,
-            Ok(Err(panic)) => vec![format!("the check of its sources has failed: {panic}")],
+            Ok(Err(panic)) => vec![format!(
+                "failed to check whether its sources can replay their input: {panic}"
+            )],
             Err(_) => vec![format!(
-                "its sources did not answer within {} s",
+                "the check of its sources timed out after {} s",
                 REPLAY_CHECK_DEADLINE.as_secs()
             )],
         }
     }
 }
 
-/// Looks whether anybody listens at an address.
+/// Probes whether an address accepts connections.
 #[async_trait]
 pub trait Dialer: Send + Sync + 'static {
-    /// True if the machine answers that nobody does.
+    /// True if the connection is refused.
     async fn is_refused(&self, addr: &str) -> bool;
-    /// True if somebody takes a connection.
+    /// True if the connection is accepted.
     async fn is_taken(&self, addr: &str) -> bool;
 }
 

@@ -24,11 +24,12 @@ const JUST_STARTED_MS: u64 = 10_000;
 /// A worker that missed this many heartbeats, or was silent for half of the timeout, gets no new slots, though it is not
 /// lost yet.
 const MISSED_HEARTBEATS: u64 = 4;
-/// The leader looks at its workers at least once per heartbeat interval; after so many without a look it has stood still.
+/// The leader checks its workers at least once per heartbeat interval. After this many intervals without a check, it was
+/// stalled.
 const STALL_INTERVALS: u64 = 4;
-/// How long a new leader waits for a worker whose address refuses it. It may come by itself: a firewall may keep
-/// coordinators from workers' data ports. And whoever started everything again will start it too, so that the job is better
-/// spread over all than on the first that comes.
+/// How long a new leader waits for a worker whose address refuses connections. The worker may still register, because a
+/// firewall may block coordinators from workers' data ports. After a full cluster restart it may also just be starting, and
+/// the job is better spread over all workers than placed on the first.
 const RETURN_WAIT_MS: u64 = 300;
 
 /// How a worker is connected.
@@ -61,17 +62,17 @@ pub struct Entry {
     pub machine: Machine,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
-    /// When its process started, by this leader's wall clock; 0 if it does not say.
+    /// When its process started, by this leader's wall clock; 0 if not reported.
     pub started_ms: UnixMillis,
     /// It is being stopped, and waits until its jobs have moved.
     pub leaving: bool,
     /// Connection.
     pub link: Link,
-    /// When anything was last heard of it.
+    /// When its last message arrived.
     pub heard_ms: u64,
     /// The same on the wall clock.
     pub heard_wall_ms: UnixMillis,
-    /// What it said that it runs.
+    /// The attempts that it has reported.
     pub reports: BTreeMap<JobId, Report>,
     /// The copies of checkpoints on its disk.
     pub local_states: LocalStates,
@@ -86,11 +87,11 @@ pub enum Change {
     Lost(Box<LostWorker>),
     /// Find out whether it still listens.
     Redial(Incarnation, String),
-    /// Find out whether anybody takes a connection at its address.
+    /// Check whether its address accepts connections.
     Probe(Incarnation, String),
     /// End this stream.
     Close(SessionId),
-    /// Tell it not to come back, then end the stream.
+    /// Reject it permanently, then close the stream.
     Refuse(SessionId, String),
 }
 
@@ -119,13 +120,13 @@ pub struct Registry {
     given_up: BTreeMap<String, Incarnation>,
     /// Expected workers whose address refuses this leader, and until when they are waited for.
     refusing: BTreeMap<Incarnation, u64>,
-    /// Expected workers at whose address somebody takes connections.
+    /// Expected workers whose address accepts connections.
     listening: BTreeSet<Incarnation>,
     /// Workers of new names that have come while others were expected: they may be their replacements.
     newcomers: BTreeSet<Incarnation>,
     looked_ms: u64,
-    /// When [`Self::tick`] was last called. Other steps must not put the next one off: it looks after the jobs that no
-    /// worker speaks of.
+    /// When [`Self::tick`] was last called. Other steps must not postpone the next tick, which reconciles the jobs that no
+    /// worker reports.
     ticked_ms: u64,
     interval_ms: u64,
     timeout_ms: u64,
@@ -142,8 +143,8 @@ impl Registry {
         }
     }
 
-    /// Called in every step. If this process itself stood still (stopped, suspended, starved), nobody is to blame for a
-    /// silence that nobody here could have heard: all deadlines are put off by that time.
+    /// Called in every step. If this process was stalled (stopped, suspended or starved), it could not have received
+    /// heartbeats, so all deadlines are extended by that time.
     pub fn wake(&mut self, now_ms: u64) {
         let gap_ms = now_ms.saturating_sub(self.looked_ms);
         if self.looked_ms > 0 && gap_ms > STALL_INTERVALS * self.interval_ms.max(50) {
@@ -216,7 +217,7 @@ impl Registry {
                 }
                 _ => self.supersede(old.incarnation),
             }
-            changes.extend(self.lose(old.incarnation, "it was started again as another process"));
+            changes.extend(self.lose(old.incarnation, "it was restarted as a new process"));
         }
         if let Some(Link::Attached(session)) = self.workers.get(&hello.incarnation).map(|e| e.link) {
             self.sessions.remove(&session);
@@ -256,7 +257,7 @@ impl Registry {
             .cloned()
     }
 
-    /// Something was heard on a stream. The worker's incarnation, if the stream is a current one.
+    /// Records a message on a stream. Returns the worker's incarnation if the stream is current.
     pub fn heard(&mut self, session: SessionId, now_ms: u64, wall_ms: UnixMillis) -> Option<Incarnation> {
         let incarnation = *self.sessions.get(&session)?;
         let entry = self.workers.get_mut(&incarnation)?;
@@ -279,7 +280,7 @@ impl Registry {
         }
     }
 
-    /// A worker's memory limit and room, from its heartbeat.
+    /// Records a worker's memory report from its heartbeat.
     pub fn reported_memory(&mut self, incarnation: Incarnation, memory: Option<MemoryReport>) {
         if let Some(entry) = self.workers.get_mut(&incarnation) {
             entry.memory = memory;
@@ -293,7 +294,7 @@ impl Registry {
         }
     }
 
-    /// Jobs of which a worker says that it runs something.
+    /// The jobs of which a worker reports tasks.
     #[must_use]
     pub fn jobs_of(&self, incarnation: Incarnation) -> BTreeSet<JobId> {
         let entry = self.workers.get(&incarnation);
@@ -311,7 +312,7 @@ impl Registry {
         (report.attempt == attempt).then_some(report)
     }
 
-    /// A worker runs an attempt now; its next heartbeat tells the details.
+    /// Records that a worker runs an attempt. Its next heartbeat has the details.
     pub fn add_report(&mut self, incarnation: Incarnation, job: JobId, attempt: AttemptId) {
         if let Some(entry) = self.workers.get_mut(&incarnation) {
             let report = Report {
@@ -344,7 +345,8 @@ impl Registry {
         vec![Change::Redial(incarnation, entry.data_addr.clone())]
     }
 
-    /// The answer to a redial. Nobody there: lost, unless it has attached meanwhile, or may still come to this new leader.
+    /// The result of a redial. If it was refused the worker is lost, unless it has registered meanwhile or may still register
+    /// with this new leader.
     pub fn redialed(&mut self, incarnation: Incarnation, refused: bool) -> Vec<Change> {
         match self.workers.get(&incarnation).map(|entry| entry.link) {
             Some(Link::Expected) if refused => {
@@ -392,8 +394,8 @@ impl Registry {
         changes
     }
 
-    /// How long a worker may be silent. One that is expected may hold a stream to the leader before, which is cut off or
-    /// stands still without a word: it looks for another one only after its own timeout, and then still has to find it.
+    /// The timeout of a silent worker. An expected worker may still have a stream to the former leader, which is partitioned
+    /// or frozen. It searches for a new leader only after its own timeout, and then needs time to find it.
     fn patience_ms(&self, link: Link) -> u64 {
         match link {
             Link::Expected => self.timeout_ms.saturating_add(self.timeout_ms / 2),
@@ -430,7 +432,7 @@ impl Registry {
         refusing_ms.map_or(silent_ms, |until_ms| until_ms.min(silent_ms))
     }
 
-    /// Whoever was silent for too long is lost.
+    /// Marks workers that have timed out as lost.
     pub fn tick(&mut self, now_ms: u64) -> Vec<Change> {
         self.ticked_ms = now_ms;
         let replaced = self.replaced();
@@ -444,13 +446,15 @@ impl Registry {
         for (incarnation, link) in silent {
             let reason = match link {
                 Link::Expected if self.refusing.contains_key(&incarnation) => {
-                    "it was gone when the new leader came: its address refuses connections".to_owned()
+                    "it was down when the new leader was elected: its address refuses connections".to_owned()
                 }
                 Link::Expected if replaced.contains(&incarnation) => {
-                    "it was gone when the new leader came: it does not answer, and other workers have taken its place".to_owned()
+                    "it was down when the new leader was elected: it is not responding, and other workers \
+                     have replaced it"
+                        .to_owned()
                 }
                 Link::Expected => format!(
-                    "it did not come to the new leader within {} ms",
+                    "it did not register with the new leader within {} ms",
                     self.patience_ms(link)
                 ),
                 Link::Attached(_) => format!("{HEARTBEAT_TIMED_OUT} {} ms", self.timeout_ms),
@@ -502,7 +506,7 @@ impl Registry {
     /// When [`Self::tick`] has something to do next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        // At least one look per interval, so that a longer pause shows that this process stood still.
+        // At least one tick per interval, so that a longer gap shows that this process was stalled.
         let look = (!self.workers.is_empty()).then_some(self.ticked_ms.saturating_add(self.interval_ms));
         let replaced = self.replaced();
         let silent = self.workers.values().map(|e| self.lost_at(e, &replaced));
@@ -539,14 +543,14 @@ impl Registry {
             .filter(|r| r.attempt == attempt)
     }
 
-    /// Attached, and heard of lately enough to be given work.
+    /// Whether it is attached and its last heartbeat is recent enough for it to get work.
     #[must_use]
     pub fn is_fit(&self, entry: &Entry, now_ms: u64) -> bool {
         let bearable_ms = (MISSED_HEARTBEATS * self.interval_ms.max(50)).min(self.timeout_ms.div_ceil(2));
         matches!(entry.link, Link::Attached(_)) && now_ms.saturating_sub(entry.heard_ms) < bearable_ms
     }
 
-    /// Gone, or about to be: nothing has been heard of it lately. Its peers may notice that before the leader gives it up.
+    /// Whether it is lost or about to be, with no recent heartbeat. Its peers may notice that before the leader does.
     #[must_use]
     pub fn is_silent(&self, incarnation: Incarnation, now_ms: u64) -> bool {
         self.get(incarnation)
@@ -571,7 +575,7 @@ fn last_memory(entry: &Entry) -> String {
     format!("; its last reported memory was {usage}")
 }
 
-/// A heartbeat tells only notes that are new.
+/// A heartbeat contains only the warnings that have changed.
 fn keep_notes(known: Report, report: &mut Report) {
     if known.attempt != report.attempt {
         return;

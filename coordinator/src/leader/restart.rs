@@ -18,14 +18,14 @@ pub enum RestartStrategy {
     },
     /// As long as failures are rare.
     FailureRate {
-        /// Failures in an interval that are borne.
+        /// The number of failures that are tolerated in an interval.
         max_failures: u32,
         /// The interval.
         interval_ms: u64,
         /// Delay before each restart.
         delay_ms: u64,
     },
-    /// Delays grow from failure to failure and start anew after a healthy time.
+    /// The delay grows with each failure and is reset after a healthy period.
     ExponentialDelay {
         /// First delay.
         initial_ms: u64,
@@ -47,7 +47,7 @@ pub enum RestartStrategy {
 pub enum Decision {
     /// Next attempt not before this time.
     RestartAt(UnixMillis),
-    /// The job fails; why, for people.
+    /// The job fails, with the reason.
     GiveUp(String),
 }
 
@@ -98,8 +98,8 @@ impl RestartStrategy {
         }
     }
 
-    /// Whether a failure at `now_ms` comes after so much health that those before it do not matter any more: whoever
-    /// keeps them may forget them.
+    /// Whether a failure at `now_ms` follows a healthy period that is long enough to reset the count. The caller may then
+    /// drop the earlier failures.
     #[must_use]
     pub fn counts_anew(&self, earlier: &[UnixMillis], now_ms: UnixMillis) -> bool {
         match *self {
@@ -117,9 +117,9 @@ impl RestartStrategy {
         }
     }
 
-    /// Decides about a failure at `now_ms`. `earlier` holds the times of the failures before it since the last one that
-    /// [counted anew](Self::counts_anew), oldest first (the oldest may have been forgotten), `failures` how many there
-    /// were, this one included.
+    /// Decides what follows a failure at `now_ms`. `earlier` has the times of the failures since the last
+    /// [reset](Self::counts_anew), oldest first; the oldest may have been evicted. `failures` is their full count, including
+    /// this one.
     #[must_use]
     pub fn decide(
         &self,
@@ -170,7 +170,8 @@ impl RestartStrategy {
                 };
                 if in_a_row > attempts {
                     return Decision::GiveUp(format!(
-                        "{in_a_row} failures without {reset_ms} ms of health; restart-strategy.exponential-delay.attempts-before-reset-backoff is {attempts}"
+                        "{in_a_row} failures, each less than {reset_ms} ms after a restart; \
+                         restart-strategy.exponential-delay.attempts-before-reset-backoff is {attempts}"
                     ));
                 }
                 Decision::RestartAt(now_ms.saturating_add(jittered(delay_ms, jitter, random_bits)))

@@ -20,15 +20,15 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Events taken in one go before timers and the live view are looked after.
+/// The number of events that are handled before timers and the live view are served.
 const EVENTS_AT_ONCE: usize = 128;
-/// Least time between two looks at a log that goes on for other reasons than the leader's.
+/// The minimum interval between steps for log entries that the leader did not propose itself.
 const APPLIED_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why services ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// They were told to.
+    /// Shutdown was requested.
     Stopped,
     /// This coordinator does not lead any more, or has no contact with a quorum.
     NotLeading,
@@ -91,8 +91,8 @@ impl Services {
         services
     }
 
-    /// Runs until leadership, contact with a quorum, or the epoch is lost, or `stop` says so. All side tasks and
-    /// streams end with it.
+    /// Runs until leadership, the quorum or the epoch is lost, or `stop` is cancelled. All side tasks and streams end with
+    /// it.
     pub async fn run(
         mut self,
         mut leadership: watch::Receiver<Leadership>,
@@ -126,7 +126,7 @@ impl Services {
                     Ok(Some(input)) => self.step(input),
                     Ok(None) => {}
                     Err(error) => {
-                        tracing::error!(%error, "a side task of the leader's services broke");
+                        tracing::error!(%error, "a background task of the leader failed");
                         break Ended::Broken;
                     }
                 },
@@ -243,7 +243,7 @@ impl Services {
         }
     }
 
-    /// A worker that does not take its messages is disconnected: it comes back and learns everything anew.
+    /// A worker that does not read its messages is disconnected. It reconnects and is sent everything again.
     fn send(&mut self, state: &State, session: SessionId, body: Body) {
         let Some(outgoing) = self.sessions.get(&session) else {
             return;
@@ -255,7 +255,7 @@ impl Services {
             tracing::warn!(
                 session,
                 reason,
-                "a worker does not take its messages and is disconnected"
+                "disconnecting a worker that is not reading its messages"
             );
             self.sessions.remove(&session);
             self.tasks.spawn(async move { Some(Input::Closed { session }) });

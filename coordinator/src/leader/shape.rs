@@ -59,7 +59,7 @@ impl From<Shape> for Planned {
 }
 
 impl VertexShape {
-    /// What a manifest says of its operators' state.
+    /// The state signatures of its operators, for a manifest.
     #[must_use]
     pub fn state_signatures(&self) -> Vec<StateSignature> {
         let meaning = |operator: &OperatorIdentity| StateSignature {
@@ -94,7 +94,7 @@ impl Shape {
         }
     }
 
-    /// The plan under which a checkpoint was taken. It has no names for people.
+    /// The plan under which a checkpoint was taken. It has no display names.
     #[must_use]
     pub fn of_manifest(manifest: &Manifest) -> Self {
         let vertices = manifest.vertices.iter().map(|vertex| {
@@ -138,7 +138,7 @@ impl Shape {
         Ok(self)
     }
 
-    /// Every operator's uid, vertex by vertex and first to last: what workers are told.
+    /// Every operator's uid, by vertex and in chain order, as sent to workers.
     #[must_use]
     pub fn uids(&self) -> Vec<String> {
         let operators = self.vertices.iter().flat_map(|vertex| &vertex.operators);

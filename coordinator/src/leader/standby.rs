@@ -19,8 +19,9 @@ pub struct WarmSlot {
     pub copies: BTreeMap<Incarnation, u64>,
 }
 
-/// A standby for each slot, among the other workers that would have room for it if its owner alone were lost. Preferred are,
-/// in this order: another host than the owner's, fewer of the job's slots, the standby so far, a newer copy, less to follow.
+/// A standby for each slot, among the other workers that would have a free slot if only its owner were lost. The preferences,
+/// in order: another host than the owner's, fewer of the job's slots, the current standby, a newer copy, fewer slots to
+/// cache.
 #[must_use]
 pub fn choose_standbys(slots: &[WarmSlot], candidates: &[Candidate]) -> Vec<Option<Incarnation>> {
     let mut owned: BTreeMap<Incarnation, u32> = BTreeMap::new();

@@ -7,7 +7,7 @@ use holdfast_common::clock::{Clock, SharedClock, UnixMillis};
 use std::sync::{Mutex, PoisonError};
 use tokio::time::Instant;
 
-/// See the module.
+/// A wall clock that is monotonic and never behind the log's time.
 pub(super) struct LogClock {
     machine: SharedClock,
     /// The latest time of the log or the machine, and the moment in which that was.

@@ -41,21 +41,21 @@ pub struct TrackerSettings {
     pub min_pause_ms: u64,
 }
 
-/// Where a checkpoint stands. Done is its absence.
+/// The phase of a checkpoint in flight. A finished checkpoint has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
     /// Tasks are being asked.
     Triggered,
     /// All have acknowledged; its manifest is being written.
     Writing,
-    /// Its entry is proposed; nobody but the log may decide now.
+    /// Its entry is proposed; only the log may decide now.
     Proposing,
     /// It is in the log, and its sinks have to commit.
     Committing,
 }
 
 impl Phase {
-    /// For people.
+    /// The phase's name in REST responses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -74,13 +74,13 @@ pub struct InFlight {
     pub id: CheckpointId,
     /// Of which attempt.
     pub attempt: AttemptId,
-    /// Where it stands.
+    /// Its current phase.
     pub phase: Phase,
     /// Every task had ended when it was triggered.
     pub is_final: bool,
     /// It is taken for a stop: sources read nothing after its barrier.
     pub holds_sources: bool,
-    /// When it was triggered, for people.
+    /// When it was triggered, for display.
     pub triggered_ms: UnixMillis,
     /// Tasks that must acknowledge.
     pub expected: BTreeSet<TaskKey>,
@@ -105,7 +105,7 @@ pub enum Step {
     Write,
     /// Propose the checkpoint in flight, whose manifest has this digest.
     Propose([u8; 32]),
-    /// It has failed: tell the workers and the log.
+    /// It has failed: notify the workers and the log.
     Fail {
         /// Number.
         checkpoint: CheckpointId,
@@ -114,14 +114,14 @@ pub enum Step {
         /// Why.
         reason: String,
     },
-    /// It is in the log and its sinks have committed: tell the workers.
+    /// It is in the log and its sinks have committed: notify the workers.
     Settled {
         /// Number.
         checkpoint: CheckpointId,
     },
 }
 
-/// Where the checkpoint for a planned stop of the attempt stands.
+/// The progress of the checkpoint for a graceful stop of the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
     /// It is in flight, or is triggered at this time.
@@ -203,7 +203,7 @@ impl Tracker {
         }
     }
 
-    /// The attempt is to stop at a checkpoint, which is taken as soon as none is in flight. Says how far that has come.
+    /// Requests a stop at a checkpoint, which is triggered as soon as none is in flight. Returns the progress.
     pub fn stop(&mut self, now_ms: u64) -> Stop {
         *self.stop.get_or_insert(Stop::Due {
             at_ms: now_ms,
@@ -221,13 +221,13 @@ impl Tracker {
         self.requested_ms = Some(self.requested_ms.map_or(at_ms, |known| known.min(at_ms)));
     }
 
-    /// What [`Self::stop`] would say, if it has been called.
+    /// What [`Self::stop`] would return, if it has been called.
     #[must_use]
     pub fn stop_so_far(&self) -> Option<Stop> {
         self.stop
     }
 
-    /// The attempt is not to stop after all. The next checkpoint, which comes at once, lets its sources go on.
+    /// Withdraws the stop. The next checkpoint is triggered at once and resumes the sources.
     pub fn resume(&mut self, now_ms: u64) {
         self.stop = None;
         if let Some(held) = &mut self.in_flight {
@@ -313,7 +313,7 @@ impl Tracker {
         self.reserving = false;
     }
 
-    /// Time goes on: a checkpoint may time out or become due.
+    /// Advances the time: a checkpoint may time out or become due.
     pub fn tick(
         &mut self,
         now_ms: u64,
@@ -330,7 +330,7 @@ impl Tracker {
         if let Some(c) = &self.in_flight {
             if c.phase <= Phase::Writing && now_ms >= c.deadline_ms {
                 let reason = format!(
-                    "it did not complete within {} ms: {} of {} tasks have acknowledged",
+                    "it timed out after {} ms: {} of {} tasks have acknowledged",
                     self.settings.timeout_ms,
                     c.acks.len(),
                     c.expected.len()
@@ -347,7 +347,7 @@ impl Tracker {
         self.is_requested = false;
         self.requested_ms = None;
         self.advance_grid(now_ms);
-        // Who is busy still says so again.
+        // A task that is still busy declines again.
         self.preparing.clear();
         self.in_flight = Some(InFlight {
             id,
@@ -424,9 +424,9 @@ impl Tracker {
         vec![Step::Write]
     }
 
-    /// A task could not take part, perhaps because its sink is `busy` with what it prepares for an earlier checkpoint that
-    /// has failed. Its peers have begun to prepare this one: were the next one triggered at once, they would be the ones that
-    /// are busy, and so on for ever. So it waits, longer each time, until all are free.
+    /// A task has declined, perhaps because its sink is `busy` preparing an earlier checkpoint that has failed. Its peers
+    /// have begun to prepare this one. If the next were triggered at once they would be the busy ones, and so on forever. So
+    /// the tracker backs off until all are free.
     pub fn declined(
         &mut self,
         now_ms: u64,
@@ -512,7 +512,7 @@ impl Tracker {
         }
     }
 
-    /// The log says that the checkpoint's sinks have committed.
+    /// Handles the log entry that the checkpoint's sinks have committed.
     pub fn committed(&mut self, now_ms: u64, checkpoint: CheckpointId) -> Vec<Step> {
         let concerned = self
             .in_flight
@@ -591,7 +591,7 @@ impl Tracker {
     }
 }
 
-/// What the log says of a proposed checkpoint.
+/// The log's decision on a proposed checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decided {
     /// It is there.

@@ -66,7 +66,7 @@ pub(crate) async fn read(
     .await?;
     match (record.job.id, record.position) == (job, position) {
         true => Ok(record),
-        false => Err(damaged("it is another record than its path says".to_owned())),
+        false => Err(damaged("the record does not match its path".to_owned())),
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) async fn collect_for_ever(store: &dyn Snapshots, log: &dyn Replicated
     tokio::time::sleep(COLLECT_AFTER.0).await;
     loop {
         if let Err(error) = collect(store, cluster, &log.state()).await {
-            tracing::debug!(%error, "old job records are not collected now");
+            tracing::debug!(%error, "failed to delete old job records");
         }
         tokio::time::sleep(COLLECT_AFTER.1).await;
     }

@@ -7,7 +7,7 @@ use holdfast_common::{ClusterId, layout};
 use holdfast_storage::StorageError;
 use std::time::Duration;
 
-/// How often every coordinator looks. Until then only sinks without transactions write on.
+/// The interval at which every coordinator checks for the marker. Until then only non-transactional sinks keep writing.
 const LOOK_PERIOD: Duration = Duration::from_secs(3);
 /// The same before the log has named the cluster.
 const UNNAMED_PERIOD: Duration = Duration::from_millis(100);
@@ -35,7 +35,7 @@ pub(crate) async fn require_none(
     }
 }
 
-/// Completes when this cluster was taken over, with the text for people.
+/// Completes with the error message when this cluster was taken over.
 pub(crate) async fn noticed(store: &dyn Snapshots, log: &dyn ReplicatedLog) -> String {
     loop {
         let state = log.state();

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
     use std::ops::Range;
 
-    /// Each row says whose and which it is.
+    /// Each row names its subtask and its index.
     fn offer(attempt: u64, subtask: u32, rows: Range<u64>) -> OfferedRows {
         let row = |number| QueryRow {
             kind: format!("{subtask}:{attempt}:{number}"),

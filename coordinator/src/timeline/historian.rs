@@ -41,14 +41,14 @@ impl Ends {
     }
 }
 
-/// What one look sees.
+/// The inputs of one poll.
 #[derive(Clone, Copy)]
 pub struct Sight<'a> {
     /// The leader's clock.
     pub now_ms: UnixMillis,
     /// What the log has decided.
     pub state: &'a State,
-    /// What workers have said.
+    /// What workers have reported.
     pub witness: &'a Witness,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Loss {
     pub(super) noticed_ms: UnixMillis,
 }
 
-/// The historian of one leader's epoch.
+/// Builds the timeline's events during one leader epoch.
 pub struct Historian {
     elected_ms: UnixMillis,
     heartbeat_timeout_ms: u64,
@@ -74,7 +74,7 @@ pub struct Historian {
 }
 
 impl Historian {
-    /// Begins with the state that the new leader found, and goes on with the restarts that its predecessor left open.
+    /// Starts from the state that the new leader found, and resumes the restart events that its predecessor left open.
     #[must_use]
     pub fn new(election: &Election, heartbeat_timeout_ms: u64, state: &State) -> Self {
         let mut historian = Self {
@@ -177,7 +177,7 @@ impl Historian {
         let (began_ms, cause) = match heard.filter(|heard| heard.heard_ms >= self.elected_ms) {
             None => (
                 self.change.event.record.began_ms,
-                "it did not come to the new leader".to_owned(),
+                "it did not register with the new leader".to_owned(),
             ),
             Some(heard) => match (&heard.leaving, heard.closed_ms) {
                 (Some(reason), _) if reason.is_empty() => (
@@ -189,10 +189,11 @@ impl Historian {
                 (None, Some(closed_ms)) if closed_ms < heard.heard_ms + self.heartbeat_timeout_ms / 2 => {
                     (closed_ms, "its connection broke".to_owned())
                 }
-                _ if sight.state.workers.contains_key(&name) => {
-                    (heard.heard_ms, "another process took its name".to_owned())
-                }
-                _ => (heard.heard_ms, "nothing was heard of it".to_owned()),
+                _ if sight.state.workers.contains_key(&name) => (
+                    heard.heard_ms,
+                    "another process registered with its resource id".to_owned(),
+                ),
+                _ => (heard.heard_ms, "its heartbeat timed out".to_owned()),
             },
         };
         let began_ms = began_ms.min(noticed_ms);

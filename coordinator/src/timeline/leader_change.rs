@@ -7,7 +7,7 @@ use holdfast_common::{AttemptId, JobId, LeaderEpoch};
 use holdfast_machine::state::{Job, JobStatus, State};
 use holdfast_proto::command::{Failover, FailoverKind, LeaderChangeOfJob};
 
-/// Jobs that the event has figures of: its record has a limit.
+/// The number of jobs that the event has metrics of, because its record has a size limit.
 const JOBS_MAX: usize = 100;
 
 /// How this coordinator came to lead.
@@ -19,7 +19,7 @@ pub struct Election {
     pub epoch: LeaderEpoch,
     /// Whom it followed before.
     pub former_leader: Option<u64>,
-    /// For people.
+    /// For display.
     pub cause: String,
     /// The last sign of the former leader.
     pub began_ms: UnixMillis,
@@ -145,7 +145,7 @@ impl LeaderChange {
         waiting.is_silent = silent_ms.is_none() && !restarted;
     }
 
-    /// Adds to a job's figures. Of very many jobs, those that were restarted and those that waited longest stay.
+    /// Updates a job's metrics. Beyond the limit, restarted jobs and those with the longest wait are kept.
     fn tell(&mut self, job: JobId, news: impl FnOnce(&mut LeaderChangeOfJob)) {
         let jobs = &mut self.event.record.jobs;
         if let Some(told) = jobs.iter_mut().find(|told| told.job[..] == job.to_bytes()) {

@@ -30,7 +30,7 @@ pub struct Event {
     pub id: String,
     /// The job of a restart.
     pub job: Option<JobId>,
-    /// Its phases and figures.
+    /// Its phases and metrics.
     pub record: Failover,
 }
 

@@ -78,7 +78,7 @@ impl Restart {
             .map(|a| a.started_ms);
         let noticed_ms = failure.map_or(job.status_ms, |failure| failure.at_ms);
         let noticed_ms = placed_ms.map_or(noticed_ms, |placed_ms| placed_ms.min(noticed_ms));
-        let cause = failure.map_or("the leader has placed its tasks anew", |failure| &failure.message);
+        let cause = failure.map_or("the leader has rescheduled its tasks", |failure| &failure.message);
         let switch = first_switch(job, failed.as_ref());
         let is_replanned = switch.is_some();
         // A failure after the switch is that of the new script.
@@ -109,7 +109,7 @@ impl Restart {
         }
     }
 
-    /// Goes on with a former leader's event.
+    /// Resumes a former leader's event.
     pub(super) fn resume(event: Event) -> Self {
         let number = event.id.rsplit('-').next().and_then(|number| number.parse().ok());
         Self {
@@ -216,7 +216,7 @@ impl Restart {
             Some(rows) => seen
                 .filter(|seen| read(seen) >= rows)
                 .map(|seen| seen.reported_ms),
-            // Nobody knows how far the job had come; its first checkpoint shows that it goes on.
+            // The job's earlier progress is unknown, so its first checkpoint marks it as caught up.
             None => record.checkpoint_after_ms,
         });
         let is_complete = record.caught_up_ms.is_some()
@@ -275,7 +275,7 @@ fn was_held(before: &Seen, current: &Attempt) -> bool {
 }
 
 /// Rows that the failed attempt's sources had read beyond the restored checkpoint, as of their last heartbeats. `None` unless
-/// this leader has heard both figures of every source.
+/// this leader has received both counts of every source.
 fn rows_repeated(before: &Seen, failed: &Attempt, current: &Attempt, ends: &Ends) -> Option<u64> {
     let of_task = |task: Task| {
         let kept = match current.restored {

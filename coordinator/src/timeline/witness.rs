@@ -20,7 +20,7 @@ const GONE_MAX: usize = 32;
 /// A vertex and the index of a subtask.
 pub(super) type Task = (u32, u32);
 
-/// See the module.
+/// Diagnostics from workers' messages, by worker and by attempt.
 #[derive(Debug, Default)]
 pub struct Witness {
     pub(super) workers: BTreeMap<Incarnation, Heard>,
@@ -66,17 +66,17 @@ pub(super) struct Progress {
 /// A task's part in a checkpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Acked {
-    /// When the leader heard of it.
+    /// When the leader received it.
     pub at_ms: UnixMillis,
     /// Bytes of state.
     pub state_bytes: u64,
-    /// How long the task stood still.
+    /// The duration of the synchronous part.
     pub sync_us: u32,
     /// How long the upload took.
     pub async_ms: u32,
     /// From the first barrier to the last.
     pub alignment_ms: u32,
-    /// Rows that the task had taken; workers of the first release do not say.
+    /// Rows that the task had received. Workers of the first release do not report them.
     pub records_in: Option<u64>,
 }
 
@@ -98,7 +98,7 @@ impl Witness {
         self.reported(now_ms, &register.attempts);
     }
 
-    /// A worker has said something.
+    /// Observes a worker's message.
     pub fn heard(&mut self, now_ms: UnixMillis, worker: Incarnation, body: &Body) {
         let Some(heard) = self.workers.get_mut(&worker) else {
             return;
@@ -206,7 +206,7 @@ impl Witness {
         self.logs.get(worker).map(|tail| tail.last(WORKER_LOG_BYTES_MAX))
     }
 
-    /// This coordinator no longer leads. Tasks go on without it, so what it knows of them would mislead it next time.
+    /// Clears the data when leadership is lost. Tasks keep running, so it would be stale at the next election.
     pub fn step_down(&mut self) {
         self.attempts.clear();
     }
@@ -256,7 +256,7 @@ fn new_lines<'a>(heard: &mut Heard, heartbeat: &'a Heartbeat) -> &'a [u8] {
     &heartbeat.log[known..]
 }
 
-/// The witness of this process, for the workers' streams and for REST.
+/// The collector of this process, shared by the workers' streams and REST.
 #[derive(Clone)]
 pub struct SharedWitness {
     witness: Arc<Mutex<Witness>>,
@@ -264,7 +264,7 @@ pub struct SharedWitness {
 }
 
 impl SharedWitness {
-    /// One that has heard nothing.
+    /// An empty collector.
     #[must_use]
     pub fn new(clock: SharedClock) -> Self {
         Self {
@@ -273,12 +273,12 @@ impl SharedWitness {
         }
     }
 
-    /// Workers' streams wait while this is held.
+    /// Locks the collector. Workers' streams block while the lock is held.
     pub fn lock(&self) -> MutexGuard<'_, Witness> {
         self.witness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the witness something, with the time.
+    /// Calls the collector with the current time.
     pub fn tell(&self, news: impl FnOnce(&mut Witness, UnixMillis)) {
         news(&mut self.lock(), self.clock.now_ms());
     }

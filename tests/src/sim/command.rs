@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Failing seeds that are told in full. Of every other one the command is told that replays it.
+/// The number of failing seeds that are reported in full. Further ones get only their replay command.
 const TOLD_MAX: usize = 5;
 /// Seeds of the full stack from which on each step of keyed state, and each fault in one, must have happened.
 const SEEDS_FOR_EVERY_STEP: u64 = 100;
-/// How often progress is told.
+/// The interval between progress reports.
 const PROGRESS: Duration = Duration::from_secs(10);
 
 /// Deterministic simulation of whole clusters.
@@ -54,15 +54,15 @@ pub struct Command {
     /// seed that notices. Only in a build with them.
     #[arg(long, num_args = 0.., value_name = "BUG")]
     mutants: Option<Vec<String>>,
-    /// How results are told.
+    /// The output format.
     #[arg(long, value_enum, default_value = "text")]
     output: Output,
 }
 
-/// How results are told.
+/// The format of the results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON document on standard output, and nothing else there.
     Json,

@@ -32,7 +32,7 @@ pub struct Outcome {
     pub violations: Vec<Violation>,
     /// What happened how often.
     pub counts: BTreeMap<&'static str, u64>,
-    /// The last events before the first violation, for people.
+    /// The last events before the first violation.
     pub tail: Vec<String>,
 }
 

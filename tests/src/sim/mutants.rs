@@ -25,13 +25,13 @@ const fn mutant(bug: &'static str, caught_by: &'static [&'static str]) -> Mutant
     Mutant { bug, caught_by }
 }
 
-/// Seeds of the fast simulator tried unless the caller says otherwise: the rarest bug is found within a tenth of them.
+/// The default number of seeds for the core simulator. The rarest bug is found within a tenth of them.
 const SEEDS: Range<u64> = 0..2000;
 /// And of the full stack, where a seed takes a hundred times as long.
 const FULL_SEEDS: Range<u64> = 0..50;
 
-/// Every bug of the state machine, the leader, the ledger, the aligner and the sink operator. The others sit in what the
-/// fast simulator replaces: consensus, sources, windows, the exchange and the file sink.
+/// Every bug of the state machine, the leader, the worker's command fencing, the aligner and the sink operator. The others
+/// are in parts that the core simulator replaces: consensus, sources, windows, the exchange and the file sink.
 pub const MUTANTS: &[Mutant] = &[
     mutant("no-dedup", &["request-is-applied-once"]),
     mutant(
@@ -78,9 +78,9 @@ pub const MUTANTS: &[Mutant] = &[
     ),
 ];
 
-/// Bugs of consensus and its disk, which the full stack reaches: each breaks a promise of Raft's before anybody outside can
-/// see it. And bugs of keyed state in runs, but for `rollback-keeps-changes` and `stale-local-copy`: `jepsen mutants` catches
-/// those, by a crash point that ends one worker within a checkpoint.
+/// Bugs of consensus and its disk, which the full stack reaches: each violates a Raft safety property before a client can
+/// observe it. And bugs of keyed state in runs, but for `rollback-keeps-changes` and `stale-local-copy`: `jepsen mutants`
+/// catches those, by a crash point that ends one worker within a checkpoint.
 pub const FULL_MUTANTS: &[Mutant] = &[
     mutant("ack-before-fsync", &["committed-is-durable"]),
     mutant("vote-not-saved", &["leaders-have-durable-votes"]),
@@ -106,8 +106,8 @@ struct Row {
     trouble: Option<String>,
 }
 
-/// Hunts the named bugs, or all, in the fast simulator or in the full stack. Exit code 1: one escaped; 2: nothing can be
-/// said.
+/// Searches for the named bugs, or all, in the core simulator or in the full stack. Exit code 1: a bug was not detected; 2:
+/// inconclusive.
 #[must_use]
 pub fn run(core: bool, names: &[String], seeds: Option<Range<u64>>, jobs: usize, json: bool) -> ExitCode {
     if !inject::COMPILED_IN {

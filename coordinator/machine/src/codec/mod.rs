@@ -15,15 +15,15 @@ pub use snapshot::Digest;
 
 use holdfast_proto::command as pb;
 
-/// Bytes that are no record of this build.
+/// Why bytes cannot be decoded by this build.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Not the protobuf message that was expected.
-    #[error("{what} does not decode: {reason}")]
+    #[error("failed to decode {what}: {reason}")]
     Malformed {
         /// Which record.
         what: &'static str,
-        /// What the decoder says.
+        /// The decoder's error.
         reason: String,
     },
     /// A field or a variant is missing, or was written by a newer build.
@@ -47,7 +47,10 @@ pub enum CodecError {
         reason: String,
     },
     /// The snapshot's format is another one.
-    #[error("snapshot has format {found}, this build reads {supported}: use the version that wrote it")]
+    #[error(
+        "unsupported snapshot format version {found}; this build reads version {supported}: use the version that \
+         wrote it"
+    )]
     Version {
         /// In the file.
         found: u32,

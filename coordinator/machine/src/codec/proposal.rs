@@ -12,7 +12,7 @@ use pb::proposal::Command as Wire;
 use prost::Message;
 
 impl Proposal {
-    /// The entry's bytes, as they stand in the log.
+    /// The entry's bytes, as stored in the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let (epoch, command) = command_to(&self.command);
@@ -48,7 +48,7 @@ impl Proposal {
 }
 
 impl Command {
-    /// Under which leader's claim the command stands, if it is a leader's.
+    /// The leader epoch that fences the command, if it is a leader's command.
     #[must_use]
     pub fn epoch(&self) -> Option<LeaderEpoch> {
         match self {

@@ -38,7 +38,7 @@ impl JobRecord {
             .filter(|(covered, crc)| crc32c::crc32c(covered) == u32::from_le_bytes(**crc));
         let (covered, _) = checked.ok_or_else(|| CodecError::Invalid {
             what: "job record",
-            reason: "its checksum does not hold".to_owned(),
+            reason: "checksum mismatch".to_owned(),
         })?;
         let body = covered
             .strip_prefix(MAGIC)

@@ -63,8 +63,8 @@ impl State {
     /// From the bytes of [`Self::snapshot_bytes`].
     ///
     /// # Errors
-    /// If the bytes are damaged, cut short, or written by a build with another format; or if they read back as another state
-    /// than was written, which no checksum of bytes would tell.
+    /// If the bytes are damaged, truncated or of another format version, or if they decode to a different state than was
+    /// written, which a checksum of the bytes would not detect.
     pub fn from_snapshot_bytes(bytes: &[u8]) -> Result<Self> {
         let (records, written) = verified_records(bytes)?
             .split_last_chunk()
@@ -73,7 +73,7 @@ impl State {
         let read = state.digest();
         if read != Digest(*written) {
             return Err(damaged(format!(
-                "it was written of a state with digest {} and reads back as one with {read}",
+                "digest mismatch: the state was written with digest {} and reads back with {read}",
                 Digest(*written)
             )));
         }
@@ -99,7 +99,7 @@ impl State {
                 (Body::Header(header), None) => state = Some(header_from(header)?),
                 (Body::End(end), Some(_)) => {
                     if end.records != records || !reader.rest.is_empty() {
-                        return Err(damaged("its end does not stand where it says"));
+                        return Err(damaged("the end record does not match the snapshot's content"));
                     }
                     break;
                 }
@@ -190,7 +190,7 @@ fn damaged(reason: impl Into<String>) -> CodecError {
 
 fn verified_records(bytes: &[u8]) -> Result<&[u8]> {
     if bytes.len() < PREFIX_BYTES + DIGEST_BYTES + CRC_BYTES || &bytes[..MAGIC.len()] != MAGIC {
-        return Err(damaged("it is too short or does not begin as a snapshot does"));
+        return Err(damaged("it is too short or is not a snapshot"));
     }
     let (body, crc) = bytes.split_at(bytes.len() - CRC_BYTES);
     let version = u32_at(body, MAGIC.len());
@@ -203,7 +203,7 @@ fn verified_records(bytes: &[u8]) -> Result<&[u8]> {
     let (stored, computed) = (u32_at(crc, 0), crc32c::crc32c(body));
     if stored != computed {
         return Err(damaged(format!(
-            "its checksum is {computed:08x} and should be {stored:08x}"
+            "checksum mismatch: computed {computed:08x}, expected {stored:08x}"
         )));
     }
     Ok(&body[PREFIX_BYTES..])
@@ -222,7 +222,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn next(&mut self) -> Result<Body> {
         if self.rest.len() < 4 {
-            return Err(damaged("it ends without an end"));
+            return Err(damaged("the end record is missing"));
         }
         let length = u32_at(self.rest, 0) as usize;
         let record = self
@@ -260,7 +260,7 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
     fn once<V>(replaced: Option<V>) -> Result<()> {
         match replaced {
             None => Ok(()),
-            Some(_) => Err(damaged("a record stands in it twice")),
+            Some(_) => Err(damaged("it contains a duplicate record")),
         }
     }
     match body {
@@ -289,6 +289,6 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
             let entry = timeline::entry_from(entry)?;
             once(state.timeline.insert(entry.id.clone(), entry))
         }
-        Body::Header(_) | Body::End(_) => Err(damaged("a header or an end stands in its middle")),
+        Body::Header(_) | Body::End(_) => Err(damaged("it contains a misplaced header or end record")),
     }
 }

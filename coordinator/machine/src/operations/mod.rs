@@ -25,11 +25,11 @@ pub struct OperationRequest {
     pub id: String,
     /// What is to be done.
     pub kind: OperationKind,
-    /// Of an update or a restore: what becomes of the state, for people. Nothing here looks into it.
+    /// The state compatibility report of an update or a restore, for display. Opaque to the state machine.
     pub report: Bytes,
 }
 
-/// See the module.
+/// What an operation does, with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperationKind {
     /// A checkpoint now.
@@ -88,14 +88,14 @@ pub enum AfterSavepoint {
     Cancel,
 }
 
-/// See the module.
+/// What an operation does, with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OperationStatus {
     /// Nothing of it is in the log yet.
     Pending,
-    /// See the module.
+    /// Its first step is in the log, and it has not ended yet.
     Started,
-    /// See the module.
+    /// Its first step is in the log, and it has not ended yet.
     Completed,
     /// With the reason.
     Failed(String),
@@ -169,7 +169,7 @@ pub struct JobPlan {
 pub struct StateMapping {
     /// The newest of those checkpoints.
     pub through: CheckpointId,
-    /// For the workers; nothing here looks into it.
+    /// For the workers. Opaque to the state machine.
     pub encoded: Bytes,
 }
 

@@ -33,7 +33,7 @@ pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
             require_parallelism(job, *upper)?;
             if lower > upper {
                 return Err(Rejection::Conflict(format!(
-                    "lower bound {lower} is above upper bound {upper}"
+                    "invalid parallelism bounds: lower bound {lower} is above upper bound {upper}"
                 )));
             }
             job.bounds = Some(ParallelismBounds {
@@ -83,20 +83,21 @@ fn admit(job: &mut Job, request: &OperationRequest, now_ms: UnixMillis) -> Resul
     if open().count() >= OPERATIONS_PER_JOB / 2 || request.id.is_empty() || request.id.len() > NAME_BYTES_MAX
     {
         return Err(Rejection::Limit(format!(
-            "a job has at most {} unfinished operations, each with an id of 1 to {NAME_BYTES_MAX} bytes",
+            "limit exceeded: a job may have at most {} unfinished operations, each with an id of 1 to \
+             {NAME_BYTES_MAX} bytes",
             OPERATIONS_PER_JOB / 2
         )));
     }
     match &request.kind {
         OperationKind::Restore { .. } => {
-            return conflict("exists, and only a new job starts from a savepoint");
+            return conflict("already exists; only a new job can start from a savepoint");
         }
         OperationKind::Update { .. } if open().any(Operation::is_update) => {
             return conflict("is being updated; wait until that update has completed or failed");
         }
         OperationKind::Update { sql, .. } if sql.len() > SQL_TEXT_BYTES_MAX => {
             return Err(Rejection::Limit(format!(
-                "a script has at most {SQL_TEXT_BYTES_MAX} bytes"
+                "the script is too large; the limit is {SQL_TEXT_BYTES_MAX} bytes"
             )));
         }
         OperationKind::Rescale { to, is_automatic, .. } => {
@@ -300,7 +301,7 @@ fn switch(job: &mut Job, at: usize, planned: &SwitchPlan, now_ms: UnixMillis) {
         job.replaced = Some(ReplacedScript { sql, plan, mapping });
         job.standstill = None;
     }
-    // The attempts of a job that stands still never count as running.
+    // The attempts of a job in a standstill never count as running.
     let status = if job.standstill.is_some() {
         OperationStatus::Completed
     } else {

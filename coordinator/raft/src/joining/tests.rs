@@ -27,7 +27,7 @@ async fn wait_for_keys(cluster: &Cluster, keys: &[&str]) {
     .await;
 }
 
-/// Gives a coordinator the next entry of a leader that is never heard of again: a membership of itself alone.
+/// Gives a coordinator the next entry of a leader that then disappears: a membership of only itself.
 async fn replay(core: &Core, index: u64, dir: DirId) {
     let id = |index| LogId::new(LeaderId { term: 1, node_id: 9 }, index);
     let nodes = BTreeMap::from([(core.id(), node_info(&MemberAddr::default(), dir))]);

@@ -82,7 +82,7 @@ async fn a_removal_that_could_never_commit_is_refused() {
     let dead = cluster.others(leader)[1];
     cluster.write("a").await;
     cluster.crash(dead).await;
-    // Whoever leads now refuses to remove the other one.
+    // The new leader refuses to remove the other one.
     let (error, live) = loop {
         let leader = cluster.leader().await;
         let live = cluster.others(leader)[0];
@@ -141,7 +141,7 @@ async fn a_newcomer_votes_in_the_end_though_the_leader_died_before_it_could() {
     let all: Vec<NodeId> = (1..=4).map(NodeId).collect();
     wait_for_voters(&cluster, &cluster.ids(), &all).await;
     cluster.write("a").await;
-    // To add it again is no mistake.
+    // Adding it again is not an error.
     cluster.add(new).await;
     cluster.stop().await;
 }

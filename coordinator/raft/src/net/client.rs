@@ -180,7 +180,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         match tokio::time::timeout(deadline, results.next()).await {
             Ok(Some(result)) => result.map(AppendEntriesResponse::from),
             Ok(None) => Err(RPCError::Network(NetworkError::from_string(
-                "the stream ended without an answer",
+                "the stream ended without a response",
             ))),
             Err(_) => Err(RPCError::Timeout(timeout)),
         }
@@ -213,7 +213,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             }
             if self.factory.peers.is_held_back(self.lane) {
                 return Err(RPCError::Network(NetworkError::from_string(
-                    "held back, as no quorum answers",
+                    "heartbeats are paused because no quorum responds",
                 )));
             }
             let heartbeat = (self.lane == Lane::Heartbeat).then(|| Heartbeat {
@@ -300,7 +300,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client().map_err(StreamingError::from)?;
-        // The next try begins anew, so that a fixed time would be too short for ever.
+        // A retry starts from the beginning, so a fixed timeout could always be too short.
         let deadline =
             SNAPSHOT_DEADLINE + Duration::from_secs((snapshot.snapshot.len() / SNAPSHOT_RATE) as u64);
         let chunks = futures::stream::iter(snapshot_chunks(self.caller(), &vote, &snapshot));
@@ -393,7 +393,7 @@ impl Answers {
                     let waiting = self.sent.load(Ordering::Relaxed) > self.received;
                     if waiting && unanswered == Some(self.received) {
                         self.peers.discard(&self.addr, self.lane);
-                        let text = format!("coordinator {} does not answer", self.target);
+                        let text = format!("coordinator {} is not responding", self.target);
                         return Some(Err(RPCError::Unreachable(Unreachable::from_string(text))));
                     }
                     unanswered = waiting.then_some(self.received);
@@ -404,7 +404,7 @@ impl Answers {
 }
 
 impl Answers {
-    /// Notes what an answer confirms.
+    /// Records what a response confirms.
     async fn note(&self, result: &Rpc<StreamAppendResult<TypeConfig>>) {
         #[cfg(test)]
         if self.lane == Lane::Append {

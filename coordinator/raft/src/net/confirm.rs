@@ -37,7 +37,7 @@ impl Confirmations {
         self.moment.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// `peer` has promised itself to nobody newer than the leader of `term` at some time after `sent`.
+    /// Records that `peer` had not voted for a leader newer than that of `term`, at some time after `sent`.
     pub(crate) fn answered(&self, peer: u64, term: u64, sent: u64) {
         self.answered.send_if_modified(|all| {
             let newest = all.entry(peer).or_default();
@@ -123,7 +123,7 @@ mod tests {
         assert!(!reached(&heartbeats, &[&[1, 2, 3], &[1, 4, 5]], 1, 0));
         heartbeats.answered(5, 1, heartbeats.moment());
         assert!(reached(&heartbeats, &[&[1, 2, 3], &[1, 4, 5]], 1, 0));
-        // A leader that is no voter any more does not count as one.
+        // A leader that is no longer a voter does not count towards the quorum.
         assert!(!reached(&heartbeats, &[&[2, 3, 4]], 1, 0));
     }
 }

@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// A silent peer is noticed after this much: a ping unanswered. Long streams have no other deadline.
 const KEEPALIVE: Duration = Duration::from_millis(1000);
-/// The same refusal is told again after this.
+/// The same rejection is logged again after this time.
 const REFUSAL_REPEATED: Duration = Duration::from_secs(60);
 
 /// What a connection is for.
@@ -52,7 +52,7 @@ pub(crate) struct Peers {
     quiet: AtomicBool,
     /// What the log of each is known to hold, from its vote for this one.
     matches: Mutex<HashMap<u64, Match>>,
-    /// Each peer's last refusal that was told, and when.
+    /// Each peer's last logged rejection, and its time.
     refusals: Mutex<HashMap<u64, (String, Instant)>>,
     /// Who has answered heartbeats.
     pub(crate) confirmations: Confirmations,
@@ -85,8 +85,8 @@ impl Peers {
         }
     }
 
-    /// What the configuration says of a peer. It goes before the log, since it is newer, unless it names the address of a
-    /// member that was replaced. A wrong address does no harm: both ends prove who they are.
+    /// A peer's address. The configuration takes precedence over the log because it is newer, unless it names the address of
+    /// a replaced member. A wrong address is harmless, because both ends verify each other's identity.
     pub(crate) fn configured(&self, id: u64, record: Option<&NodeInfo>) -> Option<&MemberAddr> {
         let is_former = |addr: &MemberAddr| record.is_some_and(|node| node.former_rpc.contains(&addr.rpc));
         self.configured.get(&NodeId(id)).filter(|addr| !is_former(addr))
@@ -98,14 +98,18 @@ impl Peers {
         configured.map_or(&record.rpc, |addr| &addr.rpc).clone()
     }
 
-    /// A peer has refused a call. One that waits to be replaced refuses every heartbeat, so a reason is told once a minute.
-    /// The connection goes, since the name may lead to the right process by now.
+    /// Handles a peer's rejection. A peer that waits to be replaced rejects every heartbeat, so a reason is logged once a
+    /// minute. The connection is dropped, because the name may resolve to the right process by now.
     pub(crate) fn refused(&self, target: u64, addr: &str, lane: Lane, reason: &str) {
         self.discard_old(addr, lane, KEEPALIVE);
         let mut told = self.refusals.lock();
         let is_told = |(said, at): &(String, Instant)| said == reason && at.elapsed() < REFUSAL_REPEATED;
         if !told.get(&target).is_some_and(is_told) {
-            tracing::warn!(target_node = target, reason, "a coordinator refuses this one");
+            tracing::warn!(
+                target_node = target,
+                reason,
+                "a coordinator rejects this coordinator's requests"
+            );
             told.insert(target, (reason.to_owned(), Instant::now()));
         }
     }
@@ -127,8 +131,8 @@ impl Peers {
             .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX))
     }
 
-    /// A voter has granted its vote for `term` and said where its log ends; `own_last` is where this one's does. If both ends
-    /// are of one leader, the voter's log is a part of this one's (log matching, Raft, section 5.3).
+    /// A voter has granted its vote for `term` and reported where its log ends; `own_last` is where this one's does. If both
+    /// ends are of one leader, the voter's log is a part of this one's (log matching, Raft, section 5.3).
     pub(crate) fn note_vote(&self, target: u64, term: u64, own_last: Option<LogId>, last: Option<LogId>) {
         let known = last.zip(own_last).filter(|(last, own)| {
             last.committed_leader_id() == own.committed_leader_id() && last.index() <= own.index()
@@ -149,13 +153,13 @@ impl Peers {
         }
     }
 
-    /// A coordinator comes anew, perhaps with an empty disk.
+    /// Forgets the match of a coordinator that rejoins, perhaps with an empty disk.
     pub(crate) fn forget_match(&self, target: u64) {
         self.matches.lock().remove(&target);
     }
 
-    /// The answer to a new leader's question whether a voter's log holds `prev`, if its vote has told already. A new leader asks
-    /// so some ten times, one after the other, before its first entry goes out. None after the first question that has to
+    /// Answers a new leader's probe whether a voter's log contains `prev`, if the voter's vote response already shows it. A
+    /// new leader sends about ten such probes in sequence before its first entry. `None` from the first probe on that has to
     /// be sent.
     pub(crate) fn known_match(&self, target: u64, term: u64, prev: Option<LogId>) -> Option<LogId> {
         let mut matches = self.matches.lock();
@@ -176,21 +180,21 @@ impl Peers {
         match (self.quiet.swap(quiet, Ordering::Relaxed), quiet) {
             (false, true) => {
                 tracing::warn!(
-                    "no quorum has answered this leader for long: it sends no heartbeats for a while"
+                    "the leader has lost its quorum; pausing heartbeats so that the others can elect a leader"
                 );
             }
-            (true, false) => tracing::info!("heartbeats go out again"),
+            (true, false) => tracing::info!("resuming heartbeats"),
             _ => {}
         }
     }
 
-    /// Whether messages of this lane are held back.
+    /// Whether messages of this lane are paused.
     pub(crate) fn is_held_back(&self, lane: Lane) -> bool {
         lane == Lane::Heartbeat && self.quiet.load(Ordering::Relaxed)
     }
 
-    /// Forgets a connection unless it is younger than this: on a long way it may still be on its way to be one, and whoever
-    /// began another one each time would never have any.
+    /// Discards a connection unless it is younger than this. On a slow link it may still be connecting, and replacing it each
+    /// time would never yield a connection.
     pub(crate) fn discard_old(&self, addr: &str, lane: Lane, young: Duration) {
         let mut channels = self.channels.lock();
         let key = (addr.to_owned(), lane);

@@ -14,8 +14,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// How long a message without entries waits for some. Followers apply by so much later when nothing follows; nobody waits
-/// for them.
+/// How long a message without entries waits for entries. If none follow, followers apply that much later, which delays no
+/// client.
 const WAIT: Duration = Duration::from_millis(10);
 
 type Request = AppendEntriesRequest<TypeConfig>;

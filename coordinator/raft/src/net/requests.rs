@@ -15,14 +15,14 @@ use std::task::{Context, Poll, Waker};
 
 /// Ends a stream of requests when it is dropped, and drops what they come from.
 ///
-/// HTTP/2 goes on sending a request whose answers nobody reads any more. openraft takes the entries of all log streams to
-/// one follower, one after another, from the same place; so an abandoned stream that could send again would take entries
-/// from its successor, and their answers would be lost.
+/// HTTP/2 keeps sending a request whose responses are no longer read. openraft feeds all successive replication streams to
+/// one follower from the same source, so an abandoned stream could take entries from its successor, and their responses would
+/// be lost.
 pub(super) struct Ends {
     _source: Box<dyn Send + Sync>,
 }
 
-/// Requests as messages; the first one says who calls. `sent` counts them.
+/// The requests as messages; the first one identifies the caller. `sent` counts them.
 pub(super) fn outgoing<S>(
     input: S,
     caller: pb::Caller,
@@ -106,8 +106,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// A follower's disk hung, its stream was given up, and another one was begun. When the disk went on, both took turns
-    /// at the entries that openraft had for the follower.
+    /// A follower's disk hung, so its stream was abandoned and a new one opened. When the disk recovered, the two streams
+    /// competed for the follower's entries.
     #[tokio::test]
     async fn an_abandoned_stream_takes_no_further_requests() {
         let (send, receive) = futures::channel::mpsc::unbounded::<u64>();

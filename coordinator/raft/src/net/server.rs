@@ -60,12 +60,14 @@ fn raft_fatal(error: RaftError<TypeConfig>) -> Status {
 impl Server {
     /// Refuses requests from another cluster or an outdated build, for another coordinator, or for another directory.
     ///
-    /// The caller's directory is not looked at. A coordinator that has missed a replacement knows only the old one, and has
-    /// to follow the new one all the same; Raft itself turns away a member that was removed.
+    /// The caller's directory id is not checked. A coordinator that has missed a replacement knows only the old one and must
+    /// still follow the new one. Raft itself rejects a removed member.
     fn admit(&self, caller: Option<&pb::Caller>) -> Result<(), Status> {
         let refuse = |text: String| Err(Status::failed_precondition(text));
         let Some(caller) = caller else {
-            return Err(Status::invalid_argument("the request does not say who calls"));
+            return Err(Status::invalid_argument(
+                "the request does not identify its caller",
+            ));
         };
         let core = &self.core;
         let me = core.id();
@@ -83,14 +85,14 @@ impl Server {
             && caller.cluster_id.as_ref() != known.to_bytes()
         {
             return refuse(format!(
-                "this coordinator belongs to cluster {known}, the caller to another one"
+                "this coordinator belongs to cluster {known}, and the caller to another cluster"
             ));
         }
         let in_force = core.view.state.load().feature_level;
         if caller.feature_level.max(FIRST_LEVEL) < in_force {
             let from = caller.from;
             return refuse(format!(
-                "the cluster has switched feature level {in_force} on: upgrade coordinator {from}"
+                "the cluster has enabled feature level {in_force}: upgrade coordinator {from}"
             ));
         }
         let to_dir = dir_from(&caller.to_dir).map_err(|e| invalid(&e))?;
@@ -108,8 +110,9 @@ impl Server {
             return Ok(());
         }
         self.core.identity.set_joined().map_err(|error| {
-            self.core.fail(format!("cannot write the identity file: {error}"));
-            Status::unavailable("the identity file cannot be written")
+            self.core
+                .fail(format!("failed to write the identity file: {error}"));
+            Status::unavailable("failed to write the identity file")
         })
     }
 
@@ -135,7 +138,7 @@ impl Server {
         let look = async {
             let look = move |state: &openraft::RaftState<TypeConfig>| {
                 let follows = *state.vote_ref() == vote && state.log_ids.last().copied() >= prev;
-                // Nobody listens any more if openraft has answered.
+                // The receiver is gone if openraft has already responded.
                 let _ = sender.send(follows);
             };
             self.core
@@ -149,9 +152,9 @@ impl Server {
         };
         let appending = self.core.raft.ask(|raft| raft.append_entries(request));
         tokio::pin!(appending);
-        // The first promise to a cluster is noted in the identity file, which must not come before the log.
+        // The first vote or entry is recorded in the identity file, which must not be durable before the log.
         if self.core.identity.joined() {
-            // In this order: what is asked second is looked at second.
+            // Biased, so that the responses are polled in the order of their requests.
             tokio::select! {
                 biased;
                 answer = &mut appending => return self.heartbeat_answer(prev, answer),
@@ -197,7 +200,7 @@ impl RaftService for Server {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
         if is_heard_again(&self.core) {
-            return Err(Status::unavailable("the leader is heard of"));
+            return Err(Status::unavailable("the current leader is still alive"));
         }
         let request = vote_request_from(request).map_err(|e| invalid(&e))?;
         let answer = self
@@ -226,8 +229,8 @@ impl RaftService for Server {
             .await
             .map_err(|e| fatal(&e))?;
         if !matches!(answer, Err(TransferLeaderError::VoteChanged { .. })) {
-            // It takes no writes from now on, and there is no way back: should the one it has chosen not lead soon, the others
-            // need not wait for its silence.
+            // The leader accepts no more writes, and cannot undo that. If its chosen successor is not elected soon, the
+            // others need not wait for the election timeout.
             let soon = Instant::now() + self.core.config.profile.election_max() * 2;
             *self.core.gone.lock() = Some((from.node_id, from.term, soon));
         }
@@ -295,7 +298,7 @@ impl RaftService for Server {
         let meta = meta_from(first.meta).map_err(|e| invalid(&e))?;
         if first.total_bytes > SNAPSHOT_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
-                "a snapshot of {} bytes",
+                "the snapshot is too large: {} bytes",
                 first.total_bytes
             )));
         }
@@ -377,12 +380,16 @@ impl Server {
         while let Some(chunk) = next_chunk(incoming).await? {
             self.note_leader();
             if (body.len() + chunk.data.len()) as u64 > total {
-                return Err(Status::invalid_argument("the snapshot is longer than it said"));
+                return Err(Status::invalid_argument(
+                    "the snapshot is longer than its declared size",
+                ));
             }
             body.extend_from_slice(&chunk.data);
         }
         if (body.len() as u64) < total {
-            return Err(Status::invalid_argument("the snapshot is shorter than it said"));
+            return Err(Status::invalid_argument(
+                "the snapshot is shorter than its declared size",
+            ));
         }
         Ok(body.freeze())
     }
@@ -393,5 +400,5 @@ async fn next_chunk(
 ) -> Result<Option<pb::SnapshotChunk>, Status> {
     tokio::time::timeout(CHUNK_DEADLINE, incoming.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("the next part of the snapshot did not come"))?
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the next chunk of the snapshot"))?
 }

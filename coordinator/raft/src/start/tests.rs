@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// From when it is told, no append is made durable any more.
+/// Fails every append once it is switched on.
 struct FailingDisk {
     below: Arc<dyn LogBackend>,
     failing: Arc<AtomicBool>,
@@ -110,7 +110,7 @@ async fn a_disk_that_fails_stops_the_coordinator_for_good() {
     wait_until("it leads", || handle.metrics().leadership.quorum_ok).await;
     handle.propose(put("a", 1)).await.unwrap();
 
-    // Looks without a pause from the side: once it has failed, nobody ever sees again that it leads.
+    // Polls continuously: after the failure the coordinator never appears as the leader again.
     let watched = handle.clone();
     let watching = std::thread::spawn(move || {
         while watched.metrics().fatal.is_none() {

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 
 /// Writers that one sync serves at most.
 const BATCH: usize = 4096;
-/// Entries deleted between two looks for writers.
+/// The number of entries that are deleted between two checks for writers.
 const DELETE_ENTRIES: u64 = 256;
 
 /// What the thread does to the store.
@@ -65,7 +65,7 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
-            // It only panics if a callback does; there is nobody left to tell.
+            // It only panics if a callback does, and then there is no caller left to notify.
             let _ = thread.join();
         }
     }

@@ -21,13 +21,13 @@ pub(super) fn open<'a>(what: &str, record: &'a [u8]) -> io::Result<&'a [u8]> {
         ))
     };
     let Some((head, body)) = record.split_at_checked(HEAD_BYTES) else {
-        return damaged("the record is cut short");
+        return damaged("the record is truncated");
     };
     if head[0] != VERSION {
-        return damaged("the record has another version than this build reads");
+        return damaged("the record's format version is not supported by this build");
     }
     if head[1..] != crc32c::crc32c(body).to_le_bytes() {
-        return damaged("the record's checksum does not hold");
+        return damaged("checksum mismatch");
     }
     Ok(body)
 }

@@ -7,7 +7,7 @@ use super::Flushed;
 use parking_lot::{Condvar, Mutex};
 use std::io;
 
-/// Bytes that may wait for a sync, or be under way, before writers are held up.
+/// Bytes that may be waiting for a sync, or in one, before writers are blocked.
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
@@ -28,14 +28,14 @@ impl State {
 pub(super) struct Batch {
     waiting: Vec<Flushed>,
     bytes: usize,
-    /// Whether anybody needs it on disk, and not only written.
+    /// Whether a caller needs it synced, and not only written.
     pub(super) sync: bool,
-    /// Whether anybody asked at all.
+    /// Whether there is any request.
     asked: bool,
 }
 
 impl Batch {
-    /// Tells everybody how it went.
+    /// Reports the result to all waiting callers.
     pub(super) fn tell(self, result: &io::Result<()>) {
         for flushed in self.waiting {
             flushed.done(match result {
@@ -59,7 +59,7 @@ impl Group {
         self.ended.wait_while(&mut self.state.lock(), |s| s.is_full());
     }
 
-    /// Wants what was written until now, `bytes` of it new, to be handed to the disk, and to be told.
+    /// Requests that everything written so far, `bytes` of it new, is flushed, with a callback.
     pub(super) fn ask(&self, flushed: Option<Flushed>, sync: bool, bytes: usize) {
         let next = &mut self.state.lock().next;
         next.waiting.extend(flushed);
@@ -80,7 +80,7 @@ impl Group {
         state.next.asked || state.under_way
     }
 
-    /// Whether writers are held up.
+    /// Whether writers are blocked.
     #[cfg(test)]
     pub(super) fn is_full(&self) -> bool {
         self.state.lock().is_full()

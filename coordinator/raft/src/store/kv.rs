@@ -32,7 +32,7 @@ pub(super) trait Engine: Send + Sync + 'static {
     fn record(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
     /// Atomic, and readable on return; durable with the next sync.
     fn write(&self, batch: Batch) -> io::Result<()>;
-    /// Entries in the range, in order, until `each` says false.
+    /// Entries in the range, in order, until `each` returns false.
     fn scan(&self, range: Range<u64>, each: &mut dyn FnMut(u64, &[u8]) -> io::Result<bool>)
     -> io::Result<()>;
     /// Makes everything written before the call durable.
@@ -101,9 +101,7 @@ impl<E: Engine> KvBackend<E> {
             let entry = decode_entry(index, record)?;
             // A log may begin anywhere after a snapshot was installed into an empty one; holes are damage.
             if index != next && last.is_some() || entry.log_id.index() != index {
-                return Err(invalid(format!(
-                    "entry {index} stands where entry {next} belongs"
-                )));
+                return Err(invalid(format!("found entry {index}; expected entry {next}")));
             }
             last = Some(entry.log_id);
             next = index + 1;
@@ -111,7 +109,7 @@ impl<E: Engine> KvBackend<E> {
         })?;
         if committed > last {
             return Err(invalid(format!(
-                "entries up to {committed:?} were committed and the log ends at {last:?}"
+                "entries up to {committed:?} were committed, but the log ends at {last:?}"
             )));
         }
         let engine = Arc::new(engine);
@@ -235,7 +233,7 @@ impl<E: Engine> LogBackend for KvBackend<E> {
         let start = known.bounds.purged.next_index();
         known.bounds.purged = Some(upto);
         known.bounds.last = known.bounds.last.max(Some(upto));
-        // First noted, then deleted: a crash in between leaves entries that nobody asks for any more.
+        // Record the purge first and delete afterwards. A crash in between leaves only unreachable entries.
         self.flusher.delete(start..upto.index() + 1)
     }
 }

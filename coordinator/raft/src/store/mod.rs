@@ -76,7 +76,7 @@ pub(crate) struct Bounds {
     pub(crate) last: Option<LogId>,
 }
 
-/// A log on disk. See the module for what it owes.
+/// A log on disk. The module's documentation lists the guarantees that it must give.
 pub(crate) trait LogBackend: Send + Sync + 'static {
     fn bounds(&self) -> io::Result<Bounds>;
     fn vote(&self) -> io::Result<Option<Vote>>;
@@ -89,7 +89,7 @@ pub(crate) trait LogBackend: Send + Sync + 'static {
     fn save_committed(&self, committed: LogId) -> io::Result<()>;
     /// Removes everything behind `last`.
     fn truncate_after(&self, last: Option<LogId>, flushed: Flushed) -> io::Result<()>;
-    /// Removes everything up to `upto`, which may lie beyond the end.
+    /// Removes everything up to `upto`, which may be beyond the end.
     fn purge(&self, upto: LogId) -> io::Result<()>;
 }
 
@@ -247,7 +247,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        // What is committed but not yet in this log (a snapshot is on its way) is noted when it is.
+        // A commit index beyond this log (a snapshot is in transit) is saved once the log has reached it.
         if Some(committed) > self.backend.bounds()?.last || Some(committed) <= self.backend.committed()? {
             return Ok(());
         }
@@ -277,8 +277,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         inject::point(points::RAFT_TRUNCATE_BEFORE)?;
-        // What may follow is no write to this log: a snapshot that replaces what was cut off. Were that durable and
-        // this not, the log would be found to contradict it.
+        // A snapshot may follow that replaces the truncated entries, and it is not ordered with this log's writes. If it were
+        // durable and the truncation not, the log would contradict it.
         self.until_durable(|backend, flushed| backend.truncate_after(last, flushed))
             .await
     }

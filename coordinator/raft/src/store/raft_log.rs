@@ -98,7 +98,10 @@ fn read_tag(mut r: impl Read, tag: u8) -> io::Result<()> {
     if found[0] == tag {
         return Ok(());
     }
-    Err(damaged(format!("tag {:#04x} where {tag:#04x} belongs", found[0])))
+    Err(damaged(format!(
+        "invalid tag {:#04x}; expected {tag:#04x}",
+        found[0]
+    )))
 }
 
 fn read_numbers<const N: usize>(mut r: impl Read, tag: u8) -> io::Result<[u64; N]> {
@@ -145,7 +148,7 @@ impl Decode for DiskVote {
     fn decode<R: Read>(r: R) -> io::Result<Self> {
         let [term, node_id, committed] = read_numbers(r, TAG_VOTE)?;
         if committed > 1 {
-            return Err(damaged(format!("vote with flag {committed}")));
+            return Err(damaged(format!("invalid vote flag {committed}")));
         }
         Ok(Self(Vote {
             leader_id: LeaderId { term, node_id },
@@ -175,9 +178,7 @@ impl Decode for DiskPayload {
         r.read_exact(&mut length)?;
         r.read_exact(&mut crc)?;
         if crc32c::crc32c(&length) != u32::from_be_bytes(crc) {
-            return Err(damaged(
-                "the checksum of an entry's length does not hold".to_owned(),
-            ));
+            return Err(damaged("checksum mismatch in an entry's length".to_owned()));
         }
         let mut body = vec![0; u32::from_be_bytes(length) as usize];
         r.read_exact(&mut body)?;
@@ -193,7 +194,7 @@ pub(super) struct RaftLogBackend(Arc<Shared>);
 struct Shared {
     /// `None` once it is being closed.
     log: Mutex<Option<RaftLog<Types>>>,
-    /// Never held while something is asked of the log.
+    /// Never locked during a call to the log.
     group: Group,
     attempts: Attempts,
 }
@@ -221,7 +222,7 @@ impl RaftLogBackend {
 
 impl Drop for RaftLogBackend {
     fn drop(&mut self) {
-        // Whoever waits is told first: nothing of that comes after the close.
+        // Waiting callers are notified first, so that no callback runs after the close.
         while self.0.group.is_busy() {
             self.0.sync_if_due();
             self.0.group.wait_for_end();
@@ -248,7 +249,7 @@ impl Shared {
         result
     }
 
-    /// Writes. Some of that happens on this thread: a new file, a closed one. `raft-log` would go on after a failure
+    /// Writes to the log. Opening and closing files happens on this thread, and `raft-log` would continue after a failure
     /// there.
     fn write(
         self: &Arc<Self>,
@@ -265,8 +266,8 @@ impl Shared {
         })
     }
 
-    /// Begins a sync if one is due and the log is free. If it is not, whoever uses it does this afterwards: nobody waits
-    /// for it here, on the writer's thread least of all, for which others may be waiting.
+    /// Begins a sync if one is due and the log is not locked. Otherwise the lock's holder does so afterwards. This never
+    /// blocks, because it also runs on the writer's thread, which others may be waiting for.
     fn sync_if_due(self: &Arc<Self>) {
         while self.group.is_due() {
             let Some(mut log) = self.log.try_lock() else {
@@ -290,7 +291,7 @@ impl Shared {
                 shared.sync_if_due();
             }
         });
-        // A failure is told to all that wait, when the callback is dropped.
+        // Dropping the callback reports the failure to all waiting callers.
         let _ = self.attempts.attempt(|| log.flush(sync, Some(flushed)));
     }
 }
@@ -382,8 +383,8 @@ impl LogBackend for RaftLogBackend {
     }
 
     fn save_committed(&self, committed: LogId) -> io::Result<()> {
-        // It goes to the disk together with the next write: nobody waits for it, and a write of its own, with its
-        // wake-up of the writer, would stand before the entries that somebody does wait for.
+        // It is flushed with the next write. No caller waits for it, and a separate write would wake the writer and delay
+        // entries that callers do wait for.
         self.0.with(|log| {
             self.0
                 .attempts
@@ -398,7 +399,7 @@ impl LogBackend for RaftLogBackend {
     }
 
     fn purge(&self, upto: LogId) -> io::Result<()> {
-        // Only a synced purge deletes chunks; nobody waits for it.
+        // Only a synced purge deletes chunks. No caller waits for it.
         self.0.write(None, sync_appended(), 0, |log| {
             log.purge(DiskLogId(upto)).map(drop)
         })
@@ -426,8 +427,8 @@ mod tests {
         }
     }
 
-    /// The disk stands still from the first entry's sync on: 64 MiB may wait for it, and whoever comes then is held up.
-    /// When it goes on, all is there in its order, and everybody is told once.
+    /// The disk stalls at the first entry's sync: 64 MiB may queue up, and further writers block. When it recovers, all
+    /// entries are in order and every callback runs once.
     #[test]
     fn a_disk_that_stands_still_holds_writers_up_and_loses_nothing() {
         let dir = tempfile::tempdir().unwrap();

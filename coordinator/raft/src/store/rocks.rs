@@ -89,10 +89,9 @@ impl Engine for RocksEngine {
         let mode = IteratorMode::From(&start, Direction::Forward);
         for item in self.db.iterator_cf_opt(self.family(ENTRIES)?, options, mode) {
             let (key, record) = item.map_err(failed)?;
-            let key: [u8; 8] = key
-                .as_ref()
-                .try_into()
-                .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "a key that is no index"))?;
+            let key: [u8; 8] = key.as_ref().try_into().map_err(|_| {
+                io::Error::new(io::ErrorKind::InvalidData, "invalid key; expected a log index")
+            })?;
             if !each(u64::from_be_bytes(key), &record)? {
                 break;
             }

@@ -34,7 +34,7 @@ pub(crate) struct Disk {
     pub(crate) synced: usize,
     /// How many writes each loss of power has left.
     pub(crate) losses: Vec<usize>,
-    /// How long the next syncs take, in turn.
+    /// The durations of the next syncs, used in rotation.
     pub(crate) sync_takes: Vec<Duration>,
     next_sync: usize,
     /// The next sync fails, and so do all behind it, until the machine starts again.
@@ -270,7 +270,7 @@ mod tests {
         news.writes.iter().filter_map(index).collect()
     }
 
-    /// A reader that comes back is told what is new, and how much of what it knew a loss of power has taken back.
+    /// A returning reader learns the new writes, and how many of those that it knew were lost with the power.
     #[tokio::test(start_paused = true)]
     async fn a_reader_learns_what_is_new_and_what_was_lost() {
         let dir = tempfile::tempdir().unwrap();

@@ -39,7 +39,7 @@ fn failed(error: sled::Error) -> io::Error {
 impl KvBackend<SledEngine> {
     pub(super) fn open_dir(dir: &Path) -> io::Result<Self> {
         remove_unfinished(dir)?;
-        // No thread of sled's own syncs: ours does, when somebody waits.
+        // sled's background sync is off. The flusher syncs when a caller waits.
         let config = sled::Config::new()
             .path(dir)
             .flush_every_ms(None)
@@ -132,10 +132,9 @@ impl Engine for SledEngine {
     ) -> io::Result<()> {
         for item in self.db.range(entry_key(range.start)..entry_key(range.end)) {
             let (key, record) = item.map_err(failed)?;
-            let index: [u8; 8] = key
-                .get(1..)
-                .and_then(|key| key.try_into().ok())
-                .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a key that is no index"))?;
+            let index: [u8; 8] = key.get(1..).and_then(|key| key.try_into().ok()).ok_or_else(|| {
+                io::Error::new(io::ErrorKind::InvalidData, "invalid key; expected a log index")
+            })?;
             if !each(u64::from_be_bytes(index), &record)? {
                 break;
             }
@@ -146,7 +145,7 @@ impl Engine for SledEngine {
     fn sync(&self) -> io::Result<()> {
         self.db.flush().map_err(failed)?;
         self.file.sync_data()?;
-        // Large values lie in files of their own, which sled syncs; their names are in this directory.
+        // Large values are stored in separate files, which sled syncs. Their names are in this directory.
         File::open(&self.blobs)?.sync_all()
     }
 }

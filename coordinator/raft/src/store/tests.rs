@@ -137,7 +137,7 @@ async fn a_restart_finds_what_was_written() {
             let mut again = open(*kind, dir.path()).unwrap();
             assert_eq!(content(&mut again).await, before, "{kind}");
         }
-        // And goes on from there, also after everything was purged beyond the end, as a snapshot does.
+        // It continues from there, also after a purge beyond the end, as a snapshot causes.
         let mut store = open(*kind, dir.path()).unwrap();
         store.purge(id(3, 40)).await.unwrap();
         append(&mut store, 3, 41..43).await;
@@ -383,7 +383,7 @@ fn a_callback_is_called_once_even_if_its_writer_drops_it() {
     assert_eq!(rx.iter().collect::<Vec<_>>(), [true, false]);
 }
 
-/// An orderly end writes and syncs what is queued: nobody is told of a failure.
+/// A clean shutdown writes and syncs the queue, so no callback reports a failure.
 #[tokio::test]
 async fn closing_a_store_fails_nothing_that_is_queued() {
     for kind in KINDS {
@@ -400,7 +400,7 @@ async fn closing_a_store_fails_nothing_that_is_queued() {
     }
 }
 
-/// What follows a truncation may be a snapshot, which is no write to the log.
+/// A truncation may be followed by a snapshot, which is not a write to the log.
 #[tokio::test]
 async fn a_truncation_is_on_disk_when_it_returns() {
     for kind in KINDS {

@@ -256,7 +256,7 @@ async fn a_new_coordinator_waits_beside_one_that_was_replaced() {
     cluster.remove(replaced).await;
     cluster.give_address(replaced, NodeId(5));
     cluster.start_node(NodeId(5)).await.unwrap();
-    // The next one comes while nobody answers it but that one, which belongs to no cluster yet.
+    // The next one joins while only that one responds, which belongs to no cluster yet.
     cluster.crash(other).await;
     cluster.crash(leader).await;
     cluster.start_node(NodeId(4)).await.unwrap();

@@ -66,7 +66,7 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 pub struct Cluster {
     root: tempfile::TempDir,
     nodes: BTreeMap<NodeId, RaftHandle>,
-    /// Ports stay the same over restarts, so they are bound anew.
+    /// Ports stay the same over restarts, so they are bound again.
     addrs: BTreeMap<NodeId, MemberAddr>,
     listeners: BTreeMap<NodeId, TcpListener>,
     initial: u64,
@@ -129,7 +129,7 @@ impl Cluster {
             .map(|id| (NodeId(id), self.addrs[&NodeId(id)].clone()))
             .collect();
         peers.insert(id, self.addrs[&id].clone());
-        // Whoever takes the place of another one is not told of it: the two have one address.
+        // A replacement has the same address as the coordinator that it replaces, so its peer list omits that one.
         peers.retain(|other, addr| *other == id || addr.rpc != self.addrs[&id].rpc);
         RaftConfig {
             id,
@@ -210,7 +210,7 @@ impl Cluster {
         }
     }
 
-    /// Writes at whoever leads, again if that changes meanwhile: a busy machine may depose a leader at any time.
+    /// Writes at the current leader, and retries after a leader change, which a busy machine may cause at any time.
     pub async fn write(&self, key: &str) {
         let start = Instant::now();
         loop {
@@ -222,7 +222,7 @@ impl Cluster {
         }
     }
 
-    /// Adds a member at whoever leads, in the same way.
+    /// Adds a member at the current leader, with the same retries.
     pub async fn add(&self, id: NodeId) {
         let start = Instant::now();
         loop {
@@ -234,7 +234,8 @@ impl Cluster {
         }
     }
 
-    /// Replaces a member at whoever leads, in the same way; answers whether the last try found something to replace.
+    /// Replaces a member at the current leader, with the same retries. Returns whether the last try found a member to
+    /// replace.
     pub async fn replace(&self, id: NodeId, addr: Option<MemberAddr>) -> bool {
         let start = Instant::now();
         loop {
@@ -257,7 +258,7 @@ impl Cluster {
         self.addrs.insert(to, addr);
     }
 
-    /// Removes a member at whoever leads, in the same way.
+    /// Removes a member at the current leader, with the same retries.
     pub async fn remove(&self, id: NodeId) {
         let start = Instant::now();
         loop {

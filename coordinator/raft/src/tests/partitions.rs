@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PROFILE: TimingProfile = TimingProfile::Standard;
 
-/// Cuts, or mends, what one coordinator sends to another one.
+/// Cuts or restores the link from one coordinator to another.
 fn cut(cluster: &Cluster, from: NodeId, to: NodeId, cut: bool) {
     let mut links = cluster.node(from).core.peers.cut.lock();
     match cut {
@@ -132,7 +132,7 @@ async fn a_leader_that_reaches_one_of_four_is_replaced_all_the_same() {
     cluster.stop().await;
 }
 
-/// For a moment nobody is near enough to take over from a leader that stops: it asks again.
+/// A stopping leader retries the transfer while no follower is caught up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_waits_for_a_follower_to_come_near() {
     let cluster = Cluster::start(3).await;
@@ -206,8 +206,8 @@ async fn late_answers_to_old_entries_confirm_no_read() {
             late.remove(&id.0);
         });
     };
-    // The first answer commits the entry, of which messages without entries then tell. They wait for a moment before
-    // they are sent, and the second answer comes meanwhile.
+    // The first response commits the entry, and messages without entries then carry the commit index. They are delayed
+    // briefly, and the second response arrives meanwhile.
     arrives(others[0]);
     let committed = applied.wait_for(|index| *index > known);
     tokio::time::timeout(Duration::from_secs(10), committed)

@@ -95,7 +95,7 @@ async fn the_key_value_service_answers_once_and_linearizably() {
         "{found:?}"
     );
 
-    // A follower names the leader; what it has itself is only given to those who say that it may be old.
+    // A follower redirects to the leader, and serves its own state only to stale reads.
     cluster.wait_equal().await;
     let mut follower = ClientClient::new(channel(&cluster, cluster.others(leader)[0]).await);
     let elsewhere = follower

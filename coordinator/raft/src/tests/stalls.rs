@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 type Held = Vec<(Flushed, io::Result<()>)>;
 
-/// While it is stalled, what became durable is not told.
+/// Withholds durability callbacks while it is stalled.
 #[derive(Clone, Default)]
 struct Stall(Arc<Mutex<Option<Held>>>);
 
@@ -160,7 +160,7 @@ async fn a_leader_keeps_its_quorum_while_every_disk_is_held_up() {
     let writer = leader.clone();
     let writing = tokio::spawn(async move { writer.propose(put("b", 2)).await });
     let start = Instant::now();
-    // Longer than the lease and the patience of followers together.
+    // Longer than the lease and the followers' timeout together.
     while start.elapsed() < TimingProfile::Standard.patience() * 2 {
         let now = leader.metrics().leadership;
         assert!(
@@ -209,8 +209,8 @@ async fn nobody_is_removed_while_the_rest_would_need_a_disk_that_hangs() {
     }
 }
 
-/// The last thing that openraft's core lets go of. Until it is told to, it does not go: the core has closed its channels
-/// by then, and its task has not ended.
+/// The last value that openraft's core drops. Its drop blocks until it is released, so the core has closed its channels but
+/// its task has not ended.
 #[derive(Debug)]
 struct LastBreath {
     begins: std::sync::mpsc::SyncSender<()>,
@@ -267,7 +267,7 @@ async fn calls_may_be_dropped_while_consensus_ends() {
     disk.fail();
     let begun = tokio::task::spawn_blocking(move || begun.recv_timeout(Duration::from_secs(60)));
     begun.await.unwrap().unwrap();
-    // It is answered or not; then nobody waits for it any more.
+    // The call is dropped, with or without a response.
     let _ = futures::poll!(&mut first);
     drop(first);
 

@@ -115,7 +115,7 @@ fn a_leader_that_stood_still_blames_nobody() {
         registry.wake(now);
         registry.heard(11, now, 0);
     }
-    // Five seconds pass without a look; then both have as long as they had before.
+    // Five seconds pass without a tick; then both have the same time left as before.
     registry.wake(6800);
     assert!(registry.tick(6800).is_empty());
     for now in (6800..9000).step_by(200) {
@@ -149,7 +149,7 @@ fn refused() -> Registry {
     registry
 }
 
-/// Found by reading: with several workers the look never came, and a job that no worker spoke of waited for ever.
+/// With several workers the tick must still come, or a job that no worker reports would wait forever.
 #[test]
 fn heartbeats_do_not_put_the_next_look_off() {
     let mut registry = Registry::new(200, 2000);
@@ -207,8 +207,8 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
 }
 
 proptest! {
-    /// One name has at most one process; a session belongs to one attached worker; a worker is lost at most once
-    /// per registration; and nobody outlives the timeout unheard.
+    /// One name has at most one process; a session belongs to one attached worker; a worker is lost at most once per
+    /// registration; and no silent worker outlives the timeout.
     #[test]
     fn invariants_hold(events in events()) {
         let mut registry = Registry::new(200, 2000);
@@ -252,7 +252,7 @@ proptest! {
     }
 }
 
-/// It evicted the process that had taken its place, whose supervisor was told not to start it again.
+/// It must not evict its replacement, whose supervisor would not restart it.
 #[test]
 fn a_worker_that_was_given_up_and_replaced_may_not_come_back() {
     let mut registry = Registry::new(200, 2000);
@@ -268,7 +268,7 @@ fn a_worker_that_was_given_up_and_replaced_may_not_come_back() {
     let changes = registry.attach(hello("w1", 1, 30), 2400, 0);
     assert!(matches!(&changes[..], [Change::Refuse(30, _)]), "{changes:?}");
     assert!(registry.get(Incarnation(2)).is_some());
-    // Nobody has taken its place: it is welcome, and so is the next process after it.
+    // It has not been replaced, so it is admitted, and so is the next process after it.
     assert!(
         alone
             .attach(hello("w1", 1, 30), 2400, 0)
@@ -296,7 +296,7 @@ fn a_new_worker_at_the_address_of_an_expected_one_has_replaced_it() {
     assert!(is_lost(&registry.tick(RETURN_WAIT_MS), 1));
 }
 
-/// A leader that was held up read the registrations of a killed worker and of its successor in the wrong order.
+/// A stalled leader may read the registrations of a killed worker and of its successor in the wrong order.
 #[test]
 fn a_late_registration_of_a_dead_process_does_not_end_its_successor() {
     let aged = |incarnation, session| Hello {

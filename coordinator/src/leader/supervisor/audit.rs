@@ -129,7 +129,7 @@ impl Supervisor {
         }
     }
 
-    /// A trigger that says only which objects the checkpoint must not name again.
+    /// A trigger that contains only the objects that the checkpoint must not reference again.
     pub(super) fn exclusions(&self, ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId) -> Trigger {
         if ctx.state.feature_level < DAMAGE_RECOVERY {
             return Trigger::default();

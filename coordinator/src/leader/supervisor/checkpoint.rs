@@ -20,7 +20,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 
 impl Supervisor {
-    /// What the log says of the checkpoint in flight, if it waits for its commit.
+    /// The log's record of the checkpoint in flight, if it waits for its commit.
     pub(super) fn sync_tracker(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let waiting = self
             .tracker
@@ -123,7 +123,7 @@ impl Supervisor {
                 ctx.note(
                     Level::Debug,
                     job.id,
-                    format!("checkpoint {checkpoint} is settled"),
+                    format!("checkpoint {checkpoint} is committed"),
                 );
                 self.settle(ctx, job, checkpoint);
             }
@@ -271,8 +271,8 @@ impl Supervisor {
         self.propose(ctx, Purpose::Complete(id), command);
     }
 
-    /// The state, not the answer, tells whether a checkpoint is in the log: a retried proposal may be refused although
-    /// its first copy was applied.
+    /// The state, not the response, shows whether a checkpoint is in the log: a retried proposal may be rejected although its
+    /// first copy was applied.
     pub(super) fn completion_decided(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -284,9 +284,10 @@ impl Supervisor {
             Some(c) => Decided::Complete {
                 committed: c.committed,
             },
-            None => Decided::Refused(
-                refused.map_or_else(|| "the log does not have it".to_owned(), ToString::to_string),
-            ),
+            None => Decided::Refused(refused.map_or_else(
+                || "it was not recorded in the log".to_owned(),
+                ToString::to_string,
+            )),
         };
         if matches!(decided, Decided::Complete { .. }) {
             ctx.note(Level::Debug, job.id, format!("checkpoint {id} is complete"));
@@ -296,7 +297,7 @@ impl Supervisor {
         self.apply_steps(ctx, job, steps);
     }
 
-    /// Says again what a worker may have missed of checkpoints, of which it has `seen` this one.
+    /// Resends the checkpoint messages that a worker may have missed. `seen` is the last checkpoint that it reports.
     pub(super) fn repeat_checkpoint(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -315,10 +316,15 @@ impl Supervisor {
         let in_flight = self.tracker.in_flight();
         let Some(c) = in_flight.filter(|c| c.phase != CheckpointPhase::Committing) else {
             let known = newest.map(|c| c.id).max(attempt.restored).unwrap_or_default();
-            // It may not have heard of it at all, and wait for its barriers all the same: its peers have sent theirs.
+            // It may have missed the trigger and still wait for barriers, because its peers have sent theirs.
             let undecided = Some(seen).max(self.tracker.last_failed()).unwrap_or_default();
             if undecided > known {
-                let body = abort_body(ctx, job, undecided, "it was aborted while the worker was away");
+                let body = abort_body(
+                    ctx,
+                    job,
+                    undecided,
+                    "it was aborted while the worker was disconnected",
+                );
                 ctx.send(worker, body);
             }
             return;

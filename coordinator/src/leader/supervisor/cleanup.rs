@@ -29,7 +29,7 @@ pub(super) struct Cleanup {
     sweeping: Option<CheckpointId>,
     sweep_wanted: bool,
     swept_at_ms: Option<u64>,
-    /// When everything was swept after the job's end. Whoever still wrote then has ended by the sweep that follows.
+    /// When the sweep after the job's end finished. Any task that was still writing has ended by the following sweep.
     end_swept_at_ms: Option<u64>,
     retry_at_ms: u64,
     tries: u32,
@@ -62,7 +62,7 @@ impl Cleanup {
         self.writing = self.writing.saturating_sub(1);
     }
 
-    /// Somebody may have written since the last sweep after the job's end, or the one under way, has looked.
+    /// A task may have written objects since the last or current sweep after the job's end listed them.
     fn sweep_anew(&mut self) {
         self.end_swept_at_ms = None;
         self.sweeping = None;
@@ -171,15 +171,17 @@ impl Supervisor {
                 ctx.note(
                     Level::Warn,
                     self.job,
-                    format!("objects of retired checkpoints could not be deleted, tried again in {wait} ms: {reason}"),
+                    format!(
+                        "failed to delete objects of retired checkpoints; retrying in {wait} ms: {reason}"
+                    ),
                 );
             }
         }
         self.cleanup.sweeping = None;
     }
 
-    /// Orphans are gone, if the collection that has ended looked for them. One that was begun before the job's end has
-    /// not seen what was written until then, and does not count as the end's.
+    /// Records that orphans are deleted, if the finished collection swept them. A sweep that began before the job's end may
+    /// have missed objects, and does not count as the final one.
     fn swept(&mut self, ctx: &Ctx<'_>) {
         let Some(floor) = self.cleanup.sweeping else {
             return;

@@ -20,7 +20,8 @@ use holdfast_proto::snapshot::SinkCommittables;
 use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 
-/// So many workers may die of the commit of a job that is over: nobody could stop it, and they run other jobs.
+/// The number of workers that may crash during the commit of an ended job. No user can cancel that commit, and the workers
+/// run other jobs.
 const DEATHS_AFTER_END: u32 = 3;
 
 /// After so many failures of its sinks' recovery, an updated job returns to its former script. Nothing runs meanwhile.
@@ -131,7 +132,7 @@ impl Supervisor {
         if self.commits.done == Some(want) {
             return self.record_commit(ctx, job, want);
         }
-        // Only the plan tells whose output it is; of a job that is over nobody has asked for it yet.
+        // Only the plan maps the output to its sinks, and an ended job has not been planned yet.
         self.ensure_plan(ctx, job);
         if matches!(self.plans.own, Plan::Asked) && self.plans.running.is_none() {
             return;
@@ -218,7 +219,7 @@ impl Supervisor {
         })
     }
 
-    /// A commit is done; if its checkpoint's record does not say so yet, it is proposed.
+    /// Handles a finished commit, and proposes `CommitDone` if the log does not have it yet.
     fn record_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job, want: Want) {
         self.commits.task = None;
         let open = want
@@ -244,7 +245,7 @@ impl Supervisor {
         if let Phase::Cancelling(cancelling) = &mut self.phase
             && task.as_ref().is_some_and(|task| task.slice().0 == of.2)
         {
-            // It gets on: nobody gives up on the rest.
+            // The commit makes progress, so the timeout restarts.
             cancelling.since_ms = ctx.now.mono_ms;
         }
         if let Some(task) = task
@@ -261,7 +262,7 @@ impl Supervisor {
         }
     }
 
-    /// `refused_by`: the worker, if it says that trying again cannot help.
+    /// `refused_by` is the worker, if it reports that the error is not retriable.
     pub(super) fn commit_failed(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -281,8 +282,8 @@ impl Supervisor {
         task.failed(ctx.now.mono_ms, reason.clone());
         let tries = task.trouble().map_or(0, |(tries, _)| tries);
         let again = match refused_by {
-            None => "tried again",
-            Some(_) => "trying again cannot help",
+            None => "retrying",
+            Some(_) => "not retriable",
         };
         ctx.note(
             Level::Error,
@@ -307,7 +308,7 @@ impl Supervisor {
             return;
         };
         if job.status.is_terminal() || matches!(self.phase, Phase::Cancelling(_)) {
-            // Nobody will come after this: what can be committed is.
+            // No attempt follows, so commit as much as possible.
             let workers = commit_workers(ctx, job);
             let task = self.commits.task.as_mut();
             self.commits.given_up = task.is_some_and(|task| task.refused(worker, &workers));
@@ -342,7 +343,7 @@ impl Supervisor {
             && !is_damage(reason)
         {
             let message =
-                format!("manifest of checkpoint {checkpoint} cannot be read now, tried again: {reason}");
+                format!("failed to read the manifest of checkpoint {checkpoint}; retrying: {reason}");
             ctx.note(Level::Warn, self.job, message);
         }
         if let Err(reason) = task.read(ctx.now.mono_ms, result) {

@@ -79,7 +79,7 @@ impl Tickets {
     }
 }
 
-/// What a supervisor sees and says in one step.
+/// The inputs and the effects of one supervisor step.
 pub struct Ctx<'a> {
     /// Time.
     pub now: Now,

@@ -18,13 +18,13 @@ use std::collections::BTreeMap;
 
 /// A restarted job has the disks and the storage to itself for this long, or until its first checkpoint.
 const RESTART_GRACE_MS: u64 = 1_000;
-/// Between checkpoints, standbys are chosen anew this often. The leader's ticks come at least once a heartbeat.
+/// The interval at which standbys are chosen again between checkpoints. The leader ticks at least once per heartbeat.
 const CHOOSE_EVERY_MS: u64 = 200;
 
 /// How long workers without local recovery keep the copies that they made for a rescale.
 const PRELOAD_KEPT_MS: u64 = 120_000;
 
-/// What a worker was last told.
+/// The last command that was sent to a worker.
 #[derive(Debug, PartialEq, Eq)]
 struct Told {
     session: SessionId,
@@ -32,7 +32,7 @@ struct Told {
     slots: Vec<u32>,
 }
 
-/// See the module.
+/// A job's standbys, and the checkpoint that each worker was asked to cache.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     /// By slot; empty for a job without standbys.
@@ -72,7 +72,7 @@ impl Copies {
 }
 
 impl Supervisor {
-    /// Chooses standbys, and tells them and the job's workers of the newest checkpoint.
+    /// Chooses standbys, and sends the newest checkpoint to them and to the job's workers.
     pub(super) fn drive_copies(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let (Phase::Running(_), Some(attempt)) = (&self.phase, &job.attempt) else {
             return;
@@ -179,7 +179,7 @@ impl Supervisor {
             || checkpoint.is_some_and(|c| !c.retired)
     }
 
-    /// The standby of each slot, for people. One that has taken its slot over is none.
+    /// The standby of each slot, for display. A standby that has taken over its slot is omitted.
     pub(super) fn live_standbys(&self, registry: &Registry, job: &Job) -> Vec<Option<LiveStandby>> {
         let owners = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
         let live = self.copies.standbys.iter().zip(owners).map(|(standby, owner)| {

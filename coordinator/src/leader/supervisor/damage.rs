@@ -106,7 +106,7 @@ impl Supervisor {
     fn search(&mut self, ctx: &mut Ctx<'_>, job: &Job, damage: &Damage) {
         let retained = job.checkpoints.values().filter(|c| !c.retired);
         let checkpoints = retained.filter(|c| !c.damaged || damage.checkpoints.contains(&c.id));
-        // A worker's word counts while the job can go back without harm.
+        // A worker's damage report is trusted while the job can fall back safely.
         let is_distrusted = |id: &&CheckpointId| !damage.is_waiting() || self.searches.retried.contains(id);
         let search = Search {
             job: Arc::new(job.clone()),
@@ -136,14 +136,14 @@ impl Supervisor {
                 self.searches.stage = Stage::Found;
             }
             Err(reason) => {
-                let text = format!("the job's checkpoints cannot be checked now; retrying: {reason}");
+                let text = format!("failed to check the job's checkpoints; retrying: {reason}");
                 ctx.note(Level::Warn, self.job, text);
                 self.searches.stage = Stage::Due(ctx.now.mono_ms.saturating_add(SEARCH_RETRY_MS));
             }
         }
     }
 
-    /// Proposes what the log does not say yet. False if that is nothing.
+    /// Proposes the findings that the log does not have yet. False if there are none.
     fn record_finding(&mut self, ctx: &mut Ctx<'_>, job: &Job, damage: &Damage, finding: Finding) -> bool {
         let is_marked = |id: &CheckpointId| damage.checkpoints.contains(id);
         let damaged: Vec<CheckpointId> = finding
@@ -170,8 +170,10 @@ impl Supervisor {
         }
         if !obstacles.is_empty() {
             let (objects, obstacles) = (objects.join("; "), obstacles.join("; "));
-            let text =
-                format!("the job waits with damaged checkpoints: {objects}. It cannot go back: {obstacles}");
+            let text = format!(
+                "the job is waiting because its checkpoints are damaged: {objects}. It cannot fall back to an \
+                     earlier state: {obstacles}"
+            );
             ctx.note(Level::Error, job.id, text);
         }
         self.searches.retried.extend(&restorable);

@@ -16,7 +16,7 @@ use holdfast_proto::control::TaskStatus;
 const EXPLANATION_WAIT_MS: u64 = 10;
 
 impl Supervisor {
-    /// A worker says something about this job.
+    /// Handles a worker's message about this job.
     pub fn heard(&mut self, ctx: &mut Ctx<'_>, worker: Incarnation, message: FromWorker) {
         let Some(job) = ctx.state.jobs.get(&self.job) else {
             return;
@@ -119,7 +119,7 @@ impl Supervisor {
             .is_some_and(|a| a.id == attempt || inject::bug(bugs::TWO_ATTEMPTS))
     }
 
-    /// A worker's stream is new: whatever may have been lost with the old one is said again.
+    /// A worker has reconnected, so messages that may have been lost with its old stream are sent again.
     pub fn attached(&mut self, ctx: &mut Ctx<'_>, worker: Incarnation) {
         if let Some(commit) = &mut self.commits.task {
             commit.ask_again(worker);
@@ -191,7 +191,7 @@ impl Supervisor {
             ctx.note(
                 Level::Warn,
                 self.job,
-                format!("the log refused {purpose:?}: {rejection}"),
+                format!("the log rejected {purpose:?}: {rejection}"),
             );
         }
         let Some(job) = ctx.state.jobs.get(&self.job) else {

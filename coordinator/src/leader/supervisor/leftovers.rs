@@ -27,7 +27,7 @@ impl Leftovers {
         self.workers.contains_key(&worker)
     }
 
-    /// Waits for the workers that report an attempt before this one. They were told to stop it when they attached.
+    /// Waits for the workers that report an earlier attempt. They were sent `Cancel` when they registered.
     pub(super) fn find(&mut self, ctx: &Ctx<'_>, job: JobId, current: AttemptId) {
         for entry in ctx.registry.iter() {
             let older = entry.reports.get(&job).filter(|report| report.attempt < current);
@@ -47,7 +47,7 @@ impl Leftovers {
         self.workers.remove(&worker);
     }
 
-    /// Nobody answers for the old tasks that are left: their worker's silence is what ended the attempt.
+    /// Whether the remaining stale tasks are on the silent worker that caused the attempt's end.
     pub(super) fn are_silent(&self, ctx: &Ctx<'_>) -> bool {
         self.workers
             .keys()
@@ -60,7 +60,7 @@ impl Leftovers {
 }
 
 impl Supervisor {
-    /// Tells every worker of an attempt to stop its tasks, and remembers whom to wait for.
+    /// Cancels an attempt on all its workers, and records which ones to wait for.
     pub(super) fn cancel_attempt(&mut self, ctx: &mut Ctx<'_>, attempt: &Attempt, wait_ms: u64) {
         for worker in workers_of(&attempt.assignment) {
             if !self.is_awaited(ctx.registry, worker) || inject::bug(bugs::TWO_ATTEMPTS) {
@@ -72,7 +72,7 @@ impl Supervisor {
         self.leftovers.until_ms = ctx.now.mono_ms.saturating_add(wait_ms);
     }
 
-    /// Whether the old tasks are gone, as far as anybody waits for them.
+    /// Whether the stale tasks that are waited for have stopped.
     pub(super) fn is_stopped(&mut self, ctx: &Ctx<'_>) -> bool {
         let mut stopping = std::mem::take(&mut self.leftovers.workers);
         stopping.retain(|worker, _| self.is_awaited(ctx.registry, *worker));
@@ -83,9 +83,9 @@ impl Supervisor {
         self.leftovers.is_empty()
     }
 
-    /// Whether anybody waits for a worker to stop an attempt that is over. One whose stream broke comes back within
-    /// moments. The next attempt does not wait for it, and removes what it wrote meanwhile; after a cancelled job nobody
-    /// does, so that there its tasks have to end first.
+    /// Whether the leader waits for a worker to stop an ended attempt. A worker whose stream broke reconnects within moments.
+    /// The next attempt does not wait for it, and removes what it wrote meanwhile. A cancelled job has no next attempt, so
+    /// its tasks must stop first.
     fn is_awaited(&self, registry: &Registry, worker: Incarnation) -> bool {
         match self.phase {
             Phase::Cancelling(_) => registry.get(worker).is_some(),

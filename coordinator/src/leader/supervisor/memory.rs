@@ -12,8 +12,8 @@ use holdfast_machine::state::{Attempt, Job};
 use holdfast_proto::control::{MemoryReport, StoppedAttempt};
 use std::collections::BTreeMap;
 
-/// The pause after a stop, in which the job's memory is freed. It doubles if the job is soon stopped again:
-/// other processes may take and free a machine's memory in turns.
+/// The delay after a stop, during which the job's memory is freed. It doubles if the job is soon stopped again, because other
+/// processes may repeatedly allocate and free the machine's memory.
 const RESTART_BACKOFF: Backoff = Backoff::from_millis(1_000, 600_000);
 
 fn stop_of<'a>(memory: &'a MemoryReport, job: &Job, attempt: &Attempt) -> Option<&'a StoppedAttempt> {
@@ -35,14 +35,14 @@ pub(super) fn has_filled(ctx: &Ctx<'_>, job: &Job, lost: &LostWorker) -> bool {
     is_cause && memory.used_bytes >= stop_bytes(memory.limit_bytes)
 }
 
-/// Lowers the free slots of workers to those that have room for a job that waits for memory.
+/// Limits workers' free slots to those with enough memory for a job that waits for memory.
 pub(super) fn limit_to_room(job: &Job, workers: &mut [(&Entry, u32)]) {
     let Some(slot_bytes) = job.out_of_memory.as_ref().map(|stop| stop.slot_bytes.max(1)) else {
         return;
     };
     let slots_in = |bytes: u64| u32::try_from(bytes / slot_bytes).unwrap_or(u32::MAX);
     let mut shared: BTreeMap<&str, u32> = BTreeMap::new();
-    // Workers without another job get shared room first, since an isolated job takes no others.
+    // Workers without another job get shared memory first, because an isolated job uses no others.
     let mut workers: Vec<_> = workers.iter_mut().collect();
     workers.sort_by_key(|(entry, free_slots)| entry.slots > *free_slots);
     for (entry, free_slots) in workers {

@@ -196,7 +196,7 @@ impl Supervisor {
                 starting.assignment.iter().map(|slot| slot.incarnation).collect(),
                 0,
             ),
-            // Whoever is cancelled needs no slots but those of tasks that have yet to stop.
+            // A cancelled job needs only the slots of tasks that have not stopped yet.
             Phase::Ended(_) | Phase::Cancelling(_) => {
                 (assigned.filter(|w| self.leftovers.are_on(*w)).collect(), 0)
             }

@@ -10,7 +10,7 @@ use holdfast_machine::state::Job;
 /// Wait before a script that could not be planned is planned again.
 const PLAN_RETRY_MS: u64 = 2_000;
 
-/// Nobody could say whose state its checkpoints hold.
+/// The failure of an attempt with an unknown plan, whose checkpoints could not be mapped to operators.
 pub(super) const UNKNOWN_PLAN: &str =
     "the attempt runs another version's plan of the script, which has no checkpoint yet";
 
@@ -25,7 +25,7 @@ pub(super) enum Plan {
     Known(Shape),
 }
 
-/// See the module.
+/// This version's plan of a job, and the plan of an earlier version if that is still needed.
 #[derive(Debug)]
 pub(super) struct Plans {
     /// This version's.
@@ -106,8 +106,8 @@ impl Supervisor {
         }
     }
 
-    /// The plan has come. Without one a job runs on if it runs, and waits if it does not: a version that took it could plan it,
-    /// so its restart strategy has no say.
+    /// Handles the result of planning. Without a plan a running job keeps running and any other waits. The version that
+    /// accepted the job could plan it, so its restart strategy does not apply.
     pub fn planned(&mut self, ctx: &mut Ctx<'_>, planned: Planned) {
         self.plans.former = planned.former;
         let trouble = match planned.shape {
@@ -117,7 +117,7 @@ impl Supervisor {
             }
             Err(error) => error.to_string(),
         };
-        // It is told once, and once more when the job has come to wait for it.
+        // It is reported once, and once more when the job starts to wait for it.
         let told = (matches!(self.phase, Phase::Waiting(_)), trouble.clone());
         if self.plans.told.as_ref() != Some(&told) {
             ctx.note(Level::Error, self.job, trouble.clone());

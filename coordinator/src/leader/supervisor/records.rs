@@ -25,7 +25,7 @@ use holdfast_storage::StorageError;
 /// The delay before a failed write of a record is retried.
 const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
 
-/// See the module.
+/// Which record of the job is stored, and which is being written.
 #[derive(Debug)]
 pub(super) struct Records {
     /// Of the newest record that this leader has stored.
@@ -49,7 +49,7 @@ impl Records {
         }
     }
 
-    /// Whether snapshot storage says all that recovery has to know of the job.
+    /// Whether snapshot storage has everything that recovery needs for the job.
     pub(super) fn is_current(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
         ctx.state.feature_level < JOB_RECORDS
             || self.stored.as_ref().is_some_and(|key| *key == RecordKey::of(job))
@@ -109,7 +109,7 @@ impl Supervisor {
         let wait_ms = RETRY_BACKOFF.delay_ms(records.failures);
         records.retry_at_ms = Some(ctx.now.mono_ms.saturating_add(wait_ms));
         records.failures = records.failures.saturating_add(1);
-        let message = format!("the job's record cannot be written to snapshot storage; retrying: {reason}");
+        let message = format!("failed to write the job's record to snapshot storage; retrying: {reason}");
         if records.failures == 1 {
             ctx.note(Level::Warn, self.job, message.clone());
         }
@@ -117,7 +117,7 @@ impl Supervisor {
             && self.commits.task.is_none()
             && self.commits.done.is_none();
         if is_held_up {
-            // People look for the reason among the job's exceptions. The restart strategy does not count it.
+            // Users look for the reason among the job's exceptions. The restart strategy does not count it.
             self.fail(FailureNote {
                 message,
                 immediate: true,

@@ -22,8 +22,8 @@ fn has_room(job: &Job, candidates: &[Candidate]) -> bool {
     free >= u64::from(job.parallelism)
 }
 
-/// The workers that a job may be placed on, of those that have free slots. `None` if it goes on waiting for workers of its own,
-/// as it has for `waited_ms`.
+/// Those workers with free slots that a job may be placed on. `None` if it keeps waiting for dedicated workers, as it has for
+/// `waited_ms`.
 pub(super) fn separate(
     ctx: &Ctx<'_>,
     job: &Job,

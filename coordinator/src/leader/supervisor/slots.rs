@@ -13,7 +13,7 @@ pub struct Held {
     pub owed: u32,
 }
 
-/// The slots of all jobs, with their sums: thousands of jobs may wait, and each looks at them again and again.
+/// The slots of all jobs, with cached sums, because thousands of waiting jobs may query them repeatedly.
 #[derive(Debug, Default)]
 pub struct Slots {
     jobs: BTreeMap<JobId, Held>,
@@ -22,7 +22,7 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// Notes what a job holds now. True if that is not what it held before.
+    /// Records a job's current slots. True if they have changed.
     pub fn note(&mut self, job: JobId, held: Held) -> bool {
         if self.jobs.get(&job) == Some(&held) {
             return false;
@@ -68,8 +68,8 @@ impl Slots {
         self.used.get(&worker).copied().unwrap_or(0)
     }
 
-    /// Slots that jobs will need again: also those of a worker that `is_gone`, although the log does not say yet that its
-    /// attempt has failed.
+    /// Slots that are reserved for restarts. They include those of a worker that `is_gone`, even before the log records the
+    /// attempt's failure.
     pub(super) fn owed(&self, is_gone: impl Fn(Incarnation) -> bool) -> u32 {
         let gone = self.used.iter().filter(|(worker, _)| is_gone(**worker));
         let gone: u64 = gone.map(|(_, slots)| u64::from(*slots)).sum();

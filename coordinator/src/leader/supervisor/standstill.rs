@@ -44,8 +44,8 @@ impl DryRuns {
         self.passed = 0;
     }
 
-    /// When the current dry run has passed. Without a measurement the checkpoint interval stands in: the input since the last
-    /// checkpoint is read again at least as fast as it came.
+    /// When the current dry run counts as passed. Without a measurement the checkpoint interval is used, because the input
+    /// since the last checkpoint is replayed at least as fast as it arrived.
     pub(super) fn passes_at_ms(&self, checkpoint_interval_ms: u64) -> Option<u64> {
         let error_ms = self.failed_after_ms.unwrap_or(checkpoint_interval_ms);
         let duration_ms = error_ms.saturating_mul(2).saturating_add(MARGIN_MS);
@@ -79,7 +79,7 @@ impl Supervisor {
         }
         self.dry_runs.passed += 1;
         self.fail(FailureNote {
-            message: "the permanent error is gone; the job goes on from its last checkpoint".to_owned(),
+            message: "the permanent error is resolved; the job resumes from its last checkpoint".to_owned(),
             cause: FailureCause::Resolved,
             immediate: true,
             ..FailureNote::default()

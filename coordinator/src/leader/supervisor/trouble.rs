@@ -225,13 +225,13 @@ impl Supervisor {
         }
         self.commits.forget();
         self.plans.running = None;
-        // What was heard while the log answered is the same failure, seen by others.
+        // Failures that were reported while the proposal was pending are the same failure, seen by other tasks.
         self.trouble.failure = None;
         if let Some(attempt) = &job.attempt {
             self.cancel_attempt(ctx, attempt, millis(CANCEL_WAIT));
         }
         match &mut self.phase {
-            // A shortage of slots goes on.
+            // A slot shortage continues.
             Phase::Waiting(waiting) => waiting.since_ms = ctx.now.mono_ms,
             phase => *phase = Phase::Waiting(Waiting::since(ctx.now.mono_ms)),
         }

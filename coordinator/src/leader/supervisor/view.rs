@@ -18,7 +18,7 @@ impl Supervisor {
         view.map(|view| tasks_to_log(&view.tasks)).unwrap_or_default()
     }
 
-    /// The job as its workers report it. Of one that has ended the log says what they last reported.
+    /// The job as its workers report it. The log has the last reports of an ended job.
     #[must_use]
     pub fn live(&self, registry: &Registry, job: &Job) -> Option<LiveJob> {
         if job.status.is_terminal() {

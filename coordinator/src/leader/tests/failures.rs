@@ -13,8 +13,8 @@ fn running(workers: usize, settings: &[(&str, &str)]) -> LeaderHarness {
     harness
 }
 
-/// The dead worker's peers see its connections break while the log still answers. That was a second failure once, which
-/// ended jobs that bear one.
+/// The dead worker's peers see its connections break while the proposal is pending. That must not count as a second failure,
+/// which would end a job that tolerates one.
 #[test]
 fn one_death_is_one_failure() {
     let mut harness = running(
@@ -52,7 +52,7 @@ fn one_death_is_one_failure() {
     assert_eq!((job.status, job.attempts), (JobStatus::Running, 2));
 }
 
-/// Its result is complete and can never become visible: it ran for ever, and nobody learned why.
+/// Its result is complete but can never be committed. The job must fail with the reason instead of running forever.
 #[test]
 fn a_last_checkpoint_whose_output_cannot_be_committed_fails_the_job() {
     for new_leader in [false, true] {
@@ -73,7 +73,7 @@ fn a_last_checkpoint_whose_output_cannot_be_committed_fails_the_job() {
     }
 }
 
-/// One file that somebody else had written kept all files behind it from ever becoming visible.
+/// One conflicting file must not keep all later files from being committed.
 #[test]
 fn a_failed_or_cancelled_job_commits_what_it_can() {
     for cancelled in [false, true] {

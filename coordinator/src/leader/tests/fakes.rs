@@ -199,7 +199,7 @@ pub struct RemoteWorker {
     pub running: Arc<Mutex<Running>>,
     pub ends: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<()>,
-    /// Stands for the data port: closed when the process dies.
+    /// Simulates the data port, which closes when the process dies.
     listener: Option<tokio::net::TcpListener>,
 }
 

@@ -29,7 +29,7 @@ fn running(workers: usize, slots: u32, settings: &[(&str, &str)]) -> LeaderHarne
     harness
 }
 
-/// The first worker stops the job. A heartbeat says why, and a task fails.
+/// The first worker stops the job. A heartbeat has the reason, and a task fails.
 fn stop_for_memory(harness: &mut LeaderHarness, needed_bytes: u64) {
     let attempt = harness.attempt().unwrap();
     harness.workers[0].memory.as_mut().unwrap().stopped = vec![StoppedAttempt {
@@ -91,7 +91,7 @@ fn a_stopped_job_waits_under_any_leader_until_workers_have_room() {
     );
     harness.advance(10_000);
     harness.lead();
-    // Each of these has room for one slot, but they share a machine that has no more.
+    // Each of these has memory for one slot, but they share a machine that has no more.
     for i in 2..4 {
         harness.add_worker(2);
         harness.workers[i].memory = memory(2000, "one machine");

@@ -104,8 +104,8 @@ fn a_worker_that_missed_a_trigger_and_its_end_is_told_to_go_on() {
     harness.until(200, "it hears of it", |w| w.aborted.iter().any(|(i, _)| *i == 1));
 }
 
-/// The leader had told the workers to start and had noted it in the log when it died; one worker had not heard it, or its
-/// tasks had not come to their first step yet. The next leader took that for a broken attempt and restarted the job.
+/// The leader crashes after it has sent `Start` and logged it, and one worker has not received it or has not stepped its
+/// tasks yet. The next leader must not restart the job for that.
 #[test]
 fn an_attempt_whose_start_one_worker_missed_is_adopted_and_started() {
     let mut harness = LeaderHarness::new(2, 1, 2, 0x5eed);

@@ -174,7 +174,7 @@ async fn submit_run_checkpoint_finish() {
     let job = cluster
         .until("it finishes", |j| j.status == JobStatus::Finished)
         .await;
-    // Whoever sees the end sees the last counters, whoever leads then.
+    // A reader that sees the job's end also sees its last counters, at any leader.
     let last = tasks_from_log(&job.last_reports);
     assert!(
         last.len() == 3 && last.values().all(|t| t.report.records_in == LAST_COUNT),
@@ -381,14 +381,14 @@ async fn a_worker_of_another_cluster_is_sent_away_and_not_ended() {
                 assert_eq!(status.code(), tonic::Code::FailedPrecondition);
                 return;
             }
-            // Nobody leads yet.
+            // There is no leader yet.
             Ok(_) => assert!(begun.elapsed() < Duration::from_secs(5)),
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-/// Services whose workers are channels; each comes with room for one message that it has not taken.
+/// Services whose workers are channels with a capacity of one message.
 #[tokio::test]
 async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() {
     let log = MemLog::new();
@@ -449,7 +449,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
             memory_used_bytes: 0,
             memory: None,
         };
-        // Its answer finds no room behind the greeting.
+        // The channel is full with `Welcome`, so the response does not fit.
         let message = Box::new(heartbeat);
         let said = Event::Input(Input::Message { session, message });
         events.send(said).await.unwrap();

@@ -50,7 +50,7 @@ fn a_job_runs_takes_checkpoints_and_finishes() {
     assert!(harness.manifests.is_empty());
 }
 
-/// Many workers leave no pause between two heartbeats. The leader must look after the rest all the same.
+/// With many workers there is no pause between heartbeats. The leader must still do its other work.
 #[test]
 fn steps_without_a_pause_do_not_put_the_next_tick_off() {
     let mut harness = running(2, 2, 2);
@@ -394,7 +394,7 @@ fn restart_strategy_none_fails_the_job_and_keeps_its_checkpoints() {
     assert!(!harness.job().checkpoints.is_empty());
 }
 
-/// The log keeps the times of a thousand failures only: such a job was once restarted for ever.
+/// The log keeps the times of only a thousand failures. Such a job must not restart forever.
 #[test]
 fn a_job_with_thousands_of_restarts_gives_up_all_the_same() {
     let mut harness = LeaderHarness::new(3, 1, 1, 4);
@@ -444,7 +444,7 @@ fn the_final_checkpoint_survives_its_leader_and_its_workers() {
     harness.hold_commits = true;
     harness.ends = true;
     let is_final = |w: &LeaderHarness| w.job().checkpoints.values().any(|c| c.is_final);
-    // Commits of earlier checkpoints are held too, so let them pass until the last one is complete.
+    // Commits of earlier checkpoints are blocked too, so let them pass until the last one is complete.
     for _ in 0..50 {
         if is_final(&harness) {
             break;
@@ -481,7 +481,7 @@ fn a_worker_that_leaves_in_order_is_no_failure_of_the_job() {
     harness.until(500, "it runs elsewhere", |w| {
         w.job().attempts == 2 && w.status() == JobStatus::Running
     });
-    // The same when nobody led while workers died.
+    // The same if workers died while there was no leader.
     harness.depose();
     for i in 0..3 {
         harness.workers[i].alive = false;
@@ -663,7 +663,7 @@ fn output_that_piles_up_beyond_the_limit_fails_the_attempt_by_name() {
     harness.until(20_000, "the job goes on", |w| completed(w) > before);
 }
 
-/// Looked at first.
+/// Reconciled first.
 const OTHER: JobId = JobId(76);
 
 /// Fails the job again and again until the one that waits has its slots.
@@ -682,7 +682,7 @@ fn failures_until_the_other_runs(harness: &mut LeaderHarness, most: u32) -> u32 
     failures
 }
 
-/// Whoever submits a corrected job would wait for it for ever.
+/// Otherwise a corrected job would wait for its slots forever.
 #[test]
 fn a_job_that_fails_again_and_again_leaves_its_slots_to_others() {
     let mut harness = running(2, 1, 2);
@@ -710,7 +710,7 @@ fn a_job_that_gets_nowhere_leaves_its_slots_to_others_whatever_its_delays() {
     assert!(failures > 5, "a few failures cost it nothing");
 }
 
-/// What ran goes on running: a job that waits for its first slots does not get those of one that failed a moment ago.
+/// Restarts have priority: a job that waits for its first slots does not get those of a job that has just failed.
 #[test]
 fn a_failure_does_not_cost_a_job_its_slots() {
     let mut harness = running(2, 1, 2);
@@ -736,7 +736,7 @@ fn a_failure_does_not_cost_a_job_its_slots() {
         });
         assert_eq!(harness.state.jobs[&OTHER].attempt, None);
     }
-    // A worker that does not come back is not waited for by everybody for ever.
+    // A worker that does not return must not block all jobs forever.
     harness.kill(0);
     harness.until(70_000, "the other one gets what is left", |w| {
         w.state.jobs[&OTHER].attempt.is_some()

@@ -52,7 +52,7 @@ fn a_stopped_worker_goes_after_its_job_has_moved_at_a_checkpoint_of_its_own() {
         "not before the commit"
     );
     harness.hold_commits = false;
-    // Whoever was asked is asked again.
+    // The commit request is sent again.
     harness.break_stream(1);
     harness.settle();
     assert!(!harness.workers[0].alive && runs_attempt(&harness, 2));

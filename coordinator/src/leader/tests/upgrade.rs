@@ -8,7 +8,7 @@ use holdfast_dataflow::adopt::StateMismatch;
 use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::state::JobStatus;
 
-/// The job may lose both of its workers, and nothing else may be held against it.
+/// The job may lose both of its workers, and must have no other failure.
 const STRICT: &[(&str, &str)] = &[
     ("execution.checkpointing.interval", "100 ms"),
     ("restart-strategy.type", "fixed-delay"),

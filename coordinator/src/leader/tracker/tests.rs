@@ -91,7 +91,7 @@ fn the_interval_keeps_its_phase_and_the_pause_is_kept() {
             }
         }
     }
-    // The first takes until 250, the second follows after the pause, then the grid of 100 goes on.
+    // The first takes until 250, the second follows after the pause, then the grid of 100 continues.
     assert_eq!(starts, vec![100, 270, 300, 400]);
 }
 
@@ -180,8 +180,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    /// Any order of events: never aborted after proposing (but by the log's refusal), one at a time, increasing
-    /// numbers, complete only with every acknowledgement of its own attempt, settled only after the log.
+    /// Any order of events: never aborted after proposing (but by the log's refusal), one at a time, increasing numbers,
+    /// complete only with every acknowledgement of its own attempt, notified only after the log.
     #[test]
     fn named_rules_hold(events in prop::collection::vec(event(), 0..200)) {
         let (mut tracker, tasks) = ready(3);
@@ -257,8 +257,8 @@ proptest! {
     }
 }
 
-/// One checkpoint that was aborted when only some sinks had begun to prepare it left them taking turns at being busy: no
-/// checkpoint completed ever after. They take nearly as long to prepare their rows as those take to come.
+/// A checkpoint that is aborted when only some sinks have begun to prepare it can leave them busy alternately, so that no
+/// checkpoint completes. Here preparing rows takes nearly as long as their arrival.
 #[test]
 fn sinks_that_prepare_for_longer_than_the_interval_come_together_again() {
     for (percent, first_ms) in [(50, 240), (70, 240), (95, 900), (95, 5_000)] {

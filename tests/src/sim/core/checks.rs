@@ -166,7 +166,7 @@ pub(super) struct Record {
     /// The row after the furthest one that was read, by split.
     pub(super) read: BTreeMap<u32, u64>,
     pub(super) cancelled: bool,
-    /// Visible rows were taken back and are not all there again.
+    /// Visible rows were retracted and are not all rewritten yet.
     pub(super) undoing: bool,
     /// Visible rows by split and first row.
     pub(super) visible: BTreeMap<u32, Visible>,
@@ -175,7 +175,7 @@ pub(super) struct Record {
 /// Visible rows of a split.
 #[derive(Debug, Default)]
 pub(super) struct Visible {
-    /// First row of each piece, and the row after its last.
+    /// The first row of each range, and the row after its last.
     pub(super) pieces: BTreeMap<u64, u64>,
     pub(super) rows: u64,
 }
@@ -189,7 +189,7 @@ impl Visible {
         self.rows == self.end()
     }
 
-    /// Adds a piece. False if some of it is there already.
+    /// Adds a range. False if it overlaps an existing one.
     pub(super) fn add(&mut self, from: u64, to: u64) -> bool {
         let before = self
             .pieces
@@ -215,7 +215,7 @@ impl Visible {
     }
 }
 
-/// See the module.
+/// The state of the invariant checks, and the violations so far.
 pub(super) struct Checks {
     pub(super) violations: Vec<Violation>,
     /// The state after every committed entry.

@@ -19,7 +19,7 @@ enum Errand {
     Cancels(usize),
 }
 
-/// See the module.
+/// A simulated client and its pending request.
 #[derive(Debug)]
 pub(super) struct Client {
     errand: Errand,
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Every try draws a new identity, as the REST interface does; the key makes them one.
+    /// Every try generates a new job id, as the REST interface does; the idempotency key deduplicates them.
     fn submission(&mut self, job: usize) -> Command {
         let plan = self.plan.jobs[job].clone();
         Command::SubmitJob {

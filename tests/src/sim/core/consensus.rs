@@ -7,7 +7,7 @@ use holdfast_machine::command::{Proposal, Response};
 use holdfast_machine::state::State;
 use std::sync::Arc;
 
-/// How often consensus looks after its leader.
+/// The interval at which consensus checks its leader.
 const LOOK_US: u64 = 10_000;
 /// A leader without a quorum for so long stops leading.
 const LEASE_US: u64 = 300_000;
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// An entry is committed: from here on it is there for ever.
+    /// Commits an entry, which is permanent from then on.
     fn append(&mut self, entry: Entry) {
         self.log.entries.push(entry);
         self.count("entries");
@@ -176,7 +176,7 @@ impl World {
         self.judge_entry(index);
     }
 
-    /// Tells every node that can be told how far the log has come.
+    /// Sends the commit index to every reachable node.
     pub(super) fn spread_commit(&mut self) {
         let Some(leader) = self.log.leader else { return };
         let upto = self.log.last();

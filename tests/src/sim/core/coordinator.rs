@@ -47,7 +47,7 @@ pub(super) struct Run {
     started_us: u64,
 }
 
-/// See the module.
+/// A simulated coordinator.
 pub(super) struct Node {
     pub(super) generation: u32,
     pub(super) incarnation: Incarnation,
@@ -187,7 +187,7 @@ impl World {
         }
     }
 
-    /// The services of a node end; what they have begun outside goes on.
+    /// Stops a node's services. Storage operations that they have begun continue.
     pub(super) fn end_run(&mut self, node: usize) {
         let Some(run) = self.nodes[node].run.take() else {
             return;
@@ -285,7 +285,7 @@ impl World {
         }
     }
 
-    /// The log has gone on at a node: its services look, not too often.
+    /// The log has advanced at a node, so its services are stepped, at a limited rate.
     pub(super) fn log_went_on(&mut self, node: usize) {
         let now_us = self.now_us;
         let Some(r) = self.nodes[node].run.as_mut() else {

@@ -24,9 +24,9 @@ const UID: &str = "sink-operator";
 /// The task that has keyed objects.
 const KEYED_TASK: TaskKey = (SOURCE, 0);
 
-/// Adds keyed objects to a snapshot, and answers those that are to be written. Nobody reads them; they are there to be
-/// collected. The content of one changes seldom, and that of the other keeps coming back.
-fn add_keyed(captured: &mut Captured, part: &str, reusable: &ReusableObjects) -> Vec<(String, Bytes)> {
+/// Adds keyed objects to a snapshot, and returns those to write. They are never read and only exercise garbage collection.
+/// The content of one rarely changes, and that of the other recurs.
+fn add_keyed(captured: &mut Captured, part: &str, reusable: &Reusable) -> Vec<(String, Bytes)> {
     let number = captured.checkpoint.0;
     let mut new = Vec::new();
     for (at, content) in [
@@ -407,7 +407,7 @@ impl World {
             }
             Err((reason, retryable)) => {
                 if !retryable && self.is_undone(job, key.2) {
-                    // A worker that stood still, or another's deadline, came to it after sinks had taken it back.
+                    // A paused or timed-out worker reached it after sinks had retracted it.
                     self.count("stale commits");
                 } else if !retryable {
                     self.violation("committed-output-can-be-committed", reason.clone());

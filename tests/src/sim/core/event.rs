@@ -20,7 +20,7 @@ pub(super) enum Proc {
 /// Something that will happen.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Consensus looks after its leader.
+    /// Consensus checks its leader.
     Watch,
     /// The leader's entries may be committed.
     Commit,
@@ -64,7 +64,7 @@ pub(super) enum Event {
     Effect {
         op: u64,
     },
-    /// Whoever asked for it learns of it.
+    /// The caller gets the result.
     Told {
         op: u64,
         result: Box<OpResult>,
@@ -130,7 +130,7 @@ pub(super) enum Event {
     Fault,
     Thaw(Proc),
     Start(Proc),
-    /// A worker that said that it leaves ends.
+    /// A worker that is shutting down exits.
     Exit(usize),
     /// A worker has waited to leave for as long as it may.
     Overdue(usize),

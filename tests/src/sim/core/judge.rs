@@ -408,7 +408,7 @@ impl World {
         }
     }
 
-    /// A leader says something to a worker.
+    /// Checks a leader's message to a worker.
     pub(super) fn check_sent(&mut self, node: usize, body: &Body) {
         let found = match body {
             Body::Commit(m) => self.check_commit(&m.job_id, m.checkpoint),
@@ -434,7 +434,7 @@ impl World {
         (id > 0 && !known).then(|| ("commit-after-entry", format!("checkpoint {id} of job {job}")))
     }
 
-    /// A worker obeys an abort. What a leader says that was deposed does not count: workers refuse it.
+    /// A worker executes an abort. A deposed leader's messages do not count, because workers reject them.
     pub(super) fn check_abort(&mut self, worker: usize, job: JobId, id: u64) {
         let record: &mut Record = self.checks.jobs.entry(job).or_default();
         record.aborted.insert(id);

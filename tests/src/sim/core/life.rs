@@ -27,7 +27,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
 }
 
 fn run_once(seed: u64, options: &Options, keep: bool) -> Outcome {
-    // Deadlines of the product's IO are made against this runtime, which never turns: in virtual time they do not pass.
+    // The product's IO timeouts use this runtime, which is never driven, so they never fire.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build();
@@ -89,7 +89,7 @@ fn live(world: &mut World) {
     expect(world, well, "jobs-recover");
     let strays = world.strays();
     if !strays.is_empty() && well {
-        // A worker is told with one of its next heartbeats.
+        // A worker is sent its command after one of its next heartbeats.
         let until = world.now_us + BUDGET_US;
         let clean = world.run_until(until, |w| w.strays().is_empty());
         expect(world, clean, "only-the-current-attempt-runs");
@@ -185,7 +185,7 @@ impl World {
             .collect()
     }
 
-    /// Ended jobs have no tasks, no checkpoints in the log, and no objects but their records, and nobody is about to write one.
+    /// Ended jobs have no tasks, no checkpoints in the log, no objects but their records, and no pending writes.
     fn is_tidy(&self) -> bool {
         let tasks = self.workers.iter().any(|w| !w.engine.is_empty());
         let known = self
@@ -198,7 +198,7 @@ impl World {
         !tasks && !known && self.store.objects.keys().all(is_record) && !self.is_writing()
     }
 
-    /// How things stand, for a report.
+    /// Describes the current state, for a report.
     fn standing(&self) -> String {
         let jobs: Vec<String> = self
             .checks

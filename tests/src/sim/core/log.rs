@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Who waits for an entry's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiter {
-    /// Nobody.
+    /// No proposer waits for the result.
     Nobody,
     /// A leader's services: run, ticket, which try.
     Core { run: u64, ticket: u64, tries: u32 },
@@ -19,7 +19,7 @@ pub(super) enum Waiter {
     Client { client: usize, request: u64 },
 }
 
-/// What stands in an entry.
+/// The content of an entry.
 #[derive(Debug, Clone)]
 pub(super) enum Payload {
     /// A new leader's first entry.
@@ -45,7 +45,7 @@ pub(super) struct Pending {
     pub(super) spread: bool,
 }
 
-/// See the module.
+/// The idealised replicated log.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     /// Committed; the entry at position i has index i + 1.

@@ -102,13 +102,13 @@ pub(super) struct Rows {
     pub(super) to: u64,
 }
 
-/// Operations between those who ask and the world.
+/// The queue of storage operations between their callers and the simulator.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
     next: u64,
-    /// Asked for, not yet seen by the world.
+    /// Requested, and not yet seen by the simulator.
     pub(super) asked: Vec<(u64, Op)>,
-    /// Done, not yet seen by whoever asked.
+    /// Finished, and not yet seen by the caller.
     pub(super) done: BTreeMap<u64, OpResult>,
 }
 

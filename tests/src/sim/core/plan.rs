@@ -51,13 +51,13 @@ const OTHERS: &[Fault] = &[
 /// Whom faults may hit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Profile {
-    /// Nobody: everything has to go smoothly.
+    /// No faults: nothing may fail.
     Control,
     /// Coordinators only: no task may restart.
     Coordinators,
     /// Planned stops of workers, and changes of the leader: no row may be read twice.
     Stops,
-    /// Anybody.
+    /// Faults in all components.
     All,
 }
 

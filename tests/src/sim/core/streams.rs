@@ -93,7 +93,7 @@ impl World {
         Some(event)
     }
 
-    /// Links have healed: what was held goes on.
+    /// Delivers the messages that were queued during a partition.
     pub(super) fn flush_streams(&mut self) {
         let ids: Vec<u64> = self.streams.keys().copied().collect();
         for id in ids {
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// The leader says something to a worker.
+    /// Sends a message from the leader to a worker.
     pub(super) fn send_down(&mut self, node: usize, stream: u64, body: Body) {
         self.check_sent(node, &body);
         if self.streams.get(&stream).is_none_or(|s| s.leader_closed) {
@@ -164,7 +164,7 @@ impl World {
         self.travel_down(stream, Event::Down { stream, body: None });
     }
 
-    /// A worker says something to its leader.
+    /// Sends a message from a worker to its leader.
     pub(super) fn send_up(&mut self, stream: u64, said: Said) {
         if self.streams.get(&stream).is_none_or(|s| s.worker_closed) {
             return;

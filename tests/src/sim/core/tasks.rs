@@ -27,7 +27,7 @@ pub(super) const SINK: VertexId = VertexId(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Item {
     Rows(Rows),
-    /// Checkpoint, and the newest one that is settled.
+    /// The checkpoint, and the newest complete one.
     Barrier(CheckpointId, CheckpointId),
     End,
 }

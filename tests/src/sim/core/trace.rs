@@ -22,7 +22,7 @@ impl Trace {
         }
     }
 
-    /// Something happened; `text` is asked for only if anybody will read it.
+    /// Records an event. `text` is called only in a traced run.
     pub(super) fn note(&mut self, now_us: u64, numbers: [u64; 3], text: impl FnOnce() -> String) {
         for number in [now_us, numbers[0], numbers[1], numbers[2]] {
             self.hash = (self.hash ^ number)

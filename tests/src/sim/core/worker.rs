@@ -25,7 +25,7 @@ pub(super) type CommitKey = (JobId, AttemptId, CheckpointId, (u32, u32, bool));
 
 /// Waits between two questions to one coordinator, in microseconds.
 const SEEK_US: (u64, u64) = (20_000, 50_000);
-/// A coordinator that does not answer is asked anew.
+/// The timeout after which a request to a coordinator is repeated.
 const ASK_US: u64 = 5_000_000;
 /// `taskmanager.stop-timeout`.
 const STOP_TIMEOUT_US: u64 = 20_000_000;
@@ -44,7 +44,7 @@ pub(super) enum WorkerDone {
     ),
 }
 
-/// See the module.
+/// A simulated worker.
 pub(super) struct Worker {
     pub(super) name: String,
     pub(super) generation: u32,
@@ -306,7 +306,7 @@ impl World {
         }
     }
 
-    /// Says something that the next leader has to hear if this one does not.
+    /// Sends a message that must be resent to the next leader if this one misses it.
     pub(super) fn say(&mut self, worker: usize, said: Said) {
         self.workers[worker].ledger.keep(&said);
         self.send(worker, said);
@@ -378,7 +378,7 @@ impl World {
         }
         match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) | Body::Members(_) => {}
-            // These workers have no disks: as standbys they lag for ever.
+            // These workers have no disks, so as standbys they never catch up.
             Body::CacheCheckpoint(_) => {}
             // No simulated client stops a job with a savepoint.
             Body::Drain(_) => {}

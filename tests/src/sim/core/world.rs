@@ -25,7 +25,7 @@ struct Flight {
     owner: (Proc, u32),
 }
 
-/// See the module.
+/// The simulated cluster, its event queue and its checks.
 pub(super) struct World {
     pub(super) now_us: u64,
     pub(super) rng: Rng,
@@ -299,7 +299,7 @@ impl World {
         self.poll(id);
     }
 
-    /// Futures of a leader's services end with them; what they have begun outside goes on.
+    /// Futures of a leader's services end with them. Storage operations that they have begun continue.
     pub(super) fn drop_flights(&mut self, owner: Proc) {
         self.flights.retain(|_, flight| flight.owner.0 != owner);
     }
@@ -355,7 +355,7 @@ impl World {
             super::ops::Op::Pause { .. } => 0,
             _ => self.op_time(op) / 2,
         };
-        // It has happened; who asked may die before it hears of it.
+        // It has taken effect, but the caller may crash before it gets the result.
         self.ops.insert(op, (flight, super::ops::Op::Pause { us: 0 }));
         let result = Box::new(result);
         self.push(self.now_us + wait, Some(owner), Event::Told { op, result });
@@ -381,7 +381,7 @@ impl World {
         }
     }
 
-    /// What waits for a process that stood still happens now, in order.
+    /// Delivers, in order, the events that were queued for a paused process.
     pub(super) fn release(&mut self, held: Vec<Queued>) {
         for queued in held {
             self.happen(queued);

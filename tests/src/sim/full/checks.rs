@@ -10,7 +10,7 @@ use holdfast_raft::testing::{self, LogReader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// More are of no use to anybody.
+/// Further violations are not recorded.
 const VIOLATIONS_MAX: usize = 20;
 /// The last entries whose digest is kept for comparison with those who come later.
 const DIGESTS_MAX: usize = 20_000;
@@ -23,7 +23,7 @@ pub struct Observer {
     /// The state's digest after an entry: one for all coordinators and all time.
     digests: BTreeMap<u64, Digest>,
     seen: BTreeMap<NodeId, Seen>,
-    /// The newest state that anybody showed.
+    /// The newest state of any coordinator.
     newest: Option<Arc<State>>,
     /// The coordinators' logs, on disks that outlive them.
     disks: BTreeMap<NodeId, LogReader>,
@@ -40,7 +40,7 @@ struct Seen {
 }
 
 impl Observer {
-    /// Looks at these logs too.
+    /// Also checks these logs.
     #[must_use]
     pub fn new(disks: BTreeMap<NodeId, LogReader>) -> Self {
         Self {
@@ -49,7 +49,7 @@ impl Observer {
         }
     }
 
-    /// A coordinator was started anew: what it showed but had not made durable is forgotten, its term included.
+    /// A coordinator was restarted, so what it had not made durable is forgotten, including its term.
     pub fn restarted(&mut self, id: NodeId) {
         self.seen.insert(id, Seen::default());
     }
@@ -60,7 +60,7 @@ impl Observer {
         self.disks.insert(id, log);
     }
 
-    /// Looks at every coordinator that lives. `may_fail` says of which ones a fault was made that ends consensus.
+    /// Checks every live coordinator. `may_fail` selects those with an injected fault that stops consensus.
     pub fn look(&mut self, ids: &[NodeId], may_fail: impl Fn(NodeId) -> bool) {
         for id in ids {
             let Some(node) = testing::node(*id) else { continue };
@@ -92,8 +92,8 @@ impl Observer {
         self.look_at_logs();
     }
 
-    /// Costs what was written since the last look. All logs are read before anything is judged, so that they are seen as
-    /// of one moment.
+    /// The cost is proportional to the writes since the last check. All logs are read before any is checked, so that they
+    /// show the same moment.
     fn look_at_logs(&mut self) {
         let mut changed = false;
         for (id, disk) in &mut self.disks {
@@ -204,7 +204,7 @@ impl Observer {
         }
     }
 
-    /// Notes a violation; the same one only once.
+    /// Records a violation, unless it is a duplicate.
     pub fn violate(&mut self, invariant: &str, detail: String) {
         let known = |v: &Violation| v.invariant == invariant && v.detail == detail;
         if self.violations.len() >= VIOLATIONS_MAX || self.violations.iter().any(known) {
@@ -225,13 +225,13 @@ impl Observer {
         }
     }
 
-    /// The newest state that anybody showed.
+    /// The newest state of any coordinator.
     #[must_use]
     pub fn newest(&self) -> Option<&Arc<State>> {
         self.newest.as_ref()
     }
 
-    /// Terms in which somebody led.
+    /// The terms that had a leader.
     #[must_use]
     pub fn terms_led(&self) -> usize {
         self.leaders.len()

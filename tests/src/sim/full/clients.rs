@@ -20,7 +20,7 @@ const KEYS: u64 = 4;
 /// What clients share with the harness.
 #[derive(Clone, Default)]
 pub struct Shared {
-    /// What was asked and told.
+    /// The requests and their responses.
     pub history: Rc<RefCell<History>>,
     /// No more questions.
     pub stop: Rc<Cell<bool>>,

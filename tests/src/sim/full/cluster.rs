@@ -73,7 +73,7 @@ impl Starts {
     }
 }
 
-/// See the module.
+/// The simulated hosts and their active faults.
 pub struct Cluster {
     sim: Sim<'static>,
     latency_max: Duration,
@@ -143,7 +143,7 @@ impl Cluster {
         config.set("high-availability.raft.profile", shape.profile())?;
         config.set("high-availability.raft.peers", &self.peers())?;
         config.set("execution.checkpointing.dir", super::state_faults::STORAGE)?;
-        // The little state that there is takes the road of large state.
+        // Even this small state takes the code path of large state.
         config.set("execution.checkpointing.data-inline-threshold", "0")?;
         Ok(config)
     }
@@ -266,7 +266,7 @@ impl Cluster {
         self.broken.contains(&format!("c{id}"))
     }
 
-    /// The coordinator that has lost its disk and is no voter again yet.
+    /// The coordinator that has lost its disk and is not a voter again yet.
     #[must_use]
     pub fn being_replaced(&self) -> Option<NodeId> {
         self.replacing.as_ref().map(Replacing::id)
@@ -296,7 +296,7 @@ impl Cluster {
         self.sim.elapsed()
     }
 
-    /// Begins and ends faults, and starts again whoever ended by itself.
+    /// Starts and ends faults, and restarts processes that have exited.
     pub fn act(&mut self, now_ms: u64) {
         let over: Vec<Planned> = {
             let (over, on): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active)

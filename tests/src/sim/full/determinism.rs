@@ -16,7 +16,7 @@ pub const EPOCH_MS: u64 = 1_767_225_600_000;
 /// What the monotonic clock shows then; zero would be a strange uptime.
 const UPTIME_NS: u64 = 1_000_000_000_000;
 
-/// From now on, this process's randomness comes from the seed and its clocks stand still until [`set_elapsed`].
+/// From now on, this process's randomness comes from the seed and its clocks are frozen until [`set_elapsed`].
 pub fn enable(seed: u64) {
     STATE.store(seed ^ 0x5851_f42d_4c95_7f2d, Ordering::SeqCst);
     NOW_NS.store(0, Ordering::SeqCst);
@@ -63,7 +63,7 @@ pub fn mix(state: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Numbers from a seed, for whoever needs a stream of their own.
+/// An independent stream of random numbers from a seed.
 #[derive(Debug, Clone)]
 pub struct Dice(u64);
 

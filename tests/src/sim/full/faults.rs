@@ -10,13 +10,13 @@ pub type Host = String;
 pub enum Fault {
     /// The process dies; its disk is as it left it.
     Kill(Host),
-    /// The machine goes dark: nobody is told, and what was not synced is partly gone.
+    /// Power loss: peers are not notified, and unsynced data is partly lost.
     PowerLoss(Host),
     /// Messages between two hosts are lost, in both directions.
     Partition(Host, Host),
     /// Messages from the first to the second are lost.
     OneWay(Host, Host),
-    /// Nobody hears a host any more.
+    /// A host is partitioned from all others.
     Isolate(Host),
     /// Messages between two hosts wait until the fault ends.
     Hold(Host, Host),
@@ -30,7 +30,7 @@ pub enum Fault {
     LostDisk(Host),
     /// Snapshot storage fails so many of a hundred calls, some of them after having done what was asked.
     Storage(u64),
-    /// Everybody stops, and comes back as another version, which plans scripts differently.
+    /// All processes stop, and restart as another version that plans scripts differently.
     Upgrade,
 }
 
@@ -45,7 +45,7 @@ pub struct Planned {
     pub fault: Fault,
 }
 
-/// Draws a plan for `from_ms..to_ms`. A seed has its own temper: some are calm, some live through a fault every second.
+/// Generates a schedule for `from_ms..to_ms`. The fault rate depends on the seed, up to one fault per second.
 #[must_use]
 pub fn plan(seed: u64, coordinators: &[Host], workers: &[Host], from_ms: u64, to_ms: u64) -> Vec<Planned> {
     let mut dice = Dice::new(seed, "faults");
@@ -59,7 +59,7 @@ pub fn plan(seed: u64, coordinators: &[Host], workers: &[Host], from_ms: u64, to
         planned.push(Planned { at_ms, for_ms, fault });
         at_ms += dice.between(30, gap_most);
     }
-    // Drawn apart, so that the other faults of a seed stay what they are.
+    // Generated from a separate stream, so that the seed's other faults stay the same.
     let mut dice = Dice::new(seed, "upgrade");
     if dice.percent(25) && !workers.is_empty() {
         let at_ms = dice.between(from_ms, to_ms);

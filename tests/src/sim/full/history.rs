@@ -21,7 +21,7 @@ pub enum Asked {
 /// What was answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// Nothing yet, or nothing that says whether it happened.
+    /// No response yet, or one with an unknown outcome.
     Unknown,
     /// It certainly did not happen.
     NotDone,
@@ -103,7 +103,7 @@ impl History {
         answered.count()
     }
 
-    /// The newest revision of each key that a client was told of, and its value where that is known.
+    /// The newest revision of each key that a client has seen, and its value if known.
     #[must_use]
     pub fn newest(&self) -> BTreeMap<String, u64> {
         let mut newest: BTreeMap<String, u64> = BTreeMap::new();
@@ -149,7 +149,7 @@ fn revision(operation: &Operation) -> Option<u64> {
 }
 
 fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
-    // Revision to writer: those that were told, and those that a read has shown to have happened.
+    // Revision to writer, for acknowledged writes and for those that a read has observed.
     let mut writers: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in operations {
         if let Told::Written(revision) = operation.told
@@ -206,8 +206,8 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
     check_real_time(&owned, false, key, found);
 }
 
-/// What was answered before something else was asked is not newer than it. Over all keys this holds for writes alone: a
-/// read's revision says nothing about other keys.
+/// An operation that completed before another began is not newer than it. Across keys this holds only for writes, because a
+/// read's revision implies nothing about other keys.
 fn check_real_time(operations: &[Operation], writes_only: bool, what: &str, found: &mut Vec<Violation>) {
     let is_write = |o: &Operation| matches!(o.told, Told::Written(_));
     let relevant = |o: &&Operation| revision(o).is_some() && (!writes_only || is_write(o));

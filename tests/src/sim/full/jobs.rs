@@ -90,7 +90,7 @@ impl Submission {
         })
     }
 
-    /// Goes on submitting.
+    /// Advances the submission.
     pub fn act(&mut self, now_ms: u64, ids: &[NodeId], observer: &mut Observer) {
         if self.submitted {
             return;

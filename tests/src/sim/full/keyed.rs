@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// A third of them changes between two checkpoints at most.
 const KEYS: u64 = 1000;
-/// Letters that each group keeps, so that compaction takes several turns.
+/// Letters that each group keeps, so that compaction takes several steps.
 const TEXT_BYTES: u64 = 300;
 /// Slides of a second in a window.
 const SLIDES: u64 = 4;
@@ -19,7 +19,7 @@ const SLIDES: u64 = 4;
 /// A key with the count, the sum and the greatest of its numbers.
 type Row = [u64; 4];
 
-/// See the module.
+/// The two keyed queries and the checks of their results.
 pub struct KeyedQueries {
     groups: PathBuf,
     hops: PathBuf,
@@ -73,7 +73,7 @@ BEGIN
     /// Compares what a finished job over so many numbers has written with what it has to be.
     ///
     /// # Errors
-    /// Says which rows are missing, or are too many.
+    /// Reports missing and unexpected rows.
     pub fn check(&self, numbers: u64) -> Result<()> {
         let hop = |line: &String| -> Result<Row> {
             let values: Vec<u64> = line.split(',').map(str::parse).collect::<Result<_, _>>()?;

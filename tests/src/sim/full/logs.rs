@@ -74,7 +74,7 @@ impl Disk {
 struct Commit {
     by: NodeId,
     id: EntryId,
-    /// Who committed it, or somebody later.
+    /// The leader that committed it, or a later one.
     under: Leader,
 }
 
@@ -86,14 +86,14 @@ pub type Broken = (&'static str, String);
 pub struct Logs {
     entries: BTreeMap<EntryId, Entry>,
     memberships: BTreeMap<EntryId, Voters>,
-    /// By index: the entry, and who committed it, or somebody later.
+    /// By index: the entry, and the leader that committed it or a later one.
     committed: BTreeMap<u64, (EntryId, Leader)>,
     leaders: BTreeSet<Leader>,
     disks: BTreeMap<NodeId, Disk>,
     /// What lost disks had synced: their last answers may still be on their way.
     lost: Vec<(NodeId, Log)>,
     compared: u64,
-    /// What has to be judged once everybody's news are known.
+    /// Commits to check once the writes of all coordinators are known.
     commits: Vec<Commit>,
     /// The first entries of new leaders.
     elected: Vec<EntryId>,
@@ -101,7 +101,7 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Takes note of what has happened on a coordinator's disk.
+    /// Records the new writes to a coordinator's disk.
     pub fn take(&mut self, of: NodeId, news: LogNews) {
         let mut disk = self.disks.remove(&of).unwrap_or_default();
         disk.unsynced
@@ -124,7 +124,7 @@ impl Logs {
         self.disks.insert(of, disk);
     }
 
-    /// A coordinator goes on with an empty disk.
+    /// A coordinator continues with an empty disk.
     pub fn lose(&mut self, of: NodeId) {
         let disk = self.disks.remove(&of).unwrap_or_default();
         self.lost.push((of, disk.synced));
@@ -205,7 +205,7 @@ impl Logs {
             membership,
         };
         self.entries.insert(id, entry);
-        // The entry that forms a cluster, in term 0, is nobody's.
+        // The entry that forms a cluster, in term 0, has no leader.
         if id.leader.term > 0 && self.leaders.insert(id.leader) {
             self.elected.push(id);
         }
@@ -264,8 +264,8 @@ impl Logs {
         }
     }
 
-    /// Whether a majority of the voters has synced an entry. A leader counts by the newest membership in its log, which
-    /// may stand behind the entry.
+    /// Whether a majority of the voters has synced an entry. A leader counts by the newest membership in its log, which may
+    /// follow the entry.
     fn is_durable(&self, committed_by: NodeId, id: EntryId) -> bool {
         let last = self.disks.get(&committed_by).and_then(|disk| disk.log().last);
         let memberships = [Some(id), last].map(|at| self.voters(at?));

@@ -42,11 +42,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// Faults begin after this: the cluster has been formed.
 const CALM_MS: u64 = 1_500;
-/// Faults end after this, unless the caller says otherwise.
+/// The default time after which faults end.
 const FAULTS_MS: u64 = 9_000;
 /// After the end of all faults, every promise has to be kept within this.
 const LIVENESS_MS: u64 = 25_000;
-/// Between two looks at the output.
+/// The interval between checks of the output.
 const LOOK_MS: u64 = 150;
 /// A healthy cluster answers so many questions of clients before the seed is over.
 const ANSWERS_AFTER_HEAL: usize = 10;
@@ -68,7 +68,7 @@ struct Life {
 /// Lives a seed in this process, which must have done nothing else; `dir` is empty.
 ///
 /// # Errors
-/// If the simulation itself does not work: that is no verdict on the product.
+/// If the simulation itself fails, which implies nothing about the product.
 pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String> {
     holdfast_runtime::install(Arc::new(net::Network));
     trace::begin(options.trace);
@@ -85,7 +85,7 @@ pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String>
     life.cluster.heal();
     life.stay_alive()?;
     let outcome = life.outcome(seed);
-    // The process ends: nobody needs the hosts to say goodbye to each other.
+    // The process exits, so the hosts need no graceful shutdown.
     std::mem::forget(life);
     Ok(outcome)
 }
@@ -94,7 +94,7 @@ thread_local! {
     static PANICS: std::cell::RefCell<Vec<String>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
-/// Panics in the product's tasks are caught by the runtime; nobody else would see them.
+/// The runtime catches panics in the product's tasks, so they would go unnoticed otherwise.
 fn watch_panics() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -169,7 +169,7 @@ impl Life {
         Ok(())
     }
 
-    /// After the heal: goes on until every promise is kept, or the time for it is over.
+    /// After healing: runs until all liveness conditions hold, or until the timeout.
     fn stay_alive(&mut self) -> Result<(), String> {
         let healed_ms = self.now_ms();
         let answered = self.shared.history.borrow().answered();
@@ -234,7 +234,7 @@ impl Life {
         }
     }
 
-    /// What clients were told is written is there, or something newer is.
+    /// Every acknowledged write is present or overwritten by a newer one.
     fn check_nothing_lost(&mut self) {
         let Some(state) = self.observer.newest().cloned() else {
             return;

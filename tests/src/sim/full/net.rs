@@ -16,7 +16,7 @@ pub struct Network;
 impl SimulatedNetwork for Network {
     fn listen(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn SimulatedListener>>> {
         Box::pin(async move {
-            // A simulated host has one address, whatever it is told to bind.
+            // A simulated host has one address, whatever the bind address is.
             let port = port_of(&addr)?;
             let listener = TcpListener::bind(("0.0.0.0", port)).await?;
             let port = listener.local_addr()?.port();

@@ -18,7 +18,7 @@ pub struct Reader {
     numbers: BTreeSet<u64>,
     windows: BTreeSet<String>,
     files: BTreeMap<String, usize>,
-    /// A checkpoint was damaged, so the job may take back what it had committed.
+    /// A checkpoint was damaged, so the job may retract committed output.
     pub may_go_back: bool,
 }
 
@@ -31,7 +31,7 @@ fn violation(invariant: &str, detail: String) -> Violation {
 }
 
 impl Reader {
-    /// Looks at both directories.
+    /// Checks both directories.
     pub fn look(&mut self, job: &Numbers) -> Vec<Violation> {
         if self.may_go_back && self.files.keys().any(|path| !Path::new(path).exists()) {
             trace::event("output is taken back");

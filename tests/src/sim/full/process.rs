@@ -49,7 +49,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     }
 }
 
-/// As [`run_seed`], for callers that tell a simulation that did not work from a verdict.
+/// As [`run_seed`], for callers that distinguish a failed simulation from a violation.
 ///
 /// # Errors
 /// If the seed's process could not be started, or ended without an answer.
@@ -115,7 +115,8 @@ fn lasting(name: String) -> &'static str {
     new
 }
 
-/// The binary's first act: if this process was started for a seed, runs it, answers, and says so; the caller ends then.
+/// Called first in the binary. If this process was started for a seed, it runs the seed and prints the outcome; the caller
+/// then exits.
 ///
 /// The program that calls this has to contain the functions of `symbols.rs`, or nothing repeats itself.
 #[must_use]
@@ -130,7 +131,7 @@ pub fn child_main() -> bool {
         trace: parts.next() == Some("true"),
     };
     determinism::enable(seed);
-    // What the product itself says, between the simulator's events.
+    // The product's own log, interleaved with the simulator's events.
     let log = (options.trace && std::env::var_os("RUST_LOG").is_some()).then(|| {
         let log = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
         log.with_writer(std::io::stderr)
@@ -146,7 +147,7 @@ pub fn child_main() -> bool {
         return true;
     }
     std::thread::spawn(move || watch_time(seed));
-    // Hash keys are drawn once per thread: this one has drawn some already.
+    // Hash keys are seeded once per thread, and this thread has already seeded them.
     let lived = std::thread::spawn(move || in_own_dir(seed, &options)).join();
     match lived {
         Ok(Ok(outcome)) => print(&outcome),
@@ -156,7 +157,7 @@ pub fn child_main() -> bool {
     true
 }
 
-/// Ends the process if virtual time stands still: something loops without ever waiting.
+/// Ends the process if virtual time does not advance, which means a busy loop.
 fn watch_time(seed: u64) {
     let mut seen = determinism::clocks_ns();
     loop {
@@ -200,8 +201,8 @@ fn print(outcome: &Outcome) {
     }
 }
 
-/// The directory's path is part of what a seed sends around, so it depends on the seed alone; two processes with one
-/// seed take turns.
+/// The directory's path appears in messages, so it depends only on the seed. Two processes with the same seed run one after
+/// the other.
 fn in_own_dir(seed: u64, options: &Options) -> Result<Outcome, String> {
     let io = |what: &str, error: std::io::Error| format!("{what}: {error}");
     let root = root();

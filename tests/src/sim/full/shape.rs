@@ -10,7 +10,7 @@ const FAR: (Duration, Duration) = (Duration::from_millis(20), Duration::from_mil
 /// As far as `relaxed` is for: 160 to 240 ms.
 const VERY_FAR: (Duration, Duration) = (Duration::from_millis(80), Duration::from_millis(120));
 
-/// What a cluster is made of; drawn from the seed.
+/// The size and settings of a cluster, generated from the seed.
 #[derive(Debug, Clone)]
 pub struct Shape {
     /// Coordinators.

@@ -12,7 +12,7 @@ use holdfast_storage::fault_injection::{InjectedFault, set_faults};
 use holdfast_storage::{SnapshotStore, StorageError};
 use std::time::Duration;
 
-/// Where the cluster's snapshots lie.
+/// The URL of the cluster's snapshot storage.
 pub const STORAGE: &str = "memory://simulated";
 /// Longest wait for a step.
 const TIMEOUT_MS: u64 = 3000;
@@ -52,7 +52,7 @@ enum Waiting {
     Damage { manifest: String, was_loading: bool },
 }
 
-/// See the module.
+/// Schedules the faults that are triggered by steps of keyed state.
 pub struct StateFaults {
     dice: Dice,
     kinds: Vec<Kind>,

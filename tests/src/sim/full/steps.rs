@@ -38,7 +38,7 @@ pub fn take() -> Vec<(Host, &'static str)> {
     TAKEN.with_borrow_mut(std::mem::take)
 }
 
-/// The part of the process's log that hears them.
+/// The tracing layer that observes them.
 pub(super) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     Listener.with_filter(filter_fn(|line| {
         line.target() == STATE_TARGET || (line.is_span() && line.name() == HOST_SPAN)

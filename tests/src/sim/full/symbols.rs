@@ -49,7 +49,7 @@ pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) ->
     0
 }
 
-/// One number for all, or the kernel's: a worker tells the leader which process it is.
+/// One process id for all hosts, or the kernel's, because a worker reports its process id to the leader.
 #[unsafe(no_mangle)]
 pub extern "C" fn getpid() -> libc::pid_t {
     if determinism::is_enabled() {

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Events kept for people.
+/// The number of events that are kept as text.
 const TAIL: usize = 200;
 
-/// See the module.
+/// The hash, the last events and the counters of a run.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -46,7 +46,7 @@ pub fn begin(print: bool) {
     });
 }
 
-/// Notes an event that people want to read.
+/// Records an event with its text.
 pub fn event(text: &str) {
     let at = now_ms();
     TRACE.with_borrow_mut(|trace| {
@@ -62,7 +62,7 @@ pub fn event(text: &str) {
     });
 }
 
-/// Notes bytes on the network: of them only the hash is kept.
+/// Records bytes on the network, in the hash only.
 pub fn bytes(what: &'static str, from: u64, to: u64, bytes: &[u8]) {
     let at = now_ms();
     TRACE.with_borrow_mut(|trace| {

@@ -20,8 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The same for a store that is known to hang.
 const SHORT_PATIENCE: Duration = Duration::from_secs(4);
 
-/// sled 0.34 answers nobody any more after a write of its own has failed, and cannot be closed either. A coordinator on
-/// it hangs then, instead of ending: known, and a reason against it.
+/// sled 0.34 stops responding after one of its writes has failed, and cannot be closed. A coordinator on it then hangs
+/// instead of exiting, which is a known drawback of sled.
 pub(super) fn hangs_on_errors(kind: LogStoreKind) -> bool {
     kind == LogStoreKind::Sled
 }
@@ -49,7 +49,7 @@ pub(super) fn shim() -> &'static Path {
 /// One run of the script.
 pub(super) struct Run {
     pub(super) told: Told,
-    /// What the shim said.
+    /// The shim's report.
     pub(super) fired: String,
     pub(super) status: ExitStatus,
     pub(super) counts: String,
@@ -121,7 +121,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Err says what is missing: root, a loop device, mkfs.
+    /// The error names what is missing: root, a loop device or mkfs.
     pub(super) fn new() -> Result<Self, String> {
         let disk = Self {
             place: TempDir::new().map_err(|error| error.to_string())?,

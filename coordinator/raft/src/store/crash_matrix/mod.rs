@@ -16,7 +16,7 @@ use script::{Model, reopen, script};
 use std::path::Path;
 use tempfile::TempDir;
 
-/// A row of the matrix: at each operation of a kind in turn, this happens.
+/// A row of the matrix: the fault that is injected at each operation of one kind.
 struct Row {
     op: &'static str,
     action: &'static str,
@@ -76,7 +76,7 @@ fn the_process_that_is_killed() {
     }
 }
 
-/// Opens the log, says what it holds, and makes the call at which the shim cuts the power.
+/// Opens the log, reports its content, and makes the call at which the shim cuts the power.
 fn look(kind: LogStoreKind, dir: &Path, found: &Path) {
     let mut store = open(kind, dir).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -169,7 +169,7 @@ async fn row(kind: LogStoreKind, row: &Row, model: &Model, wrong: &mut Vec<Strin
 
 async fn matrix(kind: LogStoreKind) {
     let model = Model::of(&script());
-    // Without a fault: the script is what the model says, and N is known.
+    // Without a fault the log matches the model, and the run yields N.
     let dir = scratch();
     let clean = run(kind, dir.path(), &[]);
     assert!(
@@ -270,9 +270,9 @@ async fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
     assert!(wrong.is_empty(), "{}:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// A process that is killed between a write and its sync leaves the write in the kernel's memory. Whoever opens the log
-/// next answers for what it finds there, so that must be durable by then. `raft-log` alone: the power is cut at a rename, and
-/// only a new log of `raft-log` renames a file of its own.
+/// A process that is killed between a write and its sync leaves the write in the kernel's memory. The next process that opens
+/// the log acknowledges what it finds there, so that must be durable by then. `raft-log` alone: the power is cut at a rename,
+/// and only a new log of `raft-log` renames a file of its own.
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_loss_of_power_takes_nothing_that_was_found_at_the_start() {

@@ -138,12 +138,12 @@ impl Model {
     }
 }
 
-/// What the process said before it ended.
+/// The progress that the process reported before it ended.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Told {
     /// Steps begun.
     pub(super) begun: usize,
-    /// The first so many steps are durable, or were said to be.
+    /// The number of leading steps that were reported as durable.
     pub(super) durable: usize,
     /// The first step that was reported as failed.
     pub(super) failed: Option<usize>,
@@ -181,7 +181,7 @@ impl Told {
     }
 }
 
-/// Runs the script on the log in `dir`, and says what becomes of it in `tell`, a line each, as it happens.
+/// Runs the script on the log in `dir`, and writes a line to `tell` at each event.
 pub(super) fn run(kind: LogStoreKind, dir: &Path, tell: &Path) {
     let mut tell = std::fs::OpenOptions::new()
         .create(true)
@@ -258,7 +258,7 @@ fn op_waits(step: usize) -> Option<bool> {
 
 type Answer = Option<Receiver<std::io::Result<()>>>;
 
-/// Begins a step; where it is told when it is durable, if it ever is.
+/// Begins a step. Returns the channel that reports its durability.
 fn begin(store: &LogStore, op: &Op) -> std::io::Result<Answer> {
     let (sender, answer) = channel();
     let flushed = Flushed::new(move |result| drop(sender.send(result)));

@@ -46,7 +46,7 @@ pub(super) struct Change {
 }
 
 impl Supervisor {
-    /// Brings the next update or rescale on. True if the job's phase must not go on now.
+    /// Advances the next update or rescale. True if the job's phase must not advance now.
     pub(crate) fn drive_change(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
         let is_running = matches!(self.phase, Phase::Running(_));
         let is_change = |operation: &&Operation| operation.is_update() || operation.is_rescale();
@@ -74,7 +74,7 @@ impl Supervisor {
             return matches!(self.phase, Phase::Waiting(_));
         };
         if is_running && !self.stands_still(ctx, job) {
-            // The slots were chosen before the sources were held.
+            // The slots were chosen before the sources were paused.
             if self.tracker.stop_so_far().is_none() {
                 if let Err(shortage) = self.choose_slots(ctx, job) {
                     self.operations.outcomes.insert(

@@ -22,7 +22,7 @@ use savepoints::Triggers;
 use scaling::Scaling;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often timeouts are looked at while a job has unfinished operations.
+/// The interval between timeout checks while a job has unfinished operations.
 const LOOK_MS: u64 = 500;
 
 /// What one leader knows of a job's operations beside the log.
@@ -102,7 +102,7 @@ impl Supervisor {
         self.plans.replace(change.map(|change| change.planned.planned));
     }
 
-    /// Begins an operation's next piece of work, unless that is under way or done.
+    /// Starts an operation's next asynchronous step, unless it is running or done.
     fn start_work(&mut self, ctx: &mut Ctx<'_>, job: &Job, operation: &Operation) {
         let id = &operation.request.id;
         let Some(job) = ctx.state.jobs.get(&job.id).cloned() else {
@@ -115,7 +115,7 @@ impl Supervisor {
         }
     }
 
-    /// A piece of work has ended.
+    /// Handles the result of an asynchronous step.
     pub fn operated(&mut self, operation: String, outcome: OperationOutcome) {
         self.operations.working.remove(&operation);
         self.operations.outcomes.insert(operation, outcome);
@@ -248,7 +248,7 @@ impl Supervisor {
         if matches!(operation.status, OperationStatus::Failed(_)) {
             self.operations.outcomes.remove(id);
             if operation.is_stop() || operation.is_update() || operation.is_rescale() {
-                // An earlier leader may have held the sources for it.
+                // An earlier leader may have paused the sources for it.
                 self.tracker.resume(ctx.now.mono_ms);
             }
             if operation.after_savepoint().is_some() {

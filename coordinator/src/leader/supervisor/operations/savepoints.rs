@@ -30,7 +30,7 @@ pub(super) struct Triggers {
     /// How many have failed for that operation, and why the last one did.
     failures: u32,
     reason: String,
-    /// The streams on which workers were told to drain an attempt.
+    /// The streams on which `Drain` was sent for an attempt.
     drained: BTreeSet<(AttemptId, SessionId)>,
 }
 
@@ -167,8 +167,8 @@ impl Supervisor {
         }
     }
 
-    /// The step of an operation whose checkpoint will not come. A job that has ended its input or stands still has its state in
-    /// its newest checkpoint.
+    /// The step of an operation whose checkpoint will not be taken. A job that has finished its input or is in a standstill
+    /// has its state in its newest checkpoint.
     pub(super) fn step_without_checkpoint(
         &self,
         ctx: &Ctx<'_>,
@@ -192,7 +192,8 @@ impl Supervisor {
         Some(match (job.latest_restorable(), operation.after_savepoint()) {
             (Some(newest), Some(_)) if !is_drain(operation) => OperationStep::Pin(newest.id),
             _ => OperationStep::Fail(
-                "the job stands still at an error and takes no checkpoint; `holdfast job` shows the error"
+                "the job is blocked by a permanent error and takes no checkpoints; `holdfast job` shows the \
+                 error"
                     .to_owned(),
             ),
         })

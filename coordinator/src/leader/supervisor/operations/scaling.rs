@@ -66,7 +66,7 @@ impl Supervisor {
                 .any(|o| o.is_pending() && (o.is_rescale() || o.is_stop()))
             && job.pending_restore().is_none()
             && job.damage.is_none()
-// A rescale would forget the room that the job needs, and it would fill the same workers again.
+// A rescale would discard the job's memory requirement, and it would fill the same workers again.
 && job.out_of_memory.is_none()
 && !job.replaces_bounds();
         let Some(bounds) = job

@@ -49,7 +49,7 @@ impl Supervisor {
                     task: String::new(),
                     worker,
                     message,
-                    // What happened while nobody led is not held against the job.
+                    // A failure while there was no leader does not count against the job.
                     immediate: true,
                     ..FailureNote::default()
                 });
@@ -62,7 +62,7 @@ impl Supervisor {
         if matches!(self.plans.own, Plan::Unknown { trouble: None, .. } | Plan::Asked) {
             return Verdict::NotYet;
         }
-        // The log says that the attempt was started.
+        // The log records that the attempt was started.
         let runs = job.status == JobStatus::Running;
         let started = |worker: &Incarnation| {
             let report = ctx.registry.report(*worker, self.job, attempt.id);
@@ -121,9 +121,9 @@ impl Supervisor {
         }
     }
 
-    /// Goes on where the earlier leader may have stopped. Each step bears being done twice.
+    /// Resumes the earlier leader's deployment. Each step is idempotent.
     fn finish_deployment(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
-        let text = format!("attempt {} was being deployed, which goes on", attempt.id);
+        let text = format!("resuming the deployment of attempt {}", attempt.id);
         ctx.note(Level::Info, job.id, text);
         self.tracker.restart(ctx.now.mono_ms);
         let has_it = |worker: &Incarnation| ctx.registry.report(*worker, job.id, attempt.id).is_some();
@@ -153,13 +153,13 @@ impl Supervisor {
             .iter()
             .any(|operation| operation.ended_ms >= Some(newest_ms))
         {
-            // The sources may be held for an operation that has failed, and only a checkpoint lets them go on.
+            // The sources may be paused for an operation that has failed, and only a checkpoint resumes them.
             self.tracker.request_at(ctx.now.mono_ms);
         }
         self.cleanup.request_sweep();
         let workers = workers_of(&attempt.assignment);
         for worker in &workers {
-            // The earlier leader had started all of them, and this one has not heard it.
+            // The earlier leader had started all of them, but this leader has not seen that yet.
             let report = ctx.registry.report(*worker, job.id, attempt.id);
             if report.is_some_and(|r| !r.started) {
                 self.send_start(ctx, attempt.id, *worker);
@@ -213,8 +213,8 @@ enum AdoptionError {
     TaskMissing { task: TaskKey },
 }
 
-/// A worker's share of an attempt runs, or will as soon as it is told so: the earlier leader may
-/// have died between its word to the workers and their tasks' first step.
+/// Checks that a worker's tasks are running or ready to start. The earlier leader may have crashed between sending `Start`
+/// and the tasks' first step.
 fn check_tasks_run(
     report: Option<&Report>,
     expected: Option<&BTreeSet<TaskKey>>,

@@ -14,15 +14,15 @@ use holdfast_common::markers::SINK_CLEANUP_TIMED_OUT;
 use holdfast_machine::state::Job;
 use prost::bytes::Bytes;
 
-/// How often the sinks' patience is looked at.
+/// The interval between checks of the sinks' timeout.
 const LOOK_MS: u64 = 500;
 
-/// See the module.
+/// The state of a job that is being cancelled.
 #[derive(Debug)]
 pub(crate) struct Cancelling {
     /// When it began, or last got on.
     pub(crate) since_ms: u64,
-    /// What the tasks had counted when they were told to stop: workers forget them then.
+    /// The tasks' metrics when they were cancelled; workers discard them then.
     pub(crate) last_reports: Bytes,
 }
 
@@ -39,7 +39,7 @@ impl Supervisor {
             return;
         }
         let Phase::Cancelling(Cancelling { since_ms, .. }) = self.phase else {
-            // Workers that have yet to come to this leader must hear of it too.
+            // Workers that have not registered with this leader yet must be cancelled too.
             if ctx.registry.awaits_any() {
                 return;
             }

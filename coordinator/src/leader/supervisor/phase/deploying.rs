@@ -25,7 +25,7 @@ const PLAN_MISMATCH_BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 /// saying so in the log, and its workers then never answer.
 const INHERITED_DEADLINE_MS: u64 = 30_000;
 
-/// See the module.
+/// The state of an attempt that is being deployed.
 #[derive(Debug)]
 pub(crate) struct Deploying {
     /// Workers that have not answered.
@@ -58,7 +58,7 @@ impl Supervisor {
             until_ms: ctx.now.mono_ms.saturating_add(patience_ms),
         });
         if inherited {
-            // All may have built their tasks, and have nothing more to say.
+            // All workers may have built their tasks already, and would send nothing more.
             self.drive_deploying(ctx, job);
         }
     }
@@ -133,9 +133,9 @@ impl Supervisor {
             !tasks.iter().all(|task| report.tasks.contains_key(task))
         });
         let why = if plan_mismatch {
-            "by another version's plan"
+            "with another version's plan"
         } else if !deploying.waiting.is_empty() && ctx.now.mono_ms >= deploying.until_ms {
-            "and not all workers have answered since"
+            "and not all workers have responded since"
         } else {
             return true;
         };
@@ -203,7 +203,7 @@ impl Supervisor {
                 self.fail(FailureNote {
                     task: String::new(),
                     message: format!(
-                        "tasks were not deployed within {} s on: {}",
+                        "deployment timed out after {} s on: {}",
                         DEPLOY_DEADLINE.as_secs(),
                         missing.join(", ")
                     ),

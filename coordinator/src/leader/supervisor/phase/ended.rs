@@ -9,10 +9,10 @@ use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, JobStatus};
 
-/// See the module.
+/// The state of the cleanup after a job's end.
 #[derive(Debug, Default)]
 pub(crate) struct Ended {
-    /// What nobody refers to is gone, and nobody writes any more.
+    /// Unreferenced objects are deleted, and no task writes any more.
     pub(crate) swept: bool,
     /// Until when the sinks of a job that has failed under this leader are asked to remove what it left unfinished.
     pub(super) tidy_until_ms: Option<u64>,
@@ -41,7 +41,7 @@ impl Supervisor {
         self.propose(ctx, Purpose::EndJob, command);
     }
 
-    /// The log says that the job is over.
+    /// Cleans up after a job that has ended in the log.
     pub(crate) fn wind_up(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         if !matches!(self.phase, Phase::Ended(_)) {
             self.trouble = Trouble::default();
@@ -49,8 +49,8 @@ impl Supervisor {
             if let Some(attempt) = &job.attempt {
                 self.cancel_attempt(ctx, attempt, millis(END_WAIT));
             }
-            // A dead worker's open transaction would hold up a topic's readers. Behind a damaged checkpoint sinks would
-            // also take back output that nobody replays.
+            // A dead worker's open transaction would block a topic's readers. After a damaged checkpoint, sinks would also
+            // retract output that is never replayed.
             let tidies = job.status == JobStatus::Failed && job.checkpoints.values().all(|c| !c.damaged);
             self.phase = Phase::Ended(Ended {
                 swept: false,

@@ -24,7 +24,7 @@ use running::Running;
 use waiting::Starting;
 pub(super) use waiting::{Waiting, candidates, free};
 
-/// See the module.
+/// The phase of a supervised job, with its data.
 #[derive(Debug)]
 pub(super) enum Phase {
     /// The log has an attempt that this leader has not started: do its tasks run?
@@ -43,7 +43,7 @@ pub(super) enum Phase {
     Running(Running),
     /// A user cancelled it.
     Cancelling(Cancelling),
-    /// The log says that it is over.
+    /// The job has ended in the log.
     Ended(Ended),
 }
 

@@ -19,7 +19,7 @@ impl Supervisor {
         if !self.is_stopped(ctx) && !self.leftovers.are_silent(ctx) {
             return;
         }
-        // The very first attempt has nothing to commit and nobody's remains to remove.
+        // The first attempt has nothing to commit and no earlier output to remove.
         let nothing = attempt.number <= 1 && attempt.restored.is_none() && !ctx.state.is_recovered(job);
         if nothing || inject::bug(bugs::COMMIT_AFTER_START) {
             return self.begin_deploy(ctx, job, attempt);

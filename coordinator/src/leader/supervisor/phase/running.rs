@@ -11,13 +11,13 @@ use holdfast_common::Incarnation;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::control::TaskStatus;
 
-/// A task that a heartbeat calls failed is given this long to say why.
+/// How long to wait for the error message of a task that a heartbeat reports as failed.
 const FAILED_TASK_GRACE_MS: u64 = 300;
 
-/// See the module.
+/// The state of a running attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Running {
-    /// Since when a heartbeat calls a task failed that has not said why.
+    /// Since when a heartbeat reports a failed task whose error message has not arrived.
     failed_task_since_ms: Option<u64>,
     /// Every task has ended: the next checkpoint is the final one.
     all_finished: bool,
@@ -37,7 +37,7 @@ impl Running {
 }
 
 impl Supervisor {
-    /// Looks after a running attempt.
+    /// Supervises a running attempt.
     pub(super) fn drive_running(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
@@ -65,7 +65,7 @@ impl Supervisor {
             if let Some(slot) = leaving_slot(ctx, attempt) {
                 self.fail(FailureNote::moved(
                     slot,
-                    "it stands still, so no checkpoint can be taken",
+                    "it is blocked by a permanent error, so no checkpoint can be taken",
                 ));
                 self.record_trouble(ctx, job);
             } else if !holds_row && !is_failing {
@@ -74,7 +74,7 @@ impl Supervisor {
             return;
         }
         if job.status != JobStatus::Running {
-            // Refused or not recorded for another reason; the log decides, so say it again.
+            // It was rejected or not recorded for another reason. The log decides, so propose it again.
             self.record_running(ctx, job, attempt.id);
             return;
         }
@@ -88,13 +88,14 @@ impl Supervisor {
         }
     }
 
-    /// Has a checkpoint taken if a worker waits to leave. Says why the attempt ends, once there is no more to wait for.
+    /// Triggers a checkpoint if a worker is shutting down. Returns why the attempt ends, once there is nothing more to wait
+    /// for.
     fn move_note(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> Option<FailureNote> {
         let slot = leaving_slot(ctx, attempt)?;
         if self.is_draining(job) {
             return Some(FailureNote::moved(
                 slot,
-                "it is being drained, which begins again",
+                "it is being drained, and the drain restarts",
             ));
         }
         let is_tolerable = self.tracker.failures_in_a_row() <= self.settings.tolerable;
@@ -148,7 +149,7 @@ impl Supervisor {
             self.fail(FailureNote {
                 task: self.plans.task_name(task),
                 worker: worker_name(&attempt.assignment, worker),
-                message: "the task has failed; its worker's log says why".to_owned(),
+                message: "the task has failed; see its worker's log for the cause".to_owned(),
                 ..FailureNote::default()
             });
         }

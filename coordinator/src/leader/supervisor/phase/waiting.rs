@@ -17,16 +17,17 @@ use holdfast_machine::state::{Damage, Job, SlotAssignment};
 /// How long a job that has run may lack a worker before jobs that never ran get what is left. Workers come back.
 const SLOTS_OWED_MS: u64 = 60_000;
 
-/// A job whose restart strategy makes it wait for so long fails again and again. It would keep the others out for ever.
+/// A job with a restart delay this long is failing repeatedly. Reserving its slots would block other jobs forever.
 const LONG_DELAY_MS: u64 = 10_000;
 
 /// So does one that has failed so often since its last checkpoint, whatever its delays are.
 const FAILURES_WITHOUT_PROGRESS: usize = 10;
 
-/// Failures longer ago than this before the last one say nothing.
+/// Failures that precede the last one by more than this are ignored.
 const RECENT_MS: u64 = 3_600_000;
 
-/// A worker that could not build its share twice, as where a disk is not mounted, gets a job only if no other one has room.
+/// A worker that has failed twice to deploy the job, for example without a mounted disk, gets it only if no other worker has
+/// free slots.
 const UNFIT_AFTER: u32 = 2;
 
 /// No attempt runs.
@@ -49,7 +50,7 @@ struct Shortfall {
 #[derive(Debug)]
 pub(crate) struct Starting {
     pub(crate) assignment: Vec<SlotAssignment>,
-    /// If the log refuses, the restart delay does not begin anew.
+    /// If the log rejects the attempt, the restart delay does not start again.
     waiting_since_ms: u64,
 }
 
@@ -140,7 +141,7 @@ impl Supervisor {
         };
         let is_short = free(ctx, job) < u64::from(job.parallelism) + u64::from(kept);
         if let Some(short) = waiting.shortage.as_mut().filter(|_| is_short) {
-            // It is said once more when it has lasted for long: thousands may wait.
+            // It is logged only once more, after a long wait, because thousands of jobs may be waiting.
             let was_long = short.is_long;
             short.is_long = ctx.now.mono_ms.saturating_sub(short.since_ms) >= SLOTS_OWED_MS;
             if short.is_long == was_long {
@@ -155,7 +156,8 @@ impl Supervisor {
         let Some(candidates) = separate(ctx, job, candidates, waited_ms) else {
             if waiting.isolated_since_ms.is_none() {
                 waiting.isolated_since_ms = Some(ctx.now.mono_ms);
-                let text = "the job waits for workers of its own, since workers have died under it";
+                let text =
+                    "the job is waiting for dedicated workers, because workers have crashed while running it";
                 ctx.note(Level::Warn, job.id, text.to_owned());
             }
             return;
@@ -175,13 +177,13 @@ impl Supervisor {
             Err(shortage) => {
                 let text = match (&job.out_of_memory, kept) {
                     (Some(stop), _) => format!(
-                        "it needs {} with {} of memory each, and {} have that room",
+                        "it needs {} with {} of memory each, and {} have that much available",
                         shortage.needed,
                         format_bytes(stop.slot_bytes),
                         shortage.free
                     ),
                     (None, 0) => shortage.to_string(),
-                    _ => format!("{shortage}; {kept} are kept for jobs that start again"),
+                    _ => format!("{shortage}; {kept} are reserved for restarting jobs"),
                 };
                 ctx.note(Level::Warn, job.id, format!("the job waits for slots: {text}"));
                 waiting.shortage.get_or_insert(Shortfall {
@@ -207,8 +209,8 @@ impl Supervisor {
         }
     }
 
-    /// The log has answered StartAttempt. A retried proposal may be refused because its first copy was applied: the
-    /// state tells.
+    /// Handles the response to `StartAttempt`. A retried proposal may be rejected because its first copy was applied, so the
+    /// state decides.
     pub(crate) fn attempt_started(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -218,7 +220,11 @@ impl Supervisor {
     ) {
         let current = job.attempt.as_ref().filter(|a| Some(a.id) != replaced);
         let Some(attempt) = current else {
-            ctx.note(Level::Warn, job.id, format!("no new attempt: {response:?}"));
+            ctx.note(
+                Level::Warn,
+                job.id,
+                format!("failed to start a new attempt: {response:?}"),
+            );
             if let Phase::Starting(starting) = &self.phase {
                 self.phase = Phase::Waiting(Waiting::since(starting.waiting_since_ms));
             }

@@ -39,7 +39,7 @@ pub struct LeaderHarness {
     pub workers: Vec<FakeWorker>,
     pub inputs: VecDeque<Input>,
     pub storage_up: bool,
-    /// What storage has done is told later, with [`LeaderHarness::release`].
+    /// Storage results are delayed until [`LeaderHarness::release`].
     pub storage_slow: bool,
     held: Vec<Input>,
     /// When storage was searched for orphans, and below which number.
@@ -59,7 +59,7 @@ pub struct LeaderHarness {
     pub committed: BTreeSet<u64>,
     pub recovered: BTreeSet<u64>,
     pub deployed: Vec<u64>,
-    /// Where the sources of each cancelled share were held.
+    /// The checkpoint at which the sources of each cancelled deployment were paused.
     pub held_at: Vec<Option<u64>>,
     pub notes: Vec<String>,
     /// Proposals wait here while the log has no quorum.
@@ -68,7 +68,7 @@ pub struct LeaderHarness {
     pub hold_commits: bool,
     /// This worker cannot build its tasks.
     pub unmounted: Option<usize>,
-    /// Sinks say that they can never commit.
+    /// Sinks fail every commit permanently.
     pub refuse_commits: bool,
     /// The same for one slice of each commit.
     pub refuse_slice: Option<u32>,
@@ -79,7 +79,7 @@ pub struct LeaderHarness {
     pub slices_until: u32,
     /// How many committables every task prepares per checkpoint, and what each holds.
     pub prepared: (usize, bytes::Bytes),
-    /// Checkpoints that workers were told to give up, by worker.
+    /// The checkpoints that were aborted, by worker.
     pub aborted: BTreeSet<(usize, u64)>,
     /// Slices of commits that some worker has done.
     pub commit_parts: BTreeMap<u64, BTreeSet<u32>>,

@@ -11,11 +11,11 @@ pub struct FakeWorker {
     /// The fingerprint of its version's plan, if it is of another one than the leader may be.
     pub plan: Option<String>,
     pub alive: bool,
-    /// Stopped, but not dead: says and does nothing.
+    /// Paused, but not dead: it sends and does nothing.
     pub frozen: bool,
     /// It waits for its jobs to move.
     pub leaving: bool,
-    /// Its address answers nothing, not even that nobody listens.
+    /// Connections to its address time out instead of being refused.
     pub unreachable: bool,
     /// It never gets done with a deployment.
     pub is_slow: bool,
@@ -37,7 +37,7 @@ pub struct FakeAttempt {
     pub started: bool,
     pub finished: bool,
     pub seen: u64,
-    /// The first checkpoint at which its sources were held.
+    /// The first checkpoint at which its sources were paused.
     pub held: Option<u64>,
     pub plan: String,
 }

@@ -56,7 +56,7 @@ fn committed(term: u64, by: u64, index: u64) -> LogWrite {
     LogWrite::Committed(id(term, by, index))
 }
 
-/// Logs, and what is told of them.
+/// Test logs and their checker.
 #[derive(Default)]
 struct World(Logs);
 
@@ -119,7 +119,7 @@ fn a_sound_life_breaks_nothing() {
         world.sync(of, (2..=5).map(early).collect());
     }
     world.sync(1, vec![committed(1, FIRST, 5)]);
-    // Nobody else has this one, and it is lost.
+    // No other log has this entry, and it is lost.
     world.write(1, vec![early(6)]);
     assert_eq!(world.broken(), [""; 0]);
     world.lose(1, 1);
@@ -174,7 +174,7 @@ fn a_leader_without_a_committed_entry_is_noticed_and_so_is_what_it_commits() {
     assert_eq!(world.broken(), ["leaders-have-what-is-committed"]);
     world.sync(3, vec![committed(2, 3, 2)]);
     assert_eq!(world.broken(), ["committed-is-final"]);
-    // What stands behind the wrong one is wrong too, even if everybody has it.
+    // An entry after a wrong one is wrong too, even if every log has it.
     for of in [1, 2] {
         world.sync(
             of,
@@ -193,7 +193,7 @@ fn a_leader_without_a_committed_entry_is_noticed_and_so_is_what_it_commits() {
     assert_eq!(world.broken(), ["committed-is-final"]);
 }
 
-/// An older leader that has not heard of its successor may still lead, and need not have what that one commits.
+/// An older leader that does not know its successor may still lead, and need not have what the successor commits.
 #[test]
 fn a_leader_needs_nothing_that_later_ones_have_committed() {
     let mut world = World::formed();
