@@ -227,7 +227,7 @@ async fn stop_in_order(handle: &RaftHandle, stop: CancellationToken, leading: Jo
         }
     };
     if tokio::time::timeout(SHUTDOWN_DEADLINE, stopping).await.is_err() {
-        tracing::warn!("graceful shutdown timed out; exiting");
+        tracing::warn!("timed out waiting for the coordinator to stop; exiting");
     }
 }
 

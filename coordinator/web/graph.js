@@ -29,7 +29,7 @@ function measures(vertex) {
     timeBar(vertex),
     h('div.shares',
       h('span.busy', `busy ${percent(busy)}`),
-      h('span.blocked', {title: BLOCKED}, `backpressured ${percent(blocked)}`),
+      h('span.blocked', {title: BLOCKED}, `blocked ${percent(blocked)}`),
       h('span.idle', {title: 'Waiting for input, or while another vertex works in the same slot'}, `idle ${percent(idle)}`)));
 }
 

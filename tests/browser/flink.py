@@ -63,8 +63,8 @@ def look_at_dashboard(page, url, pictures):
         "coordinator-log": ("job-manager/logs", "INFO"),
         "coordinator-logs": ("job-manager/log", r"Size \(KB\)"),
     }
-    troubles = []
-    page.on("response", lambda answer: answer.status >= 400 and troubles.append(f"{answer.status} {answer.url}"))
+    errors = []
+    page.on("response", lambda answer: answer.status >= 400 and errors.append(f"{answer.status} {answer.url}"))
     for name, (path, text, *clicks) in pages.items():
         if path:
             page.goto(f"{url}/#/{path}")
@@ -74,11 +74,11 @@ def look_at_dashboard(page, url, pictures):
             expect(page.locator("body")).to_contain_text(re.compile(text, re.S))
             assert "undefined" not in page.locator("body").inner_text()
         except Exception as error:
-            troubles.append(f"{name}: {str(error)[:200]}")
+            errors.append(f"{name}: {str(error)[:200]}")
         # Graphs and charts are drawn a moment after their text is there.
         page.wait_for_timeout(700)
         page.screenshot(path=pictures / f"flink-{name}.png", animations="disabled")
-    return troubles
+    return errors
 
 
 def use_dashboard(cluster, pictures, lib, dashboard):
@@ -95,7 +95,7 @@ def use_dashboard(cluster, pictures, lib, dashboard):
         until("the dashboard is served", lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0)
         with chromium() as browser:
             page = new_page(browser, viewport={"width": 1500, "height": 950})
-            troubles = look_at_dashboard(page, url, pictures)
+            errors = look_at_dashboard(page, url, pictures)
             page.goto(f"{url}/#/job/running/{job}/overview")
             page.get_by_text("Cancel Job").click()
             page.get_by_role("button", name="Yes").click()
@@ -105,7 +105,7 @@ def use_dashboard(cluster, pictures, lib, dashboard):
             page.screenshot(path=pictures / "flink-completed.png")
     finally:
         server.kill()
-    return troubles
+    return errors
 
 
 def use_command_line(cluster, lib):
@@ -169,9 +169,9 @@ def use_command_line(cluster, lib):
 def main(binary, pictures, lib, dashboard=None):
     pictures.mkdir(parents=True, exist_ok=True)
     with Cluster(binary, "--coordinators", "1", "--workers", "2") as cluster:
-        troubles = use_dashboard(cluster, pictures, lib, dashboard) if dashboard else []
+        errors = use_dashboard(cluster, pictures, lib, dashboard) if dashboard else []
         use_command_line(cluster, lib)
-        assert not troubles, "\n".join(troubles)
+        assert not errors, "\n".join(errors)
     print("ok; the pictures are in", pictures)
 
 

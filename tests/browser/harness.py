@@ -13,8 +13,8 @@ import urllib.request
 from playwright.sync_api import expect, sync_playwright
 
 # Only a failing test waits this long.
-PATIENCE_S = 60
-expect.set_options(timeout=PATIENCE_S * 1000)
+TIMEOUT_S = 60
+expect.set_options(timeout=TIMEOUT_S * 1000)
 
 SALES = """SET 'pipeline.name' = '{name}';
 SET 'parallelism.default' = '2';
@@ -43,11 +43,11 @@ GROUP BY window_start, window_end, shop;
 """
 
 
-def until(what, look):
-    """The first thing that `look` answers that is true."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"in {PATIENCE_S} s it did not happen that {what}"
+def until(what, probe):
+    """Polls `probe` and returns its first true result."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (found := probe()):
+        assert time.monotonic() < deadline, f"in {TIMEOUT_S} s it did not happen that {what}"
         time.sleep(0.1)
     return found
 
@@ -96,11 +96,11 @@ class Cluster:
 
     def submit(self, script):
         request = urllib.request.Request(f"http://{self.leader()['rest']}/jobs", script.encode(), {"Content-Type": "text/plain"})
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
+        with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
             return json.load(answer)["jobid"]
 
     def operations(self, job):
-        with urllib.request.urlopen(f"http://{self.leader()['rest']}/jobs/{job}/operations", timeout=PATIENCE_S) as answer:
+        with urllib.request.urlopen(f"http://{self.leader()['rest']}/jobs/{job}/operations", timeout=TIMEOUT_S) as answer:
             return json.load(answer)["operations"]
 
     def await_checkpoint(self, job):
@@ -117,5 +117,5 @@ def chromium():
 
 def new_page(browser, **options):
     page = browser.new_context(**{"viewport": {"width": 1280, "height": 860}, **options}).new_page()
-    page.set_default_timeout(PATIENCE_S * 1000)
+    page.set_default_timeout(TIMEOUT_S * 1000)
     return page

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Clicks through every view of Holdfast's page on real clusters, and kills their leader and workers meanwhile.
 
-    page.py BINARY PICTURES [STORY…]
+    page.py BINARY PICTURES [SCENARIO…]
 
 Needs Debian's chromium and Python's playwright. Leaves a picture of each view in the folder PICTURES.
 """
@@ -20,10 +20,10 @@ MARKUP = "<img src=x id=markup> & <b>so on</b>"
 @contextlib.contextmanager
 def visit(browser, url, **options):
     """A page that must throw nothing, keep its content security policy, and ask only this machine."""
-    page, troubles = new_page(browser, **options), []
-    page.on("pageerror", lambda error: troubles.append(error.stack))
-    page.on("console", lambda message: "Content Security Policy" in message.text and troubles.append(message.text))
-    page.on("request", lambda request: "://127.0.0.1:" in request.url or troubles.append(request.url))
+    page, errors = new_page(browser, **options), []
+    page.on("pageerror", lambda error: errors.append(error.stack))
+    page.on("console", lambda message: "Content Security Policy" in message.text and errors.append(message.text))
+    page.on("request", lambda request: "://127.0.0.1:" in request.url or errors.append(request.url))
     page.goto(url)
     try:
         yield page
@@ -32,7 +32,7 @@ def visit(browser, url, **options):
         raise
     finally:
         page.context.close()
-        assert not troubles, troubles
+        assert not errors, errors
 
 
 def picture(page, name):
@@ -114,7 +114,7 @@ def run_query(page):
 
 def failovers(browser):
     with Cluster(binary) as cluster, visit(browser, f"http://{cluster.leader()['rest']}/") as page:
-        shows(page, "Nothing is wrong")
+        shows(page, "No problems")
         shows(page, re.compile(r"Coordinator \dsince \d\d:"), ".figures")
         job = run_script(page, cluster)
         look_at_job(page)
@@ -123,14 +123,14 @@ def failovers(browser):
         cluster.await_checkpoint(job)
         worker = cluster.worker_of(job)
         cluster.kill(worker)
-        shows(page, re.compile("noticed.*placed.*restored.*running.*caught up.*Output silent.*Rows worked again"), ".event.restart")
+        shows(page, re.compile("noticed.*placed.*restored.*running.*caught up.*Output gap.*Rows reprocessed"), ".event.restart")
         cluster.await_checkpoint(job)
 
         # The page came from the leader, and goes on without it. The next leader tells of the restart before its time.
         leader = cluster.leader()
         cluster.kill(leader)
-        shows(page, re.compile(f"coordinator {leader['id']} was gone.*noticed.*elected.*Output silent.*Tasks restarted0"), ".event.leader-change")
-        shows(page, "Rows worked again", ".event.restart")
+        shows(page, re.compile(f"coordinator {leader['id']} was gone.*noticed.*elected.*Output gap.*Tasks restarted0"), ".event.leader-change")
+        shows(page, "Rows reprocessed", ".event.restart")
         cluster.kill(cluster.worker_of(job))
         expect(page.locator(".event.restart", has_text="caught up")).to_have_count(2)
         cluster.await_checkpoint(job)
@@ -149,7 +149,7 @@ def failovers(browser):
 
         cluster.submit(SALES.format(name=MARKUP))
         link(page, "Cluster", "#bar")
-        shows(page, f"Coordinator {leader['id']} does not answer")
+        shows(page, f"Coordinator {leader['id']} is not responding")
         shows(page, f"Job '{MARKUP}' waits for slots")
         picture(page, "cluster")
         page.get_by_role("link", name=re.compile("^worker-")).click()
@@ -176,12 +176,12 @@ def failovers(browser):
 
         link(page, "Cluster", "#bar")
         cluster.kill(cluster.leader())
-        shows(page, "No coordinator leads")
+        shows(page, "No coordinator is the leader")
         shows(page, "LeaderNone", ".figures")
         shows(page, "sales per shop")
         picture(page, "no-leader")
         cluster.kill(cluster.coordinators()[0])
-        shows(page, "No coordinator answers", "#banner")
+        shows(page, "No coordinator is responding", "#banner")
 
 
 def lifecycle(browser):
@@ -199,7 +199,7 @@ def lifecycle(browser):
                 button(page, "Rescale job")
 
             rescale(9)
-            shows(page, re.compile("refused.*slots"), "dialog")
+            shows(page, re.compile("rejected.*slots"), "dialog")
             button(page, "Close")
             rescale(4)
             shows(page, re.compile("Rescalecompleted.*Parallelism 2 to 4"), "tbody")
@@ -216,7 +216,7 @@ def lifecycle(browser):
             picture(page, "job-operations")
 
             link(page, "Failovers")
-            shows(page, re.compile("Rescale from 2 to 4.*checkpoint.*switched.*placed.*running.*Output silent.*again0"), ".event.rescale")
+            shows(page, re.compile("Rescale from 2 to 4.*checkpoint.*switched.*placed.*running.*Output gap.*reprocessed0"), ".event.rescale")
             shows(page, re.compile("checkpoint.*switched.*running.*confirmed"), ".event.update")
             expect(page.locator(".event.restart")).to_have_count(0)
             picture(page, "job-changes")
@@ -296,15 +296,15 @@ def locked(browser):
         # The cluster has made its own authority.
         with visit(browser, f"https://{address}/", ignore_https_errors=True) as page:
             log_in("wrong")
-            shows(page, "does not know this token", "dialog")
+            shows(page, "Invalid token", "dialog")
             page.screenshot(path=pictures / "token.png")
             log_in(token("look"))
-            shows(page, "Nothing is wrong")
+            shows(page, "No problems")
             page.reload()
             link(page, "Run SQL", "#bar")
             page.get_by_label("SQL script").fill(SALES.format(name="locked"))
             button(page, "Run")
-            shows(page, "may only look", "dialog")
+            shows(page, "read-only", "dialog")
             log_in(token("change"))
             shows(page, "running", ".heading .badge")
             expect(page.get_by_role("button", name=re.compile("Cancel|Rescale"))).to_have_count(0)
@@ -321,8 +321,8 @@ def locked(browser):
 
 pictures.mkdir(parents=True, exist_ok=True)
 with chromium() as browser:
-    for story in (failovers, lifecycle, large, locked):
-        if story.__name__ in sys.argv[3:] or not sys.argv[3:]:
-            print(story.__name__, flush=True)
-            story(browser)
+    for scenario in (failovers, lifecycle, large, locked):
+        if scenario.__name__ in sys.argv[3:] or not sys.argv[3:]:
+            print(scenario.__name__, flush=True)
+            scenario(browser)
 print("ok; the pictures are in", pictures)

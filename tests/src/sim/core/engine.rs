@@ -26,7 +26,7 @@ const KEYED_TASK: TaskKey = (SOURCE, 0);
 
 /// Adds keyed objects to a snapshot, and returns those to write. They are never read and only exercise garbage collection.
 /// The content of one rarely changes, and that of the other recurs.
-fn add_keyed(captured: &mut Captured, part: &str, reusable: &Reusable) -> Vec<(String, Bytes)> {
+fn add_keyed(captured: &mut Captured, part: &str, reusable: &ReusableObjects) -> Vec<(String, Bytes)> {
     let number = captured.checkpoint.0;
     let mut new = Vec::new();
     for (at, content) in [
