@@ -1,4 +1,5 @@
-//! Which request needs which token. A request is checked before it is routed, and again by the leader that it is passed on to.
+//! Authorization: which request needs which token. A request is checked before it is routed, and again by the leader if it is
+//! forwarded.
 
 use super::ApiError;
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
@@ -37,7 +38,7 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
         ),
         Some(None) => (
             StatusCode::UNAUTHORIZED,
-            "this cluster does not know the token; ask its operator for one",
+            "invalid token; ask the cluster's operator for a valid one",
         ),
         None => (
             StatusCode::UNAUTHORIZED,

@@ -1,6 +1,6 @@
-//! What pages in a browser may ask. A page of one coordinator may use every other, since it goes on with them when its own
-//! dies. A page of another site may not read answers, and what it sends to change something is refused: a browser would
-//! deliver a script to a cluster without tokens for any site that its user visits.
+//! CORS and CSRF protection. A coordinator's page may call every other coordinator, because it fails over to them. A page of
+//! another origin may not read responses, and its mutating requests are rejected. Otherwise any site that the user visits
+//! could submit a script to a cluster without tokens.
 
 use super::ApiError;
 use axum::body::{Body, to_bytes};
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 const NO_CANCEL: &str = "web pages may not cancel or stop jobs here: 'web.cancel.enable' is false";
 
-/// See the module.
+/// The allowed origins, and the actions that web pages may take.
 #[derive(Debug, Clone)]
 pub(super) struct Browsers {
     /// `web.submit.enable`.
@@ -53,7 +53,7 @@ impl Browsers {
         }
     }
 
-    /// Takes the origin off a request, so that the leader does not judge one again that is passed on to it. `members` gives the
+    /// Removes the origin from a request, so that the leader does not check a forwarded request again. `members` returns the
     /// coordinators' REST addresses.
     pub(super) fn sender(&self, headers: &mut HeaderMap, members: impl FnOnce() -> Vec<String>) -> Sender {
         let from = headers.remove("sec-fetch-site");
@@ -111,7 +111,7 @@ impl Browsers {
             }
             _ if method.is_safe() && !path.ends_with("/yarn-cancel") => return None,
             Sender::Foreign => {
-                "a page of another site sent this request; 'web.access-control-allow-origin' names the sites that may"
+                "cross-origin request rejected; 'web.access-control-allow-origin' lists the allowed origins"
             }
             Sender::Known(_) if (path == "/jobs" || path.ends_with("/updates")) && !self.submit => {
                 "web pages may not run scripts here: 'web.submit.enable' is false"
@@ -149,7 +149,7 @@ impl Browsers {
         let Ok(Ok(body)) = tokio::time::timeout(REST_DEADLINE, to_bytes(body, REST_BODY_BYTES_MAX)).await
         else {
             return Err(ApiError::bad_request(
-                "the request's body is too long or incomplete",
+                "the request body is too large or incomplete",
             ));
         };
         let may_cancel = match serde_json::from_slice(&body) {
@@ -157,7 +157,7 @@ impl Browsers {
                 .get("cancel-job")
                 .is_some_and(|value| !value.is_null() && *value != false),
             Ok(_) => true,
-            // The route says what is wrong with it.
+            // The route reports the error.
             Err(_) => false,
         };
         match may_cancel {

@@ -1,4 +1,4 @@
-//! Settings in a request, and settings as they may be shown.
+//! Configuration: settings in a request, and settings with their secrets masked for display.
 
 use super::ApiError;
 use holdfast_common::NodeId;
@@ -35,8 +35,7 @@ impl RestPeers {
         }
     }
 
-    /// Where a coordinator's REST is: what is named counts more than what the log has had since it was added, and that more
-    /// than what is only implied. Empty if nobody knows.
+    /// A coordinator's REST address: the configured one, else the one in the log, else the implied one. Empty if unknown.
     pub(crate) fn address(&self, id: NodeId, in_log: &str) -> String {
         let log = Some(in_log).filter(|rest| !rest.is_empty());
         let named = self.named.get(&id).map(String::as_str);

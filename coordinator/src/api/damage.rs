@@ -1,9 +1,9 @@
-//! `fsck` of a job's checkpoints, and the choice to go back past damaged ones.
+//! `fsck` of a job's checkpoints, and the request to restore from before damaged ones.
 //!
-//! Jobs run on during a check. It compares storage with the catalogue as it was before, and reports only what the catalogue
-//! afterwards still contradicts.
+//! Jobs keep running during a check. It compares storage with the catalogue from before the check, and reports only what the
+//! catalogue afterwards still contradicts.
 
-use super::handlers::find_job;
+use super::jobs::find_job;
 use super::{Api, ApiError, Moment};
 use crate::leader::cleaner::stored;
 use crate::leader::input::{EVERYTHING, StoredCheckpoint};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// An answer reads objects for this long, and names where the next one goes on.
+/// One request reads objects for this long, and returns a cursor for the next.
 const PAGE_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Deserialize)]
@@ -34,7 +34,7 @@ pub(super) struct FsckQuery {
     after: Option<String>,
 }
 
-/// Where a check goes on.
+/// The position at which a check continues.
 struct Cursor<'a> {
     /// The newest checkpoint when the check began. It leaves later objects out, or a busy job would keep it going.
     newest: CheckpointId,
@@ -50,7 +50,7 @@ impl<'a> Cursor<'a> {
         });
         parsed.ok_or_else(|| {
             ApiError::bad_request(format!(
-                "invalid value '{text}' of 'after'; expected the 'next' of the last answer"
+                "invalid value '{text}' of 'after'; expected the 'next' of the previous response"
             ))
         })
     }
@@ -73,14 +73,14 @@ impl From<StorageError> for ApiError {
     fn from(error: StorageError) -> Self {
         Self::new(
             StatusCode::BAD_GATEWAY,
-            format!("snapshot storage cannot be checked: {error}"),
+            format!("failed to check snapshot storage: {error}"),
         )
     }
 }
 
 fn cluster_of(moment: &Moment) -> Result<ClusterId, ApiError> {
     let cluster = moment.state.cluster.as_ref().map(|cluster| cluster.id);
-    cluster.ok_or_else(|| ApiError::unavailable("the leader has not taken up its work yet"))
+    cluster.ok_or_else(|| ApiError::unavailable("the leader is not ready yet; try again"))
 }
 
 /// Whether a checkpoint may still be restored, now or once its objects are back.
@@ -253,7 +253,7 @@ pub(super) async fn restore(
     let job = find_job(&moment, &id)?;
     // Below feature level 3 no job has damage, and older coordinators could not read the entry.
     if job.damage.is_none() {
-        let text = format!("job {} does not wait with damaged checkpoints", job.id);
+        let text = format!("job {} is not waiting because of damaged checkpoints", job.id);
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     api.propose(Command::AcceptRestore {

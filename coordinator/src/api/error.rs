@@ -1,4 +1,4 @@
-//! What a refused request is answered with: a status and `{"errors": ["…"]}`, Flink's shape.
+//! Error responses: a status and `{"errors": ["…"]}`, as in Flink.
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -61,15 +61,16 @@ impl ApiError {
         }
     }
 
-    /// The refusal of a script's job after these were submitted. Nobody may take the request for one without effect and
-    /// send it again without a key.
+    /// The error for a script's job after these were submitted. The client must not assume that the request had no effect and
+    /// retry it without a key.
     pub(crate) fn after_jobs(self, submitted: &[JobId]) -> Self {
         if submitted.is_empty() {
             return self;
         }
         let ids: Vec<String> = submitted.iter().map(JobId::to_string).collect();
         let message = format!(
-            "the script's first jobs are submitted ({}), and a repetition with the same Idempotency-Key adds the others; job {}: {}",
+            "the script's first jobs were submitted ({}); retry with the same Idempotency-Key to submit the \
+             others; job {}: {}",
             ids.join(", "),
             ids.len() + 1,
             self.message
@@ -92,15 +93,15 @@ impl From<ProposeError> for ApiError {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader { .. } => {
-                Self::not_leader("this coordinator does not lead; the request had no effect")
+                Self::not_leader("this coordinator is not the leader; the request had no effect")
             }
             ProposeError::Busy => Self::unavailable(
-                "the leader has as many pending writes as it takes; the request had no effect, try again",
+                "the leader has too many pending writes; the request had no effect, try again",
             ),
             ProposeError::TooLarge { .. } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
             ProposeError::Unknown(reason) => Self::outcome_unknown(format!(
-                "the request may or may not have taken effect ({reason}); look before you repeat it, or repeat it with \
-                 the same Idempotency-Key"
+                "the request may or may not have taken effect ({reason}); check before you retry it, or retry \
+                 it with the same Idempotency-Key"
             )),
             ProposeError::Stopped(reason) => {
                 Self::unavailable(format!("this coordinator is stopping or has failed: {reason}"))

@@ -1,6 +1,6 @@
-//! Passing a request on to the leader's REST interface, once.
+//! Forwards a request to the leader's REST interface, at most one hop.
 //!
-//! Knows HTTP only; whether and where to pass on is decided in the gate.
+//! It only handles HTTP. `routing.rs` decides whether and where to forward.
 
 use axum::body::Body;
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, header};
@@ -29,7 +29,7 @@ pub(crate) struct Buffered {
     pub(crate) extensions: Extensions,
 }
 
-/// Why there is no answer.
+/// Why forwarding failed.
 #[derive(Debug)]
 pub(crate) enum ForwardError {
     /// The leader was not reached: no effect.
@@ -65,7 +65,7 @@ impl Forwarder {
     ) -> Result<Response<Body>, ForwardError> {
         if holdfast_runtime::is_simulated() {
             return Err(ForwardError::NotSent(
-                "there is no HTTP in a simulator".to_owned(),
+                "HTTP is not supported in a simulator".to_owned(),
             ));
         }
         let outgoing = outgoing(rest, request).map_err(|e| ForwardError::NotSent(e.to_string()))?;
@@ -94,7 +94,7 @@ impl Forwarder {
             .await
             .unwrap_or_else(|_| {
                 Err(ForwardError::Unanswered(format!(
-                    "coordinator at {rest} gave no answer within {} ms",
+                    "the request to the coordinator at {rest} timed out after {} ms",
                     deadline.as_millis()
                 )))
             })

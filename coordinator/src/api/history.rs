@@ -1,7 +1,7 @@
-//! A longer history of checkpoints than the log keeps. Every coordinator copies it out of its own state as entries are
-//! applied, so it outlives a leader and costs the log nothing; a coordinator that starts begins with the log's last ten.
+//! A longer checkpoint history than the log keeps. Every coordinator copies it from its own state as entries are applied, so
+//! it survives a leader change and does not grow the log. A restarted coordinator begins with the log's last ten.
 
-use super::handlers::find_job;
+use super::jobs::find_job;
 use super::{Api, ApiError};
 use axum::Json;
 use axum::extract::{Path, Query, State};

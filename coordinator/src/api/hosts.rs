@@ -32,7 +32,7 @@ fn host_name(address: &str) -> Option<String> {
 }
 
 impl AllowedHosts {
-    /// `relies_on_loopback`: see the module.
+    /// `relies_on_loopback`: REST is bound to loopback and has neither tokens nor TLS.
     pub(super) fn new(config: &Configuration, relies_on_loopback: bool) -> Self {
         let text = |option| {
             config
@@ -84,8 +84,8 @@ impl AllowedHosts {
             return None;
         }
         let reason = format!(
-            "this cluster does not answer to the Host {header:?}, as a protection against DNS rebinding; \
-             use its IP address or localhost, or add the name to 'rest.allowed-hosts'"
+            "the Host {header:?} is not allowed, as a protection against DNS rebinding; use the cluster's IP \
+             address or localhost, or add the name to 'rest.allowed-hosts'"
         );
         Some(ApiError::new(StatusCode::FORBIDDEN, reason).into_response())
     }

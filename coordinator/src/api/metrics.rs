@@ -1,7 +1,7 @@
 //! `GET /metrics`: every metric's name, type and meaning, and the page for Prometheus.
 //!
-//! Names are Flink's words behind `holdfast_`. Every coordinator exports its own Raft metrics; only the leader exports
-//! the cluster's and the jobs', so that a sum over coordinators is right.
+//! Names are Flink's, with the prefix `holdfast_`. Every coordinator exports its own Raft metrics. Only the leader exports
+//! those of the cluster and its jobs, so that a sum over coordinators is correct.
 
 use super::view::Scene;
 use super::view::checkpoints as checkpoint_views;
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
-/// For how long an ended job is told of, in milliseconds.
+/// How long an ended job is exported, in milliseconds.
 const ENDED_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// What is known of a metric.
@@ -40,48 +40,48 @@ macro_rules! metrics {
 }
 
 metrics! {
-    RaftIsLeader = "gauge" "holdfast_raft_is_leader" "1 on the coordinator that leads.";
-    RaftLeader = "gauge" "holdfast_raft_leader" "Number of the leader as this coordinator knows it, 0 if none.";
-    RaftQuorumOk = "gauge" "holdfast_raft_quorum_ok" "On the leader: 1 while a majority answers it.";
-    RaftTerm = "gauge" "holdfast_raft_term" "Term of this coordinator.";
-    RaftLastLog = "gauge" "holdfast_raft_last_log" "Last entry of this coordinator's log.";
-    RaftApplied = "gauge" "holdfast_raft_applied" "Last entry that this coordinator has applied.";
-    RaftSnapshot = "gauge" "holdfast_raft_snapshot" "Last entry in this coordinator's snapshot.";
+    RaftIsLeader = "gauge" "holdfast_raft_is_leader" "1 if this coordinator is the leader.";
+    RaftLeader = "gauge" "holdfast_raft_leader" "Id of the leader as this coordinator knows it, 0 if none.";
+    RaftQuorumOk = "gauge" "holdfast_raft_quorum_ok" "On the leader: 1 while it has a quorum.";
+    RaftTerm = "gauge" "holdfast_raft_term" "Raft term of this coordinator.";
+    RaftLastLog = "gauge" "holdfast_raft_last_log" "Index of the last entry in this coordinator's log.";
+    RaftApplied = "gauge" "holdfast_raft_applied" "Index of the last entry that this coordinator has applied.";
+    RaftSnapshot = "gauge" "holdfast_raft_snapshot" "Index of the last entry in this coordinator's snapshot.";
     RaftMembers = "gauge" "holdfast_raft_members" "Members of the Raft group, by role.";
     RaftFatal = "gauge" "holdfast_raft_fatal" "1 if consensus has stopped on this coordinator: the process must be replaced.";
     DigestMismatch = "gauge" "holdfast_state_digest_mismatch" "1 if coordinators computed different states from the same log: stop and report.";
     CertificateExpiry = "gauge" "holdfast_certificate_expiry_timestamp_seconds" "When a certificate of this coordinator expires, seconds since the epoch.";
-    FeatureLevel = "gauge" "holdfast_feature_level" "The feature level that is switched on.";
+    FeatureLevel = "gauge" "holdfast_feature_level" "The cluster's enabled feature level.";
     TaskManagers = "gauge" "holdfast_numRegisteredTaskManagers" "Registered workers.";
     SlotsTotal = "gauge" "holdfast_taskSlotsTotal" "Slots of all registered workers.";
-    SlotsAvailable = "gauge" "holdfast_taskSlotsAvailable" "Slots without a task.";
+    SlotsAvailable = "gauge" "holdfast_taskSlotsAvailable" "Available slots.";
     WorkerMemoryUsed = "gauge" "holdfast_taskmanager_memoryUsedBytes" "Resident memory of a worker.";
     WorkerMemoryLimit = "gauge" "holdfast_taskmanager_memoryLimitBytes" "A worker's memory limit. At 90 % of it the worker stops its largest job.";
     RunningJobs = "gauge" "holdfast_numRunningJobs" "Jobs that have not ended.";
-    JobState = "gauge" "holdfast_job_state" "1 for the state in which the job is.";
+    JobState = "gauge" "holdfast_job_state" "1 for the job's current state.";
     JobAttempt = "gauge" "holdfast_job_attempt" "Current attempt of the job, from 1.";
     NumRestarts = "counter" "holdfast_numRestarts" "Restarts of the job.";
     CheckpointsCompleted = "counter" "holdfast_numberOfCompletedCheckpoints" "Completed checkpoints of the job.";
     CheckpointsFailed = "counter" "holdfast_numberOfFailedCheckpoints" "Failed checkpoints of the job.";
     CheckpointsFailedInARow = "gauge" "holdfast_numberOfConsecutiveFailedCheckpoints" "Failed checkpoints since the last completed one.";
-    CheckpointsInProgress = "gauge" "holdfast_numberOfInProgressCheckpoints" "Checkpoints in flight.";
-    LastCheckpointId = "gauge" "holdfast_lastCompletedCheckpointId" "Number of the last completed checkpoint.";
-    LastCheckpointTime = "gauge" "holdfast_lastCompletedCheckpointTimestamp" "When the last completed checkpoint was decided, milliseconds since the epoch.";
-    LastCheckpointDuration = "gauge" "holdfast_lastCheckpointDuration" "Milliseconds from trigger to decision of the last completed checkpoint.";
+    CheckpointsInProgress = "gauge" "holdfast_numberOfInProgressCheckpoints" "Checkpoints in progress.";
+    LastCheckpointId = "gauge" "holdfast_lastCompletedCheckpointId" "Id of the last completed checkpoint.";
+    LastCheckpointTime = "gauge" "holdfast_lastCompletedCheckpointTimestamp" "When the last checkpoint completed, milliseconds since the epoch.";
+    LastCheckpointDuration = "gauge" "holdfast_lastCheckpointDuration" "End-to-end duration of the last completed checkpoint, in milliseconds.";
     LastCheckpointSize = "gauge" "holdfast_lastCheckpointSize" "Bytes of state of the last completed checkpoint.";
     RecordsIn = "counter" "holdfast_numRecordsIn" "Rows into a vertex since its attempt started.";
     RecordsOut = "counter" "holdfast_numRecordsOut" "Rows out of a vertex since its attempt started.";
     BytesIn = "counter" "holdfast_numBytesIn" "Bytes into a vertex since its attempt started.";
     BytesOut = "counter" "holdfast_numBytesOut" "Bytes out of a vertex since its attempt started.";
-    LateRecords = "counter" "holdfast_numLateRecordsDropped" "Rows that came after their window had closed.";
-    BadRecords = "counter" "holdfast_numBadRecordsSkipped" "Rows that did not parse and were skipped by option.";
-    BusyTime = "counter" "holdfast_accumulatedBusyTimeMs" "Milliseconds of work of a vertex's subtasks.";
-    BackpressuredTime = "counter" "holdfast_accumulatedBackPressuredTimeMs" "Milliseconds that a vertex's subtasks waited for room downstream.";
-    Watermark = "gauge" "holdfast_currentInputWatermark" "Least watermark of a vertex, milliseconds of event time.";
+    LateRecords = "counter" "holdfast_numLateRecordsDropped" "Late rows that were dropped because their window had closed.";
+    BadRecords = "counter" "holdfast_numBadRecordsSkipped" "Rows that failed to parse and were skipped, as a table option allows.";
+    BusyTime = "counter" "holdfast_accumulatedBusyTimeMs" "Milliseconds that a vertex's subtasks were busy.";
+    BackpressuredTime = "counter" "holdfast_accumulatedBackPressuredTimeMs" "Milliseconds that a vertex's subtasks were backpressured.";
+    Watermark = "gauge" "holdfast_currentInputWatermark" "Lowest watermark of a vertex, milliseconds of event time.";
     OperatorRecordsIn = "counter" "holdfast_operator_numRecordsIn" "Rows into an operator since its attempt started.";
     OperatorRecordsOut = "counter" "holdfast_operator_numRecordsOut" "Rows out of an operator since its attempt started.";
-    OperatorBusyTime = "counter" "holdfast_operator_accumulatedBusyTimeMs" "Milliseconds of an operator's own work in all subtasks.";
-    OperatorWatermark = "gauge" "holdfast_operator_currentOutputWatermark" "Least watermark that an operator has passed on, milliseconds of event time.";
+    OperatorBusyTime = "counter" "holdfast_operator_accumulatedBusyTimeMs" "Milliseconds that an operator was busy, summed over its subtasks.";
+    OperatorWatermark = "gauge" "holdfast_operator_currentOutputWatermark" "Lowest output watermark of an operator, milliseconds of event time.";
     OperatorStateMemory = "gauge" "holdfast_operator_stateMemoryBytes" "Bytes of an operator's state in memory, in all subtasks.";
     OperatorStateDisk = "gauge" "holdfast_operator_stateDiskBytes" "Bytes of an operator's state in RocksDB's files, in all subtasks.";
 }
@@ -137,7 +137,7 @@ fn raft(page: &mut Page, metrics: &RaftMetrics) {
     let own = [("coordinator", id.as_str())];
     let leadership = &metrics.leadership;
     page.add(Metric::RaftIsLeader, &own, u8::from(leadership.is_leader));
-    // A leader that no quorum hears leads nobody.
+    // A leader without a quorum does not count as the leader.
     let cut_off = leadership.is_leader && !leadership.quorum_ok;
     let leader = leadership.leader.filter(|_| !cut_off);
     page.add(Metric::RaftLeader, &own, leader.map_or(0, |l| l.0));
@@ -249,7 +249,7 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
         page.add(Metric::Watermark, &labels, watermark);
     }
     if !counts.read_records_complete {
-        // A new leader has yet to hear from some: a counter that falls and rises again would be taken for growth.
+        // A new leader lacks some reports, and a counter that drops and recovers would be read as growth.
         return;
     }
     page.add(Metric::RecordsIn, &labels, counts.read_records);
@@ -298,7 +298,7 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
     let moment = api.moment();
     if moment.live.epoch.is_some() {
         cluster(&mut page, moment.scene());
-        // One that has failed is told for a day, or an alert would never end.
+        // A failed job is exported for only a day, or an alert would never end.
         let since_ms = moment.now_ms.saturating_sub(ENDED_MS);
         let told = |job: &&Arc<Job>| job.ended_ms.is_none_or(|at| at >= since_ms);
         for each in moment.state.jobs.values().filter(told) {

@@ -1,30 +1,35 @@
-//! REST for people, scripts and Prometheus: every coordinator serves it.
+//! The REST API, which every coordinator serves. Each resource has a module.
 //!
-//! Reads are linearizable (ReadIndex on the leader) unless `?stale=true`; what needs the leader is passed on to it once
-//! by the others. Handlers do no work of their own: they propose to the log, or show what [`view`] computes.
+//! Reads are linearizable (ReadIndex on the leader) unless `?stale=true`. Followers forward requests that need the leader.
+//! Handlers only propose to the log, or return what [`view`] computes.
 
 mod access;
 mod browsers;
+mod cluster;
 mod config;
 mod damage;
 mod error;
+mod features;
 mod flink;
 mod forward;
-mod gate;
-mod handlers;
 mod history;
 mod hosts;
-mod leaders_view;
-mod levels;
+mod jobs;
+mod kv;
+mod leader_view;
+mod members;
 mod metrics;
 mod operations;
 mod page;
 mod recorder;
 mod recovery;
 mod results;
+mod routing;
 mod server;
 mod submit;
+mod timeline;
 pub mod view;
+mod workers;
 
 pub use error::ApiError;
 pub use server::serve;
@@ -44,12 +49,19 @@ use std::sync::Arc;
 use view::Scene;
 use view::cluster::RaftView;
 
+/// The extractor of the API's shared state.
+type ApiState = axum::extract::State<Arc<Api>>;
+/// The extractor of all query parameters.
+type QueryParams = axum::extract::Query<std::collections::BTreeMap<String, String>>;
+/// A JSON response or an error.
+type JsonResult<T> = Result<axum::Json<T>, ApiError>;
+
 /// What the REST interface needs from its coordinator.
 #[derive(Clone)]
 pub struct ApiDeps {
     /// The log and the state.
     pub handle: RaftHandle,
-    /// What the leader hears from its workers.
+    /// The leader's live view of its workers.
     pub live: LiveReceiver,
     /// The rows of queries.
     pub relay: crate::results::Relay,
@@ -59,9 +71,9 @@ pub struct ApiDeps {
     pub planner: Planner,
     /// Snapshot storage, for `fsck`.
     pub snapshots: Arc<dyn crate::leader::ports::Snapshots>,
-    /// What workers have said to this leader.
+    /// Diagnostics from workers' messages to this leader.
     pub witness: crate::timeline::SharedWitness,
-    /// Tells where sinks write.
+    /// Resolves where sinks write.
     pub registry: Arc<dyn ConnectorRegistry>,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.
     pub config: Configuration,
@@ -86,7 +98,7 @@ pub(crate) struct Api {
     unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::Event>>,
 }
 
-/// What one answer is computed from, held together.
+/// The inputs of one response, read together.
 pub(crate) struct Moment {
     state: Arc<State>,
     live: Arc<LiveView>,
@@ -118,7 +130,7 @@ impl Api {
     }
 
     fn moment(&self) -> Moment {
-        // The state second: what the live view no longer has of a job that has ended stands there.
+        // Read the state second: it has the last reports of an ended job that the live view has dropped.
         let live = Arc::clone(&self.deps.live.borrow());
         let state = self.deps.handle.state();
         Moment {
@@ -138,7 +150,7 @@ impl Api {
 
     async fn graph(&self, job: &Job) -> Option<Arc<JobGraph>> {
         let planned = self.deps.planner.plan_job(&job.sql, &job.settings).await;
-        let warn = |error: &_| tracing::warn!(job = %job.id, %error, "a job cannot be planned for display");
+        let warn = |error: &_| tracing::warn!(job = %job.id, %error, "failed to plan a job for display");
         planned.inspect_err(warn).ok().map(|planned| planned.graph)
     }
 
@@ -167,7 +179,7 @@ impl Api {
         members
     }
 
-    /// Raft's view in the answers' words. A leader that no quorum hears leads nobody.
+    /// Raft's view, converted for responses. A leader without a quorum does not count as the leader.
     fn raft_view(&self) -> RaftView {
         let metrics = self.deps.handle.metrics();
         let cut_off = metrics.leadership.is_leader && !metrics.leadership.quorum_ok;

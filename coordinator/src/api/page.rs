@@ -1,9 +1,10 @@
-//! The web page's files, out of the binary. They hold nothing of the cluster, so they need no token.
+//! Serves the web page's files, which are embedded in the binary. They contain no cluster data, so they need no token.
 
 use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 
-/// Scripts and styles come from these files alone. The page may ask any address, since it goes on with other coordinators.
+/// Scripts and styles come only from these files. The page may connect to any address, because it fails over to other
+/// coordinators.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self' http: https:; \
                       base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 

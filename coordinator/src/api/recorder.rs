@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Least time between two looks.
+/// The minimum interval between polls.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// Between a change and its entry. A failover needs the log's disk itself, and its first phases are over by then.
 const WRITE_PAUSE: Duration = Duration::from_millis(300);
@@ -87,10 +87,10 @@ fn election(
     let missed = succession.missed_ago.filter(|_| heard_ms.is_some());
     let cause = match (heard_ms, missed, before.led_until_ms) {
         (_, Some((_, Missed::Gone)), _) => format!("the process of {former} was gone"),
-        (_, Some((_, Missed::Silent)), _) => format!("nothing was heard of {former}"),
-        (Some(_), None, _) => format!("{former} handed over"),
-        (None, None, Some(_)) => "it had lost its majority, and found one again".to_owned(),
-        (None, None, None) => "it has started, and found no leader".to_owned(),
+        (_, Some((_, Missed::Silent)), _) => format!("the heartbeats of {former} timed out"),
+        (Some(_), None, _) => format!("{former} transferred its leadership"),
+        (None, None, Some(_)) => "it lost its quorum and regained it".to_owned(),
+        (None, None, None) => "it started and found no leader".to_owned(),
     };
     Election {
         leader: api.deps.handle.metrics().id.0,
@@ -157,7 +157,7 @@ async fn write(api: &Api, epoch: LeaderEpoch, historian: &mut Historian) {
     let entries = events.iter().map(Event::to_entry).collect();
     match api.propose(Command::RecordTimeline { epoch, entries }).await {
         Ok(_) => historian.written(&events),
-        Err(error) => tracing::debug!(?error, "events of the timeline are proposed again"),
+        Err(error) => tracing::debug!(?error, "retrying a proposal of timeline events"),
     }
 }
 

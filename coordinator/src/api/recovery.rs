@@ -40,7 +40,7 @@ pub(super) async fn take_over(
     api.deps.handle.read_index().await?;
     let state = api.deps.handle.state();
     let (Some(own), Some(founded_as)) = (&state.cluster, state.founding_id()) else {
-        return Err(ApiError::unavailable("the leader has not taken up its work yet"));
+        return Err(ApiError::unavailable("the leader is not ready yet; try again"));
     };
     if state.feature_level < JOB_RECORDS {
         let text = format!("recovery needs feature level {JOB_RECORDS}; run `holdfast features enable`");
@@ -65,7 +65,7 @@ pub(super) async fn take_over(
             .await
             .map_err(storage_failed)?;
         api.propose(Command::TakeOver { cluster, generation }).await?;
-        tracing::warn!(%cluster, generation, "this cluster has taken a lost one's place");
+        tracing::warn!(%cluster, generation, "this cluster has taken over a lost cluster");
     }
     let newest = records::newest(store, &layout::records_prefix(cluster))
         .await
@@ -77,7 +77,7 @@ pub(super) async fn take_over(
     }))
 }
 
-const SAME_STORAGE: &str = "start this cluster with the lost one's execution.checkpointing.dir";
+const SAME_STORAGE: &str = "start this cluster with the lost cluster's execution.checkpointing.dir";
 
 /// A cluster that has job records.
 struct Candidate {
@@ -112,8 +112,8 @@ async fn find_lost(store: &dyn Snapshots, own: &Cluster) -> Result<ClusterId, Ap
     }
     if candidates.is_empty() {
         return Err(ApiError::not_found(format!(
-            "snapshot storage has no job records of another cluster; {SAME_STORAGE}. One below feature level {JOB_RECORDS} \
-             has none, and needs --from-disk"
+            "snapshot storage has no job records of another cluster; {SAME_STORAGE}. A cluster below feature \
+             level {JOB_RECORDS} stores none, and needs --from-disk"
         )));
     }
     let describe = |other: &Candidate| {
@@ -126,7 +126,7 @@ async fn find_lost(store: &dyn Snapshots, own: &Cluster) -> Result<ClusterId, Ap
     };
     let found: Vec<String> = candidates.iter().map(describe).collect();
     let text = format!(
-        "this cluster's name '{}' does not tell which cluster is lost; choose one with --cluster: {}",
+        "this cluster's name '{}' does not identify the lost cluster; choose one with --cluster: {}",
         own.name,
         found.join(", ")
     );
@@ -195,7 +195,7 @@ pub(super) async fn recover_job(
     if !missing.is_empty() && !has_ended {
         return Ok(Json(described(&job, RecoveryOutcome::NeedsScript, missing)));
     }
-    // Without its secrets, an ended job could only try for ever.
+    // Without its secrets, an ended job would retry forever.
     if request.assume_committed || !missing.is_empty() {
         job.checkpoints
             .values_mut()

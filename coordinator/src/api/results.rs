@@ -1,6 +1,6 @@
-//! The clients of queries: `GET /v1/jobs/:id/result` gives them rows, and a query without such requests is cancelled.
+//! Query results: `GET /v1/jobs/:id/result` returns rows, and a query that no client polls is cancelled.
 
-use super::handlers::{find_job, graph_of};
+use super::jobs::{find_job, graph_of};
 use super::{Api, ApiError};
 use crate::results::{Cursor, Overtaken};
 use axum::Json;
@@ -21,22 +21,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a request waits for rows unless it says, and at most: well within the deadline of a forwarded request.
+/// The default and the maximum time that a request waits for rows. Both are well within the timeout of a forwarded request.
 const WAIT_MS: u64 = 1000;
 const WAIT_MS_MAX: u64 = 5000;
-/// How often a request that waits looks whether the job has ended or the leader has changed.
+/// The interval at which a waiting request checks whether the job has ended or the leader has changed.
 const LOOK_PERIOD: Duration = Duration::from_millis(25);
-/// How often the leader looks for queries without a client.
+/// The interval at which the leader checks for queries without a client.
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
 
 /// What this leader knows of a job's client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Client {
-    /// Counted in looks and not by the clock, so that the time in which this process stood still is not the client's.
+    /// Counted in checks and not by the clock, so that a stall of this process does not count against the client.
     SilentFor(Duration),
     /// Its query was cancelled after this much silence.
     Gone(Duration),
-    /// The job is no query.
+    /// The job is not a query.
     NotNeeded,
 }
 
@@ -54,7 +54,7 @@ impl Clients {
         }
     }
 
-    /// Counts one more look; the job's timeout if the silence before it had reached that.
+    /// Counts one more check. Returns the job's timeout if the client had already exceeded it.
     fn overdue(&self, job: &Job) -> Option<Duration> {
         let mut clients = self.lock();
         let Client::SilentFor(silence) = clients.entry(job.id).or_insert(Client::SilentFor(Duration::ZERO))
@@ -79,7 +79,7 @@ fn collecting(graph: &JobGraph) -> Option<&TableSpec> {
         .find(|table| table.connector == COLLECT)
 }
 
-/// Whether the one sink of a query is given rows that are taken back.
+/// Whether a query's only sink receives retractions.
 fn result_changes(graph: &JobGraph) -> bool {
     let mut last = graph
         .vertices
@@ -94,7 +94,7 @@ fn result_changes(graph: &JobGraph) -> bool {
     })
 }
 
-/// A misspelt `cursor` would bring the same rows for ever.
+/// Unknown parameters are rejected, because a misspelt `cursor` would return the same rows forever.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Asked {
@@ -113,18 +113,19 @@ pub(super) async fn page(
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let graph = graph_of(&api, job).await?;
-    let table = collecting(&graph)
-        .ok_or_else(|| ApiError::bad_request(format!("job {id} is no SELECT: its rows go to its sinks")))?;
+    let table = collecting(&graph).ok_or_else(|| {
+        ApiError::bad_request(format!("job {id} is not a SELECT: its rows go to its sinks"))
+    })?;
     let mut cursor = match asked.cursor.as_deref() {
         None | Some("") => Cursor::default(),
         Some(text) => Cursor::parse(text, job.parallelism).ok_or_else(|| {
             ApiError::bad_request(format!(
-                "'{text}' is no cursor of job {id}: send that of the last answer"
+                "invalid cursor '{text}' for job {id}; expected the cursor of the previous response"
             ))
         })?,
     };
     let rows = wait_for_rows(&api, &id, &asked, &mut cursor).await?;
-    // The job is looked at after the rows, so that a restart is told no later than its first row.
+    // The job is read after the rows, so that a restart is reported no later than its first row.
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let columns = table.schema.fields().iter().map(|field| ResultColumn {
@@ -176,8 +177,8 @@ async fn wait_for_rows(
                 return Err(ApiError::new(
                     StatusCode::CONFLICT,
                     format!(
-                        "rows of job {id} behind this cursor were read and are gone: a query has one client, which sends \
-                             the cursor of its last answer"
+                        "the rows of job {id} after this cursor were already read and discarded: a query has \
+                         one client, which must send the cursor of its previous response"
                     ),
                 ));
             }
@@ -189,7 +190,7 @@ async fn wait_for_rows(
 
 fn abandoned(timeout: Duration) -> String {
     let (timeout, key) = (format_duration(timeout), options::CLIENT_TIMEOUT.info.key);
-    format!("the query was cancelled since no client asked for its rows for {timeout} ('{key}')")
+    format!("the query was cancelled because no client fetched its rows for {timeout} ('{key}')")
 }
 
 /// Cancels queries whose clients are gone and frees the pages of ended ones. Never completes.
@@ -198,7 +199,7 @@ pub(super) async fn watch_clients(api: Arc<Api>) {
     loop {
         tokio::time::sleep(WATCH_PERIOD).await;
         let now = leadership.borrow().clone();
-        // Clients reach nobody without a leader, so every leader gives them the whole timeout anew.
+        // Clients cannot poll while there is no leader, so every new leader restarts the timeout.
         let leads = now.is_leader && now.quorum_ok;
         let state = api.deps.handle.state();
         let runs = |job: &Job| leads && !job.status.is_terminal() && job.status != JobStatus::Cancelling;
@@ -209,7 +210,8 @@ pub(super) async fn watch_clients(api: Arc<Api>) {
             .lock()
             .retain(|id, _| leads && state.jobs.contains_key(id));
         for job in state.jobs.values().filter(|job| runs(job)) {
-            // Only the plan tells a query from another job. Planning waits until now to stay out of a failover's way.
+            // Only the plan distinguishes a query from another job. Planning is deferred until now, so that it does not slow
+            // a failover.
             let Some(timeout) = api.clients.overdue(job) else {
                 continue;
             };

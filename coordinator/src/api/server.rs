@@ -1,8 +1,9 @@
-//! The listening side: routes, connections and their limits.
+//! The HTTP server: routes, connections and their limits.
 
 use super::hosts::AllowedHosts;
 use super::{
-    Api, ApiDeps, ApiError, access, flink, gate, handlers, history, metrics, page, recorder, results, submit,
+    Api, ApiDeps, ApiError, access, cluster, flink, history, jobs, kv, members, metrics, page, recorder,
+    results, routing, submit, timeline, workers,
 };
 use axum::Router;
 use axum::body::Body;
@@ -43,8 +44,7 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
         let Ok(permit) = room.clone().acquire_owned().await else {
             return Ok(());
         };
-        let refused =
-            |error: &std::io::Error| tracing::warn!(%error, "a REST connection could not be accepted");
+        let refused = |error: &std::io::Error| tracing::warn!(%error, "failed to accept a REST connection");
         let stream = listener.next(refused).await;
         let (api, router) = (api.clone(), router.clone());
         let hosts = hosts.clone();
@@ -58,7 +58,7 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
 
 async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>) {
     if let Err(error) = stream.set_nodelay() {
-        tracing::debug!(%error, "no TCP_NODELAY on a REST connection");
+        tracing::debug!(%error, "failed to set TCP_NODELAY on a REST connection");
     }
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         let (api, router) = (api.clone(), router.clone());
@@ -98,20 +98,20 @@ async fn routed(mut router: Router, request: Request) -> Response {
     match tokio::time::timeout(deadline, router.call(request)).await {
         Ok(Ok(response)) => response,
         Ok(Err(never)) => match never {},
-        Err(_) => ApiError::outcome_unknown("the request took too long").into_response(),
+        Err(_) => ApiError::outcome_unknown("the request timed out").into_response(),
     }
 }
 
-/// Every path stands under `/v1` and, as in Flink, without it.
+/// Every path is served under `/v1` and, as in Flink, without it.
 fn router(api: Arc<Api>) -> Router {
-    let leaders = needs_leader().route_layer(from_fn_with_state(api.clone(), gate::gate));
+    let leaders = needs_leader().route_layer(from_fn_with_state(api.clone(), routing::route));
     let routes = leaders.merge(local());
     Router::new()
         .nest("/v1", routes.clone())
         .merge(routes)
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
-        .layer(from_fn_with_state(api.clone(), gate::unless_waiting))
+        .layer(from_fn_with_state(api.clone(), routing::unless_waiting))
         .layer(DefaultBodyLimit::max(limits::REST_BODY_BYTES_MAX))
         .with_state(api)
 }
@@ -123,18 +123,22 @@ async fn unknown_path(method: Method, uri: Uri) -> ApiError {
 async fn wrong_method(request: Request) -> ApiError {
     ApiError::new(
         axum::http::StatusCode::METHOD_NOT_ALLOWED,
-        format!("{} is not possible on {}", request.method(), request.uri().path()),
+        format!(
+            "method {} is not allowed on {}",
+            request.method(),
+            request.uri().path()
+        ),
     )
 }
 
 /// Answered by whichever coordinator is asked, at once.
 fn local() -> Router<Arc<Api>> {
     flink::local()
-        .route("/cluster", get(handlers::cluster))
-        .route("/health", get(handlers::health))
+        .route("/cluster", get(cluster::cluster))
+        .route("/health", get(cluster::health))
         .route("/metrics", get(metrics::metrics))
-        .route("/config", get(handlers::dashboard_config))
-        .route("/jobmanager/config", get(handlers::process_config))
+        .route("/config", get(cluster::dashboard_config))
+        .route("/jobmanager/config", get(cluster::process_config))
         .route("/sql/explain", post(submit::explain))
 }
 
@@ -142,42 +146,40 @@ fn local() -> Router<Arc<Api>> {
 fn needs_leader() -> Router<Arc<Api>> {
     flink::needs_leader()
         .merge(super::operations::routes())
-        .route("/problems", get(handlers::problems))
-        .route("/timeline", get(handlers::timeline))
-        .route("/overview", get(handlers::overview))
-        .route("/jobs", get(handlers::jobs).post(submit::submit))
-        .route("/jobs/overview", get(handlers::jobs_overview))
-        .route("/jobs/{job}", get(handlers::job).patch(submit::patch_job))
-        .route("/jobs/{job}/status", get(handlers::job_status))
-        .route("/jobs/{job}/plan", get(handlers::job_plan))
-        .route("/jobs/{job}/config", get(handlers::job_config))
-        .route("/jobs/{job}/checkpoints", get(handlers::checkpoints))
-        .route("/jobs/{job}/checkpoints/config", get(handlers::checkpoint_config))
+        .route("/problems", get(cluster::problems))
+        .route("/timeline", get(timeline::timeline))
+        .route("/overview", get(cluster::overview))
+        .route("/jobs", get(jobs::jobs).post(submit::submit))
+        .route("/jobs/overview", get(jobs::jobs_overview))
+        .route("/jobs/{job}", get(jobs::job).patch(jobs::patch_job))
+        .route("/jobs/{job}/status", get(jobs::job_status))
+        .route("/jobs/{job}/plan", get(jobs::job_plan))
+        .route("/jobs/{job}/config", get(jobs::job_config))
+        .route("/jobs/{job}/checkpoints", get(jobs::checkpoints))
+        .route("/jobs/{job}/checkpoints/config", get(jobs::checkpoint_config))
         .route("/jobs/{job}/checkpoints/history", get(history::history))
         .route("/jobs/{job}/checkpoints/fsck", get(super::damage::fsck))
         .route("/jobs/{job}/checkpoints/restore", post(super::damage::restore))
         .route("/checkpoints/fsck", get(super::damage::fsck_forgotten))
-        .route("/jobs/{job}/timeline", get(handlers::job_timeline))
-        .route("/jobs/{job}/exceptions", get(handlers::exceptions))
+        .route("/jobs/{job}/timeline", get(timeline::job_timeline))
+        .route("/jobs/{job}/exceptions", get(jobs::exceptions))
         .route("/jobs/{job}/result", get(results::page))
-        .route("/taskmanagers", get(handlers::task_managers))
-        .route("/taskmanagers/{worker}", get(handlers::task_manager))
+        .route("/taskmanagers", get(workers::task_managers))
+        .route("/taskmanagers/{worker}", get(workers::task_manager))
         .route(
             "/kv/{*key}",
-            get(handlers::kv_get)
-                .put(submit::kv_put)
-                .delete(submit::kv_delete),
+            get(kv::kv_get).put(kv::kv_put).delete(kv::kv_delete),
         )
         .route(
             "/members/{id}",
-            post(submit::add_member).delete(submit::remove_member),
+            post(members::add_member).delete(members::remove_member),
         )
-        .route("/members/{id}/replace", post(submit::replace_member))
+        .route("/members/{id}/replace", post(members::replace_member))
         .route("/recovery", post(super::recovery::take_over))
         .route(
             "/recovery/{cluster}/jobs/{job}",
             post(super::recovery::recover_job),
         )
-        .route("/features/enable", post(super::levels::enable))
-        .route("/leader/transfer", post(submit::transfer))
+        .route("/features/enable", post(super::features::enable))
+        .route("/leader/transfer", post(members::transfer))
 }

@@ -1,31 +1,25 @@
-//! Writing requests: plan, propose, and say what the log answered.
+//! `POST /v1/jobs` and `/v1/sql/explain`: plans a script and submits its jobs.
 
 use super::config::with_request;
-use super::handlers::{job_id, kv_json};
 use super::operations::restore::{Restore, with_restore};
-use super::{Api, ApiError};
+use super::{Api, ApiError, ApiState, QueryParams};
 use axum::Json;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use holdfast_common::config::options;
-use holdfast_common::inject::{self, bugs, points};
-use holdfast_common::limits::{
-    IDEMPOTENCY_KEY_BYTES_MAX, JOB_TASKS_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, SQL_TEXT_BYTES_MAX,
-};
-use holdfast_common::{JobId, NodeId, features};
+use holdfast_common::inject::{bugs, points};
+use holdfast_common::limits::{IDEMPOTENCY_KEY_BYTES_MAX, JOB_TASKS_MAX, SQL_TEXT_BYTES_MAX};
+use holdfast_common::{JobId, features, inject};
 use holdfast_machine::command::{Command, Response as Answered, SubmitOptions};
 use holdfast_planner::PlannedJob;
-use holdfast_raft::{MemberAddr, ProposeError};
+use holdfast_raft::ProposeError;
 use holdfast_rest::model::{ExplainResponse, explain_job, job_idempotency_key};
 use holdfast_sql::{AnalyzedScript, JobKind, ScriptStep, SqlSession};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-type Shared = State<Arc<Api>>;
-type Settings = Query<BTreeMap<String, String>>;
 
 /// The body as SQL text.
 pub(super) fn sql_text(headers: &HeaderMap, body: &Bytes) -> Result<String, ApiError> {
@@ -36,28 +30,31 @@ pub(super) fn sql_text(headers: &HeaderMap, body: &Bytes) -> Result<String, ApiE
     if kind.starts_with("application/json") || kind.starts_with("multipart/") {
         return Err(ApiError::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            format!("the body is the SQL text itself (text/plain or application/sql), not {kind}"),
+            format!(
+                "unsupported content type {kind}; the body must be the SQL text itself (text/plain or \
+                 application/sql)"
+            ),
         ));
     }
     if body.len() > SQL_TEXT_BYTES_MAX {
         return Err(ApiError::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!(
-                "the script has {} bytes; at most {SQL_TEXT_BYTES_MAX} are possible",
+                "the script is too large: it has {} bytes, and the limit is {SQL_TEXT_BYTES_MAX}",
                 body.len()
             ),
         ));
     }
     let text = std::str::from_utf8(body).map_err(|e| {
         ApiError::bad_request(format!(
-            "the script is not UTF-8: byte {} is no character",
+            "the script is not UTF-8: invalid byte at offset {}",
             e.valid_up_to()
         ))
     })?;
     if kind.starts_with("application/x-www-form-urlencoded") && text.contains("--") && !text.contains('\n') {
         return Err(ApiError::bad_request(
-            "the script has a comment and no line ends, so that all behind '--' would be left out: curl -d removes them, \
-             --data-binary does not",
+            "the script has a comment and no line breaks, so everything after '--' would be ignored: curl -d \
+             removes line breaks, --data-binary does not",
         ));
     }
     if text.trim().is_empty() {
@@ -86,8 +83,8 @@ fn refuse_another_script(submitted: Option<&str>, body: &[u8]) -> Result<(), Api
     match submitted {
         Some(sql) if !body.is_empty() && sql.as_bytes() != body => Err(ApiError::new(
             StatusCode::UNPROCESSABLE_ENTITY,
-            "this Idempotency-Key belongs to a job with another script: give every submission a new key, and repeat the \
-             same one only with the same script",
+            "this Idempotency-Key belongs to a job with another script: use a new key for every submission, \
+             and reuse one only with the same script",
         )),
         _ => Ok(()),
     }
@@ -95,7 +92,7 @@ fn refuse_another_script(submitted: Option<&str>, body: &[u8]) -> Result<(), Api
 
 /// What a job's state fixes of its plan.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Fixed {
+pub(super) struct FixedPlanSettings {
     pub(super) plan_level: Option<u32>,
     pub(super) max_parallelism: Option<u32>,
     /// That of the job's last rescale.
@@ -108,7 +105,7 @@ async fn planned(
     sql: &str,
     settings: &BTreeMap<String, String>,
 ) -> Result<(PlannedJob, Option<Restore>), ApiError> {
-    let draft = planned_with(api, sql.to_owned(), settings, Fixed::default()).await?;
+    let draft = planned_with(api, sql.to_owned(), settings, FixedPlanSettings::default()).await?;
     with_restore(api, sql, settings, draft).await
 }
 
@@ -130,7 +127,7 @@ pub(super) async fn planned_with(
     api: &Api,
     sql: String,
     settings: &BTreeMap<String, String>,
-    fixed: Fixed,
+    fixed: FixedPlanSettings,
 ) -> Result<PlannedJob, ApiError> {
     let pairs = settings.iter().map(|(k, v)| (k.as_str(), v.as_str()));
     let mut base = with_request(&api.deps.config, pairs)?;
@@ -151,8 +148,8 @@ pub(super) async fn planned_with(
     let tasks: u64 = graph.vertices.iter().map(|v| u64::from(v.parallelism)).sum();
     if tasks > JOB_TASKS_MAX {
         return Err(ApiError::bad_request(format!(
-            "the job would have {tasks} tasks, {} vertices with a parallelism of {}; at most {JOB_TASKS_MAX} are possible: \
-             set a smaller parallelism.default",
+            "the job would have {tasks} tasks, {} vertices with a parallelism of {}; the limit is \
+             {JOB_TASKS_MAX}: set a smaller parallelism.default",
             graph.vertices.len(),
             graph.parallelism
         )));
@@ -187,9 +184,11 @@ fn check_submission(agenda: &AnalyzedScript, key: Option<&str>) -> Result<(), Ap
         .take(jobs - 1)
         .any(|job| job.kind == JobKind::Insert { waits: true })
     {
-        "with 'table.dml-sync' a job waits for the one before it, which a request cannot: run the script with `holdfast run`"
+        "'table.dml-sync' makes each job wait for the previous one, which is not supported in a REST request: \
+         run the script with `holdfast run`"
     } else if key.is_some_and(|key| job_idempotency_key(key, jobs).len() > IDEMPOTENCY_KEY_BYTES_MAX) {
-        "Idempotency-Key leaves no room for the numbers of the script's jobs: make it four characters shorter"
+        "Idempotency-Key is too long to append the numbers of the script's jobs: make it four characters \
+         shorter"
     } else {
         return Ok(());
     };
@@ -228,8 +227,8 @@ enum Prepared {
 /// `POST /v1/jobs`: all jobs are planned before the first is proposed, so that a wrong script is refused as a whole, with
 /// its line and column. Each job is an entry of its own; a repetition with the same key adds those that are missing.
 pub(crate) async fn submit(
-    State(api): Shared,
-    Query(settings): Settings,
+    State(api): ApiState,
+    Query(settings): QueryParams,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -343,17 +342,17 @@ async fn propose_job(
     }
 }
 
-fn unexpected(answer: &Answered) -> ApiError {
+pub(super) fn unexpected(answer: &Answered) -> ApiError {
     ApiError::new(
         StatusCode::INTERNAL_SERVER_ERROR,
-        format!("the log gave an unexpected answer: {answer:?}"),
+        format!("unexpected response from the log: {answer:?}"),
     )
 }
 
 /// `POST /v1/sql/explain`.
 pub(crate) async fn explain(
-    State(api): Shared,
-    Query(settings): Settings,
+    State(api): ApiState,
+    Query(settings): QueryParams,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<ExplainResponse>, ApiError> {
@@ -368,142 +367,6 @@ pub(crate) async fn explain(
         jobs.push(job);
     }
     Ok(Json(ExplainResponse::of(jobs)))
-}
-
-/// `PATCH /v1/jobs/:id?mode=cancel`.
-pub(crate) async fn patch_job(
-    State(api): Shared,
-    Path(id): Path<String>,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Result<Response, ApiError> {
-    let mode = query.get("mode").map_or("cancel", String::as_str);
-    if mode != "cancel" {
-        return Err(ApiError::bad_request(format!(
-            "mode '{mode}' is not possible; only mode=cancel is"
-        )));
-    }
-    let job = job_id(&id)?;
-    api.propose(Command::CancelJob { job }).await?;
-    Ok((StatusCode::ACCEPTED, Json(json!({}))).into_response())
-}
-
-/// `PUT /v1/kv/:key[?if_revision=N]`.
-pub(crate) async fn kv_put(
-    State(api): Shared,
-    Path(key): Path<String>,
-    Query(query): Query<BTreeMap<String, String>>,
-    body: Bytes,
-) -> Result<Response, ApiError> {
-    if key.len() > KV_KEY_BYTES_MAX || body.len() > KV_VALUE_BYTES_MAX {
-        return Err(ApiError::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            format!("a key has at most {KV_KEY_BYTES_MAX} bytes and a value {KV_VALUE_BYTES_MAX}"),
-        ));
-    }
-    let if_revision = query
-        .get("if_revision")
-        .map(|text| text.parse::<u64>())
-        .transpose()
-        .map_err(|_| ApiError::bad_request("if_revision must be a whole number"))?;
-    let command = Command::KvPut {
-        key: key.clone(),
-        value: body,
-        if_revision,
-    };
-    match api.propose(command).await? {
-        Answered::Kv(entry) => Ok(Json(kv_json(&key, &entry.value, entry.revision)).into_response()),
-        other => Err(unexpected(&other)),
-    }
-}
-
-/// `DELETE /v1/kv/:key`.
-pub(crate) async fn kv_delete(State(api): Shared, Path(key): Path<String>) -> Result<Response, ApiError> {
-    api.propose(Command::KvDelete { key }).await?;
-    Ok(Json(json!({})).into_response())
-}
-
-fn node_id(text: &str) -> Result<NodeId, ApiError> {
-    let number = text.parse::<u64>().ok().filter(|n| *n > 0);
-    number.map(NodeId).ok_or_else(|| {
-        ApiError::bad_request(format!(
-            "'{text}' is not a coordinator's number: expected 1, 2, 3, …"
-        ))
-    })
-}
-
-fn address(query: &BTreeMap<String, String>, name: &str) -> Result<String, ApiError> {
-    let text = query.get(name).map(|t| t.trim()).unwrap_or_default();
-    let port = text.rsplit_once(':').and_then(|(host, port)| {
-        (!host.is_empty())
-            .then(|| port.parse::<u16>().ok())
-            .flatten()
-            .filter(|p| *p > 0)
-    });
-    if port.is_none() {
-        return Err(ApiError::bad_request(format!(
-            "'{name}' must be an address like 10.0.0.4:7101, not '{text}'"
-        )));
-    }
-    Ok(text.to_owned())
-}
-
-fn member_addr(query: &BTreeMap<String, String>) -> Result<MemberAddr, ApiError> {
-    Ok(MemberAddr {
-        rpc: address(query, "rpc")?,
-        rest: match query.contains_key("rest") {
-            true => address(query, "rest")?,
-            false => String::new(),
-        },
-    })
-}
-
-/// `POST /v1/members/:id?rpc=…[&rest=…]`: first a learner, then a voter. It knows its own REST address.
-pub(crate) async fn add_member(
-    State(api): Shared,
-    Path(id): Path<String>,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Result<Response, ApiError> {
-    let id = node_id(&id)?;
-    api.deps.handle.add_member(id, member_addr(&query)?).await?;
-    tracing::info!(%id, "coordinator added");
-    let added = api.members().into_iter().find(|member| member.id == id);
-    let addr = added.map(|member| member.addr).unwrap_or_default();
-    Ok(Json(json!({ "added": id.0, "rpc": addr.rpc, "rest": addr.rest })).into_response())
-}
-
-/// `POST /v1/members/:id/replace[?rpc=…[&rest=…]]`: without an address, where the member was.
-pub(crate) async fn replace_member(
-    State(api): Shared,
-    Path(id): Path<String>,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Result<Response, ApiError> {
-    let id = node_id(&id)?;
-    let is_named = query.contains_key("rpc") || query.contains_key("rest");
-    let addr = is_named.then(|| member_addr(&query)).transpose()?;
-    let replaced = api.deps.handle.replace_member(id, addr).await?;
-    if replaced {
-        tracing::info!(%id, "coordinator replaced");
-    }
-    Ok(Json(json!({ "voter": id.0, "replaced": replaced })).into_response())
-}
-
-/// `DELETE /v1/members/:id`.
-pub(crate) async fn remove_member(State(api): Shared, Path(id): Path<String>) -> Result<Response, ApiError> {
-    let id = node_id(&id)?;
-    api.deps.handle.remove_member(id).await?;
-    tracing::info!(%id, "coordinator removed");
-    Ok(Json(json!({ "removed": id.0 })).into_response())
-}
-
-/// `POST /v1/leader/transfer[?to=N]`: without a number, to the best follower.
-pub(crate) async fn transfer(
-    State(api): Shared,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Result<Response, ApiError> {
-    let to = query.get("to").map(|text| node_id(text)).transpose()?;
-    let leader = api.deps.handle.transfer_leader(to).await?;
-    tracing::info!(%leader, "leadership handed over");
-    Ok(Json(json!({ "leader": leader.0 })).into_response())
 }
 
 #[cfg(test)]
@@ -546,20 +409,5 @@ mod tests {
         assert!(refuse_another_script(Some("SELECT 1"), &body).is_ok());
         assert!(refuse_another_script(None, &body).is_ok());
         assert!(refuse_another_script(Some("SELECT 2"), &body).is_err());
-    }
-
-    #[test]
-    fn addresses_and_numbers_are_checked() {
-        assert!(node_id("0").is_err());
-        assert_eq!(node_id("4").unwrap(), NodeId(4));
-        let query = |text: &str| BTreeMap::from([("rpc".to_owned(), text.to_owned())]);
-        assert_eq!(
-            address(&query("127.0.0.1:7104"), "rpc").unwrap(),
-            "127.0.0.1:7104"
-        );
-        for bad in ["", "7104", ":7104", "host:", "host:0", "host:x"] {
-            assert!(address(&query(bad), "rpc").is_err(), "{bad}");
-        }
-        assert!(address(&BTreeMap::new(), "rest").is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! `/applications`: since Flink 2.3 jobs belong to applications. Here each job is one, under the same id.
 
-use super::super::handlers::{find_job, job_id};
-use super::super::view::jobs::{self};
-use super::{Answer, ApiError, Shared};
+use super::super::jobs::{find_job, job_id};
+use super::super::view::jobs;
+use super::{ApiError, ApiState, FlinkResult};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -27,7 +27,7 @@ fn application(job: &JobSummary, jobs: Value) -> Value {
     })
 }
 
-pub(super) async fn overview(State(api): Shared) -> Json<Value> {
+pub(super) async fn overview(State(api): ApiState) -> Json<Value> {
     let moment = api.moment();
     let summaries = moment
         .state
@@ -40,7 +40,7 @@ pub(super) async fn overview(State(api): Shared) -> Json<Value> {
     Json(json!({ "applications": all }))
 }
 
-pub(super) async fn details(State(api): Shared, Path(id): Path<String>) -> Answer {
+pub(super) async fn details(State(api): ApiState, Path(id): Path<String>) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let summary = jobs::summary(moment.scene(), job, api.graph(job).await.as_deref());
@@ -48,7 +48,7 @@ pub(super) async fn details(State(api): Shared, Path(id): Path<String>) -> Answe
 }
 
 /// What has ended the job, if it has failed.
-pub(super) async fn exceptions(State(api): Shared, Path(id): Path<String>) -> Answer {
+pub(super) async fn exceptions(State(api): ApiState, Path(id): Path<String>) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let mut answer = json!(jobs::exceptions(
@@ -64,7 +64,7 @@ pub(super) async fn exceptions(State(api): Shared, Path(id): Path<String>) -> An
 }
 
 pub(super) async fn cancel(
-    State(api): Shared,
+    State(api): ApiState,
     Path(id): Path<String>,
 ) -> Result<(StatusCode, Json<Value>), ApiError> {
     api.propose(Command::CancelJob { job: job_id(&id)? }).await?;

@@ -1,10 +1,10 @@
-//! One checkpoint by vertex and by subtask. The parts are what this leader has heard: of a checkpoint of a leader before it,
-//! only the sums are known.
+//! One checkpoint by vertex and by subtask. The details come from the acknowledgements that this leader has received; only
+//! totals are known of an earlier leader's checkpoints.
 
-use super::super::handlers::{find_job, find_vertex, graph_of};
+use super::super::jobs::{find_job, find_vertex, graph_of};
 use super::super::view::checkpoints::{self, spread};
 use super::super::{Api, Moment};
-use super::{Answer, ApiError, Shared};
+use super::{ApiError, ApiState, FlinkResult};
 use crate::timeline::Acked;
 use axum::Json;
 use axum::extract::{Path, State};
@@ -33,7 +33,7 @@ impl Parts {
             .find(|c| c.id == id);
         let info = info.ok_or_else(|| {
             ApiError::not_found(format!(
-                "checkpoint {id} is not among the last ones of job {}",
+                "checkpoint {id} is not in the recent checkpoint history of job {}",
                 job.id
             ))
         })?;
@@ -76,7 +76,7 @@ impl Parts {
         })
     }
 
-    /// The figures of a subtask, or their statistics, as `figure` makes them.
+    /// The metrics of a subtask, or their statistics, as `figure` computes them.
     fn figures(&self, figure: impl Fn(&dyn Fn(&Acked) -> u64) -> Value) -> Value {
         let (bytes, none) = (figure(&|acked| acked.state_bytes), figure(&|_| 0));
         json!({
@@ -115,7 +115,7 @@ impl Parts {
     }
 }
 
-pub(super) async fn details(State(api): Shared, Path((job, id)): Path<(String, u64)>) -> Answer {
+pub(super) async fn details(State(api): ApiState, Path((job, id)): Path<(String, u64)>) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &job)?;
     let graph = graph_of(&api, job).await?;
@@ -130,9 +130,9 @@ pub(super) async fn details(State(api): Shared, Path((job, id)): Path<(String, u
 }
 
 pub(super) async fn subtasks(
-    State(api): Shared,
+    State(api): ApiState,
     Path((job, id, vertex)): Path<(String, u64, String)>,
-) -> Answer {
+) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &job)?;
     let graph = graph_of(&api, job).await?;

@@ -1,8 +1,8 @@
 //! Flink's routes of metrics, with Flink's names. Without `get` each lists the names; with `get=a,b` it gives the values.
 
-use super::super::handlers::find_job;
+use super::super::jobs::find_job;
 use super::super::view::{Scene, checkpoints, cluster, jobs as job_views, precise, workers as worker_views};
-use super::{Answer, ApiError, Named, Shared};
+use super::{ApiError, ApiState, FlinkResult, Named};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use holdfast_machine::state::{Job, JobStatus, Worker};
@@ -175,7 +175,7 @@ fn of_job(scene: Scene<'_>, job: &Job) -> Metrics {
     }))
 }
 
-/// The process's memory stands for the heap; a JVM's other parts take none.
+/// The process's memory is reported as the heap; the JVM's other areas are 0.
 fn of_worker(scene: Scene<'_>, worker: &Worker) -> Metrics {
     let memory = worker_views::task_manager(scene, worker).metrics;
     named(json!({
@@ -214,35 +214,39 @@ pub(super) async fn subtasks(Named(vertex): Named, Query(wanted): Query<Wanted>)
     wanted.aggregates(by_subtask(&vertex))
 }
 
-pub(super) async fn job(State(api): Shared, Path(id): Path<String>, Query(wanted): Query<Wanted>) -> Answer {
+pub(super) async fn job(
+    State(api): ApiState,
+    Path(id): Path<String>,
+    Query(wanted): Query<Wanted>,
+) -> FlinkResult {
     let moment = api.moment();
     Ok(wanted.values(&of_job(moment.scene(), find_job(&moment, &id)?)))
 }
 
-pub(super) async fn jobs(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn jobs(State(api): ApiState, Query(wanted): Query<Wanted>) -> Json<Value> {
     let moment = api.moment();
     let active = moment.state.jobs.values().filter(|job| !job.status.is_terminal());
     wanted.aggregates(active.map(|job| (job.id.to_string(), of_job(moment.scene(), job))))
 }
 
 pub(super) async fn worker(
-    State(api): Shared,
+    State(api): ApiState,
     Path(id): Path<String>,
     Query(wanted): Query<Wanted>,
-) -> Answer {
+) -> FlinkResult {
     let moment = api.moment();
     let worker = moment.state.workers.get(&id);
     let worker = worker.ok_or_else(|| ApiError::not_found(format!("no worker '{id}' is registered")))?;
     Ok(wanted.values(&of_worker(moment.scene(), worker)))
 }
 
-pub(super) async fn workers(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn workers(State(api): ApiState, Query(wanted): Query<Wanted>) -> Json<Value> {
     let moment = api.moment();
     let workers = moment.state.workers.iter();
     wanted.aggregates(workers.map(|(id, worker)| (id.clone(), of_worker(moment.scene(), worker))))
 }
 
-pub(super) async fn coordinator(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn coordinator(State(api): ApiState, Query(wanted): Query<Wanted>) -> Json<Value> {
     let overview = cluster::overview(api.moment().scene(), api.deps.version);
     let used = host::memory_used_bytes();
     wanted.values(&named(json!({

@@ -1,5 +1,5 @@
-//! The routes that Flink's own dashboard and clients ask beyond the lists and details of jobs and workers. They show what the
-//! other answers have, cut and named as Flink does. Where Flink tells of a JVM, they are empty or say that there is none.
+//! The additional routes that Flink's dashboard and clients call. They present the same data as the other routes, in Flink's
+//! structure. Routes about the JVM return empty results or a notice.
 
 mod applications;
 mod checkpoints;
@@ -7,10 +7,11 @@ mod metrics;
 mod processes;
 mod vertices;
 
-use super::handlers::{find_job, find_vertex, graph_of};
+use super::ApiState;
+use super::jobs::{find_job, find_vertex, graph_of};
 use super::view::tasks::{self};
 use super::{Api, ApiError};
-use axum::extract::{FromRequestParts, Path, State};
+use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -19,8 +20,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;
 
-type Shared = State<Arc<Api>>;
-type Answer = Result<Json<Value>, ApiError>;
+type FlinkResult = Result<Json<Value>, ApiError>;
 
 /// Answered by whichever coordinator is asked: to Flink's clients it is the JobManager.
 pub(super) fn local() -> Router<Arc<Api>> {

@@ -1,8 +1,8 @@
-//! The routes below a vertex: its subtasks summed up, by worker, over time and under back pressure.
+//! The routes below a vertex: its subtasks in total, by worker, over time, and their backpressure.
 
-use super::super::handlers::find_job;
+use super::super::jobs::find_job;
 use super::super::view::tasks::{STATES, aggregate_status, count_states, entered};
-use super::{Answer, Named, Shared};
+use super::{ApiState, FlinkResult, Named};
 use axum::Json;
 use axum::extract::{Path, State};
 use holdfast_rest::model::{IoMetrics, SubtaskInfo, VertexInfo};
@@ -91,12 +91,12 @@ fn workers_of(vertex: VertexInfo) -> Value {
     json!({ "id": vertex.id, "name": vertex.name, "now": vertex.now, "taskmanagers": all })
 }
 
-/// When each subtask reached each state; 0 for those that it has not, or whose time nobody keeps.
+/// When each subtask reached each state; 0 if it has not, or if the time is not recorded.
 pub(super) async fn times(
-    State(api): Shared,
+    State(api): ApiState,
     Path((job, _)): Path<(String, String)>,
     Named(vertex): Named,
-) -> Answer {
+) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &job)?;
     let subtask = |s: &SubtaskInfo| {
@@ -165,7 +165,7 @@ pub(super) async fn subtask_accumulators(Named(vertex): Named) -> Json<Value> {
     Json(json!({ "id": vertex.id, "parallelism": vertex.parallelism, "subtasks": subtasks }))
 }
 
-pub(super) async fn job_accumulators(State(api): Shared, Path(job): Path<String>) -> Answer {
+pub(super) async fn job_accumulators(State(api): ApiState, Path(job): Path<String>) -> FlinkResult {
     find_job(&api.moment(), &job)?;
     Ok(Json(
         json!({ "job-accumulators": [], "user-task-accumulators": [], "serialized-user-task-accumulators": {} }),

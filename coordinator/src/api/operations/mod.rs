@@ -1,5 +1,5 @@
-//! Requests for checkpoints, savepoints, updates and rescales. Each goes into the log as an operation, which the leader carries
-//! out. The answer is the request's id, and the same id again is the same request.
+//! Requests for checkpoints, savepoints, updates and rescales. Each is logged as an operation, which the leader executes. The
+//! response is the request's id, which makes retries idempotent.
 
 mod rescales;
 pub(super) mod restore;
@@ -7,7 +7,8 @@ mod savepoints;
 mod throwable;
 mod updates;
 
-use super::handlers::find_job;
+use super::ApiState;
+use super::jobs::find_job;
 use super::view::operations::{self as views};
 use super::{Api, ApiError};
 use axum::extract::{Path, State};
@@ -27,8 +28,6 @@ use holdfast_storage::savepoint::SavepointError;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::sync::Arc;
-
-type Shared = State<Arc<Api>>;
 
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
@@ -141,7 +140,7 @@ async fn request(
     Ok(accepted(id))
 }
 
-async fn list(State(api): Shared, Path(id): Path<String>) -> Result<Json<OperationList>, ApiError> {
+async fn list(State(api): ApiState, Path(id): Path<String>) -> Result<Json<OperationList>, ApiError> {
     Ok(Json(views::operations(&*job_of(&api, &id)?)))
 }
 
@@ -149,7 +148,7 @@ fn find(api: &Api, (job, request): &(String, String)) -> Result<OperationInfo, A
     let job = job_of(api, job)?;
     let unknown = || {
         ApiError::not_found(format!(
-            "job {} has no operation {request}, or has forgotten it",
+            "job {} has no operation {request}; it may have expired from the history",
             job.id
         ))
     };
@@ -157,7 +156,7 @@ fn find(api: &Api, (job, request): &(String, String)) -> Result<OperationInfo, A
 }
 
 async fn one(
-    State(api): Shared,
+    State(api): ApiState,
     Path(path): Path<(String, String)>,
 ) -> Result<Json<OperationInfo>, ApiError> {
     find(&api, &path).map(Json)

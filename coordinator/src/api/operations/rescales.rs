@@ -1,7 +1,7 @@
 //! Rescales: to one parallelism, or within the bounds of Flink's resource requirements.
 
-use super::{Shared, conflict, job_of, parse, request, request_id, require_level};
-use crate::api::handlers::{find_vertex, graph_of};
+use super::{ApiState, conflict, job_of, parse, request, request_id, require_level};
+use crate::api::jobs::{find_vertex, graph_of};
 use crate::api::{Api, ApiError};
 use axum::Json;
 use axum::extract::{Path, State};
@@ -27,7 +27,7 @@ pub(super) struct Requirement {
     parallelism: Bounds,
 }
 
-/// -1 stands for 1 and for the job's number of key groups, as in Flink.
+/// -1 means 1 for the lower bound and the job's number of key groups for the upper, as in Flink.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Bounds {
@@ -35,7 +35,7 @@ struct Bounds {
     upper_bound: i64,
 }
 
-/// Refuses what would make a running job wait. The leader looks again before it stops the job.
+/// Rejects a rescale that would make a running job wait for slots. The leader checks again before it stops the job.
 pub(super) fn require_slots(api: &Api, job: &Job, needed: u32) -> Result<(), ApiError> {
     let moment = api.moment();
     let slots: u64 = moment
@@ -61,7 +61,7 @@ pub(super) fn require_slots(api: &Api, job: &Job, needed: u32) -> Result<(), Api
 
 /// `POST /jobs/:id/rescales`.
 pub(super) async fn rescale(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -85,7 +85,7 @@ fn scales(job: &Job, vertex: &Vertex) -> bool {
 
 /// `GET /jobs/:id/resource-requirements`.
 pub(super) async fn requirements(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
 ) -> Result<Json<BTreeMap<String, Requirement>>, ApiError> {
     let job = job_of(&api, &job)?;
@@ -109,7 +109,7 @@ pub(super) async fn requirements(
 
 /// `PUT /jobs/:id/resource-requirements`. A job has one parallelism, so the greatest bounds of its vertices count.
 pub(super) async fn require(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
     body: Bytes,
 ) -> Result<Json<Value>, ApiError> {
@@ -144,7 +144,10 @@ pub(super) async fn require(
         }
     }
     let (lower, upper) = greatest.ok_or_else(|| {
-        ApiError::bad_request("the request names no vertex that can be rescaled: their tables or the query fix the parallelism of these")
+        ApiError::bad_request(
+            "the request names no vertex that can be rescaled: the parallelism of these vertices is fixed by \
+             their tables or by the query",
+        )
     })?;
     api.propose(Command::SetParallelismBounds {
         job: job.id,

@@ -1,7 +1,7 @@
 //! A script that starts from a savepoint or a retained checkpoint: it is planned to fit that state, and compared with it.
 
 use super::{conflict, report_for_log, require_level};
-use crate::api::submit::{Fixed, planned_with};
+use crate::api::submit::{FixedPlanSettings, planned_with};
 use crate::api::{Api, ApiError};
 use crate::leader::operations::description_of;
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Restore {
     /// For the log.
     pub(crate) initial_state: InitialState,
-    /// For people.
+    /// For display.
     pub(crate) report: StateReport,
     /// Why the job may not start.
     pub(crate) refusal: Option<String>,
@@ -61,7 +61,7 @@ pub(crate) async fn with_restore(
     source.check_objects().await?;
     let manifest = &source.manifest;
     let stored = description_of(manifest).map_err(|error| conflict(error.to_string()))?;
-    let fixed = Fixed {
+    let fixed = FixedPlanSettings {
         plan_level: Some(stored.plan_level.unwrap_or(features::PLAN_LEVELS - 1)),
         max_parallelism: Some(manifest.max_parallelism),
         parallelism: None,
@@ -89,7 +89,9 @@ pub(crate) async fn with_restore(
             outcome: StateOutcome::Dropped,
             is_loss: true,
             note: Some(
-                "the checkpoint's job may not have committed it, and the script has no such sink".to_owned(),
+                "the original job may not have committed this checkpoint's output, and the script has no \
+                 matching sink"
+                    .to_owned(),
             ),
             ..StateEntry::default()
         });
@@ -119,7 +121,7 @@ pub(crate) async fn with_restore(
     Ok((planned, Some(restore)))
 }
 
-/// A warning if another job goes on from the same state.
+/// A warning if another job continues from the same state.
 fn second_writer(api: &Api, source: &Savepoint) -> Option<String> {
     let state = api.deps.handle.state();
     let restores_it = |operation: &Operation| match &operation.request.kind {
@@ -133,7 +135,8 @@ fn second_writer(api: &Api, source: &Savepoint) -> Option<String> {
     let other = running
         .find(|job| job.id.to_bytes() == *source.manifest.job_id || job.operations.iter().any(restores_it))?;
     Some(format!(
-        "job {} ('{}') runs on from the same state; where both jobs have the same sink, it gets every row twice",
+        "job {} ('{}') is still running from the same state; a sink that both jobs write to gets every row \
+         twice",
         other.id, other.name
     ))
 }
@@ -154,7 +157,8 @@ async fn is_last_uncommitted(
     };
     if let Some(later) = later {
         report.warnings.push(format!(
-            "the checkpoint's job has gone on from checkpoint {id} to {later}, so the rows since then are written again"
+            "the original job has continued from checkpoint {id} to {later}, so the rows since then are \
+             written again"
         ));
     }
     let is_committed =

@@ -1,7 +1,7 @@
 //! Flink's routes for checkpoints on request, savepoints, stops and the disposal of savepoints.
 
 use super::throwable::failure_cause;
-use super::{Shared, accepted, conflict, find, job_of, parse, request, request_id, require_level};
+use super::{ApiState, accepted, conflict, find, job_of, parse, request, request_id, require_level};
 use crate::api::{Api, ApiError};
 use axum::Json;
 use axum::extract::{Path, State};
@@ -53,7 +53,7 @@ fn one_of(field: &str, value: Option<&str>, words: &[&str]) -> Result<(), ApiErr
 
 /// `POST /jobs/:id/checkpoints`.
 pub(super) async fn checkpoint(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -79,7 +79,7 @@ pub(super) async fn checkpoint(
 
 /// `POST /jobs/:id/savepoints`.
 pub(super) async fn savepoint(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -94,7 +94,7 @@ pub(super) async fn savepoint(
 
 /// `POST /jobs/:id/stop`.
 pub(super) async fn stop(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -146,7 +146,7 @@ async fn request_savepoint(
     // An id that the job has forgotten may come again, and a failure would then delete that savepoint.
     if Savepoint::open(&location, store.s3_settings()).await.is_ok() {
         return Err(conflict(format!(
-            "'{location}' exists already; use another triggerId"
+            "'{location}' already exists; use another triggerId"
         )));
     }
     savepoint::probe(&store, &location).await?;
@@ -172,7 +172,7 @@ fn status(operation: &OperationInfo, result: Value, failure_field: &str) -> Json
 
 /// `GET /jobs/:id/checkpoints/:request`.
 pub(super) async fn checkpoint_status(
-    State(api): Shared,
+    State(api): ApiState,
     Path(path): Path<(String, String)>,
 ) -> Result<Json<Value>, ApiError> {
     let operation = find(&api, &path)?;
@@ -185,7 +185,7 @@ pub(super) async fn checkpoint_status(
 
 /// `GET /jobs/:id/savepoints/:request`, also of a stop.
 pub(super) async fn savepoint_status(
-    State(api): Shared,
+    State(api): ApiState,
     Path(path): Path<(String, String)>,
 ) -> Result<Json<Value>, ApiError> {
     let operation = find(&api, &path)?;
@@ -203,7 +203,7 @@ fn disposal_id(drawn: u64) -> String {
 }
 
 /// `POST /savepoint-disposal`. It answers when the savepoint is deleted, and can be repeated until then.
-pub(super) async fn dispose(State(api): Shared, body: Bytes) -> Result<Json<Value>, ApiError> {
+pub(super) async fn dispose(State(api): ApiState, body: Bytes) -> Result<Json<Value>, ApiError> {
     let body: DisposalBody = parse(&body)?;
     let store = api.deps.snapshots.store().await?;
     let found = Savepoint::open(&body.path, store.s3_settings()).await?;
@@ -228,6 +228,8 @@ pub(super) async fn disposal_status(Path(id): Path<String>) -> Result<Json<Value
     let drawn = id.get(..16).and_then(|half| u64::from_str_radix(half, 16).ok());
     match drawn.is_some_and(|drawn| disposal_id(drawn) == id) {
         true => Ok(Json(json!({ "status": { "id": "COMPLETED" }, "operation": {} }))),
-        false => Err(ApiError::not_found(format!("there is no disposal {id}"))),
+        false => Err(ApiError::not_found(format!(
+            "there is no savepoint disposal {id}"
+        ))),
     }
 }

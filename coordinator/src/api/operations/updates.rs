@@ -2,8 +2,8 @@
 
 use super::rescales::require_slots;
 use super::restore::{allows_loss, require_key_groups};
-use super::{Shared, conflict, job_of, report_for_log, request, request_id, require_level};
-use crate::api::submit::{Fixed, agenda, idempotency_key, planned_with, sql_text};
+use super::{ApiState, conflict, job_of, report_for_log, request, request_id, require_level};
+use crate::api::submit::{FixedPlanSettings, agenda, idempotency_key, planned_with, sql_text};
 use crate::api::view::operations as views;
 use crate::api::{Api, ApiError};
 use crate::leader::cleaner::stored;
@@ -25,9 +25,9 @@ use holdfast_storage::savepoint::operator_bytes;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Settings = BTreeMap<String, String>;
+type SettingsMap = BTreeMap<String, String>;
 
-/// A new script, held against its job.
+/// A new script, compared with its job.
 struct Draft {
     sql: String,
     planned: PlannedJob,
@@ -36,7 +36,7 @@ struct Draft {
 }
 
 /// The settings that differ, but for those that the cluster sets or that count only when a job starts.
-fn changed_settings(from: &Settings, to: &Settings) -> Vec<ChangedSetting> {
+fn changed_settings(from: &SettingsMap, to: &SettingsMap) -> Vec<ChangedSetting> {
     let ignored = [
         options::PLAN_LEVEL.info.key,
         options::MAX_PARALLELISM.info.key,
@@ -48,7 +48,8 @@ fn changed_settings(from: &Settings, to: &Settings) -> Vec<ChangedSetting> {
     let changed = keys
         .into_iter()
         .filter(|key| from.get(*key) != to.get(*key) && !ignored.contains(&key.as_str()));
-    let shown = |key: &String, settings: &Settings| settings.get(key).map(|value| secrets::shown(key, value));
+    let shown =
+        |key: &String, settings: &SettingsMap| settings.get(key).map(|value| secrets::shown(key, value));
     changed
         .map(|key| ChangedSetting {
             key: key.clone(),
@@ -77,19 +78,19 @@ async fn sizes(api: &Api, job: &Job) -> Option<BTreeMap<String, u64>> {
         .ok()
 }
 
-async fn draft(api: &Api, job: &Job, settings: &Settings, script: String) -> Result<Draft, ApiError> {
+async fn draft(api: &Api, job: &Job, settings: &SettingsMap, script: String) -> Result<Draft, ApiError> {
     require_level(api)?;
     let agenda = agenda(api, script).await?;
     let sql = match agenda.jobs().collect::<Vec<_>>()[..] {
         [only] if matches!(only.kind, JobKind::Insert { .. }) => only.sql.clone(),
         _ => {
             return Err(ApiError::bad_request(
-                "the script of an update has one INSERT or one STATEMENT SET",
+                "the script of an update must have exactly one INSERT or one STATEMENT SET",
             ));
         }
     };
     let number = |key: &str| job.settings.get(key).and_then(|value| value.parse().ok());
-    let mut fixed = Fixed {
+    let mut fixed = FixedPlanSettings {
         plan_level: number(options::PLAN_LEVEL.info.key).or(Some(features::PLAN_LEVELS - 1)),
         max_parallelism: Some(job.max_parallelism),
         parallelism: number(options::PARALLELISM_OVERRIDE.info.key),
@@ -126,9 +127,9 @@ async fn draft(api: &Api, job: &Job, settings: &Settings, script: String) -> Res
 
 /// `POST /jobs/:id/updates/explain`.
 pub(super) async fn explain(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
-    Query(settings): Query<Settings>,
+    Query(settings): Query<SettingsMap>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Value>, ApiError> {
@@ -141,9 +142,9 @@ pub(super) async fn explain(
 
 /// `POST /jobs/:id/updates`.
 pub(super) async fn update(
-    State(api): Shared,
+    State(api): ApiState,
     Path(job): Path<String>,
-    Query(settings): Query<Settings>,
+    Query(settings): Query<SettingsMap>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -180,7 +181,7 @@ pub(super) async fn update(
     let graph = &draft.planned.graph;
     let allows_loss = allows_loss(graph);
     if let Some(reason) = draft.report.refusal(allows_loss) {
-        return Err(conflict(format!("job {} is not updated: {reason}", job.id)));
+        return Err(conflict(format!("cannot update job {}: {reason}", job.id)));
     }
     require_slots(&api, &job, graph.parallelism)?;
     api.deps.planner.cache_plan(&draft.sql, &draft.planned);

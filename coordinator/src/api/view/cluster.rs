@@ -1,6 +1,6 @@
-//! `/v1/cluster` and `/v1/overview`: the coordinators, the workers, the counts.
+//! `/v1/cluster` and `/v1/overview`: coordinators, workers and totals.
 //!
-//! Knows nothing of Raft's own types: the caller hands the members in.
+//! It does not use Raft's types; the caller passes the members in.
 
 use super::Scene;
 use super::workers::free_slots;
@@ -8,7 +8,7 @@ use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_machine::state::JobStatus;
 use holdfast_rest::model::{ClusterInfo, ClusterOverview, CoordinatorInfo, WorkerInfo};
 
-/// What Raft says, as the caller translated it.
+/// Raft's view, as the caller has converted it.
 #[derive(Debug, Clone, Default)]
 pub struct RaftView {
     /// This coordinator.

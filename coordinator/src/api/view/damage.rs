@@ -17,8 +17,9 @@ pub fn damage(job: &Job) -> Option<DamageInfo> {
         restorable,
         obstacles: damage.obstacles.clone(),
         advice: format!(
-            "put the objects back, and the job goes on by itself; 'holdfast checkpoints fsck {id}' lists them all. Or accept \
-             the inexact result with 'holdfast checkpoints restore {id} --from {from}', or cancel the job, which keeps its output"
+            "restore the objects, and the job resumes automatically; 'holdfast checkpoints fsck {id}' lists \
+             them all. Or accept the inexact result with 'holdfast checkpoints restore {id} --from {from}', or \
+             cancel the job, which keeps its output"
         ),
     })
 }

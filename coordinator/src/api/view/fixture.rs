@@ -1,4 +1,4 @@
-//! A small running job for the tests of the answers.
+//! A small running job for the tests of the responses.
 
 use crate::live::{LiveJob, LiveTask, LiveView, LiveWorker, Machine};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -164,7 +164,7 @@ fn job() -> Job {
     }
 }
 
-/// The state of a cluster with one worker and one job, and what its leader hears.
+/// The state of a cluster with one worker and one job, and its leader's live view.
 pub(crate) fn running() -> (State, LiveView) {
     let worker = Worker {
         resource_id: "worker-1".into(),

@@ -1,5 +1,5 @@
-//! Flink's own clients can read the answers: each has the fields that the constructor of Flink's response class wants, with
-//! their types. The classes stand in `flink_fields.txt`.
+//! Flink's clients can parse the responses: each has the fields, with their types, that the constructor of Flink's response
+//! class requires. `flink_fields.txt` lists the classes.
 #![allow(clippy::unwrap_used)]
 
 use super::{Scene, checkpoints, cluster, fixture, jobs, tasks, workers};
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Flink's classes: fields with their types; of a word that stands for others, these.
+/// Flink's classes with their fields and types, and aliases with the classes that they expand to.
 struct Classes {
     routes: Vec<(&'static str, &'static str)>,
     fields: BTreeMap<&'static str, Vec<(&'static str, &'static str)>>,
@@ -156,7 +156,7 @@ fn flinks_clients_find_every_field_that_they_want() {
         phase: "Writing",
     });
     look(&state, &live);
-    // As a follower knows it, with nothing heard of anybody.
+    // A follower's view, without any reports.
     look(&state, &LiveView::default());
     let job = Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap());
     (job.status, job.ended_ms, job.attempt) = (JobStatus::Failed, Some(10_400), None);

@@ -2,11 +2,11 @@
 
 use super::damage::damage;
 use super::memory::{self};
-use super::notes::{self};
 use super::stalls::{self};
 use super::standbys::standbys;
 use super::standstill::standstill;
 use super::tasks::{self};
+use super::warnings::{self};
 use super::{Scene, time_or_minus_one};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Failure, Job, JobStatus};
@@ -123,7 +123,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         late_records_dropped: vertices.iter().map(|v| v.metrics.late_records_dropped).sum(),
         bad_records_skipped: vertices.iter().map(|v| v.metrics.bad_records_skipped).sum(),
         row_warnings: graph
-            .map(|g| notes::notes(scene, job, g, &vertices))
+            .map(|g| warnings::warnings(scene, job, g, &vertices))
             .unwrap_or_default(),
         blocked: standstill(scene, job),
         warnings: memory::of_job(scene, job),

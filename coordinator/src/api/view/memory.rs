@@ -1,4 +1,4 @@
-//! Warnings about workers whose memory runs short, and about jobs that are isolated.
+//! Warnings about workers that are low on memory, and about isolated jobs.
 
 use super::Scene;
 use crate::isolation::Isolation;
@@ -35,19 +35,19 @@ pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(JobWarning, Option<Job
             format!("at 90 % the worker stops that job; {REMEDY}"),
         ),
         None => (
-            "little of it is the state of jobs".to_owned(),
+            "little of it is job state".to_owned(),
             "give the worker more memory, or fewer slots".to_owned(),
         ),
     };
     let warning = JobWarning {
         kind: MEMORY_SHORT.to_owned(),
-        message: format!("worker '{name}' runs short of memory: it uses {usage}, and {state}"),
+        message: format!("worker '{name}' is low on memory: it uses {usage}, and {state}"),
         advice,
     };
     Some((warning, largest.map(|(_, job)| job.id)))
 }
 
-/// `None` unless the job is isolated and there is another one. `is_waiting` says that it has no attempt now.
+/// `None` unless the job is isolated and there is another job. `is_waiting` means that it has no attempt now.
 #[must_use]
 pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<JobWarning> {
     let isolation = Isolation::of(job, scene.now_ms).filter(|_| !job.status.is_terminal())?;
@@ -56,21 +56,21 @@ pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<JobWar
     let (why, next) = match isolation {
         Isolation::Required { deaths } => (
             format!("{deaths} workers died at their memory limit while it was their largest or only job"),
-            "it is never placed beside another job; start a worker for it, with more memory".to_owned(),
+            "it never shares a worker with another job; start a worker with more memory for it".to_owned(),
         ),
         Isolation::Preferred { deaths, wait_ms } => (
-            format!("{deaths} workers died under it within an hour"),
+            format!("{deaths} workers died while running it within an hour"),
             match wait_ms / 1000 {
-                0 => "it shares a worker only if no others are free; its exceptions say how the workers were lost".to_owned(),
+                0 => "it shares a worker only if no others are free; its exceptions show how the workers were lost".to_owned(),
                 seconds => format!(
-                    "it has completed no checkpoint since, so it waits {seconds} s before it shares a worker; start a worker \
-                     for it, and look at the logs of those that died"
+                    "it has completed no checkpoint since, so it waits {seconds} s before it shares a worker; \
+                     start a worker for it, and check the logs of those that died"
                 ),
             },
         ),
     };
     let state = if is_waiting {
-        "waits for workers of its own"
+        "is waiting for dedicated workers"
     } else {
         "is isolated"
     };

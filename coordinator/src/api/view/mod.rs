@@ -1,14 +1,12 @@
-//! What REST answers, as pure functions from the replicated state and the leader's live view to serde structs with
-//! Flink's field names.
+//! REST responses, as pure functions from the replicated state and the leader's live view to the types of `holdfast-rest`.
 //!
-//! Nothing here waits, does IO, knows HTTP or asks Raft. The same structs are read back by the command line.
+//! Nothing here blocks, does IO, or depends on HTTP or Raft.
 
 pub mod checkpoints;
 pub mod cluster;
 pub mod damage;
 pub mod jobs;
 pub mod memory;
-pub mod notes;
 pub mod operations;
 pub mod operators;
 pub mod problems;
@@ -17,6 +15,7 @@ pub mod standbys;
 pub mod standstill;
 pub mod tasks;
 pub mod timeline;
+pub mod warnings;
 pub mod workers;
 
 #[cfg(test)]
@@ -33,7 +32,7 @@ use holdfast_machine::state::State;
 pub struct Scene<'a> {
     /// What the log has decided.
     pub state: &'a State,
-    /// What the leader hears from its workers; empty on a follower.
+    /// The leader's live view of its workers; empty on a follower.
     pub live: &'a LiveView,
     /// This coordinator's clock.
     pub now_ms: UnixMillis,

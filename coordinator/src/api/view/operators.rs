@@ -1,4 +1,4 @@
-//! How each operator of a vertex fares, in one subtask or in all of them.
+//! The metrics of each operator of a vertex, in one subtask or in all of them.
 
 use super::precise;
 use super::tasks::task_rates;
@@ -6,7 +6,7 @@ use holdfast_dataflow::graph::Vertex;
 use holdfast_proto::control::{RecentMetrics, TaskReport};
 use holdfast_rest::model::{OperatorInfo, OperatorRates, SubtaskInfo};
 
-/// None if the report tells of other operators than the vertex has: workers of the first release tell of none.
+/// None if the report does not match the vertex's operators. Workers of the first release report none.
 pub(super) fn of_subtask(vertex: &Vertex, report: &TaskReport, runs: bool) -> Vec<OperatorInfo> {
     if report.operators.len() != vertex.chain.len() {
         return Vec::new();
@@ -39,7 +39,7 @@ pub(super) fn of_subtask(vertex: &Vertex, report: &TaskReport, runs: bool) -> Ve
     infos.collect()
 }
 
-/// None until every subtask has told of its operators: a part would be taken for the whole.
+/// None until every subtask has reported its operators, because a partial sum would be misleading.
 pub(super) fn of_vertex(vertex: &Vertex, subtasks: &[SubtaskInfo]) -> Vec<OperatorInfo> {
     let summed = |at: usize| {
         let parts: Option<Vec<&OperatorInfo>> = subtasks.iter().map(|s| s.chain.get(at)).collect();

@@ -52,8 +52,8 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
     let silent_ms = WORKER_SILENT_MS.max(4 * consensus.heartbeat_interval_ms);
     for worker in &cluster.workers {
         if worker.attached == Some(false) || worker.heartbeat_age_ms > Some(silent_ms) {
-            let message = format!("worker {} does not report", worker.resource_id);
-            let advice = "look at its process and its network; after heartbeat.timeout its jobs restart on other workers";
+            let message = format!("worker {} is not sending heartbeats", worker.resource_id);
+            let advice = "check its process and its network; after heartbeat.timeout its jobs restart on other workers";
             found.push(warning("worker-silent", message, advice));
         }
         if let Some((short, job)) = memory::of_worker(scene, &worker.resource_id) {
@@ -90,7 +90,7 @@ pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Probl
     stalls(scene, job, graph).into_iter().map(problem).collect()
 }
 
-/// A task or the leader has lately found an object of its checkpoints missing or damaged.
+/// A task or the leader has recently found an object of its checkpoints missing or damaged.
 fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<ProblemInfo> {
     let live = scene.live.jobs.get(&job.id)?;
     let repaired = live
@@ -103,22 +103,23 @@ fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<ProblemInfo> {
         "job '{}' replaces damaged checkpoints from its live state: {}",
         job.name, repaired.error
     );
-    let advice = "newer checkpoints are whole, older ones may not be; find out what deletes or changes objects in snapshot storage";
+    let advice = "newer checkpoints are intact, older ones may not be; find out what deletes or changes objects in \
+         snapshot storage";
     (scene.now_ms < repaired.at_ms + FAILED_MS).then(|| warning("checkpoint-object-damaged", message, advice))
 }
 
 fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemInfo> {
     let mut found = Vec::new();
     if cluster.leader.is_none() {
-        let advice = "start coordinators until a majority is up and they reach each other; running jobs go on meanwhile, but \
-                      commit nothing";
-        found.push(error("no-leader", "no coordinator leads".to_owned(), advice));
+        let advice = "start coordinators until a majority is up and they reach each other; running jobs continue \
+             meanwhile, but commit nothing";
+        found.push(error("no-leader", "there is no leader".to_owned(), advice));
     }
     if let Some(mismatch) = &consensus.digest_mismatch {
-        let advice = "keep the data directories of all coordinators, and report it as a defect";
+        let advice = "keep the data directories of all coordinators, and report it as a bug";
         found.push(error(
             "states-differ",
-            format!("coordinators disagree: {mismatch}"),
+            format!("the coordinators' states have diverged: {mismatch}"),
             advice,
         ));
     }
@@ -132,7 +133,7 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemI
             .zip(member.last_log)
             .map_or(0, |(newest, its)| newest - its);
         let problem = if consensus.silent.contains(&member.id) {
-            let message = format!("coordinator {} does not answer", member.id);
+            let message = format!("coordinator {} is not responding", member.id);
             let advice = format!(
                 "start it again at {}; if its machine or disk is gone, replace it with 'holdfast members replace {}'",
                 member.rpc, member.id
@@ -143,7 +144,7 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemI
             warning(
                 "coordinator-behind",
                 message,
-                "wait if it has just started; otherwise look at its disk and its network",
+                "wait if it has just started; otherwise check its disk and its network",
             )
         } else {
             continue;
@@ -185,7 +186,7 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
     }
     if let Some(standstill) = super::standstill::standstill(scene, job) {
         let message = format!(
-            "job '{name}' stands still {}: {}",
+            "job '{name}' is blocked {}: {}",
             standstill.cause(),
             standstill.error
         );
@@ -218,16 +219,15 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
             )
         }
         JobStatus::Restarting if !is_switching(job) => {
-            let advice =
-                "it goes on from its last checkpoint; if this repeats, mend what its exceptions name";
+            let advice = "it resumes from its last checkpoint; if this repeats, fix the cause that its exceptions show";
             warning(
                 "job-restarts",
-                format!("job '{name}' restarts: {failure}"),
+                format!("job '{name}' is restarting: {failure}"),
                 advice,
             )
         }
         JobStatus::Failed if scene.now_ms < job.status_ms + FAILED_MS => {
-            let advice = "mend what its exceptions name, and submit it again";
+            let advice = "fix the cause that its exceptions show, and submit it again";
             error(
                 "job-failed",
                 format!("job '{name}' has failed: {failure}"),
@@ -245,16 +245,14 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
                 "{failed} checkpoints of job '{name}' have failed in a row: {}",
                 first_line(last.unwrap_or_default())
             );
-            let advice = "look at snapshot storage and at back pressure; exactly-once sinks show nothing new until one completes";
+            let advice = "check snapshot storage and backpressure; exactly-once sinks commit no new output until a \
+                 checkpoint completes";
             error("checkpoints-fail", message, advice)
         }
         JobStatus::Running if is_held_back(scene, job) => {
-            let advice = "the first vertex below the blocked ones is the slow one: give it more parallelism, or a faster sink";
-            warning(
-                "back-pressure",
-                format!("job '{name}' has tasks that mostly wait for the next one"),
-                advice,
-            )
+            let advice = "the first vertex downstream of the backpressured ones is the bottleneck: give it more \
+                 parallelism, or a faster sink";
+            warning("back-pressure", format!("job '{name}' is backpressured"), advice)
         }
         _ => return None,
     })

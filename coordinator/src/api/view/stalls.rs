@@ -1,8 +1,8 @@
-//! Stalled event time and its cause: which partition, file or subtask holds the watermark while other input is ahead.
+//! Stalled event time and its cause: the partition, file or subtask that holds back the watermark while other input is ahead.
 //!
-//! Each source subtask reports its furthest split, and its slowest one once the watermark has stood still for a while. That is a
-//! stall only if an operator downstream waits for event time, and other input of that operator is ahead. Input that is quiet
-//! everywhere is no stall.
+//! Each source subtask reports its highest split watermark, and its slowest split once its watermark has not advanced for a
+//! while. That is a stall only if a downstream operator waits for event time and other input of that operator is ahead. Input
+//! that is quiet everywhere is not a stall.
 
 use super::Scene;
 use crate::live::LiveTasks;
@@ -312,7 +312,7 @@ fn advice(table: &TableSpec, slowest_split: &SlowestSplit) -> String {
                 .to_owned()
         }
         _ if slowest_split.idle_timeout_ms > 0 => format!(
-            "event time goes on without it after the idle timeout of {}; a shorter {} releases it sooner",
+            "event time advances without it after the idle timeout of {}; a shorter {} releases it sooner",
             format_duration(Duration::from_millis(slowest_split.idle_timeout_ms)),
             match table.options.contains_key("scan.watermark.idle-timeout") {
                 true => "'scan.watermark.idle-timeout'",
@@ -320,11 +320,13 @@ fn advice(table: &TableSpec, slowest_split: &SlowestSplit) -> String {
             }
         ),
         _ if has_partitions(table) => format!(
-            "give the table the option 'scan.watermark.idle-timeout' = '1 min', or SET 'table.exec.source.idle-timeout' = \
-             '1 min', so that event time goes on without an idle partition; {LATE}"
+            "give the table the option 'scan.watermark.idle-timeout' = '1 min', or SET \
+             'table.exec.source.idle-timeout' = '1 min', so that event time advances without an idle \
+             partition; {LATE}"
         ),
         _ => format!(
-            "SET 'table.exec.source.idle-timeout' = '1 min', so that event time goes on without idle input; {LATE}"
+            "SET 'table.exec.source.idle-timeout' = '1 min', so that event time advances without idle input; \
+             {LATE}"
         ),
     }
 }
@@ -337,5 +339,4 @@ fn timestamp(millis: i64) -> String {
 }
 
 #[cfg(test)]
-#[path = "stalls_tests.rs"]
 mod tests;

@@ -1,25 +1,24 @@
-//! A job that stands still at a permanent error or for lack of memory: the log says so, or a sink reports that it holds a row.
+//! The standstill of a job that is blocked by a permanent error or a lack of memory. The log records it, or a sink reports a
+//! blocked row.
 
 use super::Scene;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_rest::model::BlockedInfo;
 
-const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and goes on by itself once the cause is gone: \
-                              correct or remove the input record (delete Kafka records only if the table has \
-                              'properties.auto.offset.reset' = 'earliest'). For a script that sets bad records aside, use the \
-                              table option 'dead-letter.table' or TRY_CAST";
-const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job goes on by itself once \
-                               the target accepts the row. For a script that sets such rows aside, use the table option \
-                               'dead-letter.table'";
+const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and resumes automatically once the cause is fixed: correct or \
+     remove the input record (delete Kafka records only if the table has 'properties.auto.offset.reset' = \
+     'earliest'). To skip bad records, use the table option 'dead-letter.table' or TRY_CAST in the script";
+const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job resumes automatically once the target \
+     accepts the row. To skip such rows, use the table option 'dead-letter.table' in the script";
 
-/// `None` if the job does not stand still.
+/// `None` if the job is not blocked.
 #[must_use]
 pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<BlockedInfo> {
     if !matches!(job.status, JobStatus::Running | JobStatus::Restarting) {
         return None;
     }
-    // A dry run that was placed has found room.
+    // A dry run that was placed has found enough memory.
     let is_dry_running =
         job.standstill.is_some() && job.attempt.as_ref().is_some_and(|a| a.running_ms.is_none());
     if let Some(stop) = job.out_of_memory.as_ref().filter(|_| !is_dry_running) {
@@ -27,8 +26,8 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<BlockedInfo> {
             since: stop.failure.at_ms,
             error: stop.failure.message.clone(),
             advice: format!(
-                "it keeps its checkpoint, and goes on by itself once workers have {} of room for each of its slots: 90 % of \
-                 their memory limit, less the state of other jobs",
+                "it keeps its checkpoint, and resumes automatically once workers have {} of memory available \
+                 for each of its slots: 90 % of their memory limit, minus the state of other jobs",
                 format_bytes(stop.slot_bytes)
             ),
             is_out_of_memory: true,

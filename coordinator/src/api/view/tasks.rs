@@ -1,4 +1,4 @@
-//! Vertices and subtasks of a job: the log says where they run, the workers' reports say how they fare.
+//! Vertices and subtasks of a job: their placement from the log, and their metrics from the workers' reports.
 
 use super::operators;
 use super::{Scene, precise};
@@ -75,7 +75,7 @@ fn vertex_rates(subtasks: &[SubtaskInfo]) -> Option<TaskRates> {
     })
 }
 
-/// Flink's word for a task's status.
+/// Flink's name for a task's status.
 #[must_use]
 pub fn status_word(status: TaskStatus) -> &'static str {
     match status {
@@ -103,7 +103,7 @@ fn implied_status(job: &Job) -> &'static str {
     }
 }
 
-/// The status that is shown: an ended job's tasks have ended, whatever the last report said.
+/// The displayed status. An ended job's tasks have ended, regardless of the last report.
 fn shown_status(job: &Job, reported: Option<TaskStatus>) -> &'static str {
     match reported {
         Some(TaskStatus::Failed) => "FAILED",

@@ -1,4 +1,4 @@
-//! `/v1/taskmanagers`: the workers, in Flink's words and in ours.
+//! `/v1/taskmanagers`: the workers, with Flink's fields and Holdfast's.
 
 use super::Scene;
 use crate::live::Machine;
@@ -20,7 +20,7 @@ fn resource_profile(machine: Machine, slots: u32, of: u32) -> ResourceProfile {
     }
 }
 
-/// When the last heartbeat of exactly this process came, if this coordinator leads and has heard one.
+/// When the last heartbeat of exactly this process arrived, if this coordinator is the leader and has received one.
 #[must_use]
 pub fn heartbeat_ms(scene: Scene<'_>, worker: &Worker) -> Option<UnixMillis> {
     scene
@@ -31,7 +31,7 @@ pub fn heartbeat_ms(scene: Scene<'_>, worker: &Worker) -> Option<UnixMillis> {
         .map(|live| live.heartbeat_ms)
 }
 
-/// Slots that no unfinished attempt holds: what the leader hears, or else what the log implies.
+/// Slots that no unfinished attempt uses: from the live view, or else derived from the log.
 #[must_use]
 pub fn free_slots(scene: Scene<'_>, worker: &Worker) -> u32 {
     let live = scene.live.workers.get(&worker.resource_id);
@@ -44,7 +44,7 @@ pub fn free_slots(scene: Scene<'_>, worker: &Worker) -> u32 {
         .saturating_sub(u32::try_from(taken).unwrap_or(u32::MAX))
 }
 
-/// What the worker said of its machine; nothing on a follower.
+/// The worker's reported hardware; empty on a follower.
 fn machine(scene: Scene<'_>, worker: &Worker) -> Machine {
     let live = scene.live.workers.get(&worker.resource_id);
     live.filter(|live| live.incarnation == worker.incarnation)

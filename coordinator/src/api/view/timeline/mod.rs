@@ -35,7 +35,7 @@ pub fn timeline(scene: Scene<'_>, unwritten: &[Event], job: Option<&Job>) -> Tim
     for one in jobs.filter(|one| job.is_none_or(|job| job.id == one.id)) {
         operations::merge(&mut events, one, scene.now_ms);
     }
-    // A restart stands above the loss that it follows from.
+    // A restart is listed above the worker loss that caused it.
     events.sort_by_key(|event| Reverse((event.start_time, event.jid.is_some(), event.worker.is_some())));
     let present = all.get(&format!("leader-{}", scene.state.epoch().0));
     TimelineInfo {

@@ -37,7 +37,7 @@ pub(super) fn merge(events: &mut Vec<TimelineEventInfo>, job: &Job, now_ms: u64)
 }
 
 fn event(operation: &Operation, title: String, restart: TimelineEventInfo, now_ms: u64) -> TimelineEventInfo {
-    // A job that cannot take a checkpoint goes on from an older one.
+    // A job that cannot take a checkpoint restarts from an older one.
     let taken = operation.checkpoint.as_ref();
     let taken = taken.filter(|checkpoint| checkpoint.triggered_ms >= operation.requested_ms);
     let failure = match &operation.status {
@@ -70,8 +70,8 @@ fn event(operation: &Operation, title: String, restart: TimelineEventInfo, now_m
             OperationKind::Rescale {
                 is_automatic: true, ..
             },
-        ) => "the slots for the job, or its bounds, have changed",
-        (None, _) => "a client asked for it",
+        ) => "the job's available slots or its parallelism bounds have changed",
+        (None, _) => "requested by a client",
     };
     TimelineEventInfo {
         kind: if operation.is_update() {

@@ -89,7 +89,7 @@ fn graph(query: &str) -> JobGraph {
     holdfast_sql::plan(&script, &Configuration::new(), &AnyTable).unwrap()
 }
 
-/// A subtask whose only split has stood at a watermark for 20 s, with one row a minute before that.
+/// A subtask whose only split has been stalled at a watermark for 20 s, with one row a minute before that.
 fn quiet(split: &str, watermark_ms: i64) -> EventTimeReport {
     EventTimeReport {
         max_watermark_ms: watermark_ms,

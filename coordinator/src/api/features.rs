@@ -22,12 +22,12 @@ pub(super) async fn enable(State(api): State<Arc<Api>>) -> Result<Json<Value>, A
         .as_ref()
         .filter(|claim| claim.node == handle.metrics().id);
     let epoch = claim
-        .ok_or_else(|| ApiError::unavailable("the leader has not taken up its work yet"))?
+        .ok_or_else(|| ApiError::unavailable("the leader is not ready yet; try again"))?
         .epoch;
     let levels = handle.feature_levels().await.into_iter();
     let behind: Vec<String> = levels
         .filter_map(|(id, level)| match level {
-            None => Some(format!("coordinator {id} does not answer")),
+            None => Some(format!("coordinator {id} is not responding")),
             Some(level) => (level < FEATURE_LEVEL).then(|| format!("coordinator {id} runs an older version")),
         })
         .collect();
@@ -38,13 +38,13 @@ pub(super) async fn enable(State(api): State<Arc<Api>>) -> Result<Json<Value>, A
     };
     closed.map_err(|behind| {
         let text = format!(
-            "feature level {FEATURE_LEVEL} is not switched on: {}. Finish the upgrade first",
+            "cannot enable feature level {FEATURE_LEVEL}: {}. Finish the upgrade first",
             behind.join(", ")
         );
         ApiError::new(StatusCode::CONFLICT, text)
     })?;
     let level = FEATURE_LEVEL;
     api.propose(Command::SetFeatureLevel { epoch, level }).await?;
-    tracing::info!(level, "the new feature level is switched on");
+    tracing::info!(level, "the new feature level is enabled");
     Ok(answer)
 }

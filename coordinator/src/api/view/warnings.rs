@@ -1,4 +1,4 @@
-//! What people should know of a job's rows: what its tasks told, and what follows from their counters.
+//! A job's warnings: those that its tasks report, and those that follow from their counters.
 
 use super::Scene;
 use crate::live::{notes_from_log, notes_of};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 /// All kinds, in the order of the job's vertices; rows that came too late are last.
 #[must_use]
-pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexInfo]) -> Vec<RowWarning> {
+pub fn warnings(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexInfo]) -> Vec<RowWarning> {
     let told = match scene.live.jobs.get(&job.id) {
         _ if job.status.is_terminal() => notes_from_log(&job.last_reports),
         Some(live) if Some(live.attempt) == job.attempt.as_ref().map(|a| a.id) => notes_of(&live.tasks),
@@ -29,7 +29,7 @@ pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexIn
     });
     told.chain(untold)
         .chain((late > 0).then(|| RowWarning {
-            message: "late rows, left out since their window had closed".to_owned(),
+            message: "late rows, dropped because their window had closed".to_owned(),
             count: late,
             first_example: String::new(),
             advice: delay_advice(graph, vertices),
@@ -37,14 +37,14 @@ pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexIn
         .collect()
 }
 
-/// Bad rows of a connector that counts them and tells nothing of them.
+/// Bad rows of a connector that counts them without reporting a warning.
 fn untold(told: &[TaskWarning], bad: u64) -> Option<RowWarning> {
     let told = told.iter().map(|note| note.count).sum();
     (bad > told).then(|| RowWarning {
-        message: "rows with errors, which were left out or have NULL for what could not be read".to_owned(),
+        message: "rows with parse errors, which were skipped or have NULL in the invalid fields".to_owned(),
         count: bad,
         first_example: String::new(),
-        advice: "without 'ignore-parse-errors' a run stops at the first of them and says where it is"
+        advice: "without 'ignore-parse-errors' the job stops at the first of them and reports its position"
             .to_owned(),
     })
 }
@@ -54,7 +54,7 @@ fn delay_advice(graph: &JobGraph, vertices: &[VertexInfo]) -> String {
     let late = graph.vertices.iter().zip(vertices);
     let late = late.filter(|(_, info)| info.metrics.late_records_dropped > 0);
     let mut above: BTreeSet<VertexId> = late.map(|(vertex, _)| vertex.id).collect();
-    // Vertices stand in topological order: one look from the last to the first finds everything above.
+    // Vertices are in topological order, so one pass from the last to the first finds everything upstream.
     for vertex in graph.vertices.iter().rev() {
         if graph.outputs(vertex.id).any(|edge| above.contains(&edge.to)) {
             above.insert(vertex.id);
@@ -131,7 +131,7 @@ mod tests {
             now_ms: 10_500,
         };
         let job = &state.jobs[&fixture::JOB];
-        notes(scene, job, &graph, &tasks::vertices(scene, job, &graph))
+        warnings(scene, job, &graph, &tasks::vertices(scene, job, &graph))
     }
 
     #[test]

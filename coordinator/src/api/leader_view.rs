@@ -1,4 +1,4 @@
-//! `/v1/cluster` on a follower: the leader's answer, if it comes at once.
+//! `/v1/cluster` on a follower: the leader's response, if it arrives quickly.
 
 use super::Api;
 use super::forward::Buffered;
@@ -8,11 +8,11 @@ use holdfast_common::NodeId;
 use holdfast_rest::model::ClusterInfo;
 use std::time::Duration;
 
-/// Who looks at the cluster while its leader hangs wants to be told what is known, not to wait.
+/// A user who checks the cluster while its leader hangs wants the known state at once.
 const DEADLINE: Duration = Duration::from_millis(250);
 
-/// Asks the coordinator that `own` takes for the leader. `None` if this one leads, if nobody is known to, or if no answer
-/// says more than `own` does.
+/// Asks the coordinator that `own` names as the leader. `None` if that is this one, if no leader is known, or if the response
+/// adds nothing to `own`.
 pub(super) async fn ask(api: &Api, own: &ClusterInfo) -> Option<ClusterInfo> {
     let leader = own.leader.filter(|leader| *leader != own.answered_by)?;
     let member = api.members().into_iter().find(|m| m.id == NodeId(leader))?;

@@ -1,6 +1,6 @@
-//! Where a request that needs the leader is answered: here, at the leader, or not at all.
+//! Routes a request that needs the leader: it is handled here, forwarded to the leader, or rejected.
 //!
-//! A read is answered after ReadIndex. A request is sent again only when it certainly had no effect, or when it reads.
+//! A read is served after ReadIndex. A request is retried only if it is a read or certainly had no effect.
 
 use super::error::NOT_LEADER;
 use super::forward::{Buffered, FORWARDED, ForwardError};
@@ -28,8 +28,8 @@ enum Way {
     Here,
     /// Another one does.
     To(NodeId),
-    /// Nobody is known to.
-    Nobody,
+    /// No leader is known.
+    NoLeader,
 }
 
 fn way(leadership: &Leadership, own: NodeId) -> Way {
@@ -39,12 +39,12 @@ fn way(leadership: &Leadership, own: NodeId) -> Way {
     match leadership.leader {
         Some(leader) if leader != own => Way::To(leader),
         // Raft still calls this node leader, but it no longer acts as one.
-        _ => Way::Nobody,
+        _ => Way::NoLeader,
     }
 }
 
 /// The middleware around every route that needs the leader.
-pub(crate) async fn gate(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+pub(crate) async fn route(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
     if reads(request.method()) && asks_for_stale(request.uri().query()) {
         return next.run(request).await;
     }
@@ -85,7 +85,7 @@ async fn buffer(request: Request) -> Result<Buffered, ApiError> {
             ApiError::new(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!(
-                    "the body could not be read or has over {} bytes: {error}",
+                    "failed to read the request body, or it is larger than {} bytes: {error}",
                     limits::REST_BODY_BYTES_MAX
                 ),
             )
@@ -109,7 +109,7 @@ fn replay(request: &Buffered) -> Result<Request, ApiError> {
         .body(Body::from(request.body.clone()))
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
     *copy.headers_mut() = request.headers.clone();
-    // The router's captures (`/jobs/{job}`) lie in the extensions.
+    // The router's captures (`/jobs/{job}`) are stored in the extensions.
     *copy.extensions_mut() = request.extensions.clone();
     Ok(copy)
 }
@@ -138,21 +138,21 @@ async fn through(api: &Api, request: &Buffered, forwarded: bool, next: Next) -> 
             },
             _ if forwarded => {
                 return Err(ApiError::not_leader(
-                    "the request was passed on to a coordinator that does not lead",
+                    "the request was forwarded to a coordinator that is not the leader",
                 ));
             }
             Way::To(leader) => match there_or_replaced(api, request, leader, leadership.clone()).await {
                 Ok(Some(answer)) => return Ok(answer),
-                Ok(None) => last_failure = format!("coordinator {leader} does not lead any more"),
+                Ok(None) => last_failure = format!("coordinator {leader} is no longer the leader"),
                 Err(ForwardError::NotSent(reason)) => last_failure = reason,
                 Err(ForwardError::Unanswered(reason)) if reads(&request.method) => last_failure = reason,
                 Err(ForwardError::Unanswered(reason)) => {
                     return Err(ApiError::outcome_unknown(format!(
-                        "the leader gave no answer ({reason}); the request may or may not have taken effect"
+                        "the leader did not respond ({reason}); the request may or may not have taken effect"
                     )));
                 }
             },
-            Way::Nobody => {}
+            Way::NoLeader => {}
         }
         if Instant::now() >= give_up {
             return Err(no_leader(&last_failure));
@@ -176,12 +176,12 @@ fn no_leader(last_failure: &str) -> ApiError {
         format!(" ({last_failure})")
     };
     ApiError::unavailable(format!(
-        "no leader was found within {waited} s{detail}; a majority of the coordinators must be up. Running jobs go on \
-         meanwhile. Try again, or read with ?stale=true"
+        "no leader was found within {waited} s{detail}; a majority of the coordinators must be up. Running \
+         jobs continue meanwhile. Try again, or read with ?stale=true"
     ))
 }
 
-/// Answers on this coordinator; `None` if it turns out not to lead and nothing has happened.
+/// Handles the request here; `None` if this coordinator is not the leader and the request had no effect.
 async fn here(
     api: &Api,
     request: &Buffered,
@@ -203,14 +203,14 @@ async fn here(
             }
             Err(_) => {
                 return Err(no_leader(
-                    "no majority confirmed that this coordinator still leads",
+                    "no majority confirmed that this coordinator is still the leader",
                 ));
             }
         }
     }
     let answer = tokio::time::timeout(deadline_of(request), next.run(replay(request)?)).await;
     let answer = answer.map_err(|_| {
-        ApiError::outcome_unknown("the request took too long here; it may or may not have taken effect")
+        ApiError::outcome_unknown("the request timed out; it may or may not have taken effect")
     })?;
     Ok((!answer.headers().contains_key(NOT_LEADER)).then_some(answer))
 }
@@ -227,12 +227,12 @@ async fn there_or_replaced(
     }
     tokio::select! {
         answer = there(api, request, leader) => answer,
-        // It fails if this coordinator is stopping, which is noticed by whoever looks next.
+        // It fails if this coordinator is stopping, which the next check detects.
         _ = leadership.wait_for(|now| now.leader.is_some_and(|other| other != leader)) => Ok(None),
     }
 }
 
-/// Answers through the leader; `None` if that one says that it does not lead.
+/// Forwards the request to the leader; `None` if that coordinator is no longer the leader.
 async fn there(api: &Api, request: &Buffered, leader: NodeId) -> Result<Option<Response>, ForwardError> {
     let rest = api
         .members()
@@ -267,8 +267,8 @@ mod tests {
         let own = NodeId(2);
         assert_eq!(way(&leadership(Some(2), true), own), Way::Here);
         assert_eq!(way(&leadership(Some(1), false), own), Way::To(NodeId(1)));
-        assert_eq!(way(&leadership(None, false), own), Way::Nobody);
-        assert_eq!(way(&leadership(Some(2), false), own), Way::Nobody);
+        assert_eq!(way(&leadership(None, false), own), Way::NoLeader);
+        assert_eq!(way(&leadership(Some(2), false), own), Way::NoLeader);
     }
 
     #[test]

@@ -1,0 +1,123 @@
+//! The cluster as a whole: `/cluster`, `/problems`, `/health`, `/overview` and its configuration.
+
+use super::forward::FORWARDED;
+use super::routing::asks_for_stale;
+use super::view::{cluster as cluster_views, problems as problem_views, stalls};
+use super::{Api, ApiState, Moment, leader_view};
+use axum::Json;
+use axum::extract::{RawQuery, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use holdfast_common::config::options;
+use holdfast_rest::model::{CertificateInfo, ClusterInfo};
+use holdfast_runtime::security;
+use holdfast_runtime::security::Endpoint;
+use serde_json::{Value, json};
+
+/// The leader's view, because only the leader receives heartbeats and knows the other logs. This coordinator's own view with
+/// `?stale=true`, or if the leader does not respond quickly.
+pub(crate) async fn cluster(
+    State(api): ApiState,
+    headers: HeaderMap,
+    RawQuery(query): RawQuery,
+) -> Json<ClusterInfo> {
+    let own = own_cluster(&api, &api.moment());
+    let only_own = headers.contains_key(FORWARDED) || asks_for_stale(query.as_deref());
+    let leaders = match only_own {
+        true => None,
+        false => leader_view::ask(&api, &own).await,
+    };
+    Json(leaders.unwrap_or(own))
+}
+
+fn own_cluster(api: &Api, moment: &Moment) -> ClusterInfo {
+    let certificate = |(endpoint, expires_ms): (Endpoint, u64)| CertificateInfo {
+        name: endpoint.name().to_owned(),
+        expires_ms,
+        warning: security::expiry_warning(endpoint, expires_ms, moment.now_ms),
+    };
+    ClusterInfo {
+        certificates: security::expiries().map(certificate).collect(),
+        ..cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
+    }
+}
+
+pub(crate) async fn problems(State(api): ApiState) -> Json<Value> {
+    let (moment, handle) = (api.moment(), &api.deps.handle);
+    let interval = api
+        .deps
+        .config
+        .get(&options::HEARTBEAT_INTERVAL)
+        .unwrap_or_default();
+    let consensus = problem_views::Consensus {
+        silent: handle.silent_members().into_iter().map(|id| id.0).collect(),
+        digest_mismatch: handle.metrics().digest_mismatch,
+        heartbeat_interval_ms: u64::try_from(interval.as_millis()).unwrap_or(0),
+    };
+    let mut found = problem_views::problems(moment.scene(), &own_cluster(&api, &moment), &consensus);
+    for job in moment.state.jobs.values() {
+        if stalls::has_holder(moment.scene(), job)
+            && let Some(graph) = api.graph(job).await
+        {
+            found.extend(problem_views::of_event_time(moment.scene(), job, &graph));
+        }
+    }
+    Json(json!({ "problems": found }))
+}
+
+/// 200 while this coordinator works and knows a leader that a majority follows.
+pub(crate) async fn health(State(api): ApiState) -> Response {
+    let metrics = api.deps.handle.metrics();
+    let trouble = if let Some(fatal) = metrics.fatal {
+        Some(format!("this coordinator has failed: {fatal}"))
+    } else if metrics.leadership.is_leader && !metrics.leadership.quorum_ok {
+        Some("this coordinator is the leader, but it has lost contact with a majority".to_owned())
+    } else if metrics.leadership.leader.is_none() {
+        Some("no leader is known: a majority of the coordinators must be up and reach each other".to_owned())
+    } else {
+        None
+    };
+    // By this a page knows another coordinator of its cluster, before it sends a token there.
+    let cluster_id = api
+        .deps
+        .handle
+        .state()
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id.to_string());
+    match trouble {
+        None => {
+            let leader = metrics.leadership.leader.map(|id| id.0);
+            Json(json!({ "status": "ok", "id": metrics.id.0, "leader": leader, "cluster_id": cluster_id }))
+                .into_response()
+        }
+        Some(reason) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            Json(json!({ "errors": [reason], "cluster_id": cluster_id })),
+        )
+            .into_response(),
+    }
+}
+
+pub(crate) async fn overview(State(api): ApiState) -> Json<Value> {
+    let mut answer = json!(cluster_views::overview(api.moment().scene(), api.deps.version));
+    // Each job is one of Flink's applications.
+    for state in ["running", "finished", "cancelled", "failed"] {
+        answer[format!("applications-{state}")] = answer[format!("jobs-{state}")].clone();
+    }
+    Json(answer)
+}
+
+/// What Flink's dashboard asks first.
+pub(crate) async fn dashboard_config(State(api): ApiState) -> Json<Value> {
+    let mut answer = cluster_views::dashboard(api.deps.version);
+    // Flink's own `web-submit` offers to upload jars.
+    answer["features"]["web-submit-sql"] = api.browsers.submit.into();
+    answer["features"]["web-cancel"] = api.browsers.cancel.into();
+    answer["features"]["web-rescale"] = api.browsers.rescale.into();
+    Json(answer)
+}
+
+pub(crate) async fn process_config(State(api): ApiState) -> Json<Vec<super::config::Setting>> {
+    Json(super::config::shown(&api.deps.config))
+}
