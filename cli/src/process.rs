@@ -9,7 +9,7 @@ use crate::yarn::{refuse_second_cluster, with_container};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::config::kubernetes::{self, Pod};
 use holdfast_common::config::{ConfigError, Configuration, options, yarn};
-use holdfast_coordinator::RunError as CoordinatorError;
+use holdfast_coordinator::CoordinatorError;
 use holdfast_raft::StartError;
 use holdfast_runtime::security::Security;
 use holdfast_worker::WorkerError;

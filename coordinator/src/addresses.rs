@@ -1,7 +1,7 @@
 //! A coordinator's bind addresses and advertised addresses. They differ behind a port mapping and with a wildcard bind
 //! address.
 
-use crate::run::RunError;
+use crate::run::CoordinatorError;
 use holdfast_common::NodeId;
 use holdfast_common::config::address::{is_loopback, join};
 use holdfast_common::config::peers::host_of;
@@ -18,14 +18,14 @@ pub(crate) struct Addresses {
     /// Where others reach the first members; the REST address is known of this one only.
     pub(crate) peers: BTreeMap<NodeId, MemberAddr>,
     /// Where RPC listens.
-    pub(crate) rpc: Place,
+    pub(crate) rpc: BindAddress,
     /// Where REST listens.
-    pub(crate) rest: Place,
+    pub(crate) rest: BindAddress,
 }
 
 /// A place to listen at.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct BindAddress {
     /// `host:port`.
     pub(crate) address: String,
     /// The key that decides the port.
@@ -36,7 +36,7 @@ pub(crate) struct Place {
 
 impl Addresses {
     /// Of this coordinator, with its number.
-    pub(crate) fn read(config: &Configuration) -> Result<(NodeId, Self), RunError> {
+    pub(crate) fn read(config: &Configuration) -> Result<(NodeId, Self), CoordinatorError> {
         let (id, own) = validation::own_entry(config)?;
         let rest_host = validation::advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS)?;
         let rest = (rest_host, config.get(&options::REST_PORT)?);
@@ -60,27 +60,27 @@ impl Addresses {
                 config.get(&options::JOBMANAGER_PORT)?,
             )
         } else {
-            split(&own).ok_or_else(|| RunError::Setting(format!("invalid address '{own}'")))?
+            split(&own).ok_or_else(|| CoordinatorError::Setting(format!("invalid address '{own}'")))?
         };
         let (rpc_host, rpc_port) = (&options::JOBMANAGER_BIND_HOST, &options::JOBMANAGER_BIND_PORT);
         let (rest_host, rest_port) = (&options::REST_BIND_ADDRESS, &options::REST_BIND_PORT);
         let addresses = Self {
             peers,
-            rpc: Place::read(config, rpc, (rpc_host, rpc_port), &options::JOBMANAGER_PORT)?,
-            rest: Place::read(config, rest, (rest_host, rest_port), &options::REST_PORT)?,
+            rpc: BindAddress::read(config, rpc, (rpc_host, rpc_port), &options::JOBMANAGER_PORT)?,
+            rest: BindAddress::read(config, rest, (rest_host, rest_port), &options::REST_PORT)?,
         };
         Ok((id, addresses))
     }
 }
 
-impl Place {
+impl BindAddress {
     /// The advertised address, overridden by the `bind` keys.
     fn read(
         config: &Configuration,
         (host, port): (String, u16),
         bind: (&ConfigOption<String>, &ConfigOption<u16>),
         port_option: &ConfigOption<u16>,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self, CoordinatorError> {
         let bind_host = config.get_optional(bind.0)?;
         let bind_port = config.get_optional(bind.1)?;
         let port_key = match bind_port {
@@ -95,7 +95,7 @@ impl Place {
     }
 
     /// Listens for REST; `None` in a simulator, which asks for jobs without HTTP.
-    pub(crate) fn listen_http(&self) -> Result<Option<tokio::net::TcpListener>, RunError> {
+    pub(crate) fn listen_http(&self) -> Result<Option<tokio::net::TcpListener>, CoordinatorError> {
         if holdfast_runtime::is_simulated() {
             return Ok(None);
         }
@@ -104,14 +104,14 @@ impl Place {
     }
 
     /// Listens for RPC.
-    pub(crate) async fn listen(&self) -> Result<BoundListener, RunError> {
+    pub(crate) async fn listen(&self) -> Result<BoundListener, CoordinatorError> {
         match holdfast_runtime::bind_simulated(&self.address).await {
             Some(bound) => bound.map_err(|e| self.refuse(e.to_string())),
             None => self.bind().map(BoundListener::from),
         }
     }
 
-    fn bind(&self) -> Result<TcpListener, RunError> {
+    fn bind(&self) -> Result<TcpListener, CoordinatorError> {
         let broken = |e: std::io::Error| self.refuse(e.to_string());
         let socket = holdfast_runtime::address_to_bind(self.address.as_str()).map_err(broken)?;
         let listener = TcpListener::bind(socket).map_err(|error| {
@@ -143,8 +143,8 @@ impl Place {
         Ok(listener)
     }
 
-    fn refuse(&self, reason: String) -> RunError {
-        RunError::Listen {
+    fn refuse(&self, reason: String) -> CoordinatorError {
+        CoordinatorError::Listen {
             address: self.address.clone(),
             key: self.port_key,
             reason,
@@ -167,7 +167,7 @@ mod tests {
     const PEERS: (&str, &str) = ("high-availability.raft.peers", "1@c1:7101,2@c2:7101");
     const ID: (&str, &str) = ("high-availability.raft.id", "1");
 
-    fn read(pairs: &[(&str, &str)]) -> Result<Addresses, RunError> {
+    fn read(pairs: &[(&str, &str)]) -> Result<Addresses, CoordinatorError> {
         let all = [PEERS, ID].into_iter().chain(pairs.iter().copied());
         Addresses::read(&Configuration::from_pairs(all).unwrap()).map(|(_, addresses)| addresses)
     }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_told_the_configured_addresses_whatever_is_bound() {
+    fn advertised_addresses_do_not_depend_on_bind_addresses() {
         let addresses = read(&[
             ("rest.address", "c1"),
             ("rest.port", "80"),
@@ -237,7 +237,7 @@ mod tests {
             ("1@a:7101,x", "'x'"),
             ("1@a:99999", "id@host:port"),
             ("1@a:1,1@b:2", "'1@b:2': duplicate id"),
-            ("1@a:1,2@a:1", "a:1 stands there twice"),
+            ("1@a:1,2@a:1", "duplicate address a:1"),
             ("", "no coordinator"),
         ] {
             let error = with(bad).unwrap_err().to_string();
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn a_port_in_use_is_named_with_its_key() {
-        let place = |port: u16| Place {
+        let place = |port: u16| BindAddress {
             address: format!("127.0.0.1:{port}"),
             port_key: "rest.port",
             host_key: "rest.bind-address",
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn an_address_of_another_machine_is_answered_with_the_key_to_set() {
         // Reserved for documentation: no machine has it.
-        let place = Place {
+        let place = BindAddress {
             address: "192.0.2.1:0".to_owned(),
             port_key: "rest.port",
             host_key: "rest.bind-address",

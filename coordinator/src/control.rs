@@ -3,10 +3,10 @@
 
 use crate::features::AdmissionError;
 use crate::features::{Admitted, WorkerLevels};
-use crate::leader::input::{Hello, Input, SessionId};
+use crate::leader::input::{LeaderInput, Registration, SessionId};
 use crate::leader::log::ReplicatedLog;
 use crate::leader::wire;
-use crate::timeline::SharedWitness;
+use crate::timeline::SharedEventCollector;
 use futures::Stream;
 use holdfast_common::limits::{RPC_DEADLINE, RPC_MESSAGE_BYTES_MAX, WORKER_QUEUE_MAX};
 use holdfast_common::{ClusterId, Incarnation};
@@ -28,49 +28,49 @@ use tonic::{Request, Response, Status, Streaming};
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The leader's end of a worker's stream; dropping it ends the stream after what was sent.
-pub type Outgoing = mpsc::Sender<Result<CoordinatorMessage, Status>>;
+pub type WorkerSender = mpsc::Sender<Result<CoordinatorMessage, Status>>;
 
 /// The same for who must not keep the stream open.
-type WeakOutgoing = mpsc::WeakSender<Result<CoordinatorMessage, Status>>;
+type WeakWorkerSender = mpsc::WeakSender<Result<CoordinatorMessage, Status>>;
 
 /// The interval between checks for membership changes.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(5);
 
 /// What reaches the leader's services from outside.
 #[derive(Debug)]
-pub enum Event {
+pub enum ControlEvent {
     /// A worker has registered.
     Attached {
         /// Who.
-        hello: Box<Hello>,
+        hello: Box<Registration>,
         /// To it.
-        outgoing: Outgoing,
+        outgoing: WorkerSender,
     },
     /// Anything else.
-    Input(Input),
+    Input(LeaderInput),
 }
 
 /// The services that run now.
 #[derive(Debug, Clone)]
-pub struct Active {
+pub struct ActiveLeader {
     /// The cluster.
     pub cluster: ClusterId,
     /// Where events go.
-    pub events: mpsc::Sender<Event>,
+    pub events: mpsc::Sender<ControlEvent>,
 }
 
 /// Connects the gRPC service to the leader's services. Set while this coordinator is the leader and has claimed its epoch.
 #[derive(Clone)]
-pub struct Hub {
-    active: Arc<watch::Sender<Option<Active>>>,
+pub struct ControlHub {
+    active: Arc<watch::Sender<Option<ActiveLeader>>>,
     next_session: Arc<AtomicU64>,
     cluster_name: Arc<str>,
     log: Arc<OnceLock<Arc<dyn ReplicatedLog>>>,
     pub(crate) levels: WorkerLevels,
-    witness: Option<SharedWitness>,
+    collector: Option<SharedEventCollector>,
 }
 
-impl Hub {
+impl ControlHub {
     /// A hub without an active leader.
     #[must_use]
     pub fn new(cluster_name: &str) -> Self {
@@ -80,14 +80,14 @@ impl Hub {
             cluster_name: cluster_name.into(),
             log: Arc::new(OnceLock::new()),
             levels: WorkerLevels::default(),
-            witness: None,
+            collector: None,
         }
     }
 
     /// The same, with a collector that observes all worker messages.
     #[must_use]
-    pub fn witnessed(self, witness: Option<SharedWitness>) -> Self {
-        Self { witness, ..self }
+    pub fn with_collector(self, collector: Option<SharedEventCollector>) -> Self {
+        Self { collector, ..self }
     }
 
     /// Sets the log that supplies the current leader.
@@ -96,7 +96,7 @@ impl Hub {
     }
 
     /// Services begin or end.
-    pub fn set_active(&self, active: Option<Active>) {
+    pub fn set_active(&self, active: Option<ActiveLeader>) {
         self.active.send_replace(active);
     }
 
@@ -137,17 +137,17 @@ impl Hub {
     }
 }
 
-/// The gRPC side of [`Hub`].
+/// The gRPC side of [`ControlHub`].
 #[derive(Clone)]
 pub struct ControlService {
-    hub: Hub,
+    hub: ControlHub,
 }
 
-type Messages = Pin<Box<dyn Stream<Item = Result<CoordinatorMessage, Status>> + Send>>;
+type CoordinatorMessages = Pin<Box<dyn Stream<Item = Result<CoordinatorMessage, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Control for ControlService {
-    type AttachStream = Messages;
+    type AttachStream = CoordinatorMessages;
 
     async fn attach(
         &self,
@@ -189,19 +189,19 @@ impl Control for ControlService {
                 return Ok(one(Body::Refused(Refused { reason })));
             }
         };
-        if let Some(witness) = &self.hub.witness {
-            witness.tell(|witness, now_ms| witness.registered(now_ms, session, &register));
+        if let Some(collector) = &self.hub.collector {
+            collector.update(|collector, now_ms| collector.registered(now_ms, session, &register));
         }
         let hello =
             wire::hello(session, register).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let witness = self
+        let collector = self
             .hub
-            .witness
+            .collector
             .clone()
-            .map(|witness| (witness, hello.incarnation));
+            .map(|collector| (collector, hello.incarnation));
         let (outgoing, messages) = mpsc::channel(WORKER_QUEUE_MAX);
         let worker = outgoing.downgrade();
-        let event = Event::Attached {
+        let event = ControlEvent::Attached {
             hello: Box::new(hello),
             outgoing,
         };
@@ -209,23 +209,23 @@ impl Control for ControlService {
             return Ok(one(Body::NotLeader(self.hub.not_leader())));
         }
         tokio::spawn(async move {
-            forward(session, stream, active.events, witness).await;
+            forward(session, stream, active.events, collector).await;
             drop(admitted);
         });
         if let Some(log) = self.hub.log.get() {
-            tokio::spawn(tell_members(Arc::clone(log), worker));
+            tokio::spawn(send_members(Arc::clone(log), worker));
         }
         Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
     }
 }
 
-fn one(body: Body) -> Response<Messages> {
+fn one(body: Body) -> Response<CoordinatorMessages> {
     let message = CoordinatorMessage { body: Some(body) };
     Response::new(Box::pin(tokio_stream::iter([Ok(message)])))
 }
 
 /// Sends a worker the coordinators' addresses whenever they change, until its stream ends.
-async fn tell_members(log: Arc<dyn ReplicatedLog>, worker: WeakOutgoing) {
+async fn send_members(log: Arc<dyn ReplicatedLog>, worker: WeakWorkerSender) {
     let mut told = Vec::new();
     loop {
         // `Welcome` must be the first message.
@@ -257,8 +257,8 @@ async fn tell_members(log: Arc<dyn ReplicatedLog>, worker: WeakOutgoing) {
 async fn forward(
     session: SessionId,
     mut stream: Streaming<WorkerMessage>,
-    events: mpsc::Sender<Event>,
-    witness: Option<(SharedWitness, Incarnation)>,
+    events: mpsc::Sender<ControlEvent>,
+    collector: Option<(SharedEventCollector, Incarnation)>,
 ) {
     loop {
         let message = tokio::select! {
@@ -273,16 +273,16 @@ async fn forward(
                 break;
             }
         };
-        if let (Some((witness, worker)), Some(body)) = (&witness, &message.body) {
-            witness.tell(|witness, now_ms| witness.heard(now_ms, *worker, body));
+        if let (Some((collector, worker)), Some(body)) = (&collector, &message.body) {
+            collector.update(|collector, now_ms| collector.heard(now_ms, *worker, body));
         }
         match wire::message(message) {
             Ok(message) => {
-                let input = Input::Message {
+                let input = LeaderInput::Message {
                     session,
                     message: Box::new(message),
                 };
-                if events.send(Event::Input(input)).await.is_err() {
+                if events.send(ControlEvent::Input(input)).await.is_err() {
                     break;
                 }
             }
@@ -292,8 +292,10 @@ async fn forward(
             }
         }
     }
-    if let Some((witness, worker)) = witness {
-        witness.tell(|witness, now_ms| witness.closed(now_ms, worker, session));
+    if let Some((collector, worker)) = collector {
+        collector.update(|collector, now_ms| collector.closed(now_ms, worker, session));
     }
-    let _ = events.send(Event::Input(Input::Closed { session })).await;
+    let _ = events
+        .send(ControlEvent::Input(LeaderInput::Closed { session }))
+        .await;
 }

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The levels of the workers that are attached to this coordinator.
 #[derive(Debug, Clone, Default)]
-pub struct WorkerLevels(Arc<Mutex<Attached>>);
+pub struct WorkerLevels(Arc<Mutex<RegisteredLevels>>);
 
 #[derive(Debug, Default)]
-struct Attached {
+struct RegisteredLevels {
     /// Name and level, by session.
     workers: BTreeMap<u64, (String, u32)>,
     /// This coordinator has proposed the new level, which the log may not show yet.
@@ -44,7 +44,7 @@ pub(crate) enum AdmissionError {
 }
 
 impl WorkerLevels {
-    fn lock(&self) -> MutexGuard<'_, Attached> {
+    fn lock(&self) -> MutexGuard<'_, RegisteredLevels> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -7,11 +7,11 @@ pub mod features;
 pub mod isolation;
 pub mod leader;
 pub mod live;
-mod notes;
 pub mod recovery;
 pub mod results;
 mod run;
 mod storage;
 pub mod timeline;
+mod warnings;
 
-pub use run::{RunError, run};
+pub use run::{CoordinatorError, run};

@@ -5,7 +5,7 @@
 //!
 //! Reports are kept per job, not per attempt: two attempts of one job on one worker look like one.
 
-use crate::notes;
+use crate::warnings;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::LAST_REPORTS_BYTES_MAX;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, LeaderEpoch, VertexId};
@@ -40,14 +40,14 @@ pub struct LiveWorker {
     /// Slots without a task.
     pub free_slots: u32,
     /// What it runs on.
-    pub machine: Machine,
+    pub machine: WorkerHardware,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
 }
 
 /// A worker's hardware; 0 where unknown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Machine {
+pub struct WorkerHardware {
     /// Processors that it may use.
     pub cpu_cores: u32,
     /// Memory that it may use.
@@ -87,8 +87,8 @@ pub type LiveTasks = BTreeMap<(VertexId, u32), LiveTask>;
 
 /// The warnings of all tasks, summed.
 #[must_use]
-pub fn notes_of(tasks: &LiveTasks) -> Vec<TaskWarning> {
-    notes::sum(tasks.values().flat_map(|task| &task.report.warnings))
+pub fn warnings_of(tasks: &LiveTasks) -> Vec<TaskWarning> {
+    warnings::sum(tasks.values().flat_map(|task| &task.report.warnings))
 }
 
 /// Encodes the last reports of an ended job for the log: the counters of all tasks, or none if they exceed
@@ -114,8 +114,8 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     if reports.encoded_len() > LAST_REPORTS_BYTES_MAX {
         reports.tasks.clear();
     }
-    let room = LAST_REPORTS_BYTES_MAX - reports.encoded_len();
-    reports.warnings = notes::fitting(notes_of(tasks), room);
+    let available_bytes = LAST_REPORTS_BYTES_MAX - reports.encoded_len();
+    reports.warnings = warnings::fitting(warnings_of(tasks), available_bytes);
     let mut whole = reports.clone();
     for (kept, task) in whole.tasks.iter_mut().zip(tasks.values()) {
         let operators = task.report.operators.iter();
@@ -131,7 +131,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
 
 /// The warnings that the log has kept.
 #[must_use]
-pub fn notes_from_log(bytes: &Bytes) -> Vec<TaskWarning> {
+pub fn warnings_from_log(bytes: &Bytes) -> Vec<TaskWarning> {
     LastReports::decode(bytes.clone()).unwrap_or_default().warnings
 }
 
@@ -184,7 +184,7 @@ pub type LiveReceiver = watch::Receiver<Arc<LiveView>>;
 mod tests {
     use super::*;
 
-    fn note(count: u64) -> TaskWarning {
+    fn warning(count: u64) -> TaskWarning {
         TaskWarning {
             message: "rows left out".to_owned(),
             count,
@@ -193,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn notes_never_push_the_counters_out() {
+    fn warnings_never_displace_the_counters() {
         let task = |subtask: u32| {
-            let notes = (0..16).map(|kind| TaskWarning {
+            let warnings = (0..16).map(|kind| TaskWarning {
                 message: format!("kind {kind} of subtask {subtask}"),
                 count: 1,
                 example: "x".repeat(600),
@@ -203,7 +203,7 @@ mod tests {
             let report = TaskReport {
                 subtask,
                 records_in: 7,
-                warnings: notes.collect(),
+                warnings: warnings.collect(),
                 ..TaskReport::default()
             };
             let live = LiveTask {
@@ -217,7 +217,7 @@ mod tests {
             let bytes = tasks_to_log(&tasks);
             assert!(bytes.len() <= LAST_REPORTS_BYTES_MAX, "{}", bytes.len());
             assert_eq!(tasks_from_log(&bytes).len(), subtasks as usize);
-            assert!(!notes_from_log(&bytes).is_empty());
+            assert!(!warnings_from_log(&bytes).is_empty());
         }
     }
 
@@ -253,10 +253,10 @@ mod tests {
         let mut many: LiveTasks = (0..20_000).map(|subtask| task(0, subtask)).collect();
         assert_eq!(tasks_to_log(&many), Bytes::new());
         // Warnings are kept even if the counters are too large.
-        for told in many.values_mut() {
-            told.report.warnings.push(note(1));
+        for reported in many.values_mut() {
+            reported.report.warnings.push(warning(1));
         }
-        assert_eq!(notes_from_log(&tasks_to_log(&many)), [note(20_000)]);
+        assert_eq!(warnings_from_log(&tasks_to_log(&many)), [warning(20_000)]);
         assert_eq!(tasks_from_log(&tasks_to_log(&many)), LiveTasks::new());
         assert_eq!(tasks_from_log(&Bytes::new()), LiveTasks::new());
         assert_eq!(

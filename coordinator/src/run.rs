@@ -1,16 +1,16 @@
 //! The coordinator process: reads its settings, starts consensus, serves workers and users, leads when elected, and shuts
 //! down gracefully.
 
-use crate::addresses::{Addresses, Place};
+use crate::addresses::{Addresses, BindAddress};
 use crate::api::{ApiDeps, serve};
-use crate::control::{Hub, VERSION};
+use crate::control::{ControlHub, VERSION};
 use crate::features::too_new;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
-use crate::results::Relay;
+use crate::results::ResultRelay;
 use crate::storage::LateStorage;
-use crate::timeline::SharedWitness;
+use crate::timeline::SharedEventCollector;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -28,14 +28,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The interval at which a coordinator checks whether its consensus has stopped.
-const FATAL_LOOK: Duration = Duration::from_millis(100);
+const FATAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long leadership may take to be handed over when the process is stopped in order.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Why a coordinator does not run.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum CoordinatorError {
     /// A setting is missing or wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -83,7 +83,7 @@ pub fn run<'a>(
     clock: SharedClock,
     random: SharedRandom,
     shutdown: LocalBoxFuture<'a, ()>,
-) -> LocalBoxFuture<'a, Result<(), RunError>> {
+) -> LocalBoxFuture<'a, Result<(), CoordinatorError>> {
     Box::pin(run_until(config, registry, clock, random, shutdown))
 }
 
@@ -93,8 +93,8 @@ async fn run_until(
     clock: SharedClock,
     random: SharedRandom,
     shutdown: impl Future<Output = ()>,
-) -> Result<(), RunError> {
-    let settings = Settings::read(config, &random)?;
+) -> Result<(), CoordinatorError> {
+    let settings = CoordinatorSettings::read(config, &random)?;
     let snapshots = Arc::new(LateStorage::new(&settings.checkpoint_dir, config));
     let is_new = !was_started(&settings.raft.data_dir);
     snapshots.begin(is_new).await.map_err(|error| match error {
@@ -103,14 +103,15 @@ async fn run_until(
             &settings.checkpoint_dir,
             &reason,
         ),
-        other => RunError::Storage(other),
+        other => CoordinatorError::Storage(other),
     })?;
     let rest = settings.rest.listen_http()?;
     let rpc = settings.rpc.listen().await?;
-    let witness = SharedWitness::new(clock.clone());
-    let hub = Hub::new(&settings.raft.cluster_name).witnessed(rest.is_some().then(|| witness.clone()));
+    let collector = SharedEventCollector::new(clock.clone());
+    let hub = ControlHub::new(&settings.raft.cluster_name)
+        .with_collector(rest.is_some().then(|| collector.clone()));
     let workers = hub.levels.clone();
-    let relay = Relay::default();
+    let relay = ResultRelay::default();
     let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
     let (node, incarnation) = (settings.raft.id, settings.raft.incarnation);
     let cluster_name = settings.raft.cluster_name.clone();
@@ -146,7 +147,7 @@ async fn run_until(
         live: live_reader,
         relay,
         workers,
-        witness,
+        collector,
         registry,
         config: config.clone(),
         clock,
@@ -162,7 +163,7 @@ async fn run_until(
     let outcome = tokio::select! {
         biased;
         outcome = until_the_end(shutdown, fatal(&handle), &mut leading, &mut api) => outcome,
-        notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(RunError::TakenOver(notice)),
+        notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(CoordinatorError::TakenOver(notice)),
     };
     // During the leadership transfer this coordinator forwards requests to the next leader.
     let stopping = stop_in_order(&handle, stop, leading);
@@ -177,16 +178,16 @@ async fn run_until(
 /// Waits for whatever ends the process first.
 async fn until_the_end(
     shutdown: impl Future<Output = ()>,
-    fatal: impl Future<Output = RunError>,
+    fatal: impl Future<Output = CoordinatorError>,
     leading: &mut JoinHandle<()>,
     api: &mut (impl Future<Output = std::io::Result<()>> + Unpin),
-) -> Result<(), RunError> {
+) -> Result<(), CoordinatorError> {
     tokio::select! {
         biased;
         () = shutdown => Ok(()),
         error = fatal => Err(error),
-        ended = leading => Err(RunError::Fatal(leading_ended(ended))),
-        result = api => Err(RunError::Rest(match result {
+        ended = leading => Err(CoordinatorError::Fatal(leading_ended(ended))),
+        result = api => Err(CoordinatorError::Rest(match result {
             Ok(()) => "its listener was closed".to_owned(),
             Err(error) => error.to_string(),
         })),
@@ -206,10 +207,10 @@ fn leading_ended(ended: Result<(), tokio::task::JoinError>) -> String {
 
 /// Serves REST on while the process stops; never completes.
 async fn serve_on(
-    outcome: &Result<(), RunError>,
+    outcome: &Result<(), CoordinatorError>,
     api: &mut (impl Future<Output = std::io::Result<()>> + Unpin),
 ) {
-    if !matches!(outcome, Err(RunError::Rest(_))) {
+    if !matches!(outcome, Err(CoordinatorError::Rest(_))) {
         let _ = api.await;
     }
     std::future::pending().await
@@ -231,32 +232,32 @@ async fn stop_in_order(handle: &RaftHandle, stop: CancellationToken, leading: Jo
     }
 }
 
-async fn fatal(handle: &RaftHandle) -> RunError {
+async fn fatal(handle: &RaftHandle) -> CoordinatorError {
     loop {
         let fatal = handle.metrics().fatal;
         if let Some(error) = fatal.or_else(|| too_new(handle.state().feature_level).map(FatalError::Failed)) {
             let reason = error.to_string();
             tracing::error!(reason, "consensus has stopped; exiting");
             return match error {
-                FatalError::Removed { .. } => RunError::Removed(reason),
-                FatalError::Failed(_) => RunError::Fatal(reason),
+                FatalError::Removed { .. } => CoordinatorError::Removed(reason),
+                FatalError::Failed(_) => CoordinatorError::Fatal(reason),
             };
         }
-        tokio::time::sleep(FATAL_LOOK).await;
+        tokio::time::sleep(FATAL_POLL_INTERVAL).await;
     }
 }
 
-struct Settings {
+struct CoordinatorSettings {
     raft: RaftConfig,
-    rpc: Place,
-    rest: Place,
+    rpc: BindAddress,
+    rest: BindAddress,
     checkpoint_dir: String,
     heartbeat_interval: Duration,
     heartbeat_timeout: Duration,
 }
 
-impl Settings {
-    fn read(config: &Configuration, random: &SharedRandom) -> Result<Self, RunError> {
+impl CoordinatorSettings {
+    fn read(config: &Configuration, random: &SharedRandom) -> Result<Self, CoordinatorError> {
         let (id, Addresses { peers, rpc, rest }) = Addresses::read(config)?;
         let (heartbeat_interval, heartbeat_timeout) = validation::heartbeats(config)?;
         let data_dir = config.get_optional(&options::STORAGE_DIR)?.map_or_else(
@@ -286,15 +287,15 @@ impl Settings {
 fn named<T: std::str::FromStr<Err: std::fmt::Display>>(
     config: &Configuration,
     option: &holdfast_common::config::ConfigOption<String>,
-) -> Result<T, RunError> {
+) -> Result<T, CoordinatorError> {
     let text = config.get(option)?;
     text.parse()
         .map_err(|error: T::Err| setting(option.info.key, &text, &error.to_string()))
 }
 
 /// A setting that is wrong in a way that its type does not show.
-pub(crate) fn setting(key: &str, value: &str, reason: &str) -> RunError {
-    RunError::Setting(format!(
+pub(crate) fn setting(key: &str, value: &str, reason: &str) -> CoordinatorError {
+    CoordinatorError::Setting(format!(
         "invalid value '{value}' for configuration key '{key}': {reason}"
     ))
 }
@@ -307,19 +308,19 @@ mod tests {
     async fn ends_with(mut leading: JoinHandle<()>) -> String {
         let mut api = Box::pin(std::future::pending());
         let forever = std::future::pending::<()>();
-        let never = std::future::pending::<RunError>();
+        let never = std::future::pending::<CoordinatorError>();
         let outcome = until_the_end(forever, never, &mut leading, &mut api).await;
         match outcome.unwrap_err() {
-            RunError::Fatal(reason) => reason,
+            CoordinatorError::Fatal(reason) => reason,
             other => panic!("{other}"),
         }
     }
 
     #[tokio::test]
-    async fn the_process_ends_when_nobody_leads_any_more() {
+    async fn the_process_exits_when_the_leader_task_ends() {
         let reason = ends_with(tokio::spawn(async { panic!("boom") })).await;
-        assert!(reason.contains("broke") && reason.contains("panic"), "{reason}");
+        assert!(reason.contains("failed") && reason.contains("panic"), "{reason}");
         let reason = ends_with(tokio::spawn(async {})).await;
-        assert!(reason.contains("by themselves"), "{reason}");
+        assert!(reason.contains("ended unexpectedly"), "{reason}");
     }
 }

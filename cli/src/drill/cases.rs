@@ -113,7 +113,7 @@ impl Timing {
             heartbeat: millis(profile.heartbeat()),
             election_min: millis(profile.election_min()),
             succession: millis(profile.succession()),
-            patience: millis(profile.patience()),
+            patience: millis(profile.leader_timeout()),
             worker_interval: millis(config.get(&options::HEARTBEAT_INTERVAL)?),
             worker_timeout: millis(config.get(&options::HEARTBEAT_TIMEOUT)?),
             restart_delay: millis(config.get(&options::RESTART_EXP_INITIAL)?),

@@ -126,7 +126,7 @@ mod tests {
     fn the_processes_own_lines_are_understood() {
         let lines = [
             (
-                "INFO holdfast_raft::hint: the leader's process is gone leader=1",
+                "INFO holdfast_raft::leader_probe: the leader's process is gone leader=1",
                 What::LeaderSuspected,
             ),
             (

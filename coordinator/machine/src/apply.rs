@@ -8,7 +8,7 @@ use holdfast_common::LeaderEpoch;
 use holdfast_common::inject::{self, bugs};
 
 /// What carrying a command out gives: an answer, or the reason why nothing was done.
-pub(crate) type Outcome = Result<Response, Rejection>;
+pub(crate) type ApplyResult = Result<Response, Rejection>;
 
 impl State {
     /// Applies the entry at `index`. Pure: equal states and entries give equal states and answers, everywhere.
@@ -53,7 +53,7 @@ impl State {
             .unwrap_or_else(Response::Rejected)
     }
 
-    fn dispatch(&mut self, index: u64, command: &Command) -> Outcome {
+    fn dispatch(&mut self, index: u64, command: &Command) -> ApplyResult {
         match command {
             Command::InitCluster { .. }
             | Command::ClaimLeader { .. }

@@ -1,10 +1,10 @@
 //! The checkpoint catalogue: which checkpoints exist, are committed, retained or damaged, and which may be garbage-collected.
 //! It does not know how checkpoints are taken or where their objects are stored.
 
-use crate::apply::{Outcome, bounded};
+use crate::apply::{ApplyResult, bounded};
 use crate::command::{CheckpointDetails, Command, Rejection, Response};
 use crate::jobs::{find, find_live, push_exception, require_current};
-use crate::state::{Checkpoint, CheckpointOutcome, Failure, Job, State};
+use crate::state::{Checkpoint, CheckpointOutcome, Job, JobFailure, State};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::features::DAMAGE_RECOVERY;
 use holdfast_common::inject::{self, bugs};
@@ -14,7 +14,7 @@ use holdfast_common::limits::{
 };
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 
-pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
+pub(crate) fn dispatch(state: &mut State, command: &Command) -> ApplyResult {
     let now_ms = state.now_ms;
     match command {
         Command::ReserveCheckpoints { job, count, .. } => reserve(find_live(state, *job)?, *count),
@@ -62,7 +62,7 @@ fn entry(job: &mut Job, id: CheckpointId) -> Result<&mut Checkpoint, Rejection> 
         .ok_or_else(|| Rejection::NotFound(format!("job {job_id} has no checkpoint {id}")))
 }
 
-fn reserve(job: &mut Job, count: u64) -> Outcome {
+fn reserve(job: &mut Job, count: u64) -> ApplyResult {
     if count == 0 || count > CHECKPOINT_RESERVE_MAX {
         let text = format!(
             "invalid count {count} of checkpoint ids to reserve; expected 1 to {CHECKPOINT_RESERVE_MAX}"
@@ -86,7 +86,7 @@ fn complete(
     attempt: AttemptId,
     checkpoint: &Checkpoint,
     details: &CheckpointDetails,
-) -> Outcome {
+) -> ApplyResult {
     let now_ms = state.now_ms;
     let job = find_live(state, id)?;
     require_current(job, Some(attempt))?;
@@ -147,7 +147,7 @@ fn complete(
     job.damage = None;
     job.checkpoint_stats.newest_completed = number;
     job.checkpoint_stats.completed += 1;
-    job.checkpoint_stats.failed_in_a_row = 0;
+    job.checkpoint_stats.consecutive_failures = 0;
     push_outcome(job, outcome);
     crate::operations::transitions::checkpoint_completed(job, details.operation.as_deref(), now_ms);
     Ok(Response::Done)
@@ -169,7 +169,7 @@ fn failed(
     triggered_ms: UnixMillis,
     reason: &str,
     now_ms: UnixMillis,
-) -> Outcome {
+) -> ApplyResult {
     if inject::bug(bugs::STALE_ABORT) {
         job.checkpoints.remove(&id);
     }
@@ -184,7 +184,7 @@ fn failed(
     }
     let stats = &mut job.checkpoint_stats;
     stats.failed += 1;
-    stats.failed_in_a_row = stats.failed_in_a_row.saturating_add(1);
+    stats.consecutive_failures = stats.consecutive_failures.saturating_add(1);
     let failure = Some(bounded(reason, EXCEPTION_TEXT_BYTES_MAX));
     push_outcome(
         job,
@@ -200,7 +200,7 @@ fn failed(
     Ok(Response::Done)
 }
 
-fn retire(job: &mut Job, ids: &[CheckpointId]) -> Outcome {
+fn retire(job: &mut Job, ids: &[CheckpointId]) -> ApplyResult {
     if let Some(id) = ids.iter().find(|id| job.is_pinned(**id)) {
         let text = format!(
             "a savepoint is being copied from checkpoint {id} of job {}",
@@ -235,7 +235,7 @@ fn retire(job: &mut Job, ids: &[CheckpointId]) -> Outcome {
     Ok(Response::Done)
 }
 
-fn forget(job: &mut Job, ids: &[CheckpointId]) -> Outcome {
+fn forget(job: &mut Job, ids: &[CheckpointId]) -> ApplyResult {
     let retained = ids
         .iter()
         .find(|id| job.checkpoints.get(id).is_some_and(|c| !c.retired));
@@ -251,7 +251,7 @@ fn forget(job: &mut Job, ids: &[CheckpointId]) -> Outcome {
     Ok(Response::Done)
 }
 
-fn damaged(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixMillis) -> Outcome {
+fn damaged(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixMillis) -> ApplyResult {
     let checkpoint = entry(job, id)?;
     if checkpoint.damaged {
         return Ok(Response::Done);
@@ -262,7 +262,7 @@ fn damaged(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixMillis) ->
     } else {
         " and is passed over"
     };
-    let failure = Failure {
+    let failure = JobFailure {
         at_ms: now_ms,
         attempt_number: job.attempts,
         task: String::new(),

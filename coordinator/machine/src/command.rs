@@ -1,7 +1,7 @@
 //! The commands that can be proposed to the log, and their responses.
 
 use crate::operations::{InitialState, OperationRequest, OperationStep};
-use crate::state::{Failure, JobStatus, KvEntry, SlotAssignment};
+use crate::state::{JobFailure, JobStatus, KvEntry, SlotAssignment};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use prost::bytes::Bytes;
@@ -65,7 +65,7 @@ pub enum Command {
         /// Current leader's epoch.
         epoch: LeaderEpoch,
         /// The worker.
-        worker: crate::state::Worker,
+        worker: crate::state::RegisteredWorker,
     },
     /// A worker is gone. Ignored if another incarnation has registered since.
     RemoveWorker {
@@ -136,14 +136,14 @@ pub enum Command {
         /// Which attempt; `None` if it failed before the first one.
         attempt: Option<AttemptId>,
         /// What happened.
-        failure: Failure,
+        failure: JobFailure,
         /// The restart strategy is exhausted: the job is FAILED.
         terminal: bool,
         /// Not the job's fault (a worker shut down gracefully, or there was no leader): the restart strategy does not count
         /// it.
-        excused: bool,
+        is_exempt: bool,
         /// The job was healthy for so long before this failure that the restart strategy forgets those before it.
-        counts_anew: bool,
+        resets_failure_count: bool,
         /// What follows for the job's next attempts.
         cause: FailureCause,
         /// When the restart strategy wants the next attempt, ms since the epoch.

@@ -1,20 +1,20 @@
-//! Transitions of a job whose newest checkpoint is damaged ([`Damage`]): the leader's findings, the user's acceptance, and
+//! Transitions of a job whose newest checkpoint is damaged ([`CheckpointDamage`]): the leader's findings, the user's acceptance, and
 //! the attempt that falls back to an older checkpoint. Sinks retract output after that attempt's entry, so the damaged
 //! checkpoints are never restored afterwards.
 
-use crate::apply::{Outcome, bounded};
+use crate::apply::{ApplyResult, bounded};
 use crate::command::{Command, Rejection, Response};
 use crate::jobs::{find_live, push_exception};
-use crate::state::{Damage, Failure, Job, State};
+use crate::state::{CheckpointDamage, Job, JobFailure, State};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::UnixMillis;
 use std::collections::BTreeSet;
 
-/// Lines of each list of a [`Damage`], and their bytes. `holdfast checkpoints fsck` lists all objects.
+/// Lines of each list of a [`CheckpointDamage`], and their bytes. `holdfast checkpoints fsck` lists all objects.
 const LINES_MAX: usize = 32;
 const LINE_BYTES_MAX: usize = 1024;
 
-pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
+pub(crate) fn dispatch(state: &mut State, command: &Command) -> ApplyResult {
     let now_ms = state.now_ms;
     match command {
         Command::RecordDamage {
@@ -29,8 +29,8 @@ pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
             let Some(damage) = job.damage.as_mut().filter(|damage| !damage.is_accepted) else {
                 return Err(does_not_wait(job));
             };
-            damage.objects = Damage::lines(objects.iter().cloned());
-            damage.obstacles = Damage::lines(obstacles.iter().cloned());
+            damage.objects = CheckpointDamage::lines(objects.iter().cloned());
+            damage.obstacles = CheckpointDamage::lines(obstacles.iter().cloned());
             mark(job, damaged, restorable, now_ms);
             Ok(Response::Done)
         }
@@ -39,7 +39,7 @@ pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
     }
 }
 
-impl Damage {
+impl CheckpointDamage {
     /// What the log keeps of one of its lists.
     #[must_use]
     pub fn lines(lines: impl Iterator<Item = String>) -> Vec<String> {
@@ -56,7 +56,7 @@ fn does_not_wait(job: &Job) -> Rejection {
 }
 
 fn report(job: &mut Job, message: String, now_ms: UnixMillis) {
-    let failure = Failure {
+    let failure = JobFailure {
         at_ms: now_ms,
         attempt_number: job.attempts,
         task: String::new(),
@@ -71,7 +71,7 @@ pub(crate) fn begin(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixM
     if job.status.is_terminal() || job.latest_restorable().is_none_or(|newest| newest.id != id) {
         return;
     }
-    let damage = job.damage.get_or_insert_with(|| Damage {
+    let damage = job.damage.get_or_insert_with(|| CheckpointDamage {
         since_ms: now_ms,
         newest: id,
         checkpoints: BTreeSet::new(),
@@ -103,7 +103,7 @@ fn mark(job: &mut Job, damaged: &[CheckpointId], restorable: &[CheckpointId], no
     }
 }
 
-fn accept(job: &mut Job, checkpoint: Option<CheckpointId>) -> Outcome {
+fn accept(job: &mut Job, checkpoint: Option<CheckpointId>) -> ApplyResult {
     let restorable = job.latest_restorable().map(|c| c.id);
     let Some(damage) = job.damage.as_mut().filter(|damage| !damage.obstacles.is_empty()) else {
         return Err(does_not_wait(job));
@@ -125,8 +125,8 @@ fn accept(job: &mut Job, checkpoint: Option<CheckpointId>) -> Outcome {
 }
 
 /// An attempt is about to start from the newest restorable checkpoint.
-pub(crate) fn go_back(job: &mut Job, now_ms: UnixMillis) -> Result<(), Rejection> {
-    if job.damage.as_ref().is_some_and(Damage::is_waiting) {
+pub(crate) fn fall_back(job: &mut Job, now_ms: UnixMillis) -> Result<(), Rejection> {
+    if job.damage.as_ref().is_some_and(CheckpointDamage::is_waiting) {
         let text = format!("job {} is waiting because its checkpoints are damaged", job.id);
         return Err(Rejection::Conflict(text));
     }

@@ -5,10 +5,10 @@
 //!    └───────────┴─────────────┴──► FAILED     RUNNING ──► FINISHED (also from CANCELLING, if it was faster)
 //! ```
 
-use crate::apply::{Outcome, bounded};
+use crate::apply::{ApplyResult, bounded};
 use crate::command::{Command, FailureCause, Rejection, Response};
 use crate::operations::transitions;
-use crate::state::{Attempt, Failure, Job, JobStatus, OutOfMemory, SlotAssignment, State};
+use crate::state::{Attempt, Job, JobFailure, JobStatus, OutOfMemory, SlotAssignment, State};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{
@@ -21,7 +21,7 @@ use prost::bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outcome {
+pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> ApplyResult {
     match command {
         Command::SubmitJob { .. } => submit(state, command),
         Command::CancelJob { job } => cancel(state, *job),
@@ -38,21 +38,21 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outc
             attempt,
             failure,
             terminal,
-            excused,
-            counts_anew,
+            is_exempt,
+            resets_failure_count,
             cause,
             restart_at_ms,
             last_reports,
             ..
         } => {
             let next = match terminal {
-                true => Next::Failed(last_reports),
-                false => Next::RestartAt(*restart_at_ms),
+                true => AfterFailure::Failed(last_reports),
+                false => AfterFailure::RestartAt(*restart_at_ms),
             };
-            let counts = match (excused, counts_anew) {
-                (true, _) => Counts::Not,
-                (false, true) => Counts::Anew,
-                (false, false) => Counts::On,
+            let counts = match (is_exempt, resets_failure_count) {
+                (true, _) => FailureCounting::Not,
+                (false, true) => FailureCounting::Anew,
+                (false, false) => FailureCounting::On,
             };
             attempt_failed(state, *job, *attempt, (failure, *cause, counts), next)
         }
@@ -99,7 +99,7 @@ pub(crate) fn require_current(job: &Job, given: Option<AttemptId>) -> Result<(),
 }
 
 /// Records an exception, bounded in number and size.
-pub(crate) fn push_exception(job: &mut Job, failure: Failure) {
+pub(crate) fn push_exception(job: &mut Job, failure: JobFailure) {
     job.exceptions.push_back(failure);
     while job.exceptions.len() > EXCEPTIONS_PER_JOB {
         job.exceptions.pop_front();
@@ -113,7 +113,7 @@ pub(crate) fn set_status(job: &mut Job, status: JobStatus, now_ms: UnixMillis) {
     }
 }
 
-fn submit(state: &mut State, command: &Command) -> Outcome {
+fn submit(state: &mut State, command: &Command) -> ApplyResult {
     let Command::SubmitJob {
         job: id,
         name,
@@ -175,7 +175,7 @@ fn submit(state: &mut State, command: &Command) -> Outcome {
         attempts: 0,
         restart_at_ms: 0,
         failure_times_ms: VecDeque::new(),
-        failures_forgotten: 0,
+        failures_evicted: 0,
         standstill: None,
         out_of_memory: None,
         worker_deaths_ms: VecDeque::new(),
@@ -240,7 +240,7 @@ fn admit(
     Ok(())
 }
 
-fn cancel(state: &mut State, id: JobId) -> Outcome {
+fn cancel(state: &mut State, id: JobId) -> ApplyResult {
     let now_ms = state.now_ms;
     let job = find(state, id)?;
     match job.status {
@@ -263,7 +263,7 @@ fn start_attempt(
     replaces: Option<AttemptId>,
     assignment: &[SlotAssignment],
     restore: Option<CheckpointId>,
-) -> Outcome {
+) -> ApplyResult {
     let now_ms = state.now_ms;
     let attempt = AttemptId(holdfast_common::generation::number(state.generation(), index));
     let job = find_live(state, id)?;
@@ -294,7 +294,7 @@ fn start_attempt(
             format!("job {id} must be restored from {newest:?}, its newest checkpoint, not {restore:?}");
         return Err(Rejection::Conflict(text));
     }
-    crate::damage::go_back(job, now_ms)?;
+    crate::damage::fall_back(job, now_ms)?;
     let is_dry_run = job.standstill.is_some();
     job.attempts = job.attempts.saturating_add(u32::from(!is_dry_run));
     job.attempt = Some(Attempt {
@@ -313,7 +313,7 @@ fn start_attempt(
     Ok(Response::Attempt(attempt))
 }
 
-fn attempt_running(state: &mut State, id: JobId, attempt: AttemptId) -> Outcome {
+fn attempt_running(state: &mut State, id: JobId, attempt: AttemptId) -> ApplyResult {
     let now_ms = state.now_ms;
     let job = find_live(state, id)?;
     require_current(job, Some(attempt))?;
@@ -347,7 +347,7 @@ fn attempt_running(state: &mut State, id: JobId, attempt: AttemptId) -> Outcome 
 }
 
 /// What follows a failed attempt.
-enum Next<'a> {
+enum AfterFailure<'a> {
     /// The job's end, with what was reported last.
     Failed(&'a Bytes),
     /// Another attempt, not before this.
@@ -356,7 +356,7 @@ enum Next<'a> {
 
 /// How the restart strategy counts a failure.
 #[derive(Clone, Copy)]
-enum Counts {
+enum FailureCounting {
     /// It was none of the job's.
     Not,
     /// Those before it are forgotten.
@@ -365,29 +365,29 @@ enum Counts {
     On,
 }
 
-fn count_failure(job: &mut Job, counts: Counts, now_ms: UnixMillis) {
+fn count_failure(job: &mut Job, counts: FailureCounting, now_ms: UnixMillis) {
     match counts {
-        Counts::Not => return,
-        Counts::Anew => {
+        FailureCounting::Not => return,
+        FailureCounting::Anew => {
             job.failure_times_ms.clear();
-            job.failures_forgotten = 0;
+            job.failures_evicted = 0;
         }
-        Counts::On => {}
+        FailureCounting::On => {}
     }
     job.failure_times_ms.push_back(now_ms);
     while job.failure_times_ms.len() > FAILURE_TIMES_PER_JOB {
         job.failure_times_ms.pop_front();
-        job.failures_forgotten = job.failures_forgotten.saturating_add(1);
+        job.failures_evicted = job.failures_evicted.saturating_add(1);
     }
 }
 
 /// Begins or ends a standstill. True if the failure only confirms it, which is not worth another exception.
-fn update_standstill(job: &mut Job, failure: &Failure, cause: FailureCause) -> bool {
+fn update_standstill(job: &mut Job, failure: &JobFailure, cause: FailureCause) -> bool {
     match cause {
         FailureCause::Other | FailureCause::OutOfMemory { .. } | FailureCause::WorkerDied { .. } => {}
         FailureCause::Permanent if job.has_failed_with(&failure.message) => {
             let since_ms = job.standstill.as_ref().map(|earlier| earlier.at_ms);
-            job.standstill = Some(Failure {
+            job.standstill = Some(JobFailure {
                 at_ms: since_ms.unwrap_or(failure.at_ms),
                 ..failure.clone()
             });
@@ -400,7 +400,7 @@ fn update_standstill(job: &mut Job, failure: &Failure, cause: FailureCause) -> b
 }
 
 /// Keeps what the placement of the next attempts goes by.
-fn note_for_placement(job: &mut Job, failure: &Failure, cause: FailureCause, now_ms: UnixMillis) {
+fn record_for_placement(job: &mut Job, failure: &JobFailure, cause: FailureCause, now_ms: UnixMillis) {
     match cause {
         FailureCause::OutOfMemory { slot_bytes } => {
             let failure = failure.clone();
@@ -423,16 +423,16 @@ fn attempt_failed(
     state: &mut State,
     id: JobId,
     attempt: Option<AttemptId>,
-    (failure, cause, counts): (&Failure, FailureCause, Counts),
-    next: Next<'_>,
-) -> Outcome {
+    (failure, cause, counts): (&JobFailure, FailureCause, FailureCounting),
+    next: AfterFailure<'_>,
+) -> ApplyResult {
     let now_ms = state.now_ms;
     let job = find_live(state, id)?;
     require_current(job, attempt)?;
     let failure = bounded_failure(failure);
     let repeated = job.exceptions.back() == Some(&failure);
     if !repeated {
-        note_for_placement(job, &failure, cause, now_ms);
+        record_for_placement(job, &failure, cause, now_ms);
     }
     if !repeated && !update_standstill(job, &failure, cause) {
         push_exception(job, failure);
@@ -443,12 +443,12 @@ fn attempt_failed(
         return Ok(Response::Done);
     }
     match next {
-        Next::Failed(last_reports) => {
+        AfterFailure::Failed(last_reports) => {
             finish(job, JobStatus::Failed, now_ms, last_reports);
             bound_ended(state, id);
             return Ok(Response::Done);
         }
-        Next::RestartAt(at_ms) => job.restart_at_ms = at_ms,
+        AfterFailure::RestartAt(at_ms) => job.restart_at_ms = at_ms,
     }
     // What has failed cannot come to run any more, even if it failed while deploying.
     if let Some(current) = job.attempt.as_mut() {
@@ -458,8 +458,8 @@ fn attempt_failed(
     Ok(Response::Done)
 }
 
-fn bounded_failure(failure: &Failure) -> Failure {
-    Failure {
+fn bounded_failure(failure: &JobFailure) -> JobFailure {
+    JobFailure {
         at_ms: failure.at_ms,
         attempt_number: failure.attempt_number,
         task: bounded(&failure.task, NAME_BYTES_MAX),
@@ -468,7 +468,7 @@ fn bounded_failure(failure: &Failure) -> Failure {
     }
 }
 
-fn end(state: &mut State, id: JobId, status: JobStatus, reason: &str, last_reports: &Bytes) -> Outcome {
+fn end(state: &mut State, id: JobId, status: JobStatus, reason: &str, last_reports: &Bytes) -> ApplyResult {
     let now_ms = state.now_ms;
     let job = find(state, id)?;
     if job.status == status && status.is_terminal() {
@@ -501,7 +501,7 @@ fn end(state: &mut State, id: JobId, status: JobStatus, reason: &str, last_repor
     }
     if status == JobStatus::Failed && !reason.is_empty() {
         let attempt_number = job.attempts;
-        let failure = Failure {
+        let failure = JobFailure {
             at_ms: now_ms,
             attempt_number,
             task: String::new(),

@@ -1,6 +1,6 @@
 //! The small key-value store.
 
-use crate::apply::Outcome;
+use crate::apply::ApplyResult;
 use crate::command::{Rejection, Response};
 use crate::state::{KvEntry, State};
 use holdfast_common::inject::{self, bugs};
@@ -14,7 +14,7 @@ pub(crate) fn put(
     key: &str,
     value: &Bytes,
     if_revision: Option<u64>,
-) -> Outcome {
+) -> ApplyResult {
     if key.is_empty() || key.len() > KV_KEY_BYTES_MAX {
         let text = format!(
             "a key has 1 to {KV_KEY_BYTES_MAX} bytes, this one has {}",
@@ -67,7 +67,7 @@ pub(crate) fn put(
 }
 
 /// Deletes a key; one that is absent stays so.
-pub(crate) fn delete(state: &mut State, key: &str) -> Outcome {
+pub(crate) fn delete(state: &mut State, key: &str) -> ApplyResult {
     if let Some(entry) = state.kv.remove(key) {
         state.kv_bytes -= key.len() + entry.value.len();
     }

@@ -20,6 +20,6 @@ pub mod state;
 mod timeline;
 mod workers;
 
-pub use codec::{CodecError, Digest};
+pub use codec::{CodecError, StateDigest};
 pub use command::{Command, Proposal, Rejection, Response, SessionSeq};
 pub use state::State;

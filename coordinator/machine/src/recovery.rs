@@ -3,13 +3,13 @@
 //! A *job record* is a job's state at one log position, without secrets. The leader stores one whenever the job's
 //! [`RecordKey`] changes. Checkpoints need no record, because [`rebuild`] replays their completion from their manifests.
 
-use crate::apply::Outcome;
+use crate::apply::ApplyResult;
 use crate::command::{CheckpointDetails, Command, Rejection, Response};
 use crate::jobs::{bound_ended, push_exception, set_status};
 use crate::operations::{
     AfterSavepoint, Operation, OperationKind, OperationStep, ParallelismBounds, transitions,
 };
-use crate::state::{Attempt, Checkpoint, Cluster, Failure, Job, JobStatus, State};
+use crate::state::{Attempt, Checkpoint, ClusterIdentity, Job, JobFailure, JobStatus, State};
 use holdfast_common::secrets::{hide_script, shown};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, LeaderEpoch, generation};
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ impl State {
     }
 }
 
-pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
+pub(crate) fn dispatch(state: &mut State, command: &Command) -> ApplyResult {
     match command {
         Command::TakeOver { cluster, generation } => take_over(state, *cluster, *generation),
         Command::RecoverJob { job } => admit(state, job),
@@ -94,7 +94,7 @@ pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
     }
 }
 
-fn take_over(state: &mut State, id: ClusterId, generation: u32) -> Outcome {
+fn take_over(state: &mut State, id: ClusterId, generation: u32) -> ApplyResult {
     state.may_take_over(id)?;
     let Some(own) = state.cluster.take_if(|own| own.id != id) else {
         return Ok(Response::Done);
@@ -103,7 +103,7 @@ fn take_over(state: &mut State, id: ClusterId, generation: u32) -> Outcome {
         generation,
         founded_as: own.id,
     });
-    state.cluster = Some(Cluster {
+    state.cluster = Some(ClusterIdentity {
         id,
         created_ms: state.now_ms,
         ..own
@@ -118,7 +118,7 @@ fn take_over(state: &mut State, id: ClusterId, generation: u32) -> Outcome {
     Ok(Response::Done)
 }
 
-fn admit(state: &mut State, job: &Job) -> Outcome {
+fn admit(state: &mut State, job: &Job) -> ApplyResult {
     let Some(taken_over_ms) = state
         .takeover
         .and(state.cluster.as_ref())
@@ -159,7 +159,7 @@ fn fail_attempt(job: &mut Job, now_ms: u64) {
     let from = job
         .latest_restorable()
         .map_or_else(|| "its beginning".to_owned(), |c| format!("checkpoint {}", c.id));
-    let failure = Failure {
+    let failure = JobFailure {
         at_ms: now_ms,
         attempt_number: job.attempts,
         task: String::new(),

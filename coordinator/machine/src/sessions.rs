@@ -2,7 +2,7 @@
 
 use crate::apply::bounded;
 use crate::command::{Command, Rejection, Response, SessionSeq};
-use crate::state::{KvEntry, Session, State};
+use crate::state::{ClientSession, KvEntry, State};
 use holdfast_common::limits::{NAME_BYTES_MAX, SESSION_WINDOW, SESSIONS_MAX};
 use prost::bytes::Bytes;
 
@@ -18,7 +18,7 @@ pub(crate) fn open(state: &mut State, index: u64, client: &str) -> Response {
             state.sessions.remove(&id);
         }
     }
-    let session = Session {
+    let session = ClientSession {
         client: bounded(client, NAME_BYTES_MAX),
         acked_up_to: 0,
         responses: std::collections::BTreeMap::new(),

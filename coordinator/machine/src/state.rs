@@ -1,6 +1,6 @@
 //! The replicated state. Its fields are public for reading; only `apply` changes them.
 
-use crate::operations::{Operation, ParallelismBounds, ReplacedScript, StateMapping};
+use crate::operations::{EncodedStateMapping, Operation, ParallelismBounds, ReplacedScript};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use imbl::OrdMap;
@@ -17,7 +17,7 @@ pub struct State {
     /// Greatest stamp of any entry.
     pub now_ms: UnixMillis,
     /// The cluster, once named.
-    pub cluster: Option<Cluster>,
+    pub cluster: Option<ClusterIdentity>,
     /// Set once it has taken a lost cluster's place.
     pub takeover: Option<crate::recovery::Takeover>,
     /// The leader according to the log.
@@ -29,13 +29,13 @@ pub struct State {
     /// Levels that this entry skipped: 1 if it went from level 1 to level 3.
     pub feature_levels_skipped: u32,
     /// Workers by resource id.
-    pub workers: BTreeMap<String, Worker>,
+    pub workers: BTreeMap<String, RegisteredWorker>,
     /// Jobs, ended ones included.
     pub jobs: BTreeMap<JobId, Arc<Job>>,
     /// Idempotency keys of submissions.
     pub submissions: BTreeMap<String, JobId>,
     /// Client sessions.
-    pub sessions: OrdMap<u64, Session>,
+    pub sessions: OrdMap<u64, ClientSession>,
     /// The users' key-value space.
     pub kv: OrdMap<String, KvEntry>,
     /// Bytes of its keys and values.
@@ -70,7 +70,7 @@ impl State {
 
 /// The cluster's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cluster {
+pub struct ClusterIdentity {
     /// Unique.
     pub id: ClusterId,
     /// Configured.
@@ -92,7 +92,7 @@ pub struct LeaderClaim {
 
 /// A registered worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Worker {
+pub struct RegisteredWorker {
     /// Stable name.
     pub resource_id: String,
     /// Its process.
@@ -144,12 +144,12 @@ pub struct Job {
     /// [`holdfast_common::limits::FAILURE_TIMES_PER_JOB`].
     pub failure_times_ms: VecDeque<UnixMillis>,
     /// Failures before those, which the restart strategy counts all the same. Snapshots of older builds have none.
-    pub failures_forgotten: u64,
+    pub failures_evicted: u64,
     /// Exceptions, newest last; bounded by [`holdfast_common::limits::EXCEPTIONS_PER_JOB`].
-    pub exceptions: VecDeque<Failure>,
+    pub exceptions: VecDeque<JobFailure>,
     /// The permanent error that blocks the job. Its attempts are dry runs until one gets past the error; they share the
     /// number of the attempt that failed.
-    pub standstill: Option<Failure>,
+    pub standstill: Option<JobFailure>,
     /// Why it waits for workers with more memory, until an attempt runs.
     pub out_of_memory: Option<OutOfMemory>,
     /// When workers died under it, newest last; bounded by [`holdfast_common::memory::WORKER_DEATHS_PER_JOB`].
@@ -157,7 +157,7 @@ pub struct Job {
     /// Workers that died at their memory limit while it was their largest or only job.
     pub full_worker_deaths: u32,
     /// Its newest checkpoint is damaged, and no attempt has gone back yet.
-    pub damage: Option<Damage>,
+    pub damage: Option<CheckpointDamage>,
     /// A user has accepted that a sink which cannot retract output keeps that of the checkpoints up to this one; 0 if none has.
     pub output_kept_through: CheckpointId,
     /// The first checkpoint id that is not reserved.
@@ -176,7 +176,7 @@ pub struct Job {
     /// Oldest first; bounded by [`holdfast_common::limits::OPERATIONS_PER_JOB`].
     pub operations: VecDeque<Operation>,
     /// Set once it was restored from a savepoint, or updated to a script with other state.
-    pub mapping: Option<StateMapping>,
+    pub mapping: Option<EncodedStateMapping>,
     /// From an update, or the return from one, until the next checkpoint.
     pub replaced: Option<ReplacedScript>,
     /// Flink's resource requirements, if a user has set them.
@@ -187,7 +187,7 @@ pub struct Job {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutOfMemory {
     /// With the operator and its size.
-    pub failure: Failure,
+    pub failure: JobFailure,
     /// The memory that each slot of the next attempt needs.
     pub slot_bytes: u64,
 }
@@ -287,7 +287,7 @@ pub struct Sharing {
 /// The damage of a job's newest checkpoints. Until an attempt goes back, their output is visible and they can become
 /// restorable again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damage {
+pub struct CheckpointDamage {
     /// When it was found.
     pub since_ms: UnixMillis,
     /// The checkpoint that the job would restore without it.
@@ -302,7 +302,7 @@ pub struct Damage {
     pub is_accepted: bool,
 }
 
-impl Damage {
+impl CheckpointDamage {
     /// Whether the job waits for its objects or for a user.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
@@ -318,7 +318,7 @@ pub struct CheckpointStats {
     /// Failed ones.
     pub failed: u64,
     /// Failed since the last completed one.
-    pub failed_in_a_row: u32,
+    pub consecutive_failures: u32,
     /// Restores.
     pub restored: u64,
     /// Greatest number that ever completed, though it may be forgotten; 0 if none has.
@@ -346,7 +346,7 @@ pub struct CheckpointOutcome {
 
 /// The cause of a failed attempt, or another event for the job's exception history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct JobFailure {
     /// When.
     pub at_ms: UnixMillis,
     /// Attempt number (1 for the first), 0 if before.
@@ -361,7 +361,7 @@ pub struct Failure {
 
 /// A client session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Session {
+pub struct ClientSession {
     /// For display.
     pub client: String,
     /// Every answer up to here is forgotten.

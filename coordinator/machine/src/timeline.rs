@@ -1,6 +1,6 @@
 //! Retention of the failover timeline's events. Their content is opaque to the state machine.
 
-use crate::apply::Outcome;
+use crate::apply::ApplyResult;
 use crate::command::{Rejection, Response};
 use crate::state::{State, TimelineEntry};
 use holdfast_common::limits::{
@@ -8,7 +8,7 @@ use holdfast_common::limits::{
     TIMELINE_RECORD_BYTES_MAX,
 };
 
-pub(crate) fn record(state: &mut State, entries: &[TimelineEntry]) -> Outcome {
+pub(crate) fn record(state: &mut State, entries: &[TimelineEntry]) -> ApplyResult {
     let too_long =
         |e: &TimelineEntry| e.id.len() > NAME_BYTES_MAX || e.record.len() > TIMELINE_RECORD_BYTES_MAX;
     if entries.iter().any(too_long) {
@@ -24,15 +24,15 @@ pub(crate) fn record(state: &mut State, entries: &[TimelineEntry]) -> Outcome {
         let room = entry
             .job
             .map_or(TIMELINE_CLUSTER_EVENTS_MAX, |_| TIMELINE_JOB_EVENTS_MAX);
-        make_room(state, room, |other| other.job == entry.job);
+        evict_oldest(state, room, |other| other.job == entry.job);
         let of_jobs = TIMELINE_EVENTS_MAX - TIMELINE_CLUSTER_EVENTS_MAX;
-        make_room(state, of_jobs, |other| other.job.is_some());
+        evict_oldest(state, of_jobs, |other| other.job.is_some());
     }
     Ok(Response::Done)
 }
 
 /// Drops the oldest of some events if they are one more than `room`.
-fn make_room(state: &mut State, room: usize, among: impl Fn(&TimelineEntry) -> bool) {
+fn evict_oldest(state: &mut State, room: usize, among: impl Fn(&TimelineEntry) -> bool) {
     let events = || state.timeline.values().filter(|entry| among(entry));
     let oldest = events()
         .min_by_key(|entry| entry.at_ms)

@@ -1,8 +1,8 @@
 //! The cluster's identity, the leader's claim, the feature level and the registered workers.
 
-use crate::apply::{Outcome, bounded};
+use crate::apply::{ApplyResult, bounded};
 use crate::command::{Command, Rejection, Response};
-use crate::state::{Cluster, JobStatus, LeaderClaim, State, Worker};
+use crate::state::{ClusterIdentity, JobStatus, LeaderClaim, RegisteredWorker, State};
 use holdfast_common::features::FIRST_LEVEL;
 use holdfast_common::generation;
 use holdfast_common::inject::{self, bugs};
@@ -10,7 +10,7 @@ use holdfast_common::limits::{NAME_BYTES_MAX, WORKERS_MAX};
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId};
 use std::sync::Arc;
 
-pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outcome {
+pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> ApplyResult {
     match command {
         Command::InitCluster {
             cluster_id,
@@ -54,7 +54,7 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outc
 
 fn init_cluster(state: &mut State, id: ClusterId, name: &str) -> Response {
     let now_ms = state.now_ms;
-    let cluster = state.cluster.get_or_insert_with(|| Cluster {
+    let cluster = state.cluster.get_or_insert_with(|| ClusterIdentity {
         id,
         name: bounded(name, NAME_BYTES_MAX),
         created_ms: now_ms,
@@ -78,7 +78,7 @@ fn claim(state: &mut State, index: u64, node: NodeId, incarnation: Incarnation) 
     Response::Epoch(epoch)
 }
 
-fn register(state: &mut State, worker: &Worker) -> Outcome {
+fn register(state: &mut State, worker: &RegisteredWorker) -> ApplyResult {
     if worker.resource_id.is_empty() || worker.resource_id.len() > NAME_BYTES_MAX {
         let text = format!("invalid worker resource id; expected 1 to {NAME_BYTES_MAX} bytes");
         return Err(Rejection::Limit(text));
@@ -94,7 +94,7 @@ fn register(state: &mut State, worker: &Worker) -> Outcome {
         Some(k) if k.incarnation == worker.incarnation => k.registered_ms,
         _ => state.now_ms,
     };
-    let worker = Worker {
+    let worker = RegisteredWorker {
         registered_ms,
         ..worker.clone()
     };

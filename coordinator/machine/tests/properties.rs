@@ -7,7 +7,7 @@ use holdfast_machine::invariants::{check, check_step};
 use holdfast_machine::operations::{
     AfterSavepoint, JobPlan, OperationKind, OperationRequest, OperationStep, SwitchPlan,
 };
-use holdfast_machine::state::{Checkpoint, Failure, JobStatus, SlotAssignment, Worker};
+use holdfast_machine::state::{Checkpoint, JobFailure, JobStatus, RegisteredWorker, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Rejection, Response, SessionSeq, State};
 use proptest::prelude::*;
 
@@ -202,7 +202,7 @@ fn command(state: &State, step: &Step) -> Command {
         Step::Feature(level) => Command::SetFeatureLevel { epoch, level },
         Step::Register(w, i) => Command::RegisterWorker {
             epoch,
-            worker: Worker {
+            worker: RegisteredWorker {
                 resource_id: format!("w{w}"),
                 incarnation: Incarnation(u128::from(i)),
                 data_addr: "a:1".to_owned(),
@@ -269,7 +269,7 @@ fn command(state: &State, step: &Step) -> Command {
             epoch,
             job: job_id(job),
             attempt: attempt(job, stale),
-            failure: Failure {
+            failure: JobFailure {
                 at_ms: at,
                 attempt_number: 1,
                 task: "t".to_owned(),
@@ -277,8 +277,8 @@ fn command(state: &State, step: &Step) -> Command {
                 message: "m".to_owned(),
             },
             terminal,
-            excused: at % 3 == 0,
-            counts_anew: at % 5 == 0,
+            is_exempt: at % 3 == 0,
+            resets_failure_count: at % 5 == 0,
             cause: match at % 7 {
                 0..=2 => FailureCause::Permanent,
                 3 => FailureCause::Resolved,

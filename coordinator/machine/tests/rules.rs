@@ -4,7 +4,7 @@
 use holdfast_common::limits::{ENDED_JOBS_MAX, FAILURE_TIMES_PER_JOB, SESSION_WINDOW, SESSIONS_MAX};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::FailureCause;
-use holdfast_machine::state::{Checkpoint, Failure, JobStatus, SlotAssignment};
+use holdfast_machine::state::{Checkpoint, JobFailure, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Rejection, Response, SessionSeq, State};
 
 const JOB: JobId = JobId(5);
@@ -143,7 +143,7 @@ impl Log {
     }
 
     fn fail_with(&mut self, message: &str, cause: FailureCause, health: bool, terminal: bool) -> Response {
-        let failure = Failure {
+        let failure = JobFailure {
             at_ms: self.state.applied,
             attempt_number: self.state.jobs[&JOB].attempts,
             task: "t".into(),
@@ -157,8 +157,8 @@ impl Log {
             attempt,
             failure,
             terminal,
-            excused: false,
-            counts_anew: health,
+            is_exempt: false,
+            resets_failure_count: health,
             cause,
             restart_at_ms: 9,
             last_reports: prost::bytes::Bytes::new(),
@@ -390,7 +390,7 @@ fn cancelling_goes_through_the_leader() {
 #[test]
 fn a_failure_reported_twice_counts_once() {
     let mut log = Log::running();
-    let failure = Failure {
+    let failure = JobFailure {
         at_ms: 1,
         attempt_number: 1,
         task: "t".into(),
@@ -404,8 +404,8 @@ fn a_failure_reported_twice_counts_once() {
         attempt,
         failure,
         terminal: false,
-        excused: false,
-        counts_anew: false,
+        is_exempt: false,
+        resets_failure_count: false,
         cause: FailureCause::Other,
         restart_at_ms: 77,
         last_reports: prost::bytes::Bytes::new(),
@@ -441,7 +441,7 @@ fn failures_count_after_their_times_are_forgotten() {
     }
     let counted = |state: &State| {
         let job = &state.jobs[&JOB];
-        (job.failure_times_ms.len(), job.failures_forgotten)
+        (job.failure_times_ms.len(), job.failures_evicted)
     };
     assert_eq!(counted(&log.state), (FAILURE_TIMES_PER_JOB, 3));
     let read_back = State::from_snapshot_bytes(&log.state.snapshot_bytes()).unwrap();
@@ -567,7 +567,7 @@ fn sessions_remember_what_is_not_acknowledged() {
 }
 
 #[test]
-fn the_session_unused_for_longest_makes_room() {
+fn the_least_recently_used_session_is_evicted() {
     let mut log = Log::default();
     let open = || Command::OpenSession {
         client: String::new(),
@@ -633,7 +633,7 @@ fn an_unknown_command_is_an_error() {
 }
 
 #[test]
-fn a_job_stands_still_from_a_repeated_permanent_error_until_it_is_resolved() {
+fn a_repeated_permanent_error_causes_a_standstill_until_it_is_resolved() {
     use FailureCause::{Other, Permanent, Resolved};
     let mut log = Log::running();
     // Each failure with the expected state after the next attempt has started: the standstill's error, attempts, exceptions.

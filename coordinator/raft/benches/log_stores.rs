@@ -4,7 +4,7 @@
 //! system in memory syncs for free.
 
 use holdfast_raft::LogStoreKind;
-use holdfast_raft::log_bench::{Load, Measured, measure, quorum_syncs};
+use holdfast_raft::log_bench::{BenchLoad, BenchResult, measure, quorum_syncs};
 use std::path::{Path, PathBuf};
 
 const ENTRY_BYTES: usize = 256;
@@ -57,7 +57,7 @@ fn kinds() -> Vec<LogStoreKind> {
     kinds
 }
 
-fn json(kind: LogStoreKind, load: Load, m: Measured) -> String {
+fn json(kind: LogStoreKind, load: BenchLoad, m: BenchResult) -> String {
     format!(
         "{{\"store\":\"{kind}\",\"batch\":{},\"entry_bytes\":{},\"in_flight\":{},\"appends\":{},\"entries_per_s\":{:.1},\
          \"p50_us\":{},\"p99_us\":{},\"reopen_ms\":{:.2},\"bytes_on_disk\":{}}}",
@@ -73,7 +73,7 @@ fn json(kind: LogStoreKind, load: Load, m: Measured) -> String {
     )
 }
 
-fn row(kind: LogStoreKind, load: Load, m: Measured) -> String {
+fn row(kind: LogStoreKind, load: BenchLoad, m: BenchResult) -> String {
     format!(
         "{:<9} {:>5} {:>9} {:>12.0} {:>8} {:>8} {:>9.1} {:>9.1}",
         kind.to_string(),
@@ -135,7 +135,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             .iter()
             .flat_map(|b| IN_FLIGHT.iter().map(move |n| (*b, *n)))
         {
-            let load = Load {
+            let load = BenchLoad {
                 batch,
                 entry_bytes: ENTRY_BYTES,
                 in_flight,

@@ -27,7 +27,7 @@ impl fmt::Display for MemberAddr {
 
 /// An entry that was applied, and its answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedProposal {
     /// Its log index.
     pub index: u64,
     /// What the state machine answered; may be a rejection.
@@ -153,7 +153,7 @@ pub enum StartError {
 /// How fast a dead leader is replaced, against how much stalling is forgiven.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TimingProfile {
-    /// Heartbeats every 25 ms, a lease of 200: one data centre, shared machines. See [`Self::succession`] and [`Self::patience`].
+    /// Heartbeats every 25 ms, a lease of 200: one data centre, shared machines. See [`Self::succession`] and [`Self::leader_timeout`].
     #[default]
     Standard,
     /// 15 and 100 ms: one data centre, fast disks.
@@ -184,7 +184,7 @@ impl TimingProfile {
     /// How long the answer to a heartbeat counts: as long as openraft allows, which is less than
     /// [`Self::election_min`].
     #[must_use]
-    pub(crate) fn answer_within(self) -> Duration {
+    pub(crate) fn response_timeout(self) -> Duration {
         self.election_min() * 3 / 4
     }
 
@@ -192,21 +192,21 @@ impl TimingProfile {
     /// times [`Self::election_max`]. On two processors, beside three CPU-bound processes, three that sync continuously and a
     /// fault campaign at a higher priority, heartbeats were delayed by up to 400 ms.
     #[must_use]
-    pub fn patience(self) -> Duration {
+    pub fn leader_timeout(self) -> Duration {
         self.election_max() * 4
     }
 
     /// The delay between a leader's port refusing connections and its followers dropping its lease. A live leader's next
     /// heartbeat arrives within it. It could be shorter if the operating system confirmed that the process has ended.
     #[must_use]
-    pub(crate) fn doubt(self) -> Duration {
-        crate::hint::LATE + self.heartbeat() * 3 / 2
+    pub(crate) fn lease_grace(self) -> Duration {
+        crate::leader_probe::LATE + self.heartbeat() * 3 / 2
     }
 
     /// From the moment when a leader's port refuses to the first candidate. 57.5 ms, 42.5 with `Fast`, 170 with `Relaxed`.
     #[must_use]
     pub fn succession(self) -> Duration {
-        self.doubt() + crate::hint::APART
+        self.lease_grace() + crate::leader_probe::APART
     }
 
     pub(crate) fn millis(self) -> (u64, u64, u64) {
@@ -221,20 +221,20 @@ impl TimingProfile {
 /// An invalid value of an enumerated configuration option.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid value '{given}'; expected one of: {expected}")]
-pub struct UnknownName {
+pub struct InvalidOptionValue {
     given: String,
     expected: &'static str,
 }
 
 impl FromStr for TimingProfile {
-    type Err = UnknownName;
+    type Err = InvalidOptionValue;
 
-    fn from_str(s: &str) -> Result<Self, UnknownName> {
+    fn from_str(s: &str) -> Result<Self, InvalidOptionValue> {
         match s {
             "standard" => Ok(Self::Standard),
             "fast" => Ok(Self::Fast),
             "relaxed" => Ok(Self::Relaxed),
-            other => Err(UnknownName {
+            other => Err(InvalidOptionValue {
                 given: other.to_owned(),
                 expected: "standard, fast, relaxed",
             }),
@@ -268,15 +268,15 @@ impl fmt::Display for LogStoreKind {
 }
 
 impl FromStr for LogStoreKind {
-    type Err = UnknownName;
+    type Err = InvalidOptionValue;
 
-    fn from_str(s: &str) -> Result<Self, UnknownName> {
+    fn from_str(s: &str) -> Result<Self, InvalidOptionValue> {
         match s {
             "raft-log" => Ok(Self::RaftLog),
             "rocksdb" => Ok(Self::RocksDb),
             "sled" => Ok(Self::Sled),
             "simulated" if holdfast_runtime::is_simulated() => Ok(Self::Simulated),
-            other => Err(UnknownName {
+            other => Err(InvalidOptionValue {
                 given: other.to_owned(),
                 expected: "raft-log, rocksdb, sled",
             }),
@@ -315,7 +315,7 @@ pub struct Leadership {
     pub is_leader: bool,
     /// The term.
     pub term: u64,
-    /// This one leads, and a quorum has acknowledged it within the last [`TimingProfile::patience`].
+    /// This one leads, and a quorum has acknowledged it within the last [`TimingProfile::leader_timeout`].
     pub quorum_ok: bool,
 }
 

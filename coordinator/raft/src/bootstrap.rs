@@ -6,10 +6,10 @@
 //! that responded can take part.
 
 use crate::codec::dir_from;
-use crate::core::{Core, is_formed, node_info};
+use crate::core::{RaftCore, is_formed, node_info};
 use crate::error::BootstrapError;
 use crate::identity::peers_hash;
-use crate::net::Lane;
+use crate::net::ConnectionKind;
 use crate::types::{DirId, NodeInfo};
 use holdfast_common::NodeId;
 use holdfast_common::inject::{self, points};
@@ -30,7 +30,7 @@ const SLOW_ROUND: Duration = Duration::from_secs(1);
 
 /// The relevant part of a peer's probe response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reply {
+pub(crate) enum ProbeReply {
     /// It did not answer.
     Silent,
     /// It rejects the probe, with the reason.
@@ -47,7 +47,7 @@ pub(crate) enum Reply {
 
 /// What to do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum BootstrapAction {
     /// Form the cluster with these.
     Form(BTreeMap<u64, DirId>),
     /// Ask again.
@@ -63,33 +63,38 @@ pub(crate) enum Decision {
 }
 
 /// Decides from the replies of all other initial peers. Pure.
-pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTreeMap<u64, Reply>) -> Decision {
+pub(crate) fn decide(
+    me: u64,
+    my_dir: DirId,
+    my_peers_hash: u64,
+    replies: &BTreeMap<u64, ProbeReply>,
+) -> BootstrapAction {
     for (id, reply) in replies {
-        if let Reply::Refused(why) = reply {
-            return Decision::Refuse(format!("coordinator {id} refused: {why}"));
+        if let ProbeReply::Refused(why) = reply {
+            return BootstrapAction::Refuse(format!("coordinator {id} refused: {why}"));
         }
     }
-    let known_as = |reply: &Reply| match reply {
-        Reply::Formed { our_dir } => *our_dir,
+    let known_as = |reply: &ProbeReply| match reply {
+        ProbeReply::Formed { our_dir } => *our_dir,
         _ => None,
     };
     if replies.values().any(|reply| known_as(reply) == Some(my_dir)) {
-        return Decision::Member;
+        return BootstrapAction::Member;
     }
     if replies.values().any(|reply| known_as(reply).is_some()) {
-        return Decision::WaitToReplace;
+        return BootstrapAction::WaitToReplace;
     }
     if replies
         .values()
-        .any(|r| matches!(r, Reply::Formed { our_dir: None }))
+        .any(|r| matches!(r, ProbeReply::Formed { our_dir: None }))
     {
-        return Decision::WaitToBeAdded;
+        return BootstrapAction::WaitToBeAdded;
     }
     let unsettled = replies
         .iter()
-        .find(|(_, r)| matches!(r, Reply::Silent | Reply::Between));
+        .find(|(_, r)| matches!(r, ProbeReply::Silent | ProbeReply::Between));
     let mistaken = replies.iter().find_map(|(id, reply)| match reply {
-        Reply::Mistaken(other) => Some(format!(
+        ProbeReply::Mistaken(other) => Some(format!(
             "the configured address of coordinator {id} belongs to coordinator {other}: correct \
              high-availability.raft.peers"
         )),
@@ -97,18 +102,20 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
     });
     match (unsettled, mistaken) {
         (None, None) => {}
-        (None, Some(mistake)) => return Decision::Refuse(mistake),
+        (None, Some(mistake)) => return BootstrapAction::Refuse(mistake),
         // Who is silent may belong to a cluster in which that coordinator was replaced: then the list is merely old.
-        (Some(_), Some(mistake)) => return Decision::Wait(mistake),
-        (Some((id, _)), None) => return Decision::Wait(format!("coordinator {id} is not responding yet")),
+        (Some(_), Some(mistake)) => return BootstrapAction::Wait(mistake),
+        (Some((id, _)), None) => {
+            return BootstrapAction::Wait(format!("coordinator {id} is not responding yet"));
+        }
     }
     let mut dirs = BTreeMap::from([(me, my_dir)]);
     for (id, reply) in replies {
-        let Reply::Pristine { dir, peers_hash } = reply else {
+        let ProbeReply::Pristine { dir, peers_hash } = reply else {
             continue;
         };
         if *peers_hash != my_peers_hash {
-            return Decision::Wait(format!(
+            return BootstrapAction::Wait(format!(
                 "coordinator {id} has a different high-availability.raft.peers than this coordinator, or runs \
                  another version: make them equal"
             ));
@@ -116,16 +123,22 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
         dirs.insert(*id, *dir);
     }
     match dirs.keys().next() {
-        Some(lowest) if *lowest == me => Decision::Form(dirs),
-        Some(lowest) => Decision::Wait(format!("waiting for coordinator {lowest} to form the cluster")),
-        None => Decision::Wait("no coordinators".to_owned()),
+        Some(lowest) if *lowest == me => BootstrapAction::Form(dirs),
+        Some(lowest) => {
+            BootstrapAction::Wait(format!("waiting for coordinator {lowest} to form the cluster"))
+        }
+        None => BootstrapAction::Wait("no coordinators".to_owned()),
     }
 }
 
 /// Probes one coordinator for its identity. The error is the reason why coordinator `id` gave no valid response.
-pub(crate) async fn who_is_at(core: &Core, id: Option<u64>, addr: &str) -> Result<pb::ProbeResponse, Reply> {
-    let Ok(mut client) = core.peers.client(addr, Lane::Append) else {
-        return Err(Reply::Refused(format!("invalid address '{addr}'")));
+pub(crate) async fn probe_identity(
+    core: &RaftCore,
+    id: Option<u64>,
+    addr: &str,
+) -> Result<pb::ProbeResponse, ProbeReply> {
+    let Ok(mut client) = core.peers.client(addr, ConnectionKind::Append) else {
+        return Err(ProbeReply::Refused(format!("invalid address '{addr}'")));
     };
     let request = pb::ProbeRequest {
         cluster_name: core.config.cluster_name.clone(),
@@ -134,48 +147,48 @@ pub(crate) async fn who_is_at(core: &Core, id: Option<u64>, addr: &str) -> Resul
     let answer = match tokio::time::timeout(PROBE_DEADLINE, client.probe(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-            return Err(Reply::Refused(status.message().to_owned()));
+            return Err(ProbeReply::Refused(status.message().to_owned()));
         }
-        Ok(Err(_)) => return Err(Reply::Silent),
+        Ok(Err(_)) => return Err(ProbeReply::Silent),
         Err(_) => {
-            core.peers.discard(addr, Lane::Append);
-            return Err(Reply::Silent);
+            core.peers.discard(addr, ConnectionKind::Append);
+            return Err(ProbeReply::Silent);
         }
     };
     if id.is_some_and(|id| id != answer.node_id) {
-        return Err(Reply::Mistaken(answer.node_id));
+        return Err(ProbeReply::Mistaken(answer.node_id));
     }
     Ok(answer)
 }
 
-async fn probe(core: &Core, id: Option<u64>, addr: &str) -> Reply {
-    let answer = match who_is_at(core, id, addr).await {
+async fn probe(core: &RaftCore, id: Option<u64>, addr: &str) -> ProbeReply {
+    let answer = match probe_identity(core, id, addr).await {
         Ok(answer) => answer,
         Err(reply) => return reply,
     };
     let (Ok(dir), Ok(prober_dir)) = (dir_from(&answer.dir), dir_from(&answer.prober_dir)) else {
-        return Reply::Refused("its response is invalid".to_owned());
+        return ProbeReply::Refused("its response is invalid".to_owned());
     };
     if answer.initialized {
-        Reply::Formed {
+        ProbeReply::Formed {
             our_dir: answer.knows_prober.then_some(prober_dir),
         }
     } else if answer.pristine {
-        Reply::Pristine {
+        ProbeReply::Pristine {
             dir,
             peers_hash: answer.peers_hash,
         }
     } else {
-        Reply::Between
+        ProbeReply::Between
     }
 }
 
 /// Asks a configured peer. A member of the cluster may have taken the place of the one that the list names: what it knows
 /// of the cluster is as good.
-async fn ask(core: &Core, id: u64, addr: &str) -> Reply {
+async fn ask(core: &RaftCore, id: u64, addr: &str) -> ProbeReply {
     let reply = probe(core, Some(id), addr).await;
-    if matches!(reply, Reply::Mistaken(_))
-        && let formed @ Reply::Formed { .. } = probe(core, None, addr).await
+    if matches!(reply, ProbeReply::Mistaken(_))
+        && let formed @ ProbeReply::Formed { .. } = probe(core, None, addr).await
     {
         return formed;
     }
@@ -183,10 +196,10 @@ async fn ask(core: &Core, id: u64, addr: &str) -> Reply {
 }
 
 /// One round of questions to all configured peers, and what follows from it.
-pub(crate) async fn round(core: &Arc<Core>) -> Decision {
+pub(crate) async fn round(core: &Arc<RaftCore>) -> BootstrapAction {
     let others = core.config.peers.iter().filter(|(id, _)| **id != core.config.id);
     let probes = others.map(|(NodeId(id), addr)| async move { (*id, ask(core, *id, &addr.rpc).await) });
-    let replies: BTreeMap<u64, Reply> = futures::future::join_all(probes).await.into_iter().collect();
+    let replies: BTreeMap<u64, ProbeReply> = futures::future::join_all(probes).await.into_iter().collect();
     let decision = decide(
         core.id(),
         core.identity.dir(),
@@ -194,12 +207,12 @@ pub(crate) async fn round(core: &Arc<Core>) -> Decision {
         &replies,
     );
     core.is_successor
-        .fetch_or(decision == Decision::WaitToReplace, Ordering::Relaxed);
+        .fetch_or(decision == BootstrapAction::WaitToReplace, Ordering::Relaxed);
     decision
 }
 
 /// The advice for the operator while this coordinator waits to replace a member.
-pub(crate) fn replacement_wanted(core: &Core) -> Option<String> {
+pub(crate) fn replacement_wanted(core: &RaftCore) -> Option<String> {
     let id = core.id();
     (core.is_successor.load(Ordering::Relaxed) && !core.identity.joined()).then(|| {
         format!(
@@ -210,7 +223,7 @@ pub(crate) fn replacement_wanted(core: &Core) -> Option<String> {
 }
 
 /// Runs until this coordinator is part of a cluster. A rejection stops the coordinator.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let mut said = String::new();
     loop {
         let Some(core) = core.upgrade() else { return };
@@ -218,34 +231,34 @@ pub(crate) async fn run(core: Weak<Core>) {
             return;
         }
         let pause = match round(&core).await {
-            Decision::Form(dirs) => {
+            BootstrapAction::Form(dirs) => {
                 if let Err(reason) = form(&core, &dirs).await {
                     core.fail(reason);
                     return;
                 }
                 ROUND
             }
-            Decision::Wait(reason) => {
-                say_once(&mut said, &reason);
+            BootstrapAction::Wait(reason) => {
+                log_once(&mut said, &reason);
                 ROUND
             }
-            Decision::Member => SLOW_ROUND,
-            Decision::WaitToBeAdded => {
+            BootstrapAction::Member => SLOW_ROUND,
+            BootstrapAction::WaitToBeAdded => {
                 let id = core.id();
-                say_once(
+                log_once(
                     &mut said,
                     &format!("waiting to be added to the cluster (holdfast members add {id})"),
                 );
                 SLOW_ROUND
             }
-            Decision::WaitToReplace => {
+            BootstrapAction::WaitToReplace => {
                 if let Some(text) = replacement_wanted(&core).filter(|text| *text != said) {
                     tracing::error!("{text}");
                     said = text;
                 }
                 SLOW_ROUND
             }
-            Decision::Refuse(reason) => {
+            BootstrapAction::Refuse(reason) => {
                 core.fail(reason);
                 return;
             }
@@ -257,7 +270,7 @@ pub(crate) async fn run(core: Weak<Core>) {
 
 /// Whether openraft has a membership. It is asked directly, because its metrics are empty until it has read its log, and a
 /// restarted coordinator would then validate its cluster against the initial peer list.
-async fn is_member_of_one(core: &Core) -> bool {
+async fn is_member_of_one(core: &RaftCore) -> bool {
     let known = core
         .raft
         .ask(|raft| raft.with_raft_state(|state| is_formed(state.membership_state.effective().membership())));
@@ -265,14 +278,14 @@ async fn is_member_of_one(core: &Core) -> bool {
     known.await.unwrap_or(true)
 }
 
-fn say_once(said: &mut String, text: &str) {
+fn log_once(said: &mut String, text: &str) {
     if said != text {
         tracing::info!(reason = text, "not part of a cluster yet");
         text.clone_into(said);
     }
 }
 
-async fn form(core: &Arc<Core>, dirs: &BTreeMap<u64, DirId>) -> Result<(), BootstrapError> {
+async fn form(core: &Arc<RaftCore>, dirs: &BTreeMap<u64, DirId>) -> Result<(), BootstrapError> {
     let mut members: BTreeMap<u64, NodeInfo> = BTreeMap::new();
     for (id, dir) in dirs {
         let addr = core
@@ -296,86 +309,101 @@ async fn form(core: &Arc<Core>, dirs: &BTreeMap<u64, DirId>) -> Result<(), Boots
 mod tests {
     use super::*;
 
-    fn pristine(dir: u128) -> Reply {
-        Reply::Pristine {
+    fn pristine(dir: u128) -> ProbeReply {
+        ProbeReply::Pristine {
             dir: DirId(dir),
             peers_hash: 9,
         }
     }
 
-    fn at(me: u64, replies: &[(u64, Reply)]) -> Decision {
+    fn at(me: u64, replies: &[(u64, ProbeReply)]) -> BootstrapAction {
         decide(me, DirId(u128::from(me)), 9, &replies.iter().cloned().collect())
     }
 
     #[test]
     fn only_the_lowest_of_all_pristine_peers_forms_a_cluster() {
         let dirs = BTreeMap::from([(1, DirId(1)), (2, DirId(2)), (3, DirId(3))]);
-        assert_eq!(at(1, &[(2, pristine(2)), (3, pristine(3))]), Decision::Form(dirs));
+        assert_eq!(
+            at(1, &[(2, pristine(2)), (3, pristine(3))]),
+            BootstrapAction::Form(dirs)
+        );
         assert!(matches!(
             at(2, &[(1, pristine(1)), (3, pristine(3))]),
-            Decision::Wait(_)
+            BootstrapAction::Wait(_)
         ));
-        assert_eq!(at(7, &[]), Decision::Form(BTreeMap::from([(7, DirId(7))])));
+        assert_eq!(at(7, &[]), BootstrapAction::Form(BTreeMap::from([(7, DirId(7))])));
     }
 
     #[test]
     fn a_majority_is_not_enough_to_form_a_cluster() {
         assert!(matches!(
-            at(1, &[(2, pristine(2)), (3, Reply::Silent)]),
-            Decision::Wait(_)
+            at(1, &[(2, pristine(2)), (3, ProbeReply::Silent)]),
+            BootstrapAction::Wait(_)
         ));
         assert!(matches!(
-            at(1, &[(2, pristine(2)), (3, Reply::Between)]),
-            Decision::Wait(_)
+            at(1, &[(2, pristine(2)), (3, ProbeReply::Between)]),
+            BootstrapAction::Wait(_)
         ));
     }
 
     #[test]
     fn other_peers_lists_wait_for_the_operator() {
-        let other = Reply::Pristine {
+        let other = ProbeReply::Pristine {
             dir: DirId(2),
             peers_hash: 8,
         };
-        assert!(matches!(at(1, &[(2, other)]), Decision::Wait(_)));
+        assert!(matches!(at(1, &[(2, other)]), BootstrapAction::Wait(_)));
     }
 
     #[test]
     fn a_formed_cluster_knows_its_members_by_their_directories() {
-        let ours = Reply::Formed {
+        let ours = ProbeReply::Formed {
             our_dir: Some(DirId(1)),
         };
-        assert_eq!(at(1, &[(2, ours), (3, Reply::Silent)]), Decision::Member);
         assert_eq!(
-            at(4, &[(2, Reply::Formed { our_dir: None }), (3, pristine(3))]),
-            Decision::WaitToBeAdded
+            at(1, &[(2, ours), (3, ProbeReply::Silent)]),
+            BootstrapAction::Member
         );
-        let wiped = Reply::Formed {
+        assert_eq!(
+            at(4, &[(2, ProbeReply::Formed { our_dir: None }), (3, pristine(3))]),
+            BootstrapAction::WaitToBeAdded
+        );
+        let wiped = ProbeReply::Formed {
             our_dir: Some(DirId(77)),
         };
-        assert_eq!(at(1, &[(2, wiped), (3, pristine(3))]), Decision::WaitToReplace);
+        assert_eq!(
+            at(1, &[(2, wiped), (3, pristine(3))]),
+            BootstrapAction::WaitToReplace
+        );
     }
 
     #[test]
-    fn an_old_list_is_no_mistake_where_a_cluster_is() {
-        let replaced = (1, Reply::Mistaken(101));
-        let formed = (2, Reply::Formed { our_dir: None });
-        assert_eq!(at(103, &[replaced.clone(), formed]), Decision::WaitToBeAdded);
+    fn an_outdated_peer_list_is_accepted_in_a_formed_cluster() {
+        let replaced = (1, ProbeReply::Mistaken(101));
+        let formed = (2, ProbeReply::Formed { our_dir: None });
+        assert_eq!(
+            at(103, &[replaced.clone(), formed]),
+            BootstrapAction::WaitToBeAdded
+        );
         assert!(matches!(
-            at(103, &[replaced, (2, Reply::Silent)]),
-            Decision::Wait(_)
+            at(103, &[replaced, (2, ProbeReply::Silent)]),
+            BootstrapAction::Wait(_)
         ));
     }
 
     #[test]
     fn wrong_addresses_and_foreign_clusters_are_refused() {
-        assert!(matches!(at(1, &[(2, Reply::Mistaken(3))]), Decision::Refuse(_)));
         assert!(matches!(
-            at(1, &[(2, Reply::Mistaken(3)), (3, pristine(3))]),
-            Decision::Refuse(_)
+            at(1, &[(2, ProbeReply::Mistaken(3))]),
+            BootstrapAction::Refuse(_)
         ));
         assert!(matches!(
-            at(1, &[(2, Reply::Refused("no".to_owned()))]),
-            Decision::Refuse(_)
+            at(1, &[(2, ProbeReply::Mistaken(3)), (3, pristine(3))]),
+            BootstrapAction::Refuse(_)
+        ));
+        assert!(matches!(
+            at(1, &[(2, ProbeReply::Refused("no".to_owned()))]),
+            BootstrapAction::Refuse(_)
         ));
     }
 }

@@ -1,7 +1,7 @@
 //! The key-value service on every coordinator's gRPC port, for users, drills and benchmarks.
 
-use crate::api::{Applied, Leadership, ProposeError};
-use crate::core::Core;
+use crate::api::{AppliedProposal, Leadership, ProposeError};
+use crate::core::RaftCore;
 use holdfast_common::limits::NAME_BYTES_MAX;
 use holdfast_machine::{Command, Proposal, Rejection, Response as Answer, SessionSeq};
 use holdfast_proto::client as pb;
@@ -19,22 +19,22 @@ const WITHOUT_LEADER: Duration = Duration::from_millis(50);
 /// The service.
 #[derive(Clone)]
 pub(crate) struct ClientService {
-    pub(crate) core: Arc<Core>,
+    pub(crate) core: Arc<RaftCore>,
 }
 
 /// Why a request was not executed.
-enum Refusal {
+enum RequestRejection {
     NotLeader(pb::NotLeader),
     Status(Status),
 }
 
 /// A request's wait for a leader.
-struct Settling {
+struct LeaderWait {
     until: Instant,
     leadership: watch::Receiver<Leadership>,
 }
 
-impl Settling {
+impl LeaderWait {
     fn new(leadership: &watch::Sender<Leadership>) -> Self {
         Self {
             until: Instant::now() + WITHOUT_LEADER,
@@ -57,26 +57,28 @@ impl Settling {
 }
 
 impl ClientService {
-    fn refusal(&self, error: &ProposeError) -> Refusal {
+    fn refusal(&self, error: &ProposeError) -> RequestRejection {
         match error {
             ProposeError::NotLeader { leader } => {
                 let addr = leader.and_then(|l| self.core.addr_of(l.0));
-                Refusal::NotLeader(pb::NotLeader {
+                RequestRejection::NotLeader(pb::NotLeader {
                     leader: leader.map(|l| l.0),
                     leader_rpc: addr.map_or_else(String::new, |a| a.rpc),
                     reason: error.to_string(),
                 })
             }
-            ProposeError::Busy => Refusal::Status(Status::resource_exhausted(error.to_string())),
-            ProposeError::TooLarge { .. } => Refusal::Status(Status::invalid_argument(error.to_string())),
+            ProposeError::Busy => RequestRejection::Status(Status::resource_exhausted(error.to_string())),
+            ProposeError::TooLarge { .. } => {
+                RequestRejection::Status(Status::invalid_argument(error.to_string()))
+            }
             // May have happened: only a session makes a retry safe.
-            ProposeError::Unknown(_) => Refusal::Status(Status::unknown(error.to_string())),
-            ProposeError::Stopped(_) => Refusal::Status(Status::unavailable(error.to_string())),
+            ProposeError::Unknown(_) => RequestRejection::Status(Status::unknown(error.to_string())),
+            ProposeError::Stopped(_) => RequestRejection::Status(Status::unavailable(error.to_string())),
         }
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, Refusal> {
-        let mut settling = Settling::new(&self.core.leadership);
+    async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, RequestRejection> {
+        let mut settling = LeaderWait::new(&self.core.leadership);
         loop {
             let answer = self.core.propose(proposal.clone()).await;
             if !settling.has_changed(&answer).await {
@@ -85,8 +87,8 @@ impl ClientService {
         }
     }
 
-    async fn read_index(&self) -> Result<u64, Refusal> {
-        let mut settling = Settling::new(&self.core.leadership);
+    async fn read_index(&self) -> Result<u64, RequestRejection> {
+        let mut settling = LeaderWait::new(&self.core.leadership);
         loop {
             let answer = self.core.read_index().await;
             if !settling.has_changed(&answer).await {
@@ -141,8 +143,8 @@ impl Client for ClientService {
                 Answer::Session(session) => Wire::Session(session),
                 other => return Err(Status::internal(format!("unexpected response {other:?}"))),
             },
-            Err(Refusal::NotLeader(not_leader)) => Wire::NotLeader(not_leader),
-            Err(Refusal::Status(status)) => return Err(status),
+            Err(RequestRejection::NotLeader(not_leader)) => Wire::NotLeader(not_leader),
+            Err(RequestRejection::Status(status)) => return Err(status),
         };
         Ok(Response::new(pb::OpenSessionResponse { result: Some(result) }))
     }
@@ -185,8 +187,8 @@ impl Client for ClientService {
                     revision: 0,
                 }),
             },
-            Err(Refusal::NotLeader(not_leader)) => Wire::NotLeader(not_leader),
-            Err(Refusal::Status(status)) => return Err(status),
+            Err(RequestRejection::NotLeader(not_leader)) => Wire::NotLeader(not_leader),
+            Err(RequestRejection::Status(status)) => return Err(status),
         };
         Ok(Response::new(pb::ExecuteResponse { result: Some(result) }))
     }
@@ -200,11 +202,11 @@ impl Client for ClientService {
         if consistency == pb::Consistency::Linearizable {
             match self.read_index().await {
                 Ok(_) => {}
-                Err(Refusal::NotLeader(not_leader)) => {
+                Err(RequestRejection::NotLeader(not_leader)) => {
                     let result = Some(Wire::NotLeader(not_leader));
                     return Ok(Response::new(pb::ReadResponse { result }));
                 }
-                Err(Refusal::Status(status)) => return Err(status),
+                Err(RequestRejection::Status(status)) => return Err(status),
             }
         }
         let state = self.core.view.state.load_full();
@@ -230,12 +232,12 @@ mod tests {
     async fn a_request_waits_for_a_leader_that_is_about_to_be_known() {
         let leadership = watch::Sender::new(Leadership::default());
         let nobody: Result<(), _> = Err(ProposeError::NotLeader { leader: None });
-        let mut settling = Settling::new(&leadership);
+        let mut settling = LeaderWait::new(&leadership);
         leadership.send_modify(|_| {});
         assert!(settling.has_changed(&nobody).await);
 
         // Who is sent elsewhere goes at once, even if something has changed.
-        let mut settling = Settling::new(&leadership);
+        let mut settling = LeaderWait::new(&leadership);
         leadership.send_modify(|_| {});
         let leader = Some(NodeId(2));
         let elsewhere: Result<(), _> = Err(ProposeError::NotLeader { leader });
@@ -243,7 +245,7 @@ mod tests {
         assert!(!settling.has_changed(&Ok(())).await);
 
         // The wait is bounded, both without a change and with repeated changes.
-        let mut settling = Settling::new(&leadership);
+        let mut settling = LeaderWait::new(&leadership);
         assert!(!settling.has_changed(&nobody).await);
         assert!(settling.until <= Instant::now());
         leadership.send_modify(|_| {});

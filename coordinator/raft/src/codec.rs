@@ -2,8 +2,8 @@
 //! layout.
 
 use crate::types::{
-    DirId, Entry, LeaderId, LogCommand, LogId, Membership, NodeInfo, Payload, SnapshotMeta, StoredMembership,
-    TypeConfig, Vote,
+    DirId, LeaderId, LogCommand, LogId, NodeInfo, RaftEntry, RaftMembership, RaftPayload, SnapshotMeta,
+    StoredMembership, TypeConfig, Vote,
 };
 use holdfast_proto::raft as pb;
 use openraft::raft::{
@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 /// A message that lacks a part, or has one that cannot be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("consensus message is damaged or from a newer version: {0}")]
-pub(crate) struct WireError(pub(crate) &'static str);
+pub(crate) struct RaftDecodeError(pub(crate) &'static str);
 
-type Result<T> = std::result::Result<T, WireError>;
+type Result<T> = std::result::Result<T, RaftDecodeError>;
 
 pub(crate) fn dir_to(dir: DirId) -> Bytes {
     Bytes::copy_from_slice(&dir.0.to_be_bytes())
@@ -29,7 +29,7 @@ pub(crate) fn dir_from(bytes: &[u8]) -> Result<DirId> {
     if bytes.is_empty() {
         return Ok(DirId::default());
     }
-    let array = bytes.try_into().map_err(|_| WireError("directory id"))?;
+    let array = bytes.try_into().map_err(|_| RaftDecodeError("directory id"))?;
     Ok(DirId(u128::from_be_bytes(array)))
 }
 
@@ -41,7 +41,7 @@ fn leader_to(leader: &LeaderId) -> pb::LeaderId {
 }
 
 fn leader_from(leader: Option<pb::LeaderId>) -> Result<LeaderId> {
-    let leader = leader.ok_or(WireError("leader"))?;
+    let leader = leader.ok_or(RaftDecodeError("leader"))?;
     Ok(LeaderId {
         term: leader.term,
         node_id: leader.node,
@@ -75,14 +75,14 @@ pub(crate) fn vote_to(vote: &Vote) -> pb::Vote {
 }
 
 pub(crate) fn vote_from(vote: Option<pb::Vote>) -> Result<Vote> {
-    let vote = vote.ok_or(WireError("vote"))?;
+    let vote = vote.ok_or(RaftDecodeError("vote"))?;
     Ok(Vote {
         leader_id: leader_from(vote.leader)?,
         committed: vote.committed,
     })
 }
 
-pub(crate) fn membership_to(membership: &Membership) -> pb::Membership {
+pub(crate) fn membership_to(membership: &RaftMembership) -> pb::Membership {
     pb::Membership {
         configs: membership
             .get_joint_config()
@@ -107,7 +107,7 @@ fn node_to(node: &NodeInfo) -> pb::Node {
     }
 }
 
-pub(crate) fn membership_from(wire: pb::Membership) -> Result<Membership> {
+pub(crate) fn membership_from(wire: pb::Membership) -> Result<RaftMembership> {
     let nodes = wire
         .nodes
         .into_iter()
@@ -125,14 +125,14 @@ pub(crate) fn membership_from(wire: pb::Membership) -> Result<Membership> {
         })
         .collect::<Result<BTreeMap<u64, NodeInfo>>>()?;
     if wire.configs.is_empty() && nodes.is_empty() {
-        return Ok(Membership::default());
+        return Ok(RaftMembership::default());
     }
     let configs = wire
         .configs
         .into_iter()
         .map(|set| set.ids.into_iter().collect())
         .collect();
-    Membership::new(configs, nodes).map_err(|_| WireError("membership"))
+    RaftMembership::new(configs, nodes).map_err(|_| RaftDecodeError("membership"))
 }
 
 pub(crate) fn stored_membership_to(stored: &StoredMembership) -> pb::StoredMembership {
@@ -143,7 +143,7 @@ pub(crate) fn stored_membership_to(stored: &StoredMembership) -> pb::StoredMembe
 }
 
 pub(crate) fn stored_membership_from(wire: pb::StoredMembership) -> Result<StoredMembership> {
-    let membership = membership_from(wire.membership.ok_or(WireError("membership"))?)?;
+    let membership = membership_from(wire.membership.ok_or(RaftDecodeError("membership"))?)?;
     Ok(StoredMembership::new(log_id_opt_from(wire.log_id)?, membership))
 }
 
@@ -155,42 +155,43 @@ pub(crate) fn meta_to(meta: &SnapshotMeta) -> pb::SnapshotMeta {
 }
 
 pub(crate) fn meta_from(wire: Option<pb::SnapshotMeta>) -> Result<SnapshotMeta> {
-    let wire = wire.ok_or(WireError("snapshot meta"))?;
+    let wire = wire.ok_or(RaftDecodeError("snapshot meta"))?;
     Ok(SnapshotMeta {
         last_log_id: log_id_opt_from(wire.last_log_id)?,
         last_membership: stored_membership_from(
-            wire.last_membership.ok_or(WireError("snapshot membership"))?,
+            wire.last_membership
+                .ok_or(RaftDecodeError("snapshot membership"))?,
         )?,
     })
 }
 
 /// What follows an entry's identifier on disk.
-pub(crate) fn payload_to(payload: &Payload) -> pb::Payload {
+pub(crate) fn payload_to(payload: &RaftPayload) -> pb::Payload {
     use pb::payload::Payload as Wire;
     let wire = match payload {
-        Payload::Blank => Wire::Blank(pb::Blank {}),
-        Payload::Normal(LogCommand(bytes)) => Wire::Normal(bytes.clone()),
-        Payload::Membership(membership) => Wire::Membership(membership_to(membership)),
+        RaftPayload::Blank => Wire::Blank(pb::Blank {}),
+        RaftPayload::Normal(LogCommand(bytes)) => Wire::Normal(bytes.clone()),
+        RaftPayload::Membership(membership) => Wire::Membership(membership_to(membership)),
     };
     pb::Payload { payload: Some(wire) }
 }
 
-pub(crate) fn payload_from(wire: pb::Payload) -> Result<Payload> {
+pub(crate) fn payload_from(wire: pb::Payload) -> Result<RaftPayload> {
     use pb::payload::Payload as Wire;
     match wire.payload {
-        Some(Wire::Blank(pb::Blank {})) => Ok(Payload::Blank),
-        Some(Wire::Normal(bytes)) => Ok(Payload::Normal(LogCommand(bytes))),
-        Some(Wire::Membership(membership)) => Ok(Payload::Membership(membership_from(membership)?)),
-        None => Err(WireError("entry payload")),
+        Some(Wire::Blank(pb::Blank {})) => Ok(RaftPayload::Blank),
+        Some(Wire::Normal(bytes)) => Ok(RaftPayload::Normal(LogCommand(bytes))),
+        Some(Wire::Membership(membership)) => Ok(RaftPayload::Membership(membership_from(membership)?)),
+        None => Err(RaftDecodeError("entry payload")),
     }
 }
 
-pub(crate) fn entry_to(entry: &Entry) -> pb::Entry {
+pub(crate) fn entry_to(entry: &RaftEntry) -> pb::Entry {
     use pb::entry::Payload as Wire;
     let wire = match &entry.payload {
-        Payload::Blank => Wire::Blank(pb::Blank {}),
-        Payload::Normal(LogCommand(bytes)) => Wire::Normal(bytes.clone()),
-        Payload::Membership(membership) => Wire::Membership(membership_to(membership)),
+        RaftPayload::Blank => Wire::Blank(pb::Blank {}),
+        RaftPayload::Normal(LogCommand(bytes)) => Wire::Normal(bytes.clone()),
+        RaftPayload::Membership(membership) => Wire::Membership(membership_to(membership)),
     };
     pb::Entry {
         log_id: Some(log_id_to(&entry.log_id)),
@@ -198,16 +199,16 @@ pub(crate) fn entry_to(entry: &Entry) -> pb::Entry {
     }
 }
 
-pub(crate) fn entry_from(wire: pb::Entry) -> Result<Entry> {
+pub(crate) fn entry_from(wire: pb::Entry) -> Result<RaftEntry> {
     use pb::entry::Payload as Wire;
     let payload = match wire.payload {
-        Some(Wire::Blank(pb::Blank {})) => Payload::Blank,
-        Some(Wire::Normal(bytes)) => Payload::Normal(LogCommand(bytes)),
-        Some(Wire::Membership(membership)) => Payload::Membership(membership_from(membership)?),
-        None => return Err(WireError("entry payload")),
+        Some(Wire::Blank(pb::Blank {})) => RaftPayload::Blank,
+        Some(Wire::Normal(bytes)) => RaftPayload::Normal(LogCommand(bytes)),
+        Some(Wire::Membership(membership)) => RaftPayload::Membership(membership_from(membership)?),
+        None => return Err(RaftDecodeError("entry payload")),
     };
-    Ok(Entry {
-        log_id: log_id_from(wire.log_id.ok_or(WireError("entry identifier"))?)?,
+    Ok(RaftEntry {
+        log_id: log_id_from(wire.log_id.ok_or(RaftDecodeError("entry identifier"))?)?,
         payload,
     })
 }
@@ -299,10 +300,10 @@ pub(crate) fn append_result_to(result: &StreamAppendResult<TypeConfig>) -> pb::A
 
 pub(crate) fn append_result_from(wire: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>> {
     use pb::append_response::Result as Wire;
-    match wire.result.ok_or(WireError("append response"))? {
+    match wire.result.ok_or(RaftDecodeError("append response"))? {
         Wire::Ok(matched) => Ok(Ok(log_id_opt_from(matched.log_id)?)),
         Wire::Conflict(conflict) => {
-            let id = log_id_from(conflict.log_id.ok_or(WireError("conflicting identifier"))?)?;
+            let id = log_id_from(conflict.log_id.ok_or(RaftDecodeError("conflicting identifier"))?)?;
             Ok(Err(StreamAppendError::Conflict(id)))
         }
         Wire::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote_from(Some(vote))?))),

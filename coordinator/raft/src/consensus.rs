@@ -6,7 +6,7 @@
 //! metrics, which report the stop before its channels close. A race remains if openraft stops between the check and the poll
 //! and the call is dropped just then; the process is exiting in that case.
 
-use crate::types::{Metrics, Raft, TypeConfig};
+use crate::types::{OpenraftMetrics, Raft, TypeConfig};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
@@ -17,12 +17,12 @@ use std::pin::pin;
 use std::task::Poll;
 
 /// openraft, running or stopped.
-pub(crate) struct Consensus {
+pub(crate) struct GuardedRaft {
     raft: Raft,
-    metrics: WatchReceiverOf<TypeConfig, Metrics>,
+    metrics: WatchReceiverOf<TypeConfig, OpenraftMetrics>,
 }
 
-impl Consensus {
+impl GuardedRaft {
     pub(crate) fn new(raft: Raft) -> Self {
         let metrics = raft.metrics();
         Self { raft, metrics }
@@ -69,12 +69,12 @@ impl Consensus {
     }
 
     /// openraft's current metrics. They are cloned, because holding the borrow would block consensus.
-    pub(crate) fn metrics(&self) -> Metrics {
+    pub(crate) fn metrics(&self) -> OpenraftMetrics {
         self.metrics.borrow_watched().clone()
     }
 
     /// To wait for any change.
-    pub(crate) fn watch(&self) -> WatchReceiverOf<TypeConfig, Metrics> {
+    pub(crate) fn watch(&self) -> WatchReceiverOf<TypeConfig, OpenraftMetrics> {
         self.metrics.clone()
     }
 
@@ -97,6 +97,6 @@ impl Consensus {
     }
 }
 
-fn stopped(metrics: &WatchReceiverOf<TypeConfig, Metrics>) -> Option<Fatal<TypeConfig>> {
+fn stopped(metrics: &WatchReceiverOf<TypeConfig, OpenraftMetrics>) -> Option<Fatal<TypeConfig>> {
     metrics.borrow_watched().running_state.clone().err()
 }

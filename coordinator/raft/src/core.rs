@@ -2,12 +2,12 @@
 
 use crate::api::{Leadership, MemberAddr, ProposeError, RaftConfig};
 use crate::codec::dir_to;
-use crate::consensus::Consensus;
+use crate::consensus::GuardedRaft;
 use crate::error::FatalError;
-use crate::fsm::View;
-use crate::identity::Identity;
+use crate::fsm::StateView;
+use crate::identity::IdentityFile;
 use crate::net::Peers;
-use crate::types::{DirId, Membership, Metrics, NodeInfo, StoredMembership, TypeConfig};
+use crate::types::{DirId, NodeInfo, OpenraftMetrics, RaftMembership, StoredMembership, TypeConfig};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::PROPOSALS_PENDING_MAX;
 use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
@@ -22,11 +22,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 /// Shared by handles, tasks and services.
-pub(crate) struct Core {
+pub(crate) struct RaftCore {
     pub(crate) config: Arc<RaftConfig>,
-    pub(crate) raft: Consensus,
-    pub(crate) view: View,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) raft: GuardedRaft,
+    pub(crate) view: StateView,
+    pub(crate) identity: Arc<IdentityFile>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) clock: SharedClock,
     pub(crate) random: SharedRandom,
@@ -38,7 +38,7 @@ pub(crate) struct Core {
     /// When the last message of a leader arrived.
     pub(crate) leader_contact: Mutex<Option<Instant>>,
     /// When and why a leader was last given up.
-    pub(crate) missed: Mutex<Option<(Instant, crate::Missed)>>,
+    pub(crate) missed: Mutex<Option<(Instant, crate::LeaderLoss)>>,
     /// The leader whose process is known to be gone, or that has given its place up, its term, and from when on nothing is to
     /// be waited for.
     pub(crate) gone: Mutex<Option<(u64, u64, Instant)>>,
@@ -54,13 +54,13 @@ pub(crate) struct Core {
     fatal: OnceLock<FatalError>,
 }
 
-impl Core {
+impl RaftCore {
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn new(
         config: Arc<RaftConfig>,
-        raft: Consensus,
-        view: View,
-        identity: Arc<Identity>,
+        raft: GuardedRaft,
+        view: StateView,
+        identity: Arc<IdentityFile>,
         peers: Arc<Peers>,
         clock: SharedClock,
         random: SharedRandom,
@@ -94,17 +94,17 @@ impl Core {
 
     /// Records contact with a leader. It is called when the message arrives from the network, so that a stalled disk does not
     /// make the leader look silent.
-    pub(crate) fn heard_leader(&self) {
+    pub(crate) fn record_leader_contact(&self) {
         let now = Instant::now();
         let before = self.leader_contact.lock().replace(now);
         let silent = before.map_or(Duration::ZERO, |at| now - at);
-        if silent > self.config.profile.election_max() / 2 && silent < self.config.profile.patience() {
+        if silent > self.config.profile.election_max() / 2 && silent < self.config.profile.leader_timeout() {
             tracing::warn!(silent_ms = silent.as_millis(), "{LEADER_HEARTBEAT_LATE}");
         }
     }
 
     /// openraft's view.
-    pub(crate) fn raft_metrics(&self) -> Metrics {
+    pub(crate) fn raft_metrics(&self) -> OpenraftMetrics {
         self.raft.metrics()
     }
 
@@ -185,7 +185,7 @@ impl Core {
 }
 
 /// What stands in every request to a coordinator.
-pub(crate) fn caller(config: &RaftConfig, identity: &Identity, to: u64, to_dir: DirId) -> Caller {
+pub(crate) fn caller(config: &RaftConfig, identity: &IdentityFile, to: u64, to_dir: DirId) -> Caller {
     Caller {
         cluster_name: config.cluster_name.clone(),
         cluster_id: identity
@@ -213,7 +213,7 @@ pub(crate) fn stopped(fatal: &Fatal<TypeConfig>) -> ProposeError {
 }
 
 /// Whether a membership has voters, that is, whether a cluster was ever formed.
-pub(crate) fn is_formed(membership: &Membership) -> bool {
+pub(crate) fn is_formed(membership: &RaftMembership) -> bool {
     membership.voter_ids().next().is_some()
 }
 

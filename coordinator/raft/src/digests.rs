@@ -2,11 +2,11 @@
 //! compare them with their own. A mismatch means a bug in the state machine or faulty hardware. It is only reported, because
 //! it is unknown which side is right.
 
-use crate::core::Core;
-use crate::net::Lane;
+use crate::core::RaftCore;
+use crate::net::ConnectionKind;
 use holdfast_common::limits::RPC_DEADLINE;
 use holdfast_common::markers::STATE_DIVERGED;
-use holdfast_machine::{Digest, State};
+use holdfast_machine::{State, StateDigest};
 use holdfast_proto::raft as pb;
 use parking_lot::Mutex;
 use prost::bytes::Bytes;
@@ -24,7 +24,7 @@ const DIGESTS_KEPT: usize = 16;
 const STATES_WAITING: usize = 2;
 
 /// Digests by the entry that the state is of, in the order in which they were taken.
-pub(crate) type Digests = Arc<Mutex<VecDeque<(u64, Digest)>>>;
+pub(crate) type Digests = Arc<Mutex<VecDeque<(u64, StateDigest)>>>;
 
 /// Takes digests without holding entries up: of copies, on a thread in the background.
 pub(crate) struct Hasher {
@@ -57,7 +57,7 @@ impl Hasher {
     }
 }
 
-fn keep(digests: &mut VecDeque<(u64, Digest)>, index: u64, digest: Digest) {
+fn keep(digests: &mut VecDeque<(u64, StateDigest)>, index: u64, digest: StateDigest) {
     digests.push_back((index, digest));
     while digests.len() > DIGESTS_KEPT {
         digests.pop_front();
@@ -65,13 +65,13 @@ fn keep(digests: &mut VecDeque<(u64, Digest)>, index: u64, digest: Digest) {
 }
 
 /// Compares the digests of coordinator `from` with ours.
-pub(crate) fn compare(core: &Core, from: u64, theirs: &[pb::IndexDigest]) -> pb::CompareDigestResponse {
+pub(crate) fn compare(core: &RaftCore, from: u64, theirs: &[pb::IndexDigest]) -> pb::CompareDigestResponse {
     let ours = core.view.digests.lock().clone();
     let (compared, differing) = differing(&ours, theirs);
     let mut different = Vec::new();
     for (index, digest) in differing {
         let their = theirs.iter().find(|their| their.index == index);
-        note(
+        report_mismatch(
             core,
             from,
             index,
@@ -87,7 +87,10 @@ pub(crate) fn compare(core: &Core, from: u64, theirs: &[pb::IndexDigest]) -> pb:
 }
 
 /// How many entries both have a digest of, and where ours is another one.
-fn differing(ours: &VecDeque<(u64, Digest)>, theirs: &[pb::IndexDigest]) -> (u32, Vec<(u64, Digest)>) {
+fn differing(
+    ours: &VecDeque<(u64, StateDigest)>,
+    theirs: &[pb::IndexDigest],
+) -> (u32, Vec<(u64, StateDigest)>) {
     let mut compared = 0;
     let mut different = Vec::new();
     for their in theirs {
@@ -103,7 +106,7 @@ fn differing(ours: &VecDeque<(u64, Digest)>, theirs: &[pb::IndexDigest]) -> (u32
     (compared, different)
 }
 
-fn note(core: &Core, other: u64, index: u64, theirs: &[u8], ours: &[u8]) {
+fn report_mismatch(core: &RaftCore, other: u64, index: u64, theirs: &[u8], ours: &[u8]) {
     let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
     let text = format!(
         "at entry {index} coordinator {other} has state digest {} and coordinator {} has state digest {}",
@@ -116,7 +119,7 @@ fn note(core: &Core, other: u64, index: u64, theirs: &[u8], ours: &[u8]) {
 }
 
 /// Compares with every other coordinator while this one leads.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut sent, mut sent_before) = (0, 0);
@@ -126,7 +129,7 @@ pub(crate) async fn run(core: Weak<Core>) {
         if !core.leadership.borrow().is_leader {
             continue;
         }
-        let recent: Vec<(u64, Digest)> = core.view.digests.lock().iter().copied().collect();
+        let recent: Vec<(u64, StateDigest)> = core.view.digests.lock().iter().copied().collect();
         let newest = recent.last().map_or(0, |(index, _)| *index);
         // Once more after the newest was first sent, since followers apply it a moment later than the leader.
         if newest > sent_before {
@@ -137,7 +140,7 @@ pub(crate) async fn run(core: Weak<Core>) {
     }
 }
 
-async fn compare_all(core: &Arc<Core>, recent: &[(u64, Digest)]) {
+async fn compare_all(core: &Arc<RaftCore>, recent: &[(u64, StateDigest)]) {
     let digests: Vec<pb::IndexDigest> = recent
         .iter()
         .map(|(index, digest)| pb::IndexDigest {
@@ -148,7 +151,7 @@ async fn compare_all(core: &Arc<Core>, recent: &[(u64, Digest)]) {
     let membership = core.raft_metrics().membership_config;
     for (id, node) in membership.nodes().filter(|(id, _)| **id != core.id()) {
         let addr = core.peers.addr(*id, node);
-        let Ok(mut client) = core.peers.client(&addr, Lane::Append) else {
+        let Ok(mut client) = core.peers.client(&addr, ConnectionKind::Append) else {
             continue;
         };
         let request = pb::CompareDigestRequest {
@@ -161,7 +164,7 @@ async fn compare_all(core: &Arc<Core>, recent: &[(u64, Digest)]) {
         };
         for different in answer.into_inner().different {
             if let Some((index, ours)) = recent.iter().find(|(index, _)| *index == different.index) {
-                note(core, *id, *index, &different.digest, &ours.0);
+                report_mismatch(core, *id, *index, &different.digest, &ours.0);
             }
         }
     }
@@ -173,7 +176,7 @@ mod tests {
 
     #[test]
     fn only_common_entries_are_compared() {
-        let ours = VecDeque::from([(5, Digest([1; 16])), (9, Digest([2; 16]))]);
+        let ours = VecDeque::from([(5, StateDigest([1; 16])), (9, StateDigest([2; 16]))]);
         let their = |index, n: u8| pb::IndexDigest {
             index,
             digest: Bytes::copy_from_slice(&[n; 16]),
@@ -181,7 +184,7 @@ mod tests {
         assert_eq!(differing(&ours, &[their(5, 1), their(7, 7)]), (1, vec![]));
         assert_eq!(
             differing(&ours, &[their(5, 1), their(9, 3)]),
-            (2, vec![(9, Digest([2; 16]))])
+            (2, vec![(9, StateDigest([2; 16]))])
         );
     }
 }

@@ -11,7 +11,7 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// The steps of [`replace_file`], for tests that fail in one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum FileStep {
     Create,
     Write,
     Sync,
@@ -20,8 +20,8 @@ pub(crate) enum Step {
 }
 
 /// Called before each step. An error simulates a crash or a full disk there.
-pub(crate) trait Faults: Send + Sync {
-    fn before(&self, step: Step) -> io::Result<()>;
+pub(crate) trait DiskFaults: Send + Sync {
+    fn before(&self, step: FileStep) -> io::Result<()>;
 
     /// Free bytes of a directory's disk; `None` if unknown.
     fn free(&self, dir: &Path) -> Option<u64> {
@@ -39,8 +39,8 @@ pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct NoFaults;
 
-impl Faults for NoFaults {
-    fn before(&self, _step: Step) -> io::Result<()> {
+impl DiskFaults for NoFaults {
+    fn before(&self, _step: FileStep) -> io::Result<()> {
         Ok(())
     }
 }
@@ -49,12 +49,12 @@ impl Faults for NoFaults {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CrashPoints;
 
-impl Faults for CrashPoints {
-    fn before(&self, step: Step) -> io::Result<()> {
+impl DiskFaults for CrashPoints {
+    fn before(&self, step: FileStep) -> io::Result<()> {
         match step {
-            Step::Rename => inject::point(points::RAFT_SNAPSHOT_WRITTEN),
-            Step::SyncDir => inject::point(points::RAFT_SNAPSHOT_RENAMED),
-            Step::Create | Step::Write | Step::Sync => Ok(()),
+            FileStep::Rename => inject::point(points::RAFT_SNAPSHOT_WRITTEN),
+            FileStep::SyncDir => inject::point(points::RAFT_SNAPSHOT_RENAMED),
+            FileStep::Create | FileStep::Write | FileStep::Sync => Ok(()),
         }
     }
 }
@@ -63,7 +63,7 @@ impl Faults for CrashPoints {
 const SYNCED_BYTES: usize = 2 << 20;
 
 /// Makes `path` hold `parts`, one after another: either all of it, durably, or what was there before.
-pub(crate) fn replace_file(path: &Path, parts: &[&[u8]], faults: &dyn Faults) -> io::Result<()> {
+pub(crate) fn replace_file(path: &Path, parts: &[&[u8]], faults: &dyn DiskFaults) -> io::Result<()> {
     let temporary = temporary_of(path);
     write_file(&temporary, parts, faults).inspect_err(|error| {
         if error.kind() == io::ErrorKind::StorageFull {
@@ -71,14 +71,14 @@ pub(crate) fn replace_file(path: &Path, parts: &[&[u8]], faults: &dyn Faults) ->
             let _ = std::fs::remove_file(&temporary);
         }
     })?;
-    faults.before(Step::Rename)?;
+    faults.before(FileStep::Rename)?;
     std::fs::rename(&temporary, path)?;
-    faults.before(Step::SyncDir)?;
+    faults.before(FileStep::SyncDir)?;
     sync_parent(path)
 }
 
-fn write_file(path: &Path, parts: &[&[u8]], faults: &dyn Faults) -> io::Result<()> {
-    faults.before(Step::Create)?;
+fn write_file(path: &Path, parts: &[&[u8]], faults: &dyn DiskFaults) -> io::Result<()> {
+    faults.before(FileStep::Create)?;
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -90,11 +90,11 @@ fn write_file(path: &Path, parts: &[&[u8]], faults: &dyn Faults) -> io::Result<(
                 // What a sync of the log has to wait for behind this file stays short.
                 file.sync_data()?;
             }
-            faults.before(Step::Write)?;
+            faults.before(FileStep::Write)?;
             file.write_all(piece)?;
         }
     }
-    faults.before(Step::Sync)?;
+    faults.before(FileStep::Sync)?;
     file.sync_all()
 }
 

@@ -1,6 +1,6 @@
 //! Errors of the files in a coordinator's data directory, and the errors that stop consensus.
 
-use crate::codec::WireError;
+use crate::codec::RaftDecodeError;
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::{ClusterId, NodeId};
 use std::io;
@@ -44,7 +44,7 @@ pub(crate) enum FileFormatError {
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
     #[error(transparent)]
-    Field(#[from] WireError),
+    Field(#[from] RaftDecodeError),
     #[error(transparent)]
     Id(#[from] ParseIdError),
 }

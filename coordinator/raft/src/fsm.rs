@@ -2,11 +2,11 @@
 //! snapshots.
 
 use crate::digests::{Digests, Hasher};
-use crate::growth::Growth;
 use crate::replica::{Published, Replica};
+use crate::snapshot_policy::SnapshotPolicy;
 use crate::snapshots::SnapshotDir;
 use crate::store::entry_bytes;
-use crate::types::{Entry, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{LogId, RaftEntry, RaftPayload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use arc_swap::ArcSwap;
 use futures::{Stream, StreamExt};
 use holdfast_common::inject::{self, points};
@@ -30,12 +30,12 @@ const DIGEST_ENTRIES: u64 = 1 << 16;
 const DIGEST_KEYS: usize = 1 << 14;
 /// What the state machine shows to the rest of the crate.
 #[derive(Clone)]
-pub(crate) struct View {
+pub(crate) struct StateView {
     pub(crate) state: Published,
     pub(crate) membership: Arc<ArcSwap<StoredMembership>>,
     pub(crate) digests: Digests,
     pub(crate) applied: watch::Sender<u64>,
-    pub(crate) growth: Arc<Growth>,
+    pub(crate) snapshot_policy: Arc<SnapshotPolicy>,
 }
 
 /// The state machine.
@@ -45,19 +45,19 @@ pub(crate) struct StateMachine {
     membership: StoredMembership,
     snapshots: SnapshotDir,
     hasher: Hasher,
-    view: View,
+    view: StateView,
 }
 
 impl StateMachine {
     /// Within a runtime: digests are computed by a task of their own.
     pub(crate) fn new(id: u64, snapshots: SnapshotDir, snapshot_after_logs: u64) -> Self {
         let replica = Replica::new();
-        let view = View {
+        let view = StateView {
             state: replica.published(),
             membership: Arc::new(ArcSwap::from_pointee(StoredMembership::default())),
             digests: Arc::default(),
             applied: watch::Sender::new(0),
-            growth: Arc::new(Growth::new(id, snapshot_after_logs)),
+            snapshot_policy: Arc::new(SnapshotPolicy::new(id, snapshot_after_logs)),
         };
         Self {
             replica,
@@ -69,26 +69,26 @@ impl StateMachine {
         }
     }
 
-    pub(crate) fn view(&self) -> View {
+    pub(crate) fn view(&self) -> StateView {
         self.view.clone()
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<Response> {
+    fn apply_entry(&mut self, entry: RaftEntry) -> io::Result<Response> {
         let index = entry.log_id.index();
         let log_time_before = self.replica.newest().now_ms;
         let response = match entry.payload {
-            Payload::Blank => {
+            RaftPayload::Blank => {
                 self.replica.skip(index);
                 Response::Done
             }
-            Payload::Normal(command) => {
+            RaftPayload::Normal(command) => {
                 let proposal = Proposal::decode(&command.0).map_err(|error| {
                     let text = format!("entry {index} cannot be applied: {error}; install a newer version");
                     io::Error::new(io::ErrorKind::InvalidData, text)
                 })?;
                 self.replica.apply(index, proposal)
             }
-            Payload::Membership(membership) => {
+            RaftPayload::Membership(membership) => {
                 self.replica.skip(index);
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 self.view.membership.store(Arc::new(self.membership.clone()));
@@ -96,11 +96,11 @@ impl StateMachine {
             }
         };
         self.last_applied = Some(entry.log_id);
-        self.note_digest(index, log_time_before);
+        self.record_digest(index, log_time_before);
         Ok(response)
     }
 
-    fn note_digest(&mut self, index: u64, log_time_before: u64) {
+    fn record_digest(&mut self, index: u64, log_time_before: u64) {
         let state = self.replica.newest();
         // Of the state alone, so that all coordinators agree on it.
         let rarer = 1 + (state.kv.len() / DIGEST_KEYS) as u64;
@@ -157,7 +157,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         self.publish(&mut answers);
         self.replica.first_batch_ends();
-        self.view.growth.applied(applied, bytes);
+        self.view.snapshot_policy.applied(applied, bytes);
         Ok(())
     }
 
@@ -167,9 +167,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Runs between two batches: state, position and membership are of one instant, and taking them costs nothing.
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.view.growth.begins();
+        self.view.snapshot_policy.begins();
         SnapshotBuilder {
-            growth: Arc::clone(&self.view.growth),
+            snapshot_policy: Arc::clone(&self.view.snapshot_policy),
             state: self.view.state.load_full(),
             meta: SnapshotMeta {
                 last_log_id: self.last_applied,
@@ -190,7 +190,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         })
         .await
         .map_err(io::Error::other)??;
-        self.view.growth.installed(bytes);
+        self.view.snapshot_policy.installed(bytes);
         let applied = state.applied;
         self.hasher.digest(applied, state.clone());
         self.replica.replace(state);
@@ -208,14 +208,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .map_err(io::Error::other)?;
         match read {
             // The disk had no space for another snapshot.
-            Ok(None) if self.snapshots.is_given_up() => {}
+            Ok(None) if self.snapshots.is_discarded() => {}
             Ok(read) => return Ok(read.map(|(meta, snapshot)| Snapshot { meta, snapshot })),
             // At the start there is nothing in memory to write instead.
             Err(error) if self.last_applied.is_none() => return Err(error),
             // An error would end this coordinator, and it could not start again: it has all of it in memory.
             Err(error) => {
                 tracing::error!(%error, "failed to read the Raft snapshot; writing a new one");
-                self.snapshots.give_up_current();
+                self.snapshots.discard_current();
             }
         }
         let (snapshot, _) = self.get_snapshot_builder().await.write().await?;
@@ -241,7 +241,7 @@ pub(crate) struct SnapshotBuilder {
     state: Arc<State>,
     meta: SnapshotMeta,
     snapshots: SnapshotDir,
-    growth: Arc<Growth>,
+    snapshot_policy: Arc<SnapshotPolicy>,
 }
 
 impl SnapshotBuilder {
@@ -260,8 +260,8 @@ impl SnapshotBuilder {
             .map_err(io::Error::other)?;
         let (snapshot, stored) = written?;
         match stored {
-            true => self.growth.stored(snapshot.len()),
-            false => self.growth.put_off(snapshot.len()),
+            true => self.snapshot_policy.stored(snapshot.len()),
+            false => self.snapshot_policy.postpone(snapshot.len()),
         }
         let meta = self.meta.clone();
         Ok((Snapshot { meta, snapshot }, stored))
@@ -286,15 +286,15 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::disk::{Faults, Step};
+    use crate::disk::{DiskFaults, FileStep};
     use crate::types::LeaderId;
     use std::path::Path;
     use std::sync::atomic::{AtomicU64, Ordering};
 
     struct Free(Arc<AtomicU64>);
 
-    impl Faults for Free {
-        fn before(&self, _step: Step) -> io::Result<()> {
+    impl DiskFaults for Free {
+        fn before(&self, _step: FileStep) -> io::Result<()> {
             Ok(())
         }
 
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_without_room_waits_and_costs_no_entry() {
+    async fn a_snapshot_without_disk_space_waits_and_loses_no_entry() {
         let dir = tempfile::tempdir().unwrap();
         let free = Arc::new(AtomicU64::new(1000));
         let faults = Box::new(Free(Arc::clone(&free)));
@@ -318,11 +318,14 @@ mod tests {
                 ..SnapshotMeta::default()
             },
             snapshots: SnapshotDir::open(dir.path(), "c", faults).unwrap(),
-            growth: Arc::new(Growth::new(1, 100)),
+            snapshot_policy: Arc::new(SnapshotPolicy::new(1, 100)),
         };
-        let put_off = builder.build_snapshot().await.unwrap();
-        assert_eq!(put_off.meta.last_log_id, None, "entries would be purged up to it");
-        assert!(builder.snapshots.current_meta().is_none() && builder.growth.is_asked());
+        let postpone = builder.build_snapshot().await.unwrap();
+        assert_eq!(
+            postpone.meta.last_log_id, None,
+            "entries would be purged up to it"
+        );
+        assert!(builder.snapshots.current_meta().is_none() && builder.snapshot_policy.is_asked());
         free.store(u64::MAX, Ordering::Relaxed);
         let built = builder.build_snapshot().await.unwrap();
         assert_eq!(built.meta, builder.meta);

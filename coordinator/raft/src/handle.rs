@@ -1,12 +1,13 @@
 //! The handle through which the rest of the coordinator proposes, reads, watches and changes the membership.
 
 use crate::api::{
-    Applied, DirIdentity, Leadership, MemberAddr, MemberInfo, MembershipError, ProposeError, RaftMetrics,
+    AppliedProposal, DirIdentity, Leadership, MemberAddr, MemberInfo, MembershipError, ProposeError,
+    RaftMetrics,
 };
-use crate::bootstrap::who_is_at;
-use crate::core::{Core, stopped};
+use crate::bootstrap::probe_identity;
+use crate::core::{RaftCore, stopped};
 use crate::start::RuntimeGuard;
-use crate::types::{LogCommand, Metrics, TypeConfig};
+use crate::types::{LogCommand, OpenraftMetrics, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::inject::{self, bugs};
@@ -30,12 +31,12 @@ const LEASE_POLL: Duration = Duration::from_millis(2);
 /// How long a leader that is being stopped serves as a follower.
 const LINGER: Duration = Duration::from_millis(50);
 
-type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+type ClientWriteRaftError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 /// A handle on consensus. Cheap to clone. When the last one is dropped, consensus on this coordinator ends.
 #[derive(Clone)]
 pub struct RaftHandle {
-    pub(crate) core: Arc<Core>,
+    pub(crate) core: Arc<RaftCore>,
     pub(crate) runtime: Arc<RuntimeGuard>,
 }
 
@@ -52,7 +53,7 @@ impl RaftHandle {
     ///
     /// # Errors
     /// See [`ProposeError`]; after [`ProposeError::Unknown`] the entry may still be applied.
-    pub fn propose(&self, proposal: Proposal) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    pub fn propose(&self, proposal: Proposal) -> BoxFuture<'_, Result<AppliedProposal, ProposeError>> {
         Box::pin(self.core.propose(proposal))
     }
 
@@ -101,7 +102,7 @@ impl RaftHandle {
             let mut levels = vec![(self.core.config.id, Some(FEATURE_LEVEL))];
             for member in self.metrics().members {
                 if member.id != self.core.config.id {
-                    let answer = who_is_at(&self.core, Some(member.id.0), &member.addr.rpc).await;
+                    let answer = probe_identity(&self.core, Some(member.id.0), &member.addr.rpc).await;
                     levels.push((
                         member.id,
                         answer.ok().map(|answer| answer.feature_level.max(FIRST_LEVEL)),
@@ -197,15 +198,15 @@ impl RaftHandle {
 }
 
 /// Whether a leader has rejected an entry only because its lease has expired.
-pub(crate) fn lacks_lease(error: &WriteError) -> bool {
+pub(crate) fn lacks_lease(error: &ClientWriteRaftError) -> bool {
     matches!(
         error,
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) if forward.reason == ForwardReason::LeaseExpired
     )
 }
 
-impl Core {
-    pub(crate) async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
+impl RaftCore {
+    pub(crate) async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, ProposeError> {
         if let Some(reason) = self.fatal() {
             return Err(ProposeError::Stopped(reason.to_string()));
         }
@@ -218,7 +219,7 @@ impl Core {
         }
         let _pending = self.proposals.try_acquire().map_err(|_| ProposeError::Busy)?;
         match tokio::time::timeout(RPC_DEADLINE, self.write(LogCommand(bytes.into()))).await {
-            Ok(Ok(written)) => Ok(Applied {
+            Ok(Ok(written)) => Ok(AppliedProposal {
                 index: written.log_id.index(),
                 response: written.data,
             }),
@@ -232,19 +233,22 @@ impl Core {
     /// A leader accepts no writes before a quorum has acknowledged it. That takes one round trip for a new leader, or the
     /// length of a pause on a busy machine. So wait instead of rejecting the client, but no longer than an election timeout.
     /// A write that is rejected this way was certainly not appended.
-    async fn write(&self, command: LogCommand) -> Result<ClientWriteResponse<TypeConfig>, WriteError> {
+    async fn write(
+        &self,
+        command: LogCommand,
+    ) -> Result<ClientWriteResponse<TypeConfig>, ClientWriteRaftError> {
         let started = Instant::now();
         loop {
             let written = self.raft.ask(|raft| raft.client_write(command.clone())).await;
             let too_early = written.as_ref().is_err_and(lacks_lease);
-            if !too_early || started.elapsed() > self.config.profile.patience() {
+            if !too_early || started.elapsed() > self.config.profile.leader_timeout() {
                 return written;
             }
             tokio::time::sleep(LEASE_POLL).await;
         }
     }
 
-    fn write_error(&self, error: WriteError) -> ProposeError {
+    fn write_error(&self, error: ClientWriteRaftError) -> ProposeError {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => self.not_leader(&forward),
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
@@ -300,8 +304,8 @@ impl Core {
         let (term, confirmations) = (read.committed_leader_id().term, &self.peers.confirmations);
         let confirmed = confirmations.quorum(self.id(), voters, term, began);
         // A leader without responses from its followers for longer than this has been replaced.
-        let patience = self.config.profile.patience();
-        if tokio::time::timeout(patience, confirmed).await.is_err() {
+        let leader_timeout = self.config.profile.leader_timeout();
+        if tokio::time::timeout(leader_timeout, confirmed).await.is_err() {
             return Err(ProposeError::NotLeader { leader: None });
         }
         let index = read.index();
@@ -318,8 +322,8 @@ impl Core {
         let metrics = self.raft_metrics();
         let mut leadership = crate::leadership::leadership_of(self, &metrics);
         // openraft reports a dead leader until there is a new one, which never happens if a majority is down.
-        let heard = *self.leader_contact.lock();
-        let silent = heard.is_none_or(|at| at.elapsed() > self.config.profile.patience() * 2);
+        let last_contact = *self.leader_contact.lock();
+        let silent = last_contact.is_none_or(|at| at.elapsed() > self.config.profile.leader_timeout() * 2);
         if silent && !leadership.is_leader {
             leadership.leader = None;
         }
@@ -338,7 +342,7 @@ impl Core {
         }
     }
 
-    fn members(&self, metrics: &Metrics, leader: Option<NodeId>) -> Vec<MemberInfo> {
+    fn members(&self, metrics: &OpenraftMetrics, leader: Option<NodeId>) -> Vec<MemberInfo> {
         let membership = metrics.membership_config.membership();
         let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
         let member = |(id, node): (&u64, &crate::types::NodeInfo)| {
@@ -386,7 +390,7 @@ mod tests {
     use crate::tests::harness::Cluster;
 
     #[tokio::test]
-    async fn what_became_of_a_write_is_said_as_it_is() {
+    async fn write_errors_report_the_true_outcome() {
         let cluster = Cluster::start(1).await;
         let core = &cluster.node(cluster.leader().await).core;
         // There is no leader during a leadership transfer, so callers wait for the next one.

@@ -73,13 +73,13 @@ impl DirLock {
 
 /// The identity file and its content.
 #[derive(Debug)]
-pub(crate) struct Identity {
+pub(crate) struct IdentityFile {
     path: PathBuf,
-    record: Mutex<Record>,
+    record: Mutex<IdentityRecord>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Record {
+struct IdentityRecord {
     cluster_name: String,
     node_id: u64,
     dir: DirId,
@@ -105,7 +105,7 @@ pub(crate) fn cluster_name_of(data_dir: &Path) -> io::Result<String> {
     Ok(decode(&bytes)?.cluster_name)
 }
 
-impl Identity {
+impl IdentityFile {
     /// Reads the file, or creates it with the directory id `dir`.
     pub(crate) fn open(config: &RaftConfig, dir: DirId) -> Result<Self, StartError> {
         let path = file(&config.data_dir);
@@ -115,7 +115,7 @@ impl Identity {
         };
         let record = match std::fs::read(&path) {
             Ok(bytes) => decode(&bytes).map_err(|error| storage(error.into()))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Record {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => IdentityRecord {
                 cluster_name: config.cluster_name.clone(),
                 node_id: config.id.0,
                 dir,
@@ -152,7 +152,7 @@ impl Identity {
         if record.joined {
             return Ok(());
         }
-        let joined = Record {
+        let joined = IdentityRecord {
             joined: true,
             ..record.clone()
         };
@@ -171,7 +171,7 @@ impl Identity {
                 log: id,
             }),
             None => {
-                let named = Record {
+                let named = IdentityRecord {
                     cluster_id: Some(id),
                     ..record.clone()
                 };
@@ -197,7 +197,7 @@ impl Identity {
     }
 }
 
-fn check(record: &Record, config: &RaftConfig) -> Result<(), StartError> {
+fn check(record: &IdentityRecord, config: &RaftConfig) -> Result<(), StartError> {
     let dir = config.data_dir.display();
     if record.cluster_name != config.cluster_name {
         return Err(StartError::Identity(format!(
@@ -226,7 +226,7 @@ pub(crate) fn peers_hash(peers: &BTreeMap<NodeId, MemberAddr>) -> u64 {
     (u64::from(crc ^ FEATURE_LEVEL) << 32) | text.len() as u64
 }
 
-fn write_record(path: &Path, record: &Record) -> io::Result<()> {
+fn write_record(path: &Path, record: &IdentityRecord) -> io::Result<()> {
     let body = pb::Identity {
         cluster_name: record.cluster_name.clone(),
         node_id: record.node_id,
@@ -245,7 +245,7 @@ fn write_record(path: &Path, record: &Record) -> io::Result<()> {
     replace_file(path, &[&head, &body], &NoFaults)
 }
 
-fn decode(bytes: &[u8]) -> Result<Record, FileFormatError> {
+fn decode(bytes: &[u8]) -> Result<IdentityRecord, FileFormatError> {
     if bytes.len() < PREFIX_BYTES || &bytes[..8] != MAGIC {
         return Err(FileFormatError::WrongMagic("identity"));
     }
@@ -269,7 +269,7 @@ fn decode(bytes: &[u8]) -> Result<Record, FileFormatError> {
         [] => None,
         bytes => Some(ClusterId::from_bytes(bytes)?),
     };
-    Ok(Record {
+    Ok(IdentityRecord {
         cluster_name: wire.cluster_name,
         node_id: wire.node_id,
         dir: dir_from(&wire.dir)?,
@@ -299,22 +299,22 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_drawn_once_and_kept() {
+    fn an_identity_is_generated_once_and_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Identity::open(&config(dir.path(), 1, "a"), DirId(7)).unwrap();
+        let first = IdentityFile::open(&config(dir.path(), 1, "a"), DirId(7)).unwrap();
         first.set_joined().unwrap();
         first.set_cluster_id(ClusterId(9)).unwrap();
-        let again = Identity::open(&config(dir.path(), 1, "a"), DirId(8)).unwrap();
+        let again = IdentityFile::open(&config(dir.path(), 1, "a"), DirId(8)).unwrap();
         assert_eq!(again.dir(), DirId(7));
         assert!(again.joined());
         assert_eq!(again.cluster_id(), Some(ClusterId(9)));
         assert!(again.set_cluster_id(ClusterId(10)).is_err());
         assert!(matches!(
-            Identity::open(&config(dir.path(), 2, "a"), DirId(8)),
+            IdentityFile::open(&config(dir.path(), 2, "a"), DirId(8)),
             Err(StartError::Identity(_))
         ));
         assert!(matches!(
-            Identity::open(&config(dir.path(), 1, "b"), DirId(8)),
+            IdentityFile::open(&config(dir.path(), 1, "b"), DirId(8)),
             Err(StartError::Identity(_))
         ));
     }
@@ -323,7 +323,7 @@ mod tests {
     fn every_flipped_bit_and_every_cut_is_found() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), 1, "a");
-        Identity::open(&config, DirId(7)).unwrap();
+        IdentityFile::open(&config, DirId(7)).unwrap();
         let path = dir.path().join("identity");
         let good = std::fs::read(&path).unwrap();
         for bit in 0..good.len() * 8 {

@@ -4,10 +4,10 @@
 //! committed, adds another member with the same id.
 
 use crate::api::{MemberAddr, MembershipError};
-use crate::bootstrap::{Reply, who_is_at};
+use crate::bootstrap::{ProbeReply, probe_identity};
 use crate::codec::dir_from;
-use crate::core::{Core, node_info};
-use crate::membership::{lost_on_the_way, recently_acked};
+use crate::core::{RaftCore, node_info};
+use crate::membership::{leadership_lost, recently_acked};
 use crate::types::{DirId, NodeInfo};
 use holdfast_common::NodeId;
 use openraft::ChangeMembers;
@@ -20,19 +20,19 @@ const KNOWS_ITS_DIRECTORY: u32 = 2;
 const FORMER_ADDRESSES_MAX: usize = 8;
 
 /// The probe response of a coordinator that is to join.
-struct Applicant {
+struct JoiningNode {
     dir: DirId,
     is_pristine: bool,
     rest: String,
     feature_level: u32,
 }
 
-impl Core {
+impl RaftCore {
     /// Adds a coordinator: first it only listens; once it has the log, it votes. From the first entry on that happens
     /// whatever becomes of this call and this leader.
     pub(crate) async fn add_member(&self, id: NodeId, addr: MemberAddr) -> Result<(), MembershipError> {
         self.require_leader()?;
-        self.add_as_leader(id, addr).await.map_err(lost_on_the_way)
+        self.add_as_leader(id, addr).await.map_err(leadership_lost)
     }
 
     async fn add_as_leader(&self, id: NodeId, addr: MemberAddr) -> Result<(), MembershipError> {
@@ -60,7 +60,7 @@ impl Core {
         addr: Option<MemberAddr>,
     ) -> Result<bool, MembershipError> {
         self.require_leader()?;
-        self.replace_as_leader(id, addr).await.map_err(lost_on_the_way)
+        self.replace_as_leader(id, addr).await.map_err(leadership_lost)
     }
 
     async fn replace_as_leader(
@@ -109,19 +109,19 @@ impl Core {
         self.raft_metrics().membership_config.get_node(&id.0).cloned()
     }
 
-    async fn meet(&self, id: NodeId, rpc: &str) -> Result<Applicant, MembershipError> {
-        let answer = who_is_at(self, Some(id.0), rpc)
+    async fn meet(&self, id: NodeId, rpc: &str) -> Result<JoiningNode, MembershipError> {
+        let answer = probe_identity(self, Some(id.0), rpc)
             .await
             .map_err(|reply| match reply {
-                Reply::Refused(why) => MembershipError::Invalid(why),
-                Reply::Mistaken(other) => MembershipError::Invalid(format!(
+                ProbeReply::Refused(why) => MembershipError::Invalid(why),
+                ProbeReply::Mistaken(other) => MembershipError::Invalid(format!(
                     "the address {rpc} belongs to coordinator {other}, not {id}"
                 )),
                 _ => MembershipError::Later(format!(
                     "coordinator {id} is not responding at {rpc}: start it first"
                 )),
             })?;
-        Ok(Applicant {
+        Ok(JoiningNode {
             dir: dir_from(&answer.dir).map_err(|error| MembershipError::Invalid(error.to_string()))?,
             is_pristine: answer.pristine,
             rest: answer.rest,
@@ -133,7 +133,7 @@ impl Core {
         &self,
         id: NodeId,
         addr: &MemberAddr,
-        applicant: &Applicant,
+        applicant: &JoiningNode,
     ) -> Result<(), MembershipError> {
         let rpc = &addr.rpc;
         if !applicant.is_pristine {
@@ -173,7 +173,7 @@ impl Core {
     }
 }
 
-fn new_record(addr: &MemberAddr, applicant: Applicant) -> NodeInfo {
+fn new_record(addr: &MemberAddr, applicant: JoiningNode) -> NodeInfo {
     let mut record = node_info(addr, applicant.dir);
     if record.rest.is_empty() {
         record.rest = applicant.rest;

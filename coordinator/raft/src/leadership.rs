@@ -1,8 +1,8 @@
 //! Publishes this coordinator's view of the leadership, and proposes the first leader's `InitCluster`.
 
 use crate::api::Leadership;
-use crate::core::Core;
-use crate::types::Metrics;
+use crate::core::RaftCore;
+use crate::types::OpenraftMetrics;
 use holdfast_common::{ClusterId, NodeId};
 use holdfast_machine::{Command, Proposal};
 use openraft::Instant as _;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const NAMING_RETRY: Duration = Duration::from_millis(50);
 
 /// Leadership as openraft's metrics show it.
-pub(crate) fn leadership_of(core: &Core, metrics: &Metrics) -> Leadership {
+pub(crate) fn leadership_of(core: &RaftCore, metrics: &OpenraftMetrics) -> Leadership {
     let me = core.id();
     let is_leader = metrics.state.is_leader() && metrics.current_leader == Some(me) && core.fatal().is_none();
     let alone = metrics
@@ -34,8 +34,8 @@ pub(crate) fn leadership_of(core: &Core, metrics: &Metrics) -> Leadership {
 }
 
 /// As long as no follower would start an election during this leader's silence.
-fn lease(core: &Core) -> Duration {
-    core.config.profile.patience()
+fn lease(core: &RaftCore) -> Duration {
+    core.config.profile.leader_timeout()
 }
 
 /// When a leader that has lost its quorum pauses its heartbeats: in every other period of two election timeouts.
@@ -46,15 +46,18 @@ fn lease(core: &Core) -> Duration {
 /// openraft has this too (`quorum_loss_probe_interval`), but counts from its lease instead of the followers' timeout. A
 /// leader that was stalled for a quarter of a second, or whose followers were, would pause for longer than they wait and be
 /// replaced needlessly.
-struct Quiet {
-    patience: Duration,
+struct HeartbeatPause {
+    leader_timeout: Duration,
     /// Since when this one leads, in the term.
     led: Option<(u64, tokio::time::Instant)>,
 }
 
-impl Quiet {
-    fn new(patience: Duration) -> Self {
-        Self { patience, led: None }
+impl HeartbeatPause {
+    fn new(leader_timeout: Duration) -> Self {
+        Self {
+            leader_timeout,
+            led: None,
+        }
     }
 
     /// Whether to send nothing now. `answered` is how long ago the message was sent that a quorum has answered last.
@@ -72,19 +75,21 @@ impl Quiet {
             Some(led) if led.0 == leadership.term => led,
             led => led.insert((leadership.term, now)),
         };
-        let silent = answered.unwrap_or(now - since).saturating_sub(self.patience);
-        let stretch = (self.patience * 2).as_nanos().max(1);
+        let silent = answered
+            .unwrap_or(now - since)
+            .saturating_sub(self.leader_timeout);
+        let stretch = (self.leader_timeout * 2).as_nanos().max(1);
         !silent.is_zero() && (silent.as_nanos() / stretch).is_multiple_of(2)
     }
 }
 
 /// Publishes leadership whenever it changes, and notices in time when the quorum falls silent.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let (mut metrics, mut leaders, lease) = {
         let Some(core) = core.upgrade() else { return };
         (core.raft.watch(), core.raft.watch_leader(), lease(&core))
     };
-    let mut quiet = Quiet::new(lease);
+    let mut quiet = HeartbeatPause::new(lease);
     loop {
         let settled = {
             let Some(core) = core.upgrade() else { return };
@@ -95,7 +100,7 @@ pub(crate) async fn run(core: Weak<Core>) {
             let now = leadership_of(&core, &seen);
             let answered = seen.last_quorum_acked.map(|at| at.elapsed());
             core.peers
-                .be_quiet(quiet.holds(&now, answered, tokio::time::Instant::now()));
+                .pause_heartbeats(quiet.holds(&now, answered, tokio::time::Instant::now()));
             core.leadership.send_if_modified(|was| {
                 // It may have failed since, and that takes precedence.
                 let changed = *was != now && !core.has_failed();
@@ -134,7 +139,7 @@ pub(crate) async fn run(core: Weak<Core>) {
 }
 
 /// The first leader names the cluster; everyone writes the name beside its log.
-pub(crate) async fn name_cluster(core: Weak<Core>) {
+pub(crate) async fn name_cluster(core: Weak<RaftCore>) {
     let (mut applied, mut leadership) = {
         let Some(core) = core.upgrade() else { return };
         (core.view.applied.subscribe(), core.leadership.subscribe())
@@ -180,7 +185,7 @@ mod tests {
     use super::*;
     use tokio::time::Instant;
 
-    const PATIENCE: Duration = Duration::from_millis(800);
+    const WAIT_TIMEOUT: Duration = Duration::from_millis(800);
 
     fn leading(quorum_ok: bool) -> Leadership {
         Leadership {
@@ -193,17 +198,17 @@ mod tests {
 
     /// At which tenths of a second, up to eight, heartbeats are held back.
     fn held_back(answered: impl Fn(Duration) -> Option<Duration>) -> Vec<u64> {
-        let (mut quiet, start) = (Quiet::new(PATIENCE), Instant::now());
+        let (mut quiet, start) = (HeartbeatPause::new(WAIT_TIMEOUT), Instant::now());
         (0..80)
             .filter(|tenth| {
                 let silent = Duration::from_millis(tenth * 100);
-                quiet.holds(&leading(silent <= PATIENCE), answered(silent), start + silent)
+                quiet.holds(&leading(silent <= WAIT_TIMEOUT), answered(silent), start + silent)
             })
             .collect()
     }
 
     #[test]
-    fn a_leader_is_quiet_only_after_the_patience_and_not_for_ever() {
+    fn heartbeats_pause_only_after_the_timeout_and_resume() {
         let expected: Vec<u64> = (9..24).chain(40..56).chain(72..80).collect();
         assert_eq!(held_back(Some), expected);
     }
@@ -216,10 +221,10 @@ mod tests {
     }
 
     #[test]
-    fn with_a_quorum_and_without_leadership_nothing_is_held_back() {
-        let mut quiet = Quiet::new(PATIENCE);
+    fn heartbeats_never_pause_with_a_quorum_or_on_a_follower() {
+        let mut quiet = HeartbeatPause::new(WAIT_TIMEOUT);
         let now = Instant::now();
-        let long = Some(PATIENCE * 2);
+        let long = Some(WAIT_TIMEOUT * 2);
         assert!(quiet.holds(&leading(false), long, now));
         assert!(!quiet.holds(&leading(true), long, now));
         let follower = Leadership {

@@ -5,7 +5,6 @@
 //! - [`RaftHandle`] proposes, reads, watches and changes members.
 
 mod api;
-mod beat;
 mod bootstrap;
 mod client_service;
 mod codec;
@@ -15,12 +14,13 @@ mod digests;
 mod disk;
 mod error;
 mod fsm;
-mod growth;
 mod handle;
-mod hint;
+mod heartbeat;
 mod identity;
 mod joining;
+mod leader_probe;
 mod leadership;
+mod snapshot_policy;
 
 #[cfg(feature = "testing")]
 pub mod log_bench;
@@ -28,15 +28,15 @@ mod membership;
 mod net;
 mod reconcile;
 
+mod election_timeout;
 mod removal;
 mod replica;
-mod silence;
 mod snapshots;
 
+mod offline;
 mod start;
 mod store;
 mod succession;
-mod survivor;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -44,15 +44,15 @@ mod tests;
 mod types;
 
 pub use api::{
-    Applied, DirIdentity, Leadership, LogStoreKind, MemberAddr, MemberInfo, MembershipError, ProposeError,
-    RaftConfig, RaftMetrics, StartError, TimingProfile, UnknownName,
+    AppliedProposal, DirIdentity, InvalidOptionValue, Leadership, LogStoreKind, MemberAddr, MemberInfo,
+    MembershipError, ProposeError, RaftConfig, RaftMetrics, StartError, TimingProfile,
 };
 pub use error::FatalError;
 pub use handle::RaftHandle;
 pub use identity::was_started;
+pub use offline::read_state;
 pub use start::RaftNode;
-pub use succession::{Missed, Succession};
-pub use survivor::read_state;
+pub use succession::{LeaderLoss, Succession};
 
 /// The log filter of a coordinator at level `info`. It hides the libraries' routine messages, and their warning for every
 /// message to a coordinator that is down, which the leader logs once.

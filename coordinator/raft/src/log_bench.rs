@@ -3,7 +3,7 @@
 
 use crate::api::LogStoreKind;
 use crate::store::{Flushed, LogStore, open};
-use crate::types::{Entry, LeaderId, LogCommand, LogId, Payload};
+use crate::types::{LeaderId, LogCommand, LogId, RaftEntry, RaftPayload};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// What is appended.
 #[derive(Debug, Clone, Copy)]
-pub struct Load {
+pub struct BenchLoad {
     /// Entries per append.
     pub batch: u64,
     /// Bytes of each entry's command.
@@ -30,7 +30,7 @@ pub struct Load {
 
 /// What came of it.
 #[derive(Debug, Clone, Copy)]
-pub struct Measured {
+pub struct BenchResult {
     /// Durable entries per second.
     pub entries_per_s: f64,
     /// From the append to its callback, median, in microseconds.
@@ -47,7 +47,7 @@ pub struct Measured {
 ///
 /// # Errors
 /// If the store cannot be opened, is not built in, or fails.
-pub fn measure(kind: LogStoreKind, dir: &Path, load: Load) -> io::Result<Measured> {
+pub fn measure(kind: LogStoreKind, dir: &Path, load: BenchLoad) -> io::Result<BenchResult> {
     let store = open(kind, dir).map_err(io::Error::other)?;
     let mut times = Vec::new();
     let mut waiting: VecDeque<Receiver<io::Result<Duration>>> = VecDeque::new();
@@ -74,7 +74,7 @@ pub fn measure(kind: LogStoreKind, dir: &Path, load: Load) -> io::Result<Measure
             .get(index)
             .map_or(0, |time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
     };
-    Ok(Measured {
+    Ok(BenchResult {
         entries_per_s: (load.appends * load.batch) as f64 / elapsed.as_secs_f64(),
         p50_us: at(50),
         p99_us: at(99),
@@ -83,12 +83,12 @@ pub fn measure(kind: LogStoreKind, dir: &Path, load: Load) -> io::Result<Measure
     })
 }
 
-fn append(store: &LogStore, first: u64, load: Load) -> io::Result<Receiver<io::Result<Duration>>> {
+fn append(store: &LogStore, first: u64, load: BenchLoad) -> io::Result<Receiver<io::Result<Duration>>> {
     let leader = LeaderId { term: 1, node_id: 1 };
     let body = prost::bytes::Bytes::from(vec![0x5a; load.entry_bytes]);
-    let entries = (first..first + load.batch).map(|index| Entry {
+    let entries = (first..first + load.batch).map(|index| RaftEntry {
         log_id: LogId::new(leader, index),
-        payload: Payload::Normal(LogCommand(body.clone())),
+        payload: RaftPayload::Normal(LogCommand(body.clone())),
     });
     let (sender, durable) = channel();
     let begun = Instant::now();

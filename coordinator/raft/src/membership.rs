@@ -2,9 +2,9 @@
 //! (`reconcile.rs`). `joining.rs` decides which coordinator may be added.
 
 use crate::api::MembershipError;
-use crate::core::{Core, describe};
+use crate::core::{RaftCore, describe};
 use crate::handle::lacks_lease;
-use crate::types::{LogId, Metrics, NodeInfo, TypeConfig};
+use crate::types::{LogId, NodeInfo, OpenraftMetrics, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::inject::{self, points};
 use openraft::ChangeMembers;
@@ -30,9 +30,9 @@ const HAND_OVER_PAUSE: Duration = Duration::from_millis(2);
 /// The interval between checks of replication progress.
 const POLL: Duration = Duration::from_millis(10);
 
-type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+type ChangeMembershipRaftError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
-impl Core {
+impl RaftCore {
     pub(crate) fn require_leader(&self) -> Result<(), MembershipError> {
         if let Some(reason) = self.fatal() {
             return Err(MembershipError::Stopped(reason.to_string()));
@@ -65,13 +65,13 @@ impl Core {
                 // A member that has just crashed still looks healthy, and the change may need its vote, in which case nothing
                 // would ever commit again. So it must acknowledge a message that was sent after this point.
                 let lives = silence(&metrics, id).is_some_and(|silence| silence < began.elapsed());
-                if lives && is_near(self, &metrics, id) {
+                if lives && is_caught_up(self, &metrics, id) {
                     return Ok::<(), MembershipError>(());
                 }
                 if recently_acked(self, &metrics, id) {
                     answered = Instant::now();
                 } else if answered.elapsed() > NEW_MEMBER_SILENCE {
-                    return Err(self.does_not_answer(id));
+                    return Err(self.not_responding(id));
                 }
                 tokio::time::sleep(POLL).await;
             }
@@ -94,10 +94,10 @@ impl Core {
     /// cannot be undone. A no-op entry shows whether it can write.
     async fn require_disk(&self, id: u64) -> Result<(), MembershipError> {
         let written = self.change(ChangeMembers::AddNodes(BTreeMap::new())).await?;
-        let patience = Instant::now() + REMOVAL_PATIENCE;
+        let leader_timeout = Instant::now() + REMOVAL_PATIENCE;
         while matched(&self.raft_metrics(), id) < Some(written.index()) {
             self.require_leader()?;
-            if Instant::now() > patience {
+            if Instant::now() > leader_timeout {
                 return Err(MembershipError::Later(format!(
                     "coordinator {id} responds, but its disk is not completing writes; it stays a learner and \
                      becomes a voter when its disk recovers"
@@ -140,7 +140,7 @@ impl Core {
                     .ask(|raft| raft.change_membership(change.clone(), false))
                     .await;
                 if !done.as_ref().is_err_and(lacks_lease)
-                    || started.elapsed() > self.config.profile.patience()
+                    || started.elapsed() > self.config.profile.leader_timeout()
                 {
                     return done;
                 }
@@ -156,7 +156,7 @@ impl Core {
         }
     }
 
-    fn does_not_answer(&self, id: u64) -> MembershipError {
+    fn not_responding(&self, id: u64) -> MembershipError {
         let addr = self.addr_of(id).map_or_else(String::new, |addr| addr.rpc);
         MembershipError::Later(format!(
             "coordinator {id} has stopped responding at {addr}; it stays a learner and does not vote. Start \
@@ -167,7 +167,7 @@ impl Core {
     /// Removes a coordinator, which may be down, and may be this one.
     pub(crate) async fn remove_member(&self, id: NodeId) -> Result<(), MembershipError> {
         self.require_leader()?;
-        self.remove_as_leader(id).await.map_err(lost_on_the_way)
+        self.remove_as_leader(id).await.map_err(leadership_lost)
     }
 
     async fn remove_as_leader(&self, id: NodeId) -> Result<(), MembershipError> {
@@ -205,12 +205,12 @@ impl Core {
     /// A change needs a majority of those that vote now and of those that vote then, and there is no way back from one
     /// that is appended: until it commits, nothing else does.
     async fn require_majorities(&self, voters: &BTreeSet<u64>, leaving: u64) -> Result<(), MembershipError> {
-        let answers = |metrics: &Metrics, id| id == self.id() || recently_acked(self, metrics, id);
+        let answers = |metrics: &OpenraftMetrics, id| id == self.id() || recently_acked(self, metrics, id);
         self.wait_for_majorities(voters, leaving, answers).await?;
         // A member that responds may still be unable to write: heartbeats are answered from memory while a disk hangs, this
         // one's included. A no-op entry shows which members can.
         let written = self.change(ChangeMembers::AddNodes(BTreeMap::new())).await?;
-        let writes = |metrics: &Metrics, id| matched(metrics, id) >= Some(written.index());
+        let writes = |metrics: &OpenraftMetrics, id| matched(metrics, id) >= Some(written.index());
         self.wait_for_majorities(voters, leaving, writes).await
     }
 
@@ -218,10 +218,10 @@ impl Core {
         &self,
         voters: &BTreeSet<u64>,
         leaving: u64,
-        takes_part: impl Fn(&Metrics, u64) -> bool,
+        takes_part: impl Fn(&OpenraftMetrics, u64) -> bool,
     ) -> Result<(), MembershipError> {
         let remaining: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != leaving).collect();
-        let patience = Instant::now() + REMOVAL_PATIENCE;
+        let leader_timeout = Instant::now() + REMOVAL_PATIENCE;
         let silent = loop {
             self.require_leader()?;
             let metrics = self.raft_metrics();
@@ -233,7 +233,7 @@ impl Core {
             if has_majority(voters, &silent) && has_majority(&remaining, &silent) {
                 return Ok(());
             }
-            if Instant::now() > patience {
+            if Instant::now() > leader_timeout {
                 break silent;
             }
             tokio::time::sleep(POLL).await;
@@ -266,7 +266,7 @@ impl Core {
     }
 
     #[cfg(test)]
-    pub(crate) fn nobody_is_near(&self) -> bool {
+    pub(crate) fn no_follower_caught_up(&self) -> bool {
         best_target(self, &self.raft_metrics()).is_none()
     }
 
@@ -307,7 +307,7 @@ impl Core {
 }
 
 /// A deposed leader cannot claim that nothing has happened, because the next leader completes a change that has begun.
-pub(crate) fn lost_on_the_way(error: MembershipError) -> MembershipError {
+pub(crate) fn leadership_lost(error: MembershipError) -> MembershipError {
     match error {
         MembershipError::NotLeader { .. } => MembershipError::Unknown(
             "the leader changed during the request. The next leader completes a change that has begun: check \
@@ -321,7 +321,7 @@ fn has_majority(voters: &BTreeSet<u64>, silent: &BTreeSet<u64>) -> bool {
     voters.difference(silent).count() > voters.len() / 2
 }
 
-fn matched(metrics: &Metrics, id: u64) -> Option<u64> {
+fn matched(metrics: &OpenraftMetrics, id: u64) -> Option<u64> {
     metrics
         .replication
         .as_ref()?
@@ -331,16 +331,16 @@ fn matched(metrics: &Metrics, id: u64) -> Option<u64> {
 }
 
 /// Since the last message to it was sent that it has answered.
-pub(crate) fn silence(metrics: &Metrics, id: u64) -> Option<Duration> {
+pub(crate) fn silence(metrics: &OpenraftMetrics, id: u64) -> Option<Duration> {
     let acked = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
     acked.map(|sent| sent.elapsed())
 }
 
-pub(crate) fn recently_acked(core: &Core, metrics: &Metrics, id: u64) -> bool {
+pub(crate) fn recently_acked(core: &RaftCore, metrics: &OpenraftMetrics, id: u64) -> bool {
     silence(metrics, id).is_some_and(|silence| silence <= core.config.profile.election_max())
 }
 
-fn lag(metrics: &Metrics, id: u64) -> Option<u64> {
+fn lag(metrics: &OpenraftMetrics, id: u64) -> Option<u64> {
     Some(
         metrics
             .last_log_index
@@ -350,17 +350,17 @@ fn lag(metrics: &Metrics, id: u64) -> Option<u64> {
 }
 
 /// Whether the member has responded recently and lacks only the last entries.
-pub(crate) fn is_near(core: &Core, metrics: &Metrics, id: u64) -> bool {
+pub(crate) fn is_caught_up(core: &RaftCore, metrics: &OpenraftMetrics, id: u64) -> bool {
     recently_acked(core, metrics, id) && lag(metrics, id).is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES)
 }
 
-fn check_target(core: &Core, metrics: &Metrics, id: u64) -> Result<u64, MembershipError> {
+fn check_target(core: &RaftCore, metrics: &OpenraftMetrics, id: u64) -> Result<u64, MembershipError> {
     if !metrics.membership_config.voter_ids().any(|voter| voter == id) {
         return Err(MembershipError::Invalid(format!(
             "coordinator {id} is not a voter"
         )));
     }
-    if !is_near(core, metrics, id) {
+    if !is_caught_up(core, metrics, id) {
         return Err(MembershipError::Later(format!(
             "coordinator {id} is not caught up or is not responding"
         )));
@@ -369,19 +369,19 @@ fn check_target(core: &Core, metrics: &Metrics, id: u64) -> Result<u64, Membersh
 }
 
 /// A transfer to one that lags or is gone would leave the cluster without a leader: none is better.
-fn best_target(core: &Core, metrics: &Metrics) -> Option<u64> {
+fn best_target(core: &RaftCore, metrics: &OpenraftMetrics) -> Option<u64> {
     let voters = metrics
         .membership_config
         .voter_ids()
         .filter(|id| *id != core.id());
     voters
-        .filter(|id| is_near(core, metrics, *id))
+        .filter(|id| is_caught_up(core, metrics, *id))
         .filter_map(|id| Some((lag(metrics, id)?, id)))
         .min()
         .map(|(_, id)| id)
 }
 
-fn membership_error(error: WriteError) -> MembershipError {
+fn membership_error(error: ChangeMembershipRaftError) -> MembershipError {
     let api = match error {
         RaftError::Fatal(fatal) => return MembershipError::Stopped(describe(&fatal)),
         RaftError::APIError(api) => api,

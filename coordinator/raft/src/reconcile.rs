@@ -7,9 +7,9 @@
 //! A learner that does not respond is not promoted. It stays until it returns or an operator removes it.
 
 use crate::api::MembershipError;
-use crate::core::Core;
+use crate::core::RaftCore;
 use crate::leadership::leadership_of;
-use crate::membership::is_near;
+use crate::membership::is_caught_up;
 use crate::types::LogId;
 use std::sync::Weak;
 use std::time::Duration;
@@ -24,16 +24,16 @@ const ABANDONED_LOOKS: u32 = 2;
 const SLOW_LOOKS: u32 = 60;
 
 /// The log entry of a membership, and the number of checks that have seen it.
-type Standing = Option<(Option<LogId>, u32)>;
+type ObservedMembership = Option<(Option<LogId>, u32)>;
 
 /// Runs the periodic check while this coordinator is the leader.
-pub(crate) async fn run(core: Weak<Core>) {
-    let mut standing = None;
+pub(crate) async fn run(core: Weak<RaftCore>) {
+    let mut observed = None;
     let mut pause = PERIOD;
     loop {
         tokio::time::sleep(pause).await;
         let Some(core) = core.upgrade() else { return };
-        pause = match look(&core, &mut standing).await {
+        pause = match poll_once(&core, &mut observed).await {
             Ok(()) => PERIOD,
             Err(error) => {
                 tracing::warn!(%error, "a membership change is not finished yet");
@@ -43,7 +43,7 @@ pub(crate) async fn run(core: Weak<Core>) {
     }
 }
 
-async fn look(core: &Core, standing: &mut Standing) -> Result<(), MembershipError> {
+async fn poll_once(core: &RaftCore, observed: &mut ObservedMembership) -> Result<(), MembershipError> {
     // A change that is under way on this leader holds the lock.
     let Ok(_one_at_a_time) = core.changing.try_lock() else {
         return Ok(());
@@ -51,15 +51,15 @@ async fn look(core: &Core, standing: &mut Standing) -> Result<(), MembershipErro
     let metrics = core.raft_metrics();
     // Without a quorum the entry would only block others, and a deposed leader has no quorum.
     if !leadership_of(core, &metrics).quorum_ok {
-        *standing = None;
+        *observed = None;
         return Ok(());
     }
     let entry = *metrics.membership_config.log_id();
-    let looks = match standing.take() {
+    let looks = match observed.take() {
         Some((seen, looks)) if seen == entry => looks.saturating_add(1),
         _ => 1,
     };
-    *standing = Some((entry, looks));
+    *observed = Some((entry, looks));
     if looks < ABANDONED_LOOKS {
         return Ok(());
     }
@@ -68,7 +68,7 @@ async fn look(core: &Core, standing: &mut Standing) -> Result<(), MembershipErro
         return core.finish_change().await.map(drop);
     }
     let learners: Vec<u64> = membership.learner_ids().collect();
-    if let Some(id) = learners.iter().find(|id| is_near(core, &metrics, **id)) {
+    if let Some(id) = learners.iter().find(|id| is_caught_up(core, &metrics, **id)) {
         tracing::info!(id, "a learner has caught up; promoting it to a voter");
         return core.promote(*id).await;
     }

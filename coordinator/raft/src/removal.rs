@@ -5,9 +5,9 @@
 //! coordinator, it exits instead of campaigning forever. A removed data directory is never added again; its id may be, with
 //! another directory.
 
-use crate::core::{Core, is_formed};
+use crate::core::{RaftCore, is_formed};
 use crate::error::FatalError;
-use crate::net::Lane;
+use crate::net::ConnectionKind;
 use crate::types::{DirId, StoredMembership};
 use holdfast_proto::raft as pb;
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ fn removed_at(status: &Status) -> Option<u64> {
 }
 
 /// Asks the others while there is no leader, and stops the coordinator if it was removed.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let started = Instant::now();
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -52,11 +52,14 @@ pub(crate) async fn run(core: Weak<Core>) {
         if core.has_failed() {
             return;
         }
-        let heard = (*core.leader_contact.lock()).unwrap_or(started);
+        let last_contact = (*core.leader_contact.lock()).unwrap_or(started);
         let metrics = core.raft_metrics();
         let membership = &metrics.membership_config;
         // One that was never in a cluster waits to be added.
-        if heard.elapsed() < SILENCE || metrics.state.is_leader() || !is_formed(membership.membership()) {
+        if last_contact.elapsed() < SILENCE
+            || metrics.state.is_leader()
+            || !is_formed(membership.membership())
+        {
             continue;
         }
         // One that replaces another is still replaying that one's memberships.
@@ -77,7 +80,7 @@ pub(crate) async fn run(core: Weak<Core>) {
 }
 
 /// Asks all members. Returns the newest response that this coordinator is not a member, and its sender.
-async fn asked(core: &Core, membership: &StoredMembership) -> Option<(u64, u64)> {
+async fn asked(core: &RaftCore, membership: &StoredMembership) -> Option<(u64, u64)> {
     let mut others: BTreeMap<u64, (String, DirId)> = BTreeMap::new();
     for (id, addr) in &core.config.peers {
         others.insert(id.0, (addr.rpc.clone(), DirId::default()));
@@ -87,7 +90,7 @@ async fn asked(core: &Core, membership: &StoredMembership) -> Option<(u64, u64)>
     }
     others.remove(&core.id());
     let questions = others.iter().map(async |(id, (addr, dir))| {
-        let mut client = core.peers.client(addr, Lane::Append).ok()?;
+        let mut client = core.peers.client(addr, ConnectionKind::Append).ok()?;
         let request = pb::CompareDigestRequest {
             caller: Some(core.caller(*id, *dir)),
             digests: Vec::new(),
@@ -106,16 +109,16 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::harness::{Cluster, wait_until};
-    use crate::types::{LeaderId, LogId, Membership, NodeInfo};
+    use crate::types::{LeaderId, LogId, NodeInfo, RaftMembership};
     use std::collections::BTreeSet;
 
     #[test]
-    fn only_a_formed_cluster_says_who_is_no_member() {
+    fn only_a_formed_cluster_rejects_non_members() {
         assert!(require_member(&StoredMembership::default(), 9, DirId(9)).is_ok());
         let nodes = BTreeMap::from([(1, NodeInfo::default())]);
         let formed = StoredMembership::new(
             Some(LogId::new(LeaderId { term: 1, node_id: 1 }, 7)),
-            Membership::new(vec![BTreeSet::from([1])], nodes).unwrap(),
+            RaftMembership::new(vec![BTreeSet::from([1])], nodes).unwrap(),
         );
         assert!(require_member(&formed, 1, DirId::default()).is_ok());
         assert!(require_member(&formed, 1, DirId(9)).is_err(), "it was replaced");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// What readers hold.
 pub(crate) type Published = Arc<ArcSwap<State>>;
 
-enum Applied {
+enum SpareState {
     Proposal(u64, Arc<Proposal>),
     Skip(u64),
     /// Of the seeded bug [`bugs::APPLY_TWICE`].
@@ -25,17 +25,17 @@ pub(crate) struct Replica {
     /// Not shared with anyone, unless a reader still holds what it was published as.
     spare: Arc<State>,
     /// What the published state has and the spare one lacks, before the first entry of a batch.
-    behind: Vec<Applied>,
+    behind: Vec<SpareState>,
     /// What was applied to the spare state in the present batch.
-    batch: Vec<Applied>,
+    batch: Vec<SpareState>,
     in_batch: bool,
     /// Of the seeded bug [`bugs::APPLY_TWICE`].
-    repeat: Repeat,
+    repeat: PendingReplay,
 }
 
 /// What the seeded bug [`bugs::APPLY_TWICE`] remembers of the first batch, which after a restart is the log's.
 #[derive(Default)]
-struct Repeat {
+struct PendingReplay {
     batch_over: bool,
     last: Option<Arc<Proposal>>,
 }
@@ -49,7 +49,7 @@ impl Replica {
             behind: Vec::new(),
             batch: Vec::new(),
             in_batch: false,
-            repeat: Repeat::default(),
+            repeat: PendingReplay::default(),
         }
     }
 
@@ -62,7 +62,8 @@ impl Replica {
         let state = self.writable();
         let response = state.apply(index, &proposal);
         let proposal = Arc::new(proposal);
-        self.batch.push(Applied::Proposal(index, Arc::clone(&proposal)));
+        self.batch
+            .push(SpareState::Proposal(index, Arc::clone(&proposal)));
         if inject::bug(bugs::APPLY_TWICE) {
             self.apply_twice(index, proposal);
         }
@@ -87,7 +88,7 @@ impl Replica {
         let state = self.writable();
         state.applied = index.saturating_sub(1);
         state.apply(index, &again);
-        self.batch.push(Applied::Again(index, Box::new(again)));
+        self.batch.push(SpareState::Again(index, Box::new(again)));
     }
 
     /// Everything that was committed before a restart comes in the first batches.
@@ -98,7 +99,7 @@ impl Replica {
     /// Advances over an entry without a command.
     pub(crate) fn skip(&mut self, index: u64) {
         self.writable().skip(index);
-        self.batch.push(Applied::Skip(index));
+        self.batch.push(SpareState::Skip(index));
     }
 
     /// The state as of the last entry applied, published or not.
@@ -137,11 +138,11 @@ impl Replica {
             let state = Arc::make_mut(&mut self.spare);
             for entry in behind {
                 match entry {
-                    Applied::Proposal(index, proposal) => {
+                    SpareState::Proposal(index, proposal) => {
                         state.apply(index, &proposal);
                     }
-                    Applied::Skip(index) => state.skip(index),
-                    Applied::Again(index, proposal) => {
+                    SpareState::Skip(index) => state.skip(index),
+                    SpareState::Again(index, proposal) => {
                         state.applied = index.saturating_sub(1);
                         state.apply(index, &proposal);
                     }

@@ -4,9 +4,9 @@
 //! header (protobuf: cluster name, log position, membership, length and crc32c of the body), body.
 
 use crate::codec::{meta_from, meta_to};
-use crate::disk::{Faults, TEMPORARY, replace_file, sync_parent, sync_tree};
+use crate::disk::{DiskFaults, TEMPORARY, replace_file, sync_parent, sync_tree};
 use crate::error::FileFormatError;
-use crate::growth::ROOM_LEFT;
+use crate::snapshot_policy::FREE_BYTES_MIN;
 use crate::types::SnapshotMeta;
 use holdfast_proto::raft as pb;
 use openraft::LogIdOptionExt;
@@ -32,23 +32,23 @@ pub(crate) fn snapshots_of(data_dir: &Path) -> PathBuf {
 /// The snapshot directory and its known content.
 #[derive(Clone)]
 pub(crate) struct SnapshotDir {
-    inner: Arc<Inner>,
+    inner: Arc<SnapshotDirState>,
 }
 
-struct Inner {
+struct SnapshotDirState {
     dir: PathBuf,
     cluster_name: String,
-    faults: Box<dyn Faults>,
+    faults: Box<dyn DiskFaults>,
     /// Serializes building and installing, so that an older snapshot never replaces a newer one.
     writing: Mutex<()>,
     /// Held for moments only: consensus asks for it while the next one is being written.
-    current: Mutex<Option<Current>>,
+    current: Mutex<Option<CurrentSnapshot>>,
     /// Files that cannot be read; the next snapshot replaces them.
     damaged: Mutex<Vec<PathBuf>>,
 }
 
 #[derive(Clone)]
-struct Current {
+struct CurrentSnapshot {
     meta: SnapshotMeta,
     path: PathBuf,
     /// Open, so that it can be read when the next one has taken its place.
@@ -75,7 +75,7 @@ pub(crate) fn remove_unfinished(dir: &Path) -> io::Result<()> {
 
 impl SnapshotDir {
     /// Opens the directory, which exists, and removes what a crash left half written.
-    pub(crate) fn open(dir: &Path, cluster_name: &str, faults: Box<dyn Faults>) -> io::Result<Self> {
+    pub(crate) fn open(dir: &Path, cluster_name: &str, faults: Box<dyn DiskFaults>) -> io::Result<Self> {
         remove_unfinished(dir)?;
         // The newest one's name may not be durable yet, and those before it are removed below.
         sync_tree(dir)?;
@@ -89,7 +89,7 @@ impl SnapshotDir {
         // Names sort by log index. A crash may leave the previous one beside the newest.
         files.sort();
         let newest = files.pop();
-        let inner = Inner {
+        let inner = SnapshotDirState {
             dir: dir.to_owned(),
             cluster_name: cluster_name.to_owned(),
             faults,
@@ -100,7 +100,7 @@ impl SnapshotDir {
         if let Some(path) = newest {
             let file = Arc::new(File::open(&path)?);
             let (meta, body) = read_file(&file, &path, cluster_name)?;
-            let current = Current {
+            let current = CurrentSnapshot {
                 meta,
                 path,
                 file,
@@ -139,7 +139,7 @@ impl SnapshotDir {
     }
 
     /// The newest snapshot cannot be read: the next one takes its place, however old it is. The file stays until then.
-    pub(crate) fn give_up_current(&self) {
+    pub(crate) fn discard_current(&self) {
         let damaged = self.inner.current.lock().take();
         self.inner
             .damaged
@@ -148,13 +148,13 @@ impl SnapshotDir {
     }
 
     /// The newest snapshot was given up, and there is none in its place yet.
-    pub(crate) fn is_given_up(&self) -> bool {
+    pub(crate) fn is_discarded(&self) -> bool {
         !self.inner.damaged.lock().is_empty()
     }
 
     /// Stores a snapshot as [`Self::store`] does. Returns `false` if the disk has no space for it.
     pub(crate) fn store_if_it_fits(&self, meta: &SnapshotMeta, body: &[u8]) -> io::Result<bool> {
-        if !self.has_room(body.len()) {
+        if !self.has_space(body.len()) {
             return Ok(false);
         }
         match self.store(meta, body) {
@@ -164,8 +164,8 @@ impl SnapshotDir {
     }
 
     /// Whether a snapshot of this size leaves space for the log. True if the free space is unknown.
-    fn has_room(&self, bytes: usize) -> bool {
-        let wanted = ROOM_LEFT.saturating_add(bytes as u64);
+    fn has_space(&self, bytes: usize) -> bool {
+        let wanted = FREE_BYTES_MIN.saturating_add(bytes as u64);
         let free = self.inner.faults.free(&self.inner.dir);
         free.is_none_or(|free| free >= wanted)
     }
@@ -182,7 +182,7 @@ impl SnapshotDir {
         let path = self.inner.dir.join(format!("{index:020}.{EXTENSION}"));
         let head = encode_head(&self.inner.cluster_name, meta, body);
         replace_file(&path, &[&head, body], self.inner.faults.as_ref())?;
-        let current = Current {
+        let current = CurrentSnapshot {
             meta: meta.clone(),
             path: path.clone(),
             file: Arc::new(File::open(&path)?),

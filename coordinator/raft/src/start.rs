@@ -1,20 +1,22 @@
 //! Starts consensus: opens the data directory, the log and the snapshots in order, and creates the runtime.
 
 use crate::api::{RaftConfig, StartError};
-use crate::bootstrap::{self, Decision};
+use crate::bootstrap::{self, BootstrapAction};
 use crate::client_service::ClientService;
-use crate::consensus::Consensus;
-use crate::core::Core;
+use crate::consensus::GuardedRaft;
+use crate::core::RaftCore;
 use crate::disk::{CrashPoints, create_dir};
 use crate::fsm::StateMachine;
 use crate::handle::RaftHandle;
-use crate::identity::{DirLock, Identity};
-use crate::net::server::Server;
+use crate::identity::{DirLock, IdentityFile};
+use crate::net::server::RaftGrpcService;
 use crate::net::{NetworkFactory, Peers};
 use crate::snapshots::{SnapshotDir, remove_unfinished, snapshots_of};
 use crate::store::{self, LogStore};
 use crate::types::{DirId, Raft};
-use crate::{beat, digests, growth, hint, leadership, reconcile, removal, silence};
+use crate::{
+    digests, election_timeout, heartbeat, leader_probe, leadership, reconcile, removal, snapshot_policy,
+};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
 use holdfast_proto::client::client_server::ClientServer;
@@ -185,14 +187,14 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
 }
 
 async fn start(
-    core: Arc<Core>,
+    core: Arc<RaftCore>,
     listener: BoundListener,
     extra: tonic::service::Routes,
-) -> Result<Arc<Core>, StartError> {
+) -> Result<Arc<RaftCore>, StartError> {
     serve(&core, listener, extra)?;
     if !core.identity.joined()
         && !crate::core::is_formed(core.raft_metrics().membership_config.membership())
-        && let Decision::Refuse(reason) = bootstrap::round(&core).await
+        && let BootstrapAction::Refuse(reason) = bootstrap::round(&core).await
     {
         return Err(StartError::Identity(reason));
     }
@@ -204,10 +206,10 @@ async fn start(
     tokio::spawn(reconcile::run(weak.clone()));
     tokio::spawn(digests::run(weak.clone()));
     tokio::spawn(removal::run(weak.clone()));
-    tokio::spawn(silence::run(weak.clone()));
-    tokio::spawn(beat::run(weak.clone()));
-    tokio::spawn(growth::run(weak.clone()));
-    tokio::spawn(hint::run(weak));
+    tokio::spawn(election_timeout::run(weak.clone()));
+    tokio::spawn(heartbeat::run(weak.clone()));
+    tokio::spawn(snapshot_policy::run(weak.clone()));
+    tokio::spawn(leader_probe::run(weak));
     Ok(core)
 }
 
@@ -216,14 +218,14 @@ async fn open(
     clock: SharedClock,
     random: SharedRandom,
     between: impl FnOnce(LogStore) -> LogStore,
-) -> Result<Core, StartError> {
+) -> Result<RaftCore, StartError> {
     let storage = |path: &std::path::Path, source: std::io::Error| StartError::Storage {
         path: path.to_owned(),
         source,
     };
     let snapshot_dir = snapshots_of(&config.data_dir);
     remove_unfinished(&snapshot_dir).map_err(|error| storage(&snapshot_dir, error))?;
-    let identity = Arc::new(Identity::open(&config, DirId(random.next_u128().max(1)))?);
+    let identity = Arc::new(IdentityFile::open(&config, DirId(random.next_u128().max(1)))?);
     let log_dir = config.data_dir.join(format!("log-{}", config.log_store));
     for dir in [&log_dir, &snapshot_dir] {
         create_dir(dir).map_err(|error| storage(dir, error))?;
@@ -281,8 +283,8 @@ async fn open(
             std::io::Error::other(crate::core::describe(&fatal)),
         )
     })?;
-    let raft = Consensus::new(raft);
-    Ok(Core::new(config, raft, view, identity, peers, clock, random))
+    let raft = GuardedRaft::new(raft);
+    Ok(RaftCore::new(config, raft, view, identity, peers, clock, random))
 }
 
 /// What to do with a coordinator whose data are of no use any more.
@@ -292,7 +294,7 @@ pub(crate) const REJOIN: &str =
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let (_, min, max) = config.profile.millis();
     // Those in between are asked for: see `beat`.
-    let answer = config.profile.answer_within();
+    let answer = config.profile.response_timeout();
     Config {
         cluster_name: config.cluster_name.clone(),
         heartbeat_interval: u64::try_from(answer.as_millis()).unwrap_or(min / 2),
@@ -305,7 +307,7 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         // It would pause for an election timeout as soon as its lease expires; see `leadership::Quiet`.
         quorum_loss_probe_interval: None,
         removed_leader_step_down: StepDownPolicy::After(max),
-        // They are asked for when they are due: see `growth`.
+        // They are asked for when they are due: see `snapshot_policy`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEPT_BEHIND_SNAPSHOT.min(config.snapshot_after_logs),
         purge_batch_size: 256,
@@ -326,10 +328,14 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     .map_err(|error| setup_error("configure Raft", error))
 }
 
-fn serve(core: &Arc<Core>, listener: BoundListener, extra: tonic::service::Routes) -> Result<(), StartError> {
+fn serve(
+    core: &Arc<RaftCore>,
+    listener: BoundListener,
+    extra: tonic::service::Routes,
+) -> Result<(), StartError> {
     let setup = |error: std::io::Error| setup_error("serve the gRPC port", error);
     let listener = listener.into_listener().map_err(setup)?;
-    let raft = RaftServer::new(Server {
+    let raft = RaftServer::new(RaftGrpcService {
         core: Arc::clone(core),
     })
     .max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)

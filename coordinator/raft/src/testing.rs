@@ -1,11 +1,11 @@
 //! The simulator's access to the coordinators in its process and to their disks (feature `testing`).
 
-use crate::api::{Applied, MembershipError, ProposeError, RaftMetrics};
+use crate::api::{AppliedProposal, MembershipError, ProposeError, RaftMetrics};
 use crate::codec::membership_to;
-use crate::core::Core;
+use crate::core::RaftCore;
 use crate::handle::RaftHandle;
-use crate::store::simulated::{Disk, Write, disk};
-use crate::types::{self, LogCommand, Payload};
+use crate::store::simulated::{DiskWrite, SimulatedDisk, disk};
+use crate::types::{self, LogCommand, RaftPayload};
 use holdfast_common::NodeId;
 use holdfast_machine::{Proposal, State};
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 /// A coordinator that was started in this process; it may have died since.
 #[derive(Clone)]
 pub struct Node {
-    core: Weak<Core>,
+    core: Weak<RaftCore>,
     host: Handle,
 }
 
@@ -58,7 +58,7 @@ impl Node {
 
     /// Proposes on its own runtime. The receiver ends without an answer if it dies.
     #[must_use]
-    pub fn propose(&self, proposal: Proposal) -> oneshot::Receiver<Result<Applied, ProposeError>> {
+    pub fn propose(&self, proposal: Proposal) -> oneshot::Receiver<Result<AppliedProposal, ProposeError>> {
         let (sender, receiver) = oneshot::channel();
         if let Some(core) = self.core.upgrade() {
             self.host.spawn(async move {
@@ -182,7 +182,7 @@ pub enum LogWrite {
 
 /// The changes of a log since the last read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LogNews {
+pub struct LogChanges {
     /// So many of the last writes that were known then are gone, with the machine's power.
     pub lost: usize,
     /// New writes, in order.
@@ -193,7 +193,7 @@ pub struct LogNews {
 
 /// Reads a coordinator's log from its disk and changes nothing, whether the coordinator lives or not.
 pub struct LogReader {
-    disk: Arc<Mutex<Disk>>,
+    disk: Arc<Mutex<SimulatedDisk>>,
     seen: Seen,
 }
 
@@ -216,7 +216,7 @@ pub fn read_log(data_dir: &Path) -> LogReader {
 
 impl LogReader {
     /// What has happened since the last call, if anything has.
-    pub fn news(&mut self) -> Option<LogNews> {
+    pub fn news(&mut self) -> Option<LogChanges> {
         let disk = self.disk.lock();
         let now = Seen {
             losses: disk.losses.len(),
@@ -229,7 +229,7 @@ impl LogReader {
         let before = std::mem::replace(&mut self.seen, now);
         let losses = disk.losses[before.losses..].iter().copied();
         let kept = losses.fold(before.writes, usize::min);
-        Some(LogNews {
+        Some(LogChanges {
             lost: before.writes - kept,
             writes: disk.writes[kept..].iter().map(log_write).collect(),
             unsynced: now.writes.saturating_sub(now.synced),
@@ -237,20 +237,20 @@ impl LogReader {
     }
 }
 
-fn log_write(write: &Write) -> LogWrite {
+fn log_write(write: &DiskWrite) -> LogWrite {
     match write {
-        Write::Vote(vote) => LogWrite::Vote(Vote {
+        DiskWrite::Vote(vote) => LogWrite::Vote(Vote {
             leader: leader(&vote.leader_id),
             committed: vote.committed,
         }),
-        Write::Entry(entry) => LogWrite::Entry {
+        DiskWrite::Entry(entry) => LogWrite::Entry {
             id: entry_id(&entry.log_id),
             content: content(&entry.payload),
             voters: voters(&entry.payload),
         },
-        Write::Committed(id) => LogWrite::Committed(entry_id(id)),
-        Write::Truncate(last) => LogWrite::Truncated(last.as_ref().map(entry_id)),
-        Write::Purge(upto) => LogWrite::Purged(entry_id(upto)),
+        DiskWrite::Committed(id) => LogWrite::Committed(entry_id(id)),
+        DiskWrite::Truncate(last) => LogWrite::Truncated(last.as_ref().map(entry_id)),
+        DiskWrite::Purge(upto) => LogWrite::Purged(entry_id(upto)),
     }
 }
 
@@ -269,17 +269,19 @@ fn entry_id(id: &types::LogId) -> EntryId {
 }
 
 /// The kind, and a checksum of the rest.
-fn content(payload: &Payload) -> u64 {
+fn content(payload: &RaftPayload) -> u64 {
     let (kind, checksum) = match payload {
-        Payload::Blank => (0, 0),
-        Payload::Normal(LogCommand(bytes)) => (1, crc32c::crc32c(bytes)),
-        Payload::Membership(membership) => (2, crc32c::crc32c(&membership_to(membership).encode_to_vec())),
+        RaftPayload::Blank => (0, 0),
+        RaftPayload::Normal(LogCommand(bytes)) => (1, crc32c::crc32c(bytes)),
+        RaftPayload::Membership(membership) => {
+            (2, crc32c::crc32c(&membership_to(membership).encode_to_vec()))
+        }
     };
     (kind << 32) | u64::from(checksum)
 }
 
-fn voters(payload: &Payload) -> Option<Vec<BTreeSet<NodeId>>> {
-    let Payload::Membership(membership) = payload else {
+fn voters(payload: &RaftPayload) -> Option<Vec<BTreeSet<NodeId>>> {
+    let RaftPayload::Membership(membership) = payload else {
         return None;
     };
     let sets = membership.get_joint_config().iter();

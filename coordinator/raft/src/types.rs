@@ -24,13 +24,13 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, crate::fsm::StateMachine>;
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type LeaderId = alias::LeaderIdOf<TypeConfig>;
-pub(crate) type Entry = alias::EntryOf<TypeConfig>;
-pub(crate) type Payload = alias::PayloadOf<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, NodeInfo>;
+pub(crate) type RaftEntry = alias::EntryOf<TypeConfig>;
+pub(crate) type RaftPayload = alias::PayloadOf<TypeConfig>;
+pub(crate) type RaftMembership = openraft::Membership<u64, NodeInfo>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, Bytes>;
-pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 
 /// An encoded [`holdfast_machine::Proposal`]: decoded where it is applied, copied nowhere.
 #[derive(Clone, PartialEq, Eq)]

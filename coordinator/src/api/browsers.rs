@@ -15,7 +15,7 @@ const NO_CANCEL: &str = "web pages may not cancel or stop jobs here: 'web.cancel
 
 /// The allowed origins, and the actions that web pages may take.
 #[derive(Debug, Clone)]
-pub(super) struct Browsers {
+pub(super) struct BrowserPolicy {
     /// `web.submit.enable`.
     pub(super) submit: bool,
     /// `web.cancel.enable`.
@@ -26,7 +26,7 @@ pub(super) struct Browsers {
 }
 
 /// Who sends a request.
-pub(super) enum Sender {
+pub(super) enum RequestOrigin {
     /// A program, or a page that only reads from where it came.
     Unnamed,
     /// A page that may use REST, with its origin.
@@ -35,7 +35,7 @@ pub(super) enum Sender {
     Foreign,
 }
 
-impl Browsers {
+impl BrowserPolicy {
     pub(super) fn of(config: &Configuration) -> Self {
         let sites = config
             .get_optional(&options::WEB_ALLOW_ORIGIN)
@@ -55,14 +55,18 @@ impl Browsers {
 
     /// Removes the origin from a request, so that the leader does not check a forwarded request again. `members` returns the
     /// coordinators' REST addresses.
-    pub(super) fn sender(&self, headers: &mut HeaderMap, members: impl FnOnce() -> Vec<String>) -> Sender {
+    pub(super) fn sender(
+        &self,
+        headers: &mut HeaderMap,
+        members: impl FnOnce() -> Vec<String>,
+    ) -> RequestOrigin {
         let from = headers.remove("sec-fetch-site");
         let is_from = |site: &str| from.as_ref().is_some_and(|from| from == site);
         let Some(origin) = headers.remove(header::ORIGIN) else {
             // Links and images name no origin.
             return match is_from("cross-site") || is_from("same-site") {
-                true => Sender::Foreign,
-                false => Sender::Unnamed,
+                true => RequestOrigin::Foreign,
+                false => RequestOrigin::Unnamed,
             };
         };
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
@@ -84,18 +88,18 @@ impl Browsers {
             .any(|known| known == "*" || (known == site && !site.is_empty()))
             || is_own()
         {
-            true => Sender::Known(origin),
-            false => Sender::Foreign,
+            true => RequestOrigin::Known(origin),
+            false => RequestOrigin::Foreign,
         }
     }
 
     /// The answer to a page's request that is not routed: a refusal, or leave to send what it has announced.
-    pub(super) fn answer<B>(&self, sender: &Sender, request: &Request<B>) -> Option<Response> {
+    pub(super) fn answer<B>(&self, sender: &RequestOrigin, request: &Request<B>) -> Option<Response> {
         let (method, path) = (request.method(), request.uri().path());
         let path = path.strip_prefix("/v1").unwrap_or(path);
         let refusal = match sender {
-            Sender::Unnamed => return None,
-            Sender::Known(_) if method == Method::OPTIONS => {
+            RequestOrigin::Unnamed => return None,
+            RequestOrigin::Known(_) if method == Method::OPTIONS => {
                 let leave = [
                     (
                         header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -110,25 +114,25 @@ impl Browsers {
                 return Some((StatusCode::NO_CONTENT, leave).into_response());
             }
             _ if method.is_safe() && !path.ends_with("/yarn-cancel") => return None,
-            Sender::Foreign => {
+            RequestOrigin::Foreign => {
                 "cross-origin request rejected; 'web.access-control-allow-origin' lists the allowed origins"
             }
-            Sender::Known(_) if (path == "/jobs" || path.ends_with("/updates")) && !self.submit => {
+            RequestOrigin::Known(_) if (path == "/jobs" || path.ends_with("/updates")) && !self.submit => {
                 "web pages may not run scripts here: 'web.submit.enable' is false"
             }
-            Sender::Known(_)
+            RequestOrigin::Known(_)
                 if (method == Method::PATCH || path.ends_with("cancel") || path.ends_with("/stop"))
                     && !self.cancel =>
             {
                 NO_CANCEL
             }
-            Sender::Known(_)
+            RequestOrigin::Known(_)
                 if (path.ends_with("/rescales") || path.ends_with("/resource-requirements"))
                     && !self.rescale =>
             {
                 "web pages may not rescale jobs here: 'web.rescale.enable' is false"
             }
-            Sender::Known(_) => return None,
+            RequestOrigin::Known(_) => return None,
         };
         Some(ApiError::new(StatusCode::FORBIDDEN, refusal).into_response())
     }
@@ -136,11 +140,11 @@ impl Browsers {
     /// Passes a request on, unless its body asks for what [`Self::answer`] refuses by the path: a savepoint can cancel its job.
     pub(super) async fn check_body(
         &self,
-        sender: &Sender,
+        sender: &RequestOrigin,
         request: Request<Body>,
     ) -> Result<Request<Body>, ApiError> {
         if self.cancel
-            || !matches!(sender, Sender::Known(_))
+            || !matches!(sender, RequestOrigin::Known(_))
             || !request.uri().path().ends_with("/savepoints")
         {
             return Ok(request);
@@ -167,12 +171,12 @@ impl Browsers {
     }
 
     /// Lets a known page read the answer, and keeps every browser from taking users' text for a page.
-    pub(super) fn finish(&self, sender: Sender, headers: &mut HeaderMap) {
+    pub(super) fn finish(&self, sender: RequestOrigin, headers: &mut HeaderMap) {
         headers.insert(
             header::X_CONTENT_TYPE_OPTIONS,
             HeaderValue::from_static("nosniff"),
         );
-        if let Sender::Known(origin) = sender {
+        if let RequestOrigin::Known(origin) = sender {
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
             headers.insert(
                 header::ACCESS_CONTROL_EXPOSE_HEADERS,
@@ -218,7 +222,7 @@ mod tests {
         method: &str,
         path: &str,
     ) -> (Option<u16>, bool) {
-        let browsers = Browsers::of(&Configuration::from_pairs(settings.iter().copied()).unwrap());
+        let browsers = BrowserPolicy::of(&Configuration::from_pairs(settings.iter().copied()).unwrap());
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_switches_hold_for_pages_and_not_for_programs() {
+    fn the_switches_apply_only_to_browsers() {
         let off = [
             ("web.submit.enable", "false"),
             ("web.cancel.enable", "false"),
@@ -299,13 +303,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_page_that_may_not_cancel_takes_only_savepoints_that_leave_the_job_running() {
-        let browsers = Browsers::of(&Configuration::from_pairs([("web.cancel.enable", "false")]).unwrap());
-        let page = Sender::Known(HeaderValue::from_static("http://holdfast.test:8081"));
+        let browsers =
+            BrowserPolicy::of(&Configuration::from_pairs([("web.cancel.enable", "false")]).unwrap());
+        let page = RequestOrigin::Known(HeaderValue::from_static("http://holdfast.test:8081"));
         for (sender, body, passes) in [
             (&page, r#"{"cancel-job": true}"#, false),
             (&page, r#"{"cancel-job": false}"#, true),
             (&page, "", true),
-            (&Sender::Unnamed, r#"{"cancel-job": true}"#, true),
+            (&RequestOrigin::Unnamed, r#"{"cancel-job": true}"#, true),
         ] {
             let request = Request::post("/jobs/1/savepoints")
                 .body(Body::from(body))

@@ -3,7 +3,7 @@
 use super::forward::FORWARDED;
 use super::routing::asks_for_stale;
 use super::view::{cluster as cluster_views, problems as problem_views, stalls};
-use super::{Api, ApiState, Moment, leader_view};
+use super::{Api, ApiSnapshot, ApiState, leader_view};
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -30,7 +30,7 @@ pub(crate) async fn cluster(
     Json(leaders.unwrap_or(own))
 }
 
-fn own_cluster(api: &Api, moment: &Moment) -> ClusterInfo {
+fn own_cluster(api: &Api, moment: &ApiSnapshot) -> ClusterInfo {
     let certificate = |(endpoint, expires_ms): (Endpoint, u64)| CertificateInfo {
         name: endpoint.name().to_owned(),
         expires_ms,
@@ -38,7 +38,7 @@ fn own_cluster(api: &Api, moment: &Moment) -> ClusterInfo {
     };
     ClusterInfo {
         certificates: security::expiries().map(certificate).collect(),
-        ..cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
+        ..cluster_views::cluster(moment.cluster_snapshot(), api.raft_view(), api.deps.version)
     }
 }
 
@@ -49,17 +49,22 @@ pub(crate) async fn problems(State(api): ApiState) -> Json<Value> {
         .config
         .get(&options::HEARTBEAT_INTERVAL)
         .unwrap_or_default();
-    let consensus = problem_views::Consensus {
+    let consensus = problem_views::ConsensusHealth {
         silent: handle.silent_members().into_iter().map(|id| id.0).collect(),
         digest_mismatch: handle.metrics().digest_mismatch,
         heartbeat_interval_ms: u64::try_from(interval.as_millis()).unwrap_or(0),
     };
-    let mut found = problem_views::problems(moment.scene(), &own_cluster(&api, &moment), &consensus);
+    let mut found =
+        problem_views::problems(moment.cluster_snapshot(), &own_cluster(&api, &moment), &consensus);
     for job in moment.state.jobs.values() {
-        if stalls::has_holder(moment.scene(), job)
+        if stalls::has_holder(moment.cluster_snapshot(), job)
             && let Some(graph) = api.graph(job).await
         {
-            found.extend(problem_views::of_event_time(moment.scene(), job, &graph));
+            found.extend(problem_views::of_event_time(
+                moment.cluster_snapshot(),
+                job,
+                &graph,
+            ));
         }
     }
     Json(json!({ "problems": found }))
@@ -100,7 +105,10 @@ pub(crate) async fn health(State(api): ApiState) -> Response {
 }
 
 pub(crate) async fn overview(State(api): ApiState) -> Json<Value> {
-    let mut answer = json!(cluster_views::overview(api.moment().scene(), api.deps.version));
+    let mut answer = json!(cluster_views::overview(
+        api.moment().cluster_snapshot(),
+        api.deps.version
+    ));
     // Each job is one of Flink's applications.
     for state in ["running", "finished", "cancelled", "failed"] {
         answer[format!("applications-{state}")] = answer[format!("jobs-{state}")].clone();
@@ -118,6 +126,6 @@ pub(crate) async fn dashboard_config(State(api): ApiState) -> Json<Value> {
     Json(answer)
 }
 
-pub(crate) async fn process_config(State(api): ApiState) -> Json<Vec<super::config::Setting>> {
+pub(crate) async fn process_config(State(api): ApiState) -> Json<Vec<super::config::ConfigEntry>> {
     Json(super::config::shown(&api.deps.config))
 }

@@ -59,16 +59,16 @@ fn is_number(address: &str) -> bool {
 
 /// One setting of a process.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Setting {
+pub(crate) struct ConfigEntry {
     pub(crate) key: String,
     pub(crate) value: String,
 }
 
 /// A process's explicit settings, secrets hidden.
-pub(crate) fn shown(config: &Configuration) -> Vec<Setting> {
+pub(crate) fn shown(config: &Configuration) -> Vec<ConfigEntry> {
     config
         .shown()
-        .map(|(key, value)| Setting {
+        .map(|(key, value)| ConfigEntry {
             key: key.to_owned(),
             value,
         })
@@ -133,7 +133,7 @@ mod tests {
         let shown = shown(&config);
         assert_eq!(
             shown[0],
-            Setting {
+            ConfigEntry {
                 key: "parallelism.default".into(),
                 value: "2".into()
             }

@@ -4,10 +4,10 @@
 //! catalogue afterwards still contradicts.
 
 use super::jobs::find_job;
-use super::{Api, ApiError, Moment};
+use super::{Api, ApiError, ApiSnapshot};
 use crate::leader::cleaner::stored;
 use crate::leader::input::{EVERYTHING, StoredCheckpoint};
-use crate::leader::inventory::{self, Inventory, ObjectFault, READS_AT_ONCE};
+use crate::leader::inventory::{self, ObjectFault, ObjectInventory, READS_AT_ONCE};
 use crate::leader::io::ManifestCache;
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -35,14 +35,14 @@ pub(super) struct FsckQuery {
 }
 
 /// The position at which a check continues.
-struct Cursor<'a> {
+struct FsckCursor<'a> {
     /// The newest checkpoint when the check began. It leaves later objects out, or a busy job would keep it going.
     newest: CheckpointId,
     /// The last object that was read.
     path: &'a str,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> FsckCursor<'a> {
     fn parse(text: &'a str) -> Result<Self, ApiError> {
         let parsed = text.split_once(':').and_then(|(newest, path)| {
             let newest = CheckpointId(newest.parse().ok()?);
@@ -78,7 +78,7 @@ impl From<StorageError> for ApiError {
     }
 }
 
-fn cluster_of(moment: &Moment) -> Result<ClusterId, ApiError> {
+fn cluster_of(moment: &ApiSnapshot) -> Result<ClusterId, ApiError> {
     let cluster = moment.state.cluster.as_ref().map(|cluster| cluster.id);
     cluster.ok_or_else(|| ApiError::unavailable("the leader is not ready yet; try again"))
 }
@@ -93,7 +93,7 @@ fn is_needed(job: &Job, checkpoint: &Checkpoint) -> bool {
 }
 
 /// Whether the leader is yet to delete what aborted checkpoints have left.
-fn is_sweep_due(moment: &Moment, job: &Job) -> bool {
+fn is_sweep_due(moment: &ApiSnapshot, job: &Job) -> bool {
     if let Some(ended_ms) = job.ended_ms {
         let age = Duration::from_millis(moment.now_ms.saturating_sub(ended_ms));
         return age < 2 * LATE_SWEEP_AFTER;
@@ -109,13 +109,13 @@ pub(super) async fn fsck(
 ) -> Result<Json<FsckPage>, ApiError> {
     let (before, store) = (api.moment(), api.deps.snapshots.as_ref());
     let job = find_job(&before, &id)?;
-    let cursor = query.after.as_deref().map(Cursor::parse).transpose()?;
-    let cursor = cursor.unwrap_or(Cursor {
+    let cursor = query.after.as_deref().map(FsckCursor::parse).transpose()?;
+    let cursor = cursor.unwrap_or(FsckCursor {
         newest: job.checkpoint_stats.newest_completed,
         path: "",
     });
     let checkpoints: Vec<StoredCheckpoint> = job.checkpoints.values().map(stored).collect();
-    let inventory = Inventory::read(store, &ManifestCache::default(), job.id, &checkpoints).await?;
+    let inventory = ObjectInventory::read(store, &ManifestCache::default(), job.id, &checkpoints).await?;
     let mut page = FsckPage::default();
     let mut faults: Vec<(ObjectFault, Vec<CheckpointId>)> = Vec::new();
     let mut orphans = Vec::new();
@@ -192,9 +192,9 @@ fn orphaned(jid: String, path: String) -> FsckObject {
 /// orphan.
 async fn find_orphans(
     api: &Api,
-    before: &Moment,
+    before: &ApiSnapshot,
     job: &Job,
-    inventory: &Inventory,
+    inventory: &ObjectInventory,
     checkpoints: &[StoredCheckpoint],
 ) -> Result<Vec<String>, ApiError> {
     let (store, cluster) = (api.deps.snapshots.as_ref(), cluster_of(before)?);
@@ -282,12 +282,12 @@ mod tests {
                 0,
             )
         };
-        let first = Cursor {
+        let first = FsckCursor {
             newest: CheckpointId(7),
             path: "",
         };
         let text = first.after(&part(5));
-        let next = Cursor::parse(&text).ok().unwrap();
+        let next = FsckCursor::parse(&text).ok().unwrap();
         assert_eq!(
             [5, 6, 7, 8].map(|id| next.is_ahead(&part(id))),
             [false, true, true, false]

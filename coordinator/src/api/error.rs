@@ -22,11 +22,11 @@ pub struct ApiError {
     status: StatusCode,
     message: String,
     place: Option<(u32, u32)>,
-    kind: Kind,
+    kind: ApiErrorKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ApiErrorKind {
     Plain,
     NotLeader,
     OutcomeUnknown,
@@ -38,7 +38,7 @@ impl ApiError {
             status,
             message: message.into(),
             place: None,
-            kind: Kind::Plain,
+            kind: ApiErrorKind::Plain,
         }
     }
 
@@ -56,7 +56,7 @@ impl ApiError {
 
     pub(crate) fn not_leader(message: impl Into<String>) -> Self {
         Self {
-            kind: Kind::NotLeader,
+            kind: ApiErrorKind::NotLeader,
             ..Self::unavailable(message)
         }
     }
@@ -83,7 +83,7 @@ impl ApiError {
 
     pub(crate) fn outcome_unknown(message: impl Into<String>) -> Self {
         Self {
-            kind: Kind::OutcomeUnknown,
+            kind: ApiErrorKind::OutcomeUnknown,
             ..Self::unavailable(message)
         }
     }
@@ -169,11 +169,11 @@ impl IntoResponse for ApiError {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         match self.kind {
-            Kind::Plain => {}
-            Kind::NotLeader => {
+            ApiErrorKind::Plain => {}
+            ApiErrorKind::NotLeader => {
                 headers.insert(NOT_LEADER, HeaderValue::from_static("1"));
             }
-            Kind::OutcomeUnknown => {
+            ApiErrorKind::OutcomeUnknown => {
                 headers.insert(OUTCOME_UNKNOWN, HeaderValue::from_static("1"));
             }
         }
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_says_whether_it_is_safe_to_repeat() {
+    fn an_error_reports_whether_a_retry_is_safe() {
         let response = ApiError::from(ProposeError::NotLeader { leader: None }).into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(response.headers().contains_key(NOT_LEADER));

@@ -22,9 +22,9 @@ const REASON_CHARS_MAX: usize = 200;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
-pub(super) struct History(Mutex<BTreeMap<JobId, VecDeque<CheckpointOutcome>>>);
+pub(super) struct MetricsHistory(Mutex<BTreeMap<JobId, VecDeque<CheckpointOutcome>>>);
 
-impl History {
+impl MetricsHistory {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<JobId, VecDeque<CheckpointOutcome>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn each_checkpoint_is_kept_once_up_to_the_limit_and_goes_with_its_job() {
         let (mut state, _) = fixture::running();
-        let history = History::default();
+        let history = MetricsHistory::default();
         for _ in 0..PER_JOB_MAX {
             history.copy(&state);
             let job = Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap());

@@ -1,7 +1,7 @@
 //! `/jobs`: lists, details, checkpoints and exceptions of jobs, and their cancellation.
 
 use super::view::{checkpoints as checkpoint_views, jobs as job_views};
-use super::{Api, ApiError, ApiState, JsonResult, Moment};
+use super::{Api, ApiError, ApiSnapshot, ApiState, JsonResult};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -26,7 +26,7 @@ pub(crate) fn job_id(text: &str) -> Result<JobId, ApiError> {
         .map_err(|e: holdfast_common::ids::ParseIdError| ApiError::bad_request(e.to_string()))
 }
 
-pub(super) fn find_job<'a>(moment: &'a Moment, text: &str) -> Result<&'a Job, ApiError> {
+pub(super) fn find_job<'a>(moment: &'a ApiSnapshot, text: &str) -> Result<&'a Job, ApiError> {
     let id = job_id(text)?;
     let job = moment.state.jobs.get(&id).map(AsRef::as_ref);
     job.ok_or_else(|| {
@@ -57,7 +57,7 @@ pub(super) fn find_vertex<'a>(job: &Job, graph: &'a JobGraph, id: &str) -> Resul
 }
 
 pub(crate) async fn jobs(State(api): ApiState) -> Json<JobIds> {
-    Json(job_views::ids(api.moment().scene()))
+    Json(job_views::ids(api.moment().cluster_snapshot()))
 }
 
 pub(crate) async fn jobs_overview(State(api): ApiState) -> Json<JobsOverview> {
@@ -65,7 +65,11 @@ pub(crate) async fn jobs_overview(State(api): ApiState) -> Json<JobsOverview> {
     let mut jobs = Vec::new();
     for job in moment.state.jobs.values() {
         let graph = api.graph(job).await;
-        jobs.push(job_views::summary(moment.scene(), job, graph.as_deref()));
+        jobs.push(job_views::summary(
+            moment.cluster_snapshot(),
+            job,
+            graph.as_deref(),
+        ));
     }
     Json(JobsOverview { jobs })
 }
@@ -83,7 +87,7 @@ pub(crate) async fn job(
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let graph = api.graph(job).await;
-    let mut details = job_views::details(moment.scene(), job, graph.as_deref());
+    let mut details = job_views::details(moment.cluster_snapshot(), job, graph.as_deref());
     if query.subtasks == Some(false) {
         details
             .vertices
@@ -119,7 +123,7 @@ pub(crate) async fn checkpoints(
 ) -> JsonResult<CheckpointStatistics> {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
-    let answer = checkpoint_views::checkpoints(moment.scene(), job).in_storage(&api.storage_url());
+    let answer = checkpoint_views::checkpoints(moment.cluster_snapshot(), job).in_storage(&api.storage_url());
     Ok(Json(match api.graph(job).await {
         Some(graph) => answer.of_subtasks(graph.vertices.iter().map(|v| v.parallelism).sum()),
         None => answer,

@@ -3,7 +3,7 @@
 //! Names are Flink's, with the prefix `holdfast_`. Every coordinator exports its own Raft metrics. Only the leader exports
 //! those of the cluster and its jobs, so that a sum over coordinators is correct.
 
-use super::view::Scene;
+use super::view::ClusterSnapshot;
 use super::view::checkpoints as checkpoint_views;
 use super::view::cluster::overview;
 use super::{Api, view};
@@ -168,14 +168,14 @@ fn raft(page: &mut Page, metrics: &RaftMetrics) {
     );
 }
 
-fn cluster(page: &mut Page, scene: Scene<'_>) {
-    let counts = overview(scene, "");
-    page.add(Metric::FeatureLevel, &[], scene.state.feature_level);
+fn cluster(page: &mut Page, cluster_snapshot: ClusterSnapshot<'_>) {
+    let counts = overview(cluster_snapshot, "");
+    page.add(Metric::FeatureLevel, &[], cluster_snapshot.state.feature_level);
     page.add(Metric::TaskManagers, &[], counts.taskmanagers);
     page.add(Metric::SlotsTotal, &[], counts.slots_total);
     page.add(Metric::SlotsAvailable, &[], counts.slots_available);
     page.add(Metric::RunningJobs, &[], counts.jobs_running);
-    for (name, worker) in &scene.live.workers {
+    for (name, worker) in &cluster_snapshot.live.workers {
         if let Some(memory) = &worker.memory {
             let labels = [("tm_id", name.as_str())];
             page.add(Metric::WorkerMemoryUsed, &labels, memory.used_bytes);
@@ -202,7 +202,7 @@ fn job_state(page: &mut Page, job: &Job) {
     }
 }
 
-fn job(page: &mut Page, scene: Scene<'_>, job: &Job) {
+fn job(page: &mut Page, cluster_snapshot: ClusterSnapshot<'_>, job: &Job) {
     let id = job.id.to_string();
     let labels = [("job_id", id.as_str()), ("job_name", job.name.as_str())];
     page.add(
@@ -211,7 +211,7 @@ fn job(page: &mut Page, scene: Scene<'_>, job: &Job) {
         job.attempt.as_ref().map_or(0, |a| a.number),
     );
     page.add(Metric::NumRestarts, &labels, view::jobs::restarts(job));
-    let checkpoints = checkpoint_views::checkpoints(scene, job);
+    let checkpoints = checkpoint_views::checkpoints(cluster_snapshot, job);
     page.add(
         Metric::CheckpointsCompleted,
         &labels,
@@ -221,7 +221,7 @@ fn job(page: &mut Page, scene: Scene<'_>, job: &Job) {
     page.add(
         Metric::CheckpointsFailedInARow,
         &labels,
-        job.checkpoint_stats.failed_in_a_row,
+        job.checkpoint_stats.consecutive_failures,
     );
     page.add(
         Metric::CheckpointsInProgress,
@@ -297,7 +297,7 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
     }
     let moment = api.moment();
     if moment.live.epoch.is_some() {
-        cluster(&mut page, moment.scene());
+        cluster(&mut page, moment.cluster_snapshot());
         // A failed job is exported for only a day, or an alert would never end.
         let since_ms = moment.now_ms.saturating_sub(ENDED_MS);
         let told = |job: &&Arc<Job>| job.ended_ms.is_none_or(|at| at >= since_ms);
@@ -305,9 +305,9 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
             job_state(&mut page, each);
         }
         for each in moment.state.jobs.values().filter(|j| !j.status.is_terminal()) {
-            job(&mut page, moment.scene(), each);
+            job(&mut page, moment.cluster_snapshot(), each);
             if let Some(graph) = api.graph(each).await {
-                for info in view::tasks::vertices(moment.scene(), each, &graph) {
+                for info in view::tasks::vertices(moment.cluster_snapshot(), each, &graph) {
                     vertex(&mut page, each, &info);
                 }
             }
@@ -344,17 +344,17 @@ mod tests {
     fn the_page_groups_samples_and_escapes_labels() {
         let (mut state, live) = fixture::running();
         Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap()).name = "a \"b\"".into();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
         let mut page = Page::default();
-        cluster(&mut page, scene);
+        cluster(&mut page, cluster_snapshot);
         let running = &state.jobs[&fixture::JOB];
         job_state(&mut page, running);
-        job(&mut page, scene, running);
-        for info in view::tasks::vertices(scene, running, &fixture::graph()) {
+        job(&mut page, cluster_snapshot, running);
+        for info in view::tasks::vertices(cluster_snapshot, running, &fixture::graph()) {
             vertex(&mut page, running, &info);
         }
         let text = page.text();

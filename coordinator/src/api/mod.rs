@@ -46,7 +46,7 @@ use holdfast_planner::Planner;
 use holdfast_raft::{MemberInfo, RaftHandle};
 use holdfast_rest::model::CoordinatorInfo;
 use std::sync::Arc;
-use view::Scene;
+use view::ClusterSnapshot;
 use view::cluster::RaftView;
 
 /// The extractor of the API's shared state.
@@ -64,7 +64,7 @@ pub struct ApiDeps {
     /// The leader's live view of its workers.
     pub live: LiveReceiver,
     /// The rows of queries.
-    pub relay: crate::results::Relay,
+    pub relay: crate::results::ResultRelay,
     /// The feature levels of the workers' builds.
     pub workers: crate::features::WorkerLevels,
     /// Plans scripts.
@@ -72,7 +72,7 @@ pub struct ApiDeps {
     /// Snapshot storage, for `fsck`.
     pub snapshots: Arc<dyn crate::leader::ports::Snapshots>,
     /// Diagnostics from workers' messages to this leader.
-    pub witness: crate::timeline::SharedWitness,
+    pub collector: crate::timeline::SharedEventCollector,
     /// Resolves where sinks write.
     pub registry: Arc<dyn ConnectorRegistry>,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.
@@ -90,24 +90,24 @@ pub(crate) struct Api {
     deps: ApiDeps,
     /// REST addresses as this coordinator's configuration has them, for members whose own record lacks one.
     rest_peers: config::RestPeers,
-    clients: results::Clients,
+    clients: results::ResultClients,
     forwarder: Forwarder,
-    browsers: browsers::Browsers,
-    history: history::History,
+    browsers: browsers::BrowserPolicy,
+    history: history::MetricsHistory,
     /// Events of the timeline that the log does not have yet.
-    unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::Event>>,
+    unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::TimelineEvent>>,
 }
 
 /// The inputs of one response, read together.
-pub(crate) struct Moment {
+pub(crate) struct ApiSnapshot {
     state: Arc<State>,
     live: Arc<LiveView>,
     now_ms: u64,
 }
 
-impl Moment {
-    fn scene(&self) -> Scene<'_> {
-        Scene {
+impl ApiSnapshot {
+    fn cluster_snapshot(&self) -> ClusterSnapshot<'_> {
+        ClusterSnapshot {
             state: &self.state,
             live: &self.live,
             now_ms: self.now_ms,
@@ -119,21 +119,21 @@ impl Api {
     fn new(deps: ApiDeps) -> Self {
         let rest_peers = config::RestPeers::of(&deps.config);
         Self {
-            browsers: browsers::Browsers::of(&deps.config),
-            history: history::History::default(),
+            browsers: browsers::BrowserPolicy::of(&deps.config),
+            history: history::MetricsHistory::default(),
             unwritten: tokio::sync::watch::Sender::default(),
             deps,
             rest_peers,
-            clients: results::Clients::default(),
+            clients: results::ResultClients::default(),
             forwarder: Forwarder::new(),
         }
     }
 
-    fn moment(&self) -> Moment {
+    fn moment(&self) -> ApiSnapshot {
         // Read the state second: it has the last reports of an ended job that the live view has dropped.
         let live = Arc::clone(&self.deps.live.borrow());
         let state = self.deps.handle.state();
-        Moment {
+        ApiSnapshot {
             // The log's time may be ahead of this clock, after a leader whose own was.
             now_ms: self.deps.clock.now_ms().max(state.now_ms),
             state,

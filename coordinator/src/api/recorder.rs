@@ -1,12 +1,12 @@
-//! Runs the [`Historian`] while this coordinator leads, and puts its events into the log.
+//! Runs the [`TimelineBuilder`] while this coordinator leads, and puts its events into the log.
 
 use super::Api;
-use crate::timeline::{Election, Ends, Event, Historian, Sight};
+use crate::timeline::{Election, SourcesAndSinks, TimelineBuilder, TimelineEvent, TimelineInputs};
 use holdfast_common::LeaderEpoch;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::config::validation;
 use holdfast_machine::command::Command;
-use holdfast_raft::{Missed, Succession};
+use holdfast_raft::{LeaderLoss, Succession};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ const EVENTS_AT_ONCE: usize = 32;
 const TIDY_PAUSE: Duration = Duration::from_secs(5);
 
 /// What a coordinator remembers between two of its epochs.
-struct Before {
+struct PreviousLeadership {
     started_ms: UnixMillis,
     followed: Option<u64>,
     led_until_ms: Option<UnixMillis>,
@@ -28,21 +28,21 @@ struct Before {
 
 /// Runs until it is dropped.
 pub(super) async fn record(api: Arc<Api>) {
-    let mut before = Before {
+    let mut before = PreviousLeadership {
         started_ms: api.deps.clock.now_ms(),
         followed: None,
         led_until_ms: None,
     };
     while let Some(election) = next_election(&api, &mut before).await {
         follow_epoch(&api, &election).await;
-        api.deps.witness.lock().step_down();
+        api.deps.collector.lock().step_down();
         api.unwritten.send_replace(Vec::new());
         before.led_until_ms = Some(api.deps.clock.now_ms());
     }
 }
 
 /// Waits until this coordinator leads. `None` if it stops.
-async fn next_election(api: &Api, before: &mut Before) -> Option<Election> {
+async fn next_election(api: &Api, before: &mut PreviousLeadership) -> Option<Election> {
     let (mut leadership, mut live) = (api.deps.handle.watch_leadership(), api.deps.live.clone());
     let mut elected = None;
     loop {
@@ -75,19 +75,19 @@ fn election(
     epoch: LeaderEpoch,
     elected_ms: UnixMillis,
     succession: Succession,
-    before: &Before,
+    before: &PreviousLeadership,
 ) -> Election {
     let at = |ago: Duration| elected_ms.saturating_sub(millis(ago));
-    let heard_ms = succession
-        .heard_ago
+    let last_contact_ms = succession
+        .last_contact_ago
         .map(at)
         .filter(|ms| Some(*ms) > before.led_until_ms);
-    let former_leader = before.followed.filter(|_| heard_ms.is_some());
+    let former_leader = before.followed.filter(|_| last_contact_ms.is_some());
     let former = former_leader.map_or("the leader".to_owned(), |id| format!("coordinator {id}"));
-    let missed = succession.missed_ago.filter(|_| heard_ms.is_some());
-    let cause = match (heard_ms, missed, before.led_until_ms) {
-        (_, Some((_, Missed::Gone)), _) => format!("the process of {former} was gone"),
-        (_, Some((_, Missed::Silent)), _) => format!("the heartbeats of {former} timed out"),
+    let missed = succession.detected_ago.filter(|_| last_contact_ms.is_some());
+    let cause = match (last_contact_ms, missed, before.led_until_ms) {
+        (_, Some((_, LeaderLoss::Gone)), _) => format!("the process of {former} was gone"),
+        (_, Some((_, LeaderLoss::Silent)), _) => format!("the heartbeats of {former} timed out"),
         (Some(_), None, _) => format!("{former} transferred its leadership"),
         (None, None, Some(_)) => "it lost its quorum and regained it".to_owned(),
         (None, None, None) => "it started and found no leader".to_owned(),
@@ -97,8 +97,10 @@ fn election(
         epoch,
         former_leader,
         cause,
-        began_ms: heard_ms.or(before.led_until_ms).unwrap_or(before.started_ms),
-        noticed_ms: missed.map(|(ago, _)| at(ago)),
+        began_ms: last_contact_ms
+            .or(before.led_until_ms)
+            .unwrap_or(before.started_ms),
+        detected_ms: missed.map(|(ago, _)| at(ago)),
         elected_ms,
         claimed_ms: api.moment().now_ms,
     }
@@ -106,42 +108,44 @@ fn election(
 
 async fn follow_epoch(api: &Api, election: &Election) {
     let timeout = validation::heartbeats(&api.deps.config).map_or(0, |(_, timeout)| millis(timeout));
-    let mut historian = Historian::new(election, timeout, &api.deps.handle.state());
+    let mut builder = TimelineBuilder::new(election, timeout, &api.deps.handle.state());
     let mut live = api.deps.live.clone();
     let (mut write_at, mut tidy_at) = (None, Instant::now());
     while live.borrow_and_update().epoch == Some(election.epoch) {
         let moment = api.moment();
-        for job in historian
+        for job in builder
             .wanted()
             .iter()
             .filter_map(|job| moment.state.jobs.get(job))
         {
             let graph = api.graph(job).await;
-            historian.learn(job.id, graph.as_deref().map(Ends::of).unwrap_or_default());
+            builder.learn(
+                job.id,
+                graph.as_deref().map(SourcesAndSinks::of).unwrap_or_default(),
+            );
         }
         {
-            let mut witness = api.deps.witness.lock();
-            historian.look(Sight {
+            let mut collector = api.deps.collector.lock();
+            builder.observe(TimelineInputs {
                 now_ms: moment.now_ms,
                 state: &moment.state,
-                witness: &witness,
+                collector: &collector,
             });
             if Instant::now() >= tidy_at {
-                witness.tidy(&moment.state);
+                collector.tidy(&moment.state);
                 tidy_at = Instant::now() + TIDY_PAUSE;
             }
         }
         let may_write = moment.state.feature_level >= holdfast_common::features::TIMELINE;
         drop(moment);
-        if !historian.unwritten().eq(api.unwritten.borrow().iter()) {
-            api.unwritten
-                .send_replace(historian.unwritten().cloned().collect());
+        if !builder.unwritten().eq(api.unwritten.borrow().iter()) {
+            api.unwritten.send_replace(builder.unwritten().cloned().collect());
         }
         if may_write
-            && historian.unwritten().next().is_some()
+            && builder.unwritten().next().is_some()
             && Instant::now() >= *write_at.get_or_insert(Instant::now() + WRITE_PAUSE)
         {
-            write(api, election.epoch, &mut historian).await;
+            write(api, election.epoch, &mut builder).await;
             write_at = None;
         }
         tokio::time::sleep(LOOK_PAUSE).await;
@@ -152,11 +156,11 @@ async fn follow_epoch(api: &Api, election: &Election) {
     }
 }
 
-async fn write(api: &Api, epoch: LeaderEpoch, historian: &mut Historian) {
-    let events: Vec<Event> = historian.unwritten().take(EVENTS_AT_ONCE).cloned().collect();
-    let entries = events.iter().map(Event::to_entry).collect();
+async fn write(api: &Api, epoch: LeaderEpoch, builder: &mut TimelineBuilder) {
+    let events: Vec<TimelineEvent> = builder.unwritten().take(EVENTS_AT_ONCE).cloned().collect();
+    let entries = events.iter().map(TimelineEvent::to_entry).collect();
     match api.propose(Command::RecordTimeline { epoch, entries }).await {
-        Ok(_) => historian.written(&events),
+        Ok(_) => builder.written(&events),
         Err(error) => tracing::debug!(?error, "retrying a proposal of timeline events"),
     }
 }

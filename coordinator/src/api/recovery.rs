@@ -12,7 +12,7 @@ use holdfast_common::features::JOB_RECORDS;
 use holdfast_common::{ClusterId, JobId, layout};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
-use holdfast_machine::state::{Cluster, Job, JobStatus};
+use holdfast_machine::state::{ClusterIdentity, Job, JobStatus};
 use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
 use holdfast_storage::StorageError;
 use serde::de::DeserializeOwned;
@@ -80,14 +80,14 @@ pub(super) async fn take_over(
 const SAME_STORAGE: &str = "start this cluster with the lost cluster's execution.checkpointing.dir";
 
 /// A cluster that has job records.
-struct Candidate {
+struct LostClusterCandidate {
     id: ClusterId,
     name: String,
     has_live_job: bool,
 }
 
 /// Another name may be a healthy cluster that shares the storage, so only a namesake is chosen without being asked for.
-async fn find_lost(store: &dyn Snapshots, own: &Cluster) -> Result<ClusterId, ApiError> {
+async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<ClusterId, ApiError> {
     let directories = store
         .store()
         .await
@@ -103,7 +103,8 @@ async fn find_lost(store: &dyn Snapshots, own: &Cluster) -> Result<ClusterId, Ap
     for id in others.collect::<Vec<ClusterId>>() {
         candidates.extend(candidate(store, id).await.map_err(storage_failed)?);
     }
-    let mut namesakes: Vec<&Candidate> = candidates.iter().filter(|other| other.name == own.name).collect();
+    let mut namesakes: Vec<&LostClusterCandidate> =
+        candidates.iter().filter(|other| other.name == own.name).collect();
     if namesakes.len() > 1 {
         namesakes.retain(|other| other.has_live_job);
     }
@@ -116,7 +117,7 @@ async fn find_lost(store: &dyn Snapshots, own: &Cluster) -> Result<ClusterId, Ap
              level {JOB_RECORDS} stores none, and needs --from-disk"
         )));
     }
-    let describe = |other: &Candidate| {
+    let describe = |other: &LostClusterCandidate| {
         let jobs = if other.has_live_job {
             "has running jobs"
         } else {
@@ -133,7 +134,10 @@ async fn find_lost(store: &dyn Snapshots, own: &Cluster) -> Result<ClusterId, Ap
     Err(ApiError::new(StatusCode::CONFLICT, text))
 }
 
-async fn candidate(store: &dyn Snapshots, id: ClusterId) -> Result<Option<Candidate>, StorageError> {
+async fn candidate(
+    store: &dyn Snapshots,
+    id: ClusterId,
+) -> Result<Option<LostClusterCandidate>, StorageError> {
     if !store.exists(&layout::mark(id)).await? {
         return Ok(None);
     }
@@ -142,7 +146,7 @@ async fn candidate(store: &dyn Snapshots, id: ClusterId) -> Result<Option<Candid
         .into_iter()
         .collect();
     newest.sort_by_key(|(_, position)| std::cmp::Reverse(*position));
-    let mut found: Option<Candidate> = None;
+    let mut found: Option<LostClusterCandidate> = None;
     for (job, position) in newest {
         let record = match records::read(store, id, job, position).await {
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => continue,
@@ -150,7 +154,7 @@ async fn candidate(store: &dyn Snapshots, id: ClusterId) -> Result<Option<Candid
         };
         let has_live_job = !record.job.status.is_terminal();
         found
-            .get_or_insert(Candidate {
+            .get_or_insert(LostClusterCandidate {
                 id,
                 name: record.cluster_name,
                 has_live_job,

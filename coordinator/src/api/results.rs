@@ -2,7 +2,7 @@
 
 use super::jobs::{find_job, graph_of};
 use super::{Api, ApiError};
-use crate::results::{Cursor, Overtaken};
+use crate::results::{ResultCursor, StaleCursor};
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
@@ -31,7 +31,7 @@ const WATCH_PERIOD: Duration = Duration::from_millis(500);
 
 /// What this leader knows of a job's client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Client {
+enum ResultClient {
     /// Counted in checks and not by the clock, so that a stall of this process does not count against the client.
     SilentFor(Duration),
     /// Its query was cancelled after this much silence.
@@ -41,15 +41,15 @@ enum Client {
 }
 
 #[derive(Default)]
-pub(super) struct Clients(Mutex<BTreeMap<JobId, Client>>);
+pub(super) struct ResultClients(Mutex<BTreeMap<JobId, ResultClient>>);
 
-impl Clients {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<JobId, Client>> {
+impl ResultClients {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<JobId, ResultClient>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn hear(&self, job: JobId) {
-        if let Some(Client::SilentFor(silence)) = self.lock().get_mut(&job) {
+        if let Some(ResultClient::SilentFor(silence)) = self.lock().get_mut(&job) {
             *silence = Duration::ZERO;
         }
     }
@@ -57,7 +57,9 @@ impl Clients {
     /// Counts one more check. Returns the job's timeout if the client had already exceeded it.
     fn overdue(&self, job: &Job) -> Option<Duration> {
         let mut clients = self.lock();
-        let Client::SilentFor(silence) = clients.entry(job.id).or_insert(Client::SilentFor(Duration::ZERO))
+        let ResultClient::SilentFor(silence) = clients
+            .entry(job.id)
+            .or_insert(ResultClient::SilentFor(Duration::ZERO))
         else {
             return None;
         };
@@ -97,7 +99,7 @@ fn result_changes(graph: &JobGraph) -> bool {
 /// Unknown parameters are rejected, because a misspelt `cursor` would return the same rows forever.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Asked {
+pub(super) struct ResultQuery {
     cursor: Option<String>,
     wait: Option<u64>,
     limit: Option<usize>,
@@ -107,7 +109,7 @@ pub(super) struct Asked {
 pub(super) async fn page(
     State(api): State<Arc<Api>>,
     Path(id): Path<String>,
-    asked: Result<Query<Asked>, QueryRejection>,
+    asked: Result<Query<ResultQuery>, QueryRejection>,
 ) -> Result<Json<ResultPage>, ApiError> {
     let Query(asked) = asked.map_err(|refusal| ApiError::bad_request(refusal.body_text()))?;
     let moment = api.moment();
@@ -117,8 +119,8 @@ pub(super) async fn page(
         ApiError::bad_request(format!("job {id} is not a SELECT: its rows go to its sinks"))
     })?;
     let mut cursor = match asked.cursor.as_deref() {
-        None | Some("") => Cursor::default(),
-        Some(text) => Cursor::parse(text, job.parallelism).ok_or_else(|| {
+        None | Some("") => ResultCursor::default(),
+        Some(text) => ResultCursor::parse(text, job.parallelism).ok_or_else(|| {
             ApiError::bad_request(format!(
                 "invalid cursor '{text}' for job {id}; expected the cursor of the previous response"
             ))
@@ -138,7 +140,7 @@ pub(super) async fn page(
         fields: row.cells.into_iter().map(|cell| cell.text).collect(),
     });
     let error = match api.clients.lock().get(&job.id) {
-        Some(Client::Gone(timeout)) => Some(abandoned(*timeout)),
+        Some(ResultClient::Gone(timeout)) => Some(abandoned(*timeout)),
         _ => job.exceptions.back().map(|failure| failure.message.clone()),
     };
     Ok(Json(ResultPage {
@@ -156,8 +158,8 @@ pub(super) async fn page(
 async fn wait_for_rows(
     api: &Api,
     id: &str,
-    asked: &Asked,
-    cursor: &mut Cursor,
+    asked: &ResultQuery,
+    cursor: &mut ResultCursor,
 ) -> Result<Vec<QueryRow>, ApiError> {
     let until = Instant::now() + Duration::from_millis(asked.wait.unwrap_or(WAIT_MS).min(WAIT_MS_MAX));
     let limit = asked.limit.unwrap_or(usize::MAX);
@@ -173,7 +175,7 @@ async fn wait_for_rows(
         let reading = api.deps.relay.read(job.id, attempt, cursor, limit);
         match tokio::time::timeout_at(until.min(Instant::now() + LOOK_PERIOD), reading).await {
             Ok(Ok(rows)) => return Ok(rows),
-            Ok(Err(Overtaken)) => {
+            Ok(Err(StaleCursor)) => {
                 return Err(ApiError::new(
                     StatusCode::CONFLICT,
                     format!(
@@ -216,10 +218,10 @@ pub(super) async fn watch_clients(api: Arc<Api>) {
                 continue;
             };
             if api.graph(job).await.as_deref().and_then(collecting).is_none() {
-                api.clients.lock().insert(job.id, Client::NotNeeded);
+                api.clients.lock().insert(job.id, ResultClient::NotNeeded);
             } else if api.propose(Command::CancelJob { job: job.id }).await.is_ok() {
                 tracing::info!(job = %job.id, "{}", abandoned(timeout));
-                api.clients.lock().insert(job.id, Client::Gone(timeout));
+                api.clients.lock().insert(job.id, ResultClient::Gone(timeout));
             }
         }
     }

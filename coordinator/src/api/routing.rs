@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// What to do with a request now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Way {
+enum RouteTarget {
     /// This coordinator leads.
     Here,
     /// Another one does.
@@ -32,14 +32,14 @@ enum Way {
     NoLeader,
 }
 
-fn way(leadership: &Leadership, own: NodeId) -> Way {
+fn route_target(leadership: &Leadership, own: NodeId) -> RouteTarget {
     if leadership.is_leader {
-        return Way::Here;
+        return RouteTarget::Here;
     }
     match leadership.leader {
-        Some(leader) if leader != own => Way::To(leader),
+        Some(leader) if leader != own => RouteTarget::To(leader),
         // Raft still calls this node leader, but it no longer acts as one.
-        _ => Way::NoLeader,
+        _ => RouteTarget::NoLeader,
     }
 }
 
@@ -59,7 +59,11 @@ pub(crate) async fn route(State(api): State<Arc<Api>>, request: Request, next: N
 
 /// The middleware around all routes. A coordinator that waits to be replaced knows nothing of its cluster, so it sends clients
 /// on to the next one at once. Its metrics stay, for the alert.
-pub(crate) async fn unless_waiting(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+pub(crate) async fn unless_awaiting_replacement(
+    State(api): State<Arc<Api>>,
+    request: Request,
+    next: Next,
+) -> Response {
     match api.deps.handle.replacement_wanted() {
         Some(reason) if !request.uri().path().ends_with("/metrics") => {
             ApiError::unavailable(reason).into_response()
@@ -131,8 +135,8 @@ async fn through(api: &Api, request: &Buffered, forwarded: bool, next: Next) -> 
     let mut last_failure = String::new();
     loop {
         let now = leadership.borrow_and_update().clone();
-        match way(&now, own) {
-            Way::Here => match here(api, request, next.clone(), give_up).await? {
+        match route_target(&now, own) {
+            RouteTarget::Here => match here(api, request, next.clone(), give_up).await? {
                 Some(answer) => return Ok(answer),
                 None => last_failure = "this coordinator has just lost its leadership".to_owned(),
             },
@@ -141,18 +145,20 @@ async fn through(api: &Api, request: &Buffered, forwarded: bool, next: Next) -> 
                     "the request was forwarded to a coordinator that is not the leader",
                 ));
             }
-            Way::To(leader) => match there_or_replaced(api, request, leader, leadership.clone()).await {
-                Ok(Some(answer)) => return Ok(answer),
-                Ok(None) => last_failure = format!("coordinator {leader} is no longer the leader"),
-                Err(ForwardError::NotSent(reason)) => last_failure = reason,
-                Err(ForwardError::Unanswered(reason)) if reads(&request.method) => last_failure = reason,
-                Err(ForwardError::Unanswered(reason)) => {
-                    return Err(ApiError::outcome_unknown(format!(
-                        "the leader did not respond ({reason}); the request may or may not have taken effect"
-                    )));
+            RouteTarget::To(leader) => {
+                match there_or_replaced(api, request, leader, leadership.clone()).await {
+                    Ok(Some(answer)) => return Ok(answer),
+                    Ok(None) => last_failure = format!("coordinator {leader} is no longer the leader"),
+                    Err(ForwardError::NotSent(reason)) => last_failure = reason,
+                    Err(ForwardError::Unanswered(reason)) if reads(&request.method) => last_failure = reason,
+                    Err(ForwardError::Unanswered(reason)) => {
+                        return Err(ApiError::outcome_unknown(format!(
+                            "the leader did not respond ({reason}); the request may or may not have taken effect"
+                        )));
+                    }
                 }
-            },
-            Way::NoLeader => {}
+            }
+            RouteTarget::NoLeader => {}
         }
         if Instant::now() >= give_up {
             return Err(no_leader(&last_failure));
@@ -265,10 +271,16 @@ mod tests {
     #[test]
     fn the_way_follows_from_leadership_alone() {
         let own = NodeId(2);
-        assert_eq!(way(&leadership(Some(2), true), own), Way::Here);
-        assert_eq!(way(&leadership(Some(1), false), own), Way::To(NodeId(1)));
-        assert_eq!(way(&leadership(None, false), own), Way::NoLeader);
-        assert_eq!(way(&leadership(Some(2), false), own), Way::NoLeader);
+        assert_eq!(route_target(&leadership(Some(2), true), own), RouteTarget::Here);
+        assert_eq!(
+            route_target(&leadership(Some(1), false), own),
+            RouteTarget::To(NodeId(1))
+        );
+        assert_eq!(route_target(&leadership(None, false), own), RouteTarget::NoLeader);
+        assert_eq!(
+            route_target(&leadership(Some(2), false), own),
+            RouteTarget::NoLeader
+        );
     }
 
     #[test]

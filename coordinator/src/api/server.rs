@@ -111,7 +111,10 @@ fn router(api: Arc<Api>) -> Router {
         .merge(routes)
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
-        .layer(from_fn_with_state(api.clone(), routing::unless_waiting))
+        .layer(from_fn_with_state(
+            api.clone(),
+            routing::unless_awaiting_replacement,
+        ))
         .layer(DefaultBodyLimit::max(limits::REST_BODY_BYTES_MAX))
         .with_state(api)
 }

@@ -219,7 +219,7 @@ fn accepted(jobs: Vec<Value>, agenda: &AnalyzedScript) -> Response {
 }
 
 /// A job of a script before any is proposed.
-enum Prepared {
+enum PreparedSubmission {
     InLog(JobId),
     Planned(PlannedJob, Option<String>, SubmitOptions),
 }
@@ -251,7 +251,7 @@ pub(crate) async fn submit(
         let key = key.map(|key| job_idempotency_key(key, number));
         // A retry is answered from the log without planning: what the script reads may be gone by now.
         if let Some(job) = submitted_before(&api, key.as_deref(), script.sql.as_bytes())? {
-            prepared.push((script, Prepared::InLog(job), None));
+            prepared.push((script, PreparedSubmission::InLog(job), None));
             continue;
         }
         let (mut planned, restore) = planned(&api, &script.sql, &settings).await?;
@@ -277,15 +277,17 @@ pub(crate) async fn submit(
                 .is_some_and(|value| value == "*")
                 && api.deps.handle.state().feature_level >= features::OPERATIONS,
         };
-        prepared.push((script, Prepared::Planned(planned, key, options), report));
+        prepared.push((script, PreparedSubmission::Planned(planned, key, options), report));
     }
     let (mut ids, mut jobs) = (Vec::new(), Vec::new());
     for (script, job, report) in prepared {
         let (id, existing) = match job {
-            Prepared::InLog(id) => (id, true),
-            Prepared::Planned(planned, key, options) => propose_job(&api, &script.sql, planned, key, options)
-                .await
-                .map_err(|error| error.after_jobs(&ids))?,
+            PreparedSubmission::InLog(id) => (id, true),
+            PreparedSubmission::Planned(planned, key, options) => {
+                propose_job(&api, &script.sql, planned, key, options)
+                    .await
+                    .map_err(|error| error.after_jobs(&ids))?
+            }
         };
         let mut job = job_json(id, existing);
         if let Some(report) = report {

@@ -16,7 +16,7 @@ pub(crate) struct TimelineQuery {
 pub(crate) async fn timeline(State(api): ApiState, Query(query): Query<TimelineQuery>) -> Json<TimelineInfo> {
     // These first: an event that leaves them is in the state.
     let unwritten = api.unwritten.borrow().clone();
-    let mut answer = timeline_views::timeline(api.moment().scene(), &unwritten, None);
+    let mut answer = timeline_views::timeline(api.moment().cluster_snapshot(), &unwritten, None);
     answer.events.truncate(query.limit.unwrap_or(usize::MAX));
     Json(answer)
 }
@@ -26,7 +26,7 @@ pub(crate) async fn job_timeline(State(api): ApiState, Path(id): Path<String>) -
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     Ok(Json(timeline_views::timeline(
-        moment.scene(),
+        moment.cluster_snapshot(),
         &unwritten,
         Some(job),
     )))

@@ -16,7 +16,7 @@ use holdfast_storage::StorageError;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Checkpoints whose deletion fails, at either end, before the storage is taken for the reason.
-const TROUBLES_MAX: usize = 3;
+const FAILURES_MAX: usize = 3;
 /// Objects deleted by one call.
 const DELETE_BATCH: usize = 500;
 
@@ -33,10 +33,10 @@ pub async fn collect(
 ) -> Result<BTreeSet<CheckpointId>, StorageError> {
     let needed = referenced(store, manifests, cluster, job, &work.kept).await?;
     let mut gone = BTreeSet::new();
-    let mut troubles = Vec::new();
+    let mut failures = Vec::new();
     let mut rest: VecDeque<&StoredCheckpoint> = work.retired.iter().collect();
     // From the oldest on; if those cannot be deleted, from the newest.
-    while let Some(checkpoint) = match troubles.len() < TROUBLES_MAX {
+    while let Some(checkpoint) = match failures.len() < FAILURES_MAX {
         true => rest.pop_front(),
         false => rest.pop_back(),
     } {
@@ -46,13 +46,13 @@ pub async fn collect(
                 gone.insert(checkpoint.id);
             }
             // One object that cannot be deleted must not keep the others.
-            Err(error) => troubles.push(error),
+            Err(error) => failures.push(error),
         }
-        if troubles.len() >= 2 * TROUBLES_MAX {
+        if failures.len() >= 2 * FAILURES_MAX {
             break;
         }
     }
-    if let Some(error) = troubles.into_iter().next() {
+    if let Some(error) = failures.into_iter().next() {
         if gone.is_empty() {
             return Err(error);
         }
@@ -61,7 +61,7 @@ pub async fn collect(
     if inject::bug(bugs::COLLECT_BY_AGE)
         && let Some(newest) = work.kept.last()
     {
-        let nothing = Needed::nothing(cluster, job);
+        let nothing = ReferencedObjects::nothing(cluster, job);
         delete_checkpoint(store, manifests, cluster, job, newest, &nothing).await?;
     }
     if work.orphans_below.is_some() {
@@ -82,7 +82,7 @@ pub async fn collect(
 }
 
 /// What must not be deleted.
-struct Needed {
+struct ReferencedObjects {
     cluster: ClusterId,
     job: JobId,
     paths: BTreeSet<String>,
@@ -91,7 +91,7 @@ struct Needed {
     unknown: Option<AttemptId>,
 }
 
-impl Needed {
+impl ReferencedObjects {
     fn nothing(cluster: ClusterId, job: JobId) -> Self {
         Self {
             cluster,
@@ -116,8 +116,8 @@ async fn referenced(
     cluster: ClusterId,
     job: JobId,
     kept: &[StoredCheckpoint],
-) -> Result<Needed, StorageError> {
-    let mut needed = Needed::nothing(cluster, job);
+) -> Result<ReferencedObjects, StorageError> {
+    let mut needed = ReferencedObjects::nothing(cluster, job);
     for checkpoint in kept.iter().filter(|c| !c.damaged) {
         match read_manifest(store, manifests, job, checkpoint).await {
             Ok(manifest) => needed.paths.extend(paths_of(&manifest)),
@@ -138,7 +138,7 @@ async fn delete_checkpoint(
     cluster: ClusterId,
     job: JobId,
     checkpoint: &StoredCheckpoint,
-    needed: &Needed,
+    needed: &ReferencedObjects,
 ) -> Result<(), StorageError> {
     let prefix = layout::checkpoint_prefix(cluster, job, checkpoint.id, checkpoint.attempt);
     let listed = store.list(&prefix).await?;

@@ -20,13 +20,13 @@ const DEATH_BACKOFF: Backoff = Backoff::from_millis(1_000, 5_000);
 /// Workers of one job that have died while they were asked to commit, with nothing committed in between. What ends them may
 /// be the sinks' storage, and would end all of them one after another, whatever else they run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Deaths {
+pub struct CommitCrashes {
     count: u32,
     /// No worker is asked before this time.
     pub wait_until_ms: u64,
 }
 
-impl Deaths {
+impl CommitCrashes {
     /// Since something was committed.
     #[must_use]
     pub fn count(&self) -> u32 {
@@ -34,7 +34,7 @@ impl Deaths {
     }
 
     /// One more.
-    pub fn note(&mut self, now_ms: u64) {
+    pub fn record(&mut self, now_ms: u64) {
         self.count = self.count.saturating_add(1);
         if let Some(further) = self.count.checked_sub(2) {
             self.wait_until_ms = now_ms.saturating_add(DEATH_BACKOFF.delay_ms(further));
@@ -49,7 +49,7 @@ pub(super) fn is_damage(error: &StorageError) -> bool {
 
 /// What is to be committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Want {
+pub struct CommitTarget {
     /// The checkpoint; `None` when a job starts from nothing.
     pub checkpoint: Option<CheckpointId>,
     /// The attempt on whose behalf.
@@ -71,7 +71,7 @@ pub enum CommitStep {
 #[derive(Debug, Clone)]
 pub struct CommitTask {
     /// What is to be committed.
-    pub want: Want,
+    pub want: CommitTarget,
     /// Known once the manifest is; never empty.
     slices: Option<Vec<Vec<SinkCommittables>>>,
     /// Slices that are done.
@@ -88,13 +88,13 @@ pub struct CommitTask {
     deadline_ms: u64,
     tries: u32,
     retry_at_ms: u64,
-    trouble: Option<String>,
+    last_error: Option<String>,
 }
 
 impl CommitTask {
     /// A commit; `sinks` if the committables are known already.
     #[must_use]
-    pub fn new(want: Want, sinks: Option<Vec<SinkCommittables>>) -> Self {
+    pub fn new(want: CommitTarget, sinks: Option<Vec<SinkCommittables>>) -> Self {
         Self {
             want,
             slices: sinks.map(slices_of),
@@ -107,7 +107,7 @@ impl CommitTask {
             deadline_ms: u64::try_from(COMMIT_DEADLINE.as_millis()).unwrap_or(u64::MAX),
             tries: 0,
             retry_at_ms: 0,
-            trouble: None,
+            last_error: None,
         }
     }
 
@@ -257,13 +257,13 @@ impl CommitTask {
     fn delay(&mut self, now_ms: u64, reason: String) {
         self.retry_at_ms = now_ms.saturating_add(RETRY_BACKOFF.delay_ms(self.tries));
         self.tries = self.tries.saturating_add(1);
-        self.trouble = Some(reason);
+        self.last_error = Some(reason);
     }
 
     /// How often it has failed, and why the last time.
     #[must_use]
-    pub fn trouble(&self) -> Option<(u32, &str)> {
-        self.trouble.as_deref().map(|reason| (self.tries, reason))
+    pub fn last_error(&self) -> Option<(u32, &str)> {
+        self.last_error.as_deref().map(|reason| (self.tries, reason))
     }
 
     /// When [`Self::poll`] has something to do next.
@@ -318,7 +318,7 @@ mod tests {
     const B: Incarnation = Incarnation(2);
 
     fn task(sinks: Option<Vec<SinkCommittables>>) -> CommitTask {
-        let want = Want {
+        let want = CommitTarget {
             checkpoint: Some(CheckpointId(3)),
             attempt: AttemptId(9),
             recover: false,
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_is_passed_over_when_every_worker_has_refused_it() {
+    fn a_slice_is_skipped_when_every_worker_has_rejected_it() {
         let mut task = task(Some(vec![sink("a", 300, 1)]));
         let refuse = |task: &mut CommitTask, now| {
             let Some(CommitStep::Ask(worker)) = task.poll(now, &[A, B]) else {
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn asks_one_worker_after_another_for_ever() {
+    fn retries_on_each_worker_without_a_limit() {
         let mut task = task(Some(Vec::new()));
         let mut now = 0;
         let mut asked = Vec::new();
@@ -445,7 +445,7 @@ mod tests {
         }
         assert!(asked.len() >= 19);
         assert_eq!(&asked[..4], &[A, B, A, B]);
-        assert_eq!(task.trouble().unwrap().1, "disk full");
+        assert_eq!(task.last_error().unwrap().1, "disk full");
     }
 
     #[test]
@@ -468,10 +468,10 @@ mod tests {
         assert!(task.lost(0, A) && task.was_fatal());
         assert_eq!(task.poll(0, &[A, B]), None);
         assert_eq!(task.poll(50, &[A, B]), Some(CommitStep::Ask(B)));
-        let mut deaths = Deaths::default();
+        let mut deaths = CommitCrashes::default();
         let waits: Vec<u64> = (0..6)
             .map(|_| {
-                deaths.note(100);
+                deaths.record(100);
                 deaths.wait_until_ms.saturating_sub(100)
             })
             .collect();
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_manifest_first_and_tells_damage_from_absence() {
+    fn reads_the_manifest_first_and_distinguishes_damage_from_an_outage() {
         let mut task = task(None);
         assert_eq!(task.poll(0, &[A]), Some(CommitStep::Read));
         assert_eq!(task.poll(0, &[A]), None);

@@ -3,9 +3,9 @@
 //! `step` is a function of (core, time, log's state, input) that returns effects. It does no IO and reads no clock, so
 //! every rule of the leader is tested without any.
 
-use super::input::{Effect, FromWorker, Hello, Input, Level, Now, SessionId};
-use super::registry::{Change, Entry, LostWorker, Registry};
-use super::supervisor::{Ctx, Slots, Supervisor, Tickets};
+use super::input::{Effect, FromWorker, LeaderInput, LogLevel, Now, Registration, SessionId};
+use super::registry::{LostWorker, RegistryChange, WorkerEntry, WorkerRegistry};
+use super::supervisor::{Ctx, JobSupervisor, Slots, Tickets};
 use crate::live::{LiveView, LiveWorker};
 use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Every so many heartbeats a worker's attempts are compared with the log.
 const STALE_LOOK: u64 = 5;
 /// The delay before a deadline that has passed without effect is checked again.
-const PASSED_PAUSE_MS: u64 = 50;
+const OVERDUE_RETRY_MS: u64 = 50;
 
 /// What a leader knows from its start on.
 #[derive(Debug, Clone)]
@@ -35,10 +35,10 @@ pub struct CoreConfig {
 }
 
 /// The leader's mind.
-pub struct Core {
+pub struct LeaderCore {
     pub(super) config: CoreConfig,
-    pub(super) registry: Registry,
-    jobs: BTreeMap<JobId, Supervisor>,
+    pub(super) registry: WorkerRegistry,
+    jobs: BTreeMap<JobId, JobSupervisor>,
     done: BTreeSet<JobId>,
     slots: Slots,
     pub(super) tickets: Tickets,
@@ -46,16 +46,16 @@ pub struct Core {
 }
 
 /// What concerns one job after an event.
-enum News<'a> {
+enum WorkerEvent<'a> {
     Attached(Incarnation),
     Lost(&'a LostWorker),
 }
 
-impl Core {
+impl LeaderCore {
     /// A new leader: it expects the workers that the log knows, and redials them at once to learn who is gone.
     #[must_use]
     pub fn new(config: CoreConfig, now: Now, state: &State) -> (Self, Vec<Effect>) {
-        let mut registry = Registry::new(config.heartbeat_interval_ms, config.heartbeat_timeout_ms);
+        let mut registry = WorkerRegistry::new(config.heartbeat_interval_ms, config.heartbeat_timeout_ms);
         registry.wake(now.mono_ms);
         let mut core = Self {
             config,
@@ -76,7 +76,7 @@ impl Core {
     }
 
     /// One step.
-    pub fn step(&mut self, now: Now, state: &State, input: Input) -> Vec<Effect> {
+    pub fn step(&mut self, now: Now, state: &State, input: LeaderInput) -> Vec<Effect> {
         let mut out = Vec::new();
         if state.epoch() > self.config.epoch {
             // Also if this coordinator has come to lead again before it noticed that it had not.
@@ -85,53 +85,57 @@ impl Core {
         }
         self.registry.wake(now.mono_ms);
         match input {
-            Input::Attached(hello) => self.attached(now, state, *hello, &mut out),
-            Input::Message { session, message } => self.message(now, state, session, *message, &mut out),
-            Input::Closed { session } => {
+            LeaderInput::Attached(hello) => self.attached(now, state, *hello, &mut out),
+            LeaderInput::Message { session, message } => {
+                self.message(now, state, session, *message, &mut out)
+            }
+            LeaderInput::Closed { session } => {
                 let changes = self.registry.closed(session);
                 self.carry_out(now, state, changes, &mut out);
             }
-            Input::Redialed { incarnation, refused } => {
+            LeaderInput::Redialed { incarnation, refused } => {
                 let changes = self.registry.redialed(incarnation, refused);
                 self.carry_out(now, state, changes, &mut out);
             }
-            Input::Listens { incarnation } => self.registry.listens(incarnation),
-            Input::Answered { ticket, response } => self.answered(now, state, ticket, &response, &mut out),
-            Input::Planned { job, planned } => {
+            LeaderInput::Listens { incarnation } => self.registry.listens(incarnation),
+            LeaderInput::Answered { ticket, response } => {
+                self.answered(now, state, ticket, &response, &mut out)
+            }
+            LeaderInput::Planned { job, planned } => {
                 self.with_job(now, state, job, &mut out, |s, ctx| s.planned(ctx, planned));
             }
-            Input::ManifestWritten {
+            LeaderInput::ManifestWritten {
                 job,
                 checkpoint,
                 result,
             } => self.with_job(now, state, job, &mut out, |s, ctx| {
                 s.manifest_written(ctx, checkpoint, result);
             }),
-            Input::ManifestRead {
+            LeaderInput::ManifestRead {
                 job,
                 checkpoint,
                 result,
             } => self.with_job(now, state, job, &mut out, |s, ctx| {
                 s.manifest_read(ctx, checkpoint, result);
             }),
-            Input::RecordWritten { job, result } => {
+            LeaderInput::RecordWritten { job, result } => {
                 self.with_job(now, state, job, &mut out, |s, ctx| s.record_written(ctx, result));
             }
-            Input::Collected { job, result } => {
+            LeaderInput::Collected { job, result } => {
                 self.with_job(now, state, job, &mut out, |s, ctx| s.collected(ctx, result));
             }
-            Input::Inspected { job, result } => {
+            LeaderInput::Inspected { job, result } => {
                 self.with_job(now, state, job, &mut out, |s, ctx| s.inspected(ctx, *result));
             }
-            Input::Operated {
+            LeaderInput::Operated {
                 job,
                 operation,
                 outcome,
             } => {
                 self.with_job(now, state, job, &mut out, |s, _| s.operated(operation, *outcome));
             }
-            Input::Applied => self.reconcile_all(now, state, &mut out),
-            Input::Tick => {
+            LeaderInput::Applied => self.reconcile_all(now, state, &mut out),
+            LeaderInput::Tick => {
                 let changes = self.registry.tick(now.mono_ms);
                 self.carry_out(now, state, changes, &mut out);
                 self.remove_unknown(state, &mut out);
@@ -144,7 +148,8 @@ impl Core {
 
     /// Lets workers go that wait to leave, once no job has slots or tasks on them.
     fn release_leaving(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
-        let is_free = |e: &&Entry| e.leaving && e.reports.is_empty() && self.slots.used(e.incarnation) == 0;
+        let is_free =
+            |e: &&WorkerEntry| e.leaving && e.reports.is_empty() && self.slots.used(e.incarnation) == 0;
         let free = self.registry.iter().filter(is_free);
         let sessions: Vec<SessionId> = free
             .filter_map(|e| self.registry.session(e.incarnation))
@@ -165,7 +170,7 @@ impl Core {
         self.deposed
     }
 
-    /// When a [`Input::Tick`] is due, on the clock that never jumps.
+    /// When a [`LeaderInput::Tick`] is due, on the clock that never jumps.
     #[must_use]
     pub fn next_deadline(&self, now: Now, state: &State) -> Option<u64> {
         let jobs = self
@@ -175,14 +180,14 @@ impl Core {
         jobs.chain(self.registry.next_deadline()).min()
     }
 
-    /// When to step again with [`Input::Tick`]. A deadline that was due in the last tick and had no effect is checked again
+    /// When to step again with [`LeaderInput::Tick`]. A deadline that was due in the last tick and had no effect is checked again
     /// after a delay, never in a busy loop. Other steps do not postpone that, because workers send messages continuously.
     #[must_use]
     pub fn next_tick(&self, stepped: Now, state: &State) -> Option<u64> {
         let at_ms = self.next_deadline(stepped, state)?;
         let passed = at_ms <= stepped.mono_ms;
         Some(if passed {
-            let again_ms = self.registry.ticked_ms().saturating_add(PASSED_PAUSE_MS);
+            let again_ms = self.registry.ticked_ms().saturating_add(OVERDUE_RETRY_MS);
             again_ms.max(stepped.mono_ms)
         } else {
             at_ms
@@ -199,7 +204,7 @@ impl Core {
             .map(|e| {
                 let live = LiveWorker {
                     incarnation: e.incarnation,
-                    heartbeat_ms: e.heard_wall_ms,
+                    heartbeat_ms: e.last_contact_wall_ms,
                     free_slots: e.slots.saturating_sub(self.slots.used(e.incarnation)),
                     machine: e.machine,
                     memory: e.memory.clone(),
@@ -219,40 +224,40 @@ impl Core {
         }
     }
 
-    fn attached(&mut self, now: Now, state: &State, hello: Hello, out: &mut Vec<Effect>) {
+    fn attached(&mut self, now: Now, state: &State, hello: Registration, out: &mut Vec<Effect>) {
         let changes = self.registry.attach(hello, now.mono_ms, now.wall_ms);
         self.carry_out(now, state, changes, out);
     }
 
-    fn carry_out(&mut self, now: Now, state: &State, changes: Vec<Change>, out: &mut Vec<Effect>) {
+    fn carry_out(&mut self, now: Now, state: &State, changes: Vec<RegistryChange>, out: &mut Vec<Effect>) {
         let mut reconcile = false;
         for change in changes {
             match change {
-                Change::Attached(worker, session) => {
+                RegistryChange::Attached(worker, session) => {
                     self.welcome(state, worker, session, out);
-                    self.tell_all(now, state, &News::Attached(worker), out);
+                    self.notify_all_jobs(now, state, &WorkerEvent::Attached(worker), out);
                     reconcile = true;
                 }
-                Change::Lost(lost) => {
-                    self.note(
+                RegistryChange::Lost(lost) => {
+                    self.log_message(
                         out,
-                        Level::Warn,
+                        LogLevel::Warn,
                         format!("worker '{}' is lost: {}", lost.resource_id, lost.reason),
                     );
-                    self.tell_all(now, state, &News::Lost(&lost), out);
+                    self.notify_all_jobs(now, state, &WorkerEvent::Lost(&lost), out);
                     self.remove_worker(state, *lost, out);
                     reconcile = true;
                 }
-                Change::Redial(incarnation, data_addr) => out.push(Effect::Redial {
+                RegistryChange::Redial(incarnation, data_addr) => out.push(Effect::Redial {
                     incarnation,
                     data_addr,
                 }),
-                Change::Probe(incarnation, data_addr) => out.push(Effect::Probe {
+                RegistryChange::Probe(incarnation, data_addr) => out.push(Effect::Probe {
                     incarnation,
                     data_addr,
                 }),
-                Change::Close(session) => out.push(Effect::Close { session }),
-                Change::Refuse(session, reason) => {
+                RegistryChange::Close(session) => out.push(Effect::Close { session }),
+                RegistryChange::Refuse(session, reason) => {
                     out.push(Effect::Send {
                         session,
                         body: Box::new(Body::Refused(Refused { reason })),
@@ -274,7 +279,7 @@ impl Core {
         message: FromWorker,
         out: &mut Vec<Effect>,
     ) {
-        let Some(worker) = self.registry.heard(session, now.mono_ms, now.wall_ms) else {
+        let Some(worker) = self.registry.on_message(session, now.mono_ms, now.wall_ms) else {
             return;
         };
         let job = match message {
@@ -322,7 +327,7 @@ impl Core {
                 return self.carry_out(now, state, changes, out);
             }
             FromWorker::Deployed { job, attempt } => {
-                self.note_deployed(worker, job, attempt);
+                self.record_deployed(worker, job, attempt);
                 job
             }
             FromWorker::TaskState {
@@ -347,7 +352,7 @@ impl Core {
             }
             FromWorker::Cancelled { job, attempt } => {
                 self.registry.forget_attempt(worker, job, attempt);
-                self.look_again(now, state, job);
+                self.retry_deadline_ms(now, state, job);
                 job
             }
             FromWorker::DeployFailed { job, .. }
@@ -356,11 +361,11 @@ impl Core {
             | FromWorker::CommitDone { job, .. }
             | FromWorker::CommitFailed { job, .. } => job,
         };
-        self.with_job(now, state, job, out, |s, ctx| s.heard(ctx, worker, message));
+        self.with_job(now, state, job, out, |s, ctx| s.on_message(ctx, worker, message));
     }
 
     /// Has a worker remove the copies of checkpoints that no job will restore there.
-    fn remove_copies(&self, state: &State, entry: &Entry, session: SessionId, out: &mut Vec<Effect>) {
+    fn remove_copies(&self, state: &State, entry: &WorkerEntry, session: SessionId, out: &mut Vec<Effect>) {
         for (id, local) in &entry.local_states {
             let job = state.jobs.get(id).filter(|job| !job.status.is_terminal());
             let is_needed = job.is_some_and(|job| {
@@ -379,16 +384,16 @@ impl Core {
     }
 
     /// A worker was still busy with a job that was done: what it wrote meanwhile has to go.
-    fn look_again(&mut self, now: Now, state: &State, id: JobId) {
+    fn retry_deadline_ms(&mut self, now: Now, state: &State, id: JobId) {
         if self.done.remove(&id)
             && let Some(job) = state.jobs.get(&id)
         {
-            self.jobs.insert(id, Supervisor::new(job, now));
+            self.jobs.insert(id, JobSupervisor::new(job, now));
         }
     }
 
     /// A placeholder until the next heartbeat lists the attempt.
-    fn note_deployed(&mut self, worker: Incarnation, job: JobId, attempt: holdfast_common::AttemptId) {
+    fn record_deployed(&mut self, worker: Incarnation, job: JobId, attempt: holdfast_common::AttemptId) {
         if self.registry.report(worker, job, attempt).is_none() {
             self.registry.add_report(worker, job, attempt);
         }
@@ -407,9 +412,9 @@ impl Core {
             }
             Some((None, _)) => {
                 if let Response::Rejected(rejection) = response {
-                    self.note(
+                    self.log_message(
                         out,
-                        Level::Warn,
+                        LogLevel::Warn,
                         format!("the log rejected a worker's registration: {rejection}"),
                     );
                 }
@@ -421,7 +426,7 @@ impl Core {
         }
     }
 
-    fn tell_all(&mut self, now: Now, state: &State, news: &News<'_>, out: &mut Vec<Effect>) {
+    fn notify_all_jobs(&mut self, now: Now, state: &State, news: &WorkerEvent<'_>, out: &mut Vec<Effect>) {
         for supervisor in self.jobs.values_mut() {
             let mut ctx = Ctx {
                 now,
@@ -434,8 +439,8 @@ impl Core {
                 cluster: self.config.cluster,
             };
             match news {
-                News::Attached(worker) => supervisor.attached(&mut ctx, *worker),
-                News::Lost(lost) => {
+                WorkerEvent::Attached(worker) => supervisor.attached(&mut ctx, *worker),
+                WorkerEvent::Lost(lost) => {
                     supervisor.lost(&mut ctx, lost);
                 }
             }
@@ -448,7 +453,7 @@ impl Core {
         state: &State,
         job: JobId,
         out: &mut Vec<Effect>,
-        event: impl FnOnce(&mut Supervisor, &mut Ctx<'_>),
+        event: impl FnOnce(&mut JobSupervisor, &mut Ctx<'_>),
     ) {
         let Some(supervisor) = self.jobs.get_mut(&job) else {
             return;
@@ -465,7 +470,7 @@ impl Core {
         };
         event(supervisor, &mut ctx);
         supervisor.reconcile(&mut ctx);
-        if self.note_held(state, job) {
+        if self.record_job_slots(state, job) {
             self.wake_waiting(now, state, out);
         }
     }
@@ -482,7 +487,9 @@ impl Core {
         self.done.retain(|id| state.jobs.contains_key(id));
         for (id, job) in &state.jobs {
             if !self.done.contains(id) {
-                self.jobs.entry(*id).or_insert_with(|| Supervisor::new(job, now));
+                self.jobs
+                    .entry(*id)
+                    .or_insert_with(|| JobSupervisor::new(job, now));
             }
         }
         // Slots of attempts that this leader has not reconciled yet are still in use.
@@ -493,7 +500,7 @@ impl Core {
             .copied()
             .collect();
         for id in fresh {
-            self.note_held(state, id);
+            self.record_job_slots(state, id);
         }
         let mut changed = false;
         for (_, id) in in_turn(state, self.jobs.keys().copied()) {
@@ -521,9 +528,9 @@ impl Core {
             cluster: self.config.cluster,
         };
         supervisor.reconcile(&mut ctx);
-        let changed = self.note_held(state, id);
+        let changed = self.record_job_slots(state, id);
         let gone = !state.jobs.contains_key(&id);
-        if gone || self.jobs.get(&id).is_some_and(Supervisor::is_done) {
+        if gone || self.jobs.get(&id).is_some_and(JobSupervisor::is_done) {
             self.jobs.remove(&id);
             self.slots.forget(id);
             if !gone {
@@ -534,18 +541,18 @@ impl Core {
     }
 
     /// Whether a job holds other slots than before.
-    fn note_held(&mut self, state: &State, id: JobId) -> bool {
+    fn record_job_slots(&mut self, state: &State, id: JobId) -> bool {
         let held = self
             .jobs
             .get(&id)
             .zip(state.jobs.get(&id))
             .map(|(s, job)| s.held(job))
             .unwrap_or_default();
-        self.slots.note(id, held)
+        self.slots.record(id, held)
     }
 
-    pub(super) fn note(&self, out: &mut Vec<Effect>, level: Level, message: String) {
-        out.push(Effect::Note {
+    pub(super) fn log_message(&self, out: &mut Vec<Effect>, level: LogLevel, message: String) {
+        out.push(Effect::Log {
             level,
             job: None,
             message,

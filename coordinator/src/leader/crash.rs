@@ -1,7 +1,7 @@
 //! The leader's crash points (`holdfast_common::inject`). They surround the pure core, at its inputs and effects. Release
 //! builds compile them away.
 
-use super::input::{FromWorker, Input};
+use super::input::{FromWorker, LeaderInput};
 use holdfast_common::JobId;
 use holdfast_common::inject::{COMPILED_IN, point, points};
 use holdfast_machine::command::Command;
@@ -50,12 +50,12 @@ pub(super) fn before_proposal(command: &Command) -> io::Result<()> {
 
 /// An input has arrived. An error at an acknowledgement simulates a stream that broke before it was received.
 #[inline]
-pub(super) fn heard(input: Input) -> Input {
+pub(super) fn on_message(input: LeaderInput) -> LeaderInput {
     match input {
-        Input::Message { session, message }
+        LeaderInput::Message { session, message }
             if matches!(*message, FromWorker::Ack { .. }) && point(points::LEADER_ACK).is_err() =>
         {
-            Input::Closed { session }
+            LeaderInput::Closed { session }
         }
         input => input,
     }

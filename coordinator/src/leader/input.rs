@@ -1,9 +1,9 @@
 //! The inputs and effects of the leader's core. Data only.
 
-use super::inspect::{Inspected, Inspection};
+use super::inspect::{Inspection, InspectionResult};
 use super::operations::{OperationOutcome, OperationWork};
-use super::shape::Planned;
-use crate::live::Machine;
+use super::topology::PlannedTopology;
+use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_machine::command::{Command, Response};
@@ -34,9 +34,9 @@ pub struct Now {
 
 /// Something happened.
 #[derive(Debug)]
-pub enum Input {
+pub enum LeaderInput {
     /// A worker has registered on a new stream.
-    Attached(Box<Hello>),
+    Attached(Box<Registration>),
     /// A message from a worker.
     Message {
         /// On which stream.
@@ -73,7 +73,7 @@ pub enum Input {
         /// Which.
         job: JobId,
         /// What came of it.
-        planned: Planned,
+        planned: PlannedTopology,
     },
     /// A manifest was written.
     ManifestWritten {
@@ -112,7 +112,7 @@ pub enum Input {
         /// Whose.
         job: JobId,
         /// What was found.
-        result: Box<Inspected>,
+        result: Box<InspectionResult>,
     },
     /// The work of an operation has ended.
     Operated {
@@ -131,7 +131,7 @@ pub enum Input {
 
 /// A worker's registration.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Hello {
+pub struct Registration {
     /// The stream.
     pub session: SessionId,
     /// Stable name.
@@ -147,7 +147,7 @@ pub struct Hello {
     /// Its operating-system process.
     pub pid: u32,
     /// What it runs on.
-    pub machine: Machine,
+    pub machine: WorkerHardware,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
     /// The uptime of its process; 0 if not reported.
@@ -155,14 +155,14 @@ pub struct Hello {
     /// It waits to leave.
     pub leaving: bool,
     /// What it runs.
-    pub reports: Vec<Report>,
+    pub reports: Vec<ReportedAttempt>,
     /// The copies of checkpoints on its disk.
     pub local_states: LocalStates,
 }
 
 /// What a worker runs of an attempt.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Report {
+pub struct ReportedAttempt {
     /// The job.
     pub job: JobId,
     /// The attempt.
@@ -183,7 +183,7 @@ pub enum FromWorker {
     /// It lives.
     Heartbeat {
         /// What it runs.
-        reports: Vec<Report>,
+        reports: Vec<ReportedAttempt>,
         /// To be echoed.
         sequence: u64,
         /// The copies of checkpoints on its disk.
@@ -408,9 +408,9 @@ pub enum Effect {
     /// Copy a savepoint, or plan an update or a rescale.
     Operate(Box<OperationWork>),
     /// Write a log message.
-    Note {
+    Log {
         /// How loud.
-        level: Level,
+        level: LogLevel,
         /// About which job.
         job: Option<JobId>,
         /// What.
@@ -420,7 +420,7 @@ pub enum Effect {
 
 /// The severity of a log message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum LogLevel {
     /// Details for debugging.
     Debug,
     /// The course of things.

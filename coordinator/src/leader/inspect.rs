@@ -2,8 +2,8 @@
 //! checkpoint after damage reads the objects that it needs.
 
 use super::input::StoredCheckpoint;
-use super::inventory::{Inventory, ObjectFault, list, verify};
-use super::io::{Io, ManifestCache};
+use super::inventory::{ObjectFault, ObjectInventory, list, verify};
+use super::io::{LeaderIo, ManifestCache};
 use super::ports::Snapshots;
 use holdfast_common::{CheckpointId, JobId, layout};
 use holdfast_dataflow::connector::{Replay, SplitState};
@@ -39,16 +39,16 @@ pub struct Search {
     /// Those of them that are not chosen even if they appear intact.
     pub distrusted: BTreeSet<CheckpointId>,
     /// The previous search's result. Its faults are checked first, and the checkpoint that it chose is not read again.
-    pub before: Option<Finding>,
+    pub before: Option<SearchResult>,
 }
 
 /// The answer to an [`Inspection`].
 #[derive(Debug)]
-pub enum Inspected {
+pub enum InspectionResult {
     /// To an audit.
     Audit(Result<Audit, StorageError>),
     /// To a search.
-    Search(Result<Finding, StorageError>),
+    Search(Result<SearchResult, StorageError>),
 }
 
 /// What an audit has found.
@@ -64,7 +64,7 @@ pub struct Audit {
 
 /// What a search has found.
 #[derive(Debug, Clone, Default)]
-pub struct Finding {
+pub struct SearchResult {
     /// As in the search.
     pub newest: CheckpointId,
     /// The checkpoints after `restorable` that have faults, with some or all of them.
@@ -76,22 +76,22 @@ pub struct Finding {
 }
 
 /// Carries an inspection out.
-pub async fn inspect(io: &Io, job: JobId, inspection: Inspection) -> Inspected {
+pub async fn inspect(io: &LeaderIo, job: JobId, inspection: Inspection) -> InspectionResult {
     match inspection {
-        Inspection::Audit(checkpoints) => Inspected::Audit(audit(io, job, &checkpoints).await),
-        Inspection::Search(wanted) => Inspected::Search(search(io, &wanted).await),
+        Inspection::Audit(checkpoints) => InspectionResult::Audit(audit(io, job, &checkpoints).await),
+        Inspection::Search(wanted) => InspectionResult::Search(search(io, &wanted).await),
     }
 }
 
-async fn audit(io: &Io, job: JobId, checkpoints: &[StoredCheckpoint]) -> Result<Audit, StorageError> {
+async fn audit(io: &LeaderIo, job: JobId, checkpoints: &[StoredCheckpoint]) -> Result<Audit, StorageError> {
     let store = io.snapshots.as_ref();
     let listed = list(store, io.cluster, job).await?;
-    let mut inventory = Inventory::read(store, &io.manifests, job, checkpoints).await?;
+    let mut inventory = ObjectInventory::read(store, &io.manifests, job, checkpoints).await?;
     let missing = inventory.missing(store, &listed).await?;
     // The cache outlives a manifest that is deleted.
     let unlisted = checkpoints.iter().filter(|c| !listed.contains(&c.manifest_path));
     let unlisted: Vec<StoredCheckpoint> = unlisted.cloned().collect();
-    let stored = Inventory::read(store, &ManifestCache::default(), job, &unlisted).await?;
+    let stored = ObjectInventory::read(store, &ManifestCache::default(), job, &unlisted).await?;
     inventory.manifests.extend(stored.manifests);
 
     let newest = checkpoints.last().map(|c| c.id).unwrap_or_default();
@@ -113,10 +113,10 @@ async fn audit(io: &Io, job: JobId, checkpoints: &[StoredCheckpoint]) -> Result<
     })
 }
 
-async fn search(io: &Io, search: &Search) -> Result<Finding, StorageError> {
+async fn search(io: &LeaderIo, search: &Search) -> Result<SearchResult, StorageError> {
     let (store, job) = (io.snapshots.as_ref(), search.job.id);
     let listed = list(store, io.cluster, job).await?;
-    let inventory = Inventory::read(store, &ManifestCache::default(), job, &search.checkpoints).await?;
+    let inventory = ObjectInventory::read(store, &ManifestCache::default(), job, &search.checkpoints).await?;
     let mut faults = inventory.missing(store, &listed).await?;
     let before = search.before.clone().unwrap_or_default();
     let corrupt = before
@@ -132,9 +132,9 @@ async fn search(io: &Io, search: &Search) -> Result<Finding, StorageError> {
         .collect();
     faults.extend(verify(store, suspects).await?);
 
-    let mut finding = Finding {
+    let mut finding = SearchResult {
         newest: search.newest,
-        ..Finding::default()
+        ..SearchResult::default()
     };
     for id in search.checkpoints.iter().rev().map(|c| c.id) {
         if before.restorable != Some(id) && inventory.faults_of(id, &faults).is_empty() {
@@ -159,9 +159,9 @@ async fn search(io: &Io, search: &Search) -> Result<Finding, StorageError> {
 }
 
 async fn obstacles(
-    io: &Io,
+    io: &LeaderIo,
     search: &Search,
-    inventory: &Inventory,
+    inventory: &ObjectInventory,
     restorable: Option<CheckpointId>,
 ) -> Result<Vec<String>, StorageError> {
     let job = &search.job;

@@ -85,12 +85,12 @@ pub async fn verify(
 
 /// The manifests of some checkpoints of one job.
 #[derive(Debug, Default)]
-pub struct Inventory {
+pub struct ObjectInventory {
     /// By checkpoint.
     pub manifests: BTreeMap<CheckpointId, Result<Arc<Manifest>, ObjectFault>>,
 }
 
-impl Inventory {
+impl ObjectInventory {
     /// Reads the manifests, or takes them from `cache`.
     pub async fn read(
         store: &dyn Snapshots,

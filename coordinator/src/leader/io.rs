@@ -3,10 +3,10 @@
 
 use super::collect::collect;
 use super::error::JobPlanError;
-use super::input::{EVERYTHING, Effect, Input, StoredCheckpoint};
+use super::input::{EVERYTHING, Effect, LeaderInput, StoredCheckpoint};
 use super::log::{ReplicatedLog, propose_until_answered};
-use super::ports::{Dialer, Shapes, Snapshots};
-use super::shape::{Planned, Shape};
+use super::ports::{Dialer, Snapshots, TopologyPlanner};
+use super::topology::{JobTopology, PlannedTopology};
 use crate::recovery::{records, takeover};
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, bugs, points};
@@ -80,26 +80,26 @@ impl ManifestCache {
 
 /// Who may clean up after an ended job now.
 #[derive(Debug)]
-pub struct CleanupTurns(Semaphore);
+pub struct CleanupPermits(Semaphore);
 
-impl Default for CleanupTurns {
+impl Default for CleanupPermits {
     fn default() -> Self {
         Self(Semaphore::new(CLEANUPS_MAX))
     }
 }
 
 /// Work outside that is under way, and what it brings back.
-pub type Work = Pin<Box<dyn Future<Output = Option<Input>> + Send>>;
+pub type Work = Pin<Box<dyn Future<Output = Option<LeaderInput>> + Send>>;
 
 /// Everything that effects need.
 #[derive(Clone)]
-pub struct Io {
+pub struct LeaderIo {
     /// Consensus.
     pub log: Arc<dyn ReplicatedLog>,
     /// Storage.
     pub snapshots: Arc<dyn Snapshots>,
     /// Plans.
-    pub planner: Arc<dyn Shapes>,
+    pub planner: Arc<dyn TopologyPlanner>,
     /// Redials.
     pub dialer: Arc<dyn Dialer>,
     /// Stamps.
@@ -109,14 +109,14 @@ pub struct Io {
     /// Recently read or written manifests.
     pub manifests: Arc<ManifestCache>,
     /// Limits the concurrent cleanups of ended jobs.
-    pub turns: Arc<CleanupTurns>,
+    pub cleanup_permits: Arc<CleanupPermits>,
 }
 
-impl Io {
+impl LeaderIo {
     /// Proposes until there is an answer.
-    pub async fn propose(self, ticket: u64, command: Command) -> Option<Input> {
+    pub async fn propose(self, ticket: u64, command: Command) -> Option<LeaderInput> {
         match propose_until_answered(self.log.as_ref(), &self.clock, command).await {
-            Ok(applied) => Some(Input::Answered {
+            Ok(applied) => Some(LeaderInput::Answered {
                 ticket,
                 response: applied.response,
             }),
@@ -129,16 +129,16 @@ impl Io {
 
     /// Plans a job's script. Where this version plans it differently than the one that took the job, the plan takes over the
     /// operators' identities from the newest checkpoint.
-    pub async fn plan(self, job: Arc<Job>) -> Option<Input> {
+    pub async fn plan(self, job: Arc<Job>) -> Option<LeaderInput> {
         let planned = match self.planner.shape(&job).await {
             Ok(shape) if shape.fingerprint == job.fingerprint => shape.into(),
             shape => self.fit(&job, shape).await,
         };
-        Some(Input::Planned { job: job.id, planned })
+        Some(LeaderInput::Planned { job: job.id, planned })
     }
 
     /// Fits a plan to the newest checkpoint that can be read. Those of one script know its operators by the same uids.
-    pub(super) async fn fit(&self, job: &Job, shape: Result<Shape, JobPlanError>) -> Planned {
+    pub(super) async fn fit(&self, job: &Job, shape: Result<JobTopology, JobPlanError>) -> PlannedTopology {
         for checkpoint in job
             .checkpoints
             .values()
@@ -161,33 +161,33 @@ impl Io {
                         checkpoint: checkpoint.id,
                         source: Arc::new(error),
                     };
-                    return Planned {
+                    return PlannedTopology {
                         shape: Err(error),
                         former: None,
                     };
                 }
             }
         }
-        Planned { shape, former: None }
+        PlannedTopology { shape, former: None }
     }
 
     /// Writes a job's record.
-    pub async fn write_record(self, record: Box<JobRecord>) -> Option<Input> {
-        let _turn = match record.job.status.is_terminal() {
-            true => self.turns.0.acquire().await.ok(),
+    pub async fn write_record(self, record: Box<JobRecord>) -> Option<LeaderInput> {
+        let _permit = match record.job.status.is_terminal() {
+            true => self.cleanup_permits.0.acquire().await.ok(),
             false => None,
         };
         let written = deadline(records::write(self.snapshots.as_ref(), self.cluster, &record)).await;
-        Some(Input::RecordWritten {
+        Some(LeaderInput::RecordWritten {
             job: record.job.id,
             result: written,
         })
     }
 
     /// Deletes old job records, now and then.
-    pub async fn collect_records(self) -> Option<Input> {
-        records::collect_for_ever(
-            &Deadlined(Arc::clone(&self.snapshots)),
+    pub async fn collect_records(self) -> Option<LeaderInput> {
+        records::collect_periodically(
+            &StorageWithTimeout(Arc::clone(&self.snapshots)),
             self.log.as_ref(),
             self.cluster,
         )
@@ -203,7 +203,7 @@ impl Io {
         path: String,
         manifest: Manifest,
         record: Option<Box<JobRecord>>,
-    ) -> Option<Input> {
+    ) -> Option<LeaderInput> {
         let body = manifest_encode(&manifest);
         let sha256 = manifest_sha256(&body);
 
@@ -227,7 +227,7 @@ impl Io {
             self.manifests.put(job, checkpoint, Arc::new(manifest));
             sha256
         });
-        Some(Input::ManifestWritten {
+        Some(LeaderInput::ManifestWritten {
             job,
             checkpoint,
             result,
@@ -235,10 +235,10 @@ impl Io {
     }
 
     /// Reads a manifest for its committables.
-    pub async fn read_committables(self, job: JobId, stored: StoredCheckpoint) -> Option<Input> {
+    pub async fn read_committables(self, job: JobId, stored: StoredCheckpoint) -> Option<LeaderInput> {
         let read = read_manifest(self.snapshots.as_ref(), &self.manifests, job, &stored).await;
         let result = read.map(|manifest| manifest.sinks.clone());
-        Some(Input::ManifestRead {
+        Some(LeaderInput::ManifestRead {
             job,
             checkpoint: stored.id,
             result,
@@ -254,7 +254,7 @@ impl Io {
     }
 
     /// Marks snapshot storage as this cluster's as soon as it is available. It is not used before.
-    pub async fn mark_storage(self) -> Option<Input> {
+    pub async fn mark_storage(self) -> Option<LeaderInput> {
         let mut said = String::new();
         // Read each time, because a user whose old storage is lost for good cancels its jobs and starts over.
         while let Err(error) = deadline(self.snapshots.mark(self.cluster, self.kept_manifests())).await {
@@ -269,13 +269,13 @@ impl Io {
     }
 
     /// Deletes objects.
-    pub async fn collect(self, job: JobId, work: super::input::CollectWork) -> Option<Input> {
+    pub async fn collect(self, job: JobId, work: super::input::CollectWork) -> Option<LeaderInput> {
         // A job that runs does not wait.
-        let _turn = match work.orphans_below == Some(EVERYTHING) {
-            true => self.turns.0.acquire().await.ok(),
+        let _permit = match work.orphans_below == Some(EVERYTHING) {
+            true => self.cleanup_permits.0.acquire().await.ok(),
             false => None,
         };
-        let store = Deadlined(Arc::clone(&self.snapshots));
+        let store = StorageWithTimeout(Arc::clone(&self.snapshots));
         let generation = self.log.state().generation();
         let collecting = async {
             takeover::require_none(&store, self.cluster, generation).await?;
@@ -283,7 +283,7 @@ impl Io {
             collect(&store, &self.manifests, self.cluster, job, &work).await
         };
         let result = collecting.await;
-        Some(Input::Collected { job, result })
+        Some(LeaderInput::Collected { job, result })
     }
 
     /// What an effect wants of snapshot storage. It begins when it is first polled.
@@ -318,12 +318,12 @@ impl Io {
             Effect::Collect { job, work } => Box::pin(self.collect(job, *work)),
             Effect::Inspect { job, inspection } => Box::pin(async move {
                 let result = Box::new(super::inspect::inspect(&self, job, *inspection).await);
-                Some(Input::Inspected { job, result })
+                Some(LeaderInput::Inspected { job, result })
             }),
             Effect::Operate(work) => Box::pin(async move {
                 let outcome = Box::new(super::operations::operate(&self, &work).await);
                 let (job, operation) = (work.job.id, work.operation.request.id);
-                Some(Input::Operated {
+                Some(LeaderInput::Operated {
                     job,
                     operation,
                     outcome,
@@ -356,23 +356,23 @@ impl Io {
     }
 
     /// Dials a worker's data address once.
-    pub async fn probe(self, incarnation: Incarnation, data_addr: String) -> Option<Input> {
-        let listens = self.dialer.is_taken(&data_addr).await;
-        listens.then_some(Input::Listens { incarnation })
+    pub async fn probe(self, incarnation: Incarnation, data_addr: String) -> Option<LeaderInput> {
+        let listens = self.dialer.accepts_connections(&data_addr).await;
+        listens.then_some(LeaderInput::Listens { incarnation })
     }
 
     /// Dials a worker's data address until it is refused, or for half a second.
-    pub async fn redial(self, incarnation: Incarnation, data_addr: String) -> Option<Input> {
+    pub async fn redial(self, incarnation: Incarnation, data_addr: String) -> Option<LeaderInput> {
         for wait_ms in REDIAL_AFTER_MS {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             if self.dialer.is_refused(&data_addr).await {
-                return Some(Input::Redialed {
+                return Some(LeaderInput::Redialed {
                     incarnation,
                     refused: true,
                 });
             }
         }
-        Some(Input::Redialed {
+        Some(LeaderInput::Redialed {
             incarnation,
             refused: false,
         })
@@ -384,8 +384,8 @@ fn fail_at(point: &'static str) -> Result<(), StorageError> {
     inject::point(point).map_err(|error| StorageError::Unavailable(error.to_string()))
 }
 
-fn fitted(manifest: &Manifest, shape: Result<Shape, JobPlanError>) -> Planned {
-    let former = Shape::of_manifest(manifest);
+fn fitted(manifest: &Manifest, shape: Result<JobTopology, JobPlanError>) -> PlannedTopology {
+    let former = JobTopology::of_manifest(manifest);
     let shape = shape.and_then(|shape| {
         shape
             .adopting(manifest)
@@ -398,7 +398,7 @@ fn fitted(manifest: &Manifest, shape: Result<Shape, JobPlanError>) -> Planned {
     let is_other = shape
         .as_ref()
         .map_or(true, |shape| shape.fingerprint != former.fingerprint);
-    Planned {
+    PlannedTopology {
         shape,
         former: is_other.then_some(former),
     }
@@ -438,10 +438,10 @@ async fn deadline<T>(operation: impl Future<Output = Result<T, StorageError>>) -
 }
 
 /// Storage whose every operation has a deadline.
-struct Deadlined(Arc<dyn Snapshots>);
+struct StorageWithTimeout(Arc<dyn Snapshots>);
 
 #[async_trait::async_trait]
-impl Snapshots for Deadlined {
+impl Snapshots for StorageWithTimeout {
     async fn exists(&self, path: &str) -> Result<bool, StorageError> {
         deadline(self.0.exists(path)).await
     }
@@ -472,7 +472,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_manifest_that_came_first_makes_room() {
+    fn the_oldest_manifest_is_evicted() {
         let cache = ManifestCache::default();
         let (old, new) = (JobId(9), JobId(1));
         for n in 0..MANIFESTS_MAX as u64 {

@@ -2,12 +2,12 @@
 //! and has claimed its epoch in the log. They stop when it loses leadership or its quorum, or when the log has a newer claim.
 
 use super::core::CoreConfig;
-use super::io::{Io, ManifestCache};
+use super::io::{LeaderIo, ManifestCache};
 use super::log::{ReplicatedLog, propose_until_answered};
-use super::ports::{Dialer, Shapes, Snapshots};
-use super::services::{Ended, Services};
+use super::ports::{Dialer, Snapshots, TopologyPlanner};
+use super::services::{Services, StopReason};
 use super::time::LogClock;
-use crate::control::{Active, Hub};
+use crate::control::{ActiveLeader, ControlHub};
 use crate::live::LivePublisher;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -39,11 +39,11 @@ pub struct LeaderDeps {
     /// Consensus.
     pub log: Arc<dyn ReplicatedLog>,
     /// Workers' streams.
-    pub hub: Hub,
+    pub hub: ControlHub,
     /// Snapshot storage.
     pub snapshots: Arc<dyn Snapshots>,
     /// Plans of jobs.
-    pub planner: Arc<dyn Shapes>,
+    pub planner: Arc<dyn TopologyPlanner>,
     /// Redials.
     pub dialer: Arc<dyn Dialer>,
     /// Stamps.
@@ -87,12 +87,12 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
         let began = Instant::now();
         let ended = serve(&deps, (epoch, term), cluster, &manifests, stop.clone()).await;
         tracing::info!(node = %deps.node, %epoch, reason = ?ended, "this coordinator is no longer the leader");
-        if ended == Ended::Stopped {
+        if ended == StopReason::Stopped {
             return;
         }
         broken = match ended {
-            Ended::Broken if began.elapsed() < STEADY => broken + 1,
-            Ended::Broken => 1,
+            StopReason::Broken if began.elapsed() < STEADY => broken + 1,
+            StopReason::Broken => 1,
             _ => 0,
         };
         tokio::select! {
@@ -108,9 +108,9 @@ async fn serve(
     cluster: ClusterId,
     manifests: &Arc<ManifestCache>,
     stop: CancellationToken,
-) -> Ended {
+) -> StopReason {
     let clock: SharedClock = Arc::new(LogClock::new(Arc::clone(&deps.clock), deps.log.state().now_ms));
-    let io = Io {
+    let io = LeaderIo {
         log: Arc::clone(&deps.log),
         snapshots: Arc::clone(&deps.snapshots),
         planner: Arc::clone(&deps.planner),
@@ -118,7 +118,7 @@ async fn serve(
         clock,
         cluster,
         manifests: Arc::clone(manifests),
-        turns: Arc::default(),
+        cleanup_permits: Arc::default(),
     };
     let config = CoreConfig {
         node: deps.node,
@@ -129,7 +129,7 @@ async fn serve(
     };
     let (events, inbox) = mpsc::channel(LEADER_QUEUE_MAX);
     let services = Services::new(config, io, Arc::clone(&deps.random), inbox, deps.live.clone());
-    deps.hub.set_active(Some(Active { cluster, events }));
+    deps.hub.set_active(Some(ActiveLeader { cluster, events }));
     let ended = services.run(deps.log.watch_leadership(), term, stop).await;
     deps.hub.set_active(None);
     ended

@@ -6,7 +6,7 @@ use holdfast_common::NodeId;
 use holdfast_common::clock::SharedClock;
 use holdfast_machine::command::{Command, Proposal, Rejection, Response};
 use holdfast_machine::state::State;
-use holdfast_raft::{Applied, Leadership, ProposeError, RaftHandle};
+use holdfast_raft::{AppliedProposal, Leadership, ProposeError, RaftHandle};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     ///
     /// # Errors
     /// If it is not applied, or the outcome is unknown.
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError>;
+    async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, ProposeError>;
     /// Waits until the local state holds everything that was committed when this was called.
     ///
     /// # Errors
@@ -43,7 +43,7 @@ pub trait ReplicatedLog: Send + Sync + 'static {
 
 #[async_trait]
 impl ReplicatedLog for RaftHandle {
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
+    async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, ProposeError> {
         Self::propose(self, proposal).await
     }
 
@@ -86,7 +86,7 @@ pub async fn propose_until_answered(
     log: &dyn ReplicatedLog,
     clock: &SharedClock,
     command: Command,
-) -> Result<Applied, ProposeError> {
+) -> Result<AppliedProposal, ProposeError> {
     loop {
         let proposal = Proposal {
             proposed_ms: clock.now_ms(),
@@ -105,7 +105,7 @@ pub async fn propose_until_answered(
             Err(ProposeError::TooLarge { bytes, limit }) => {
                 let text =
                     format!("the log entry is too large: it has {bytes} bytes, and the limit is {limit}");
-                return Ok(Applied {
+                return Ok(AppliedProposal {
                     index: log.state().applied,
                     response: Response::Rejected(Rejection::Limit(text)),
                 });

@@ -2,9 +2,9 @@
 
 use super::cleaner::stored;
 use super::error::{JobPlanError, OperationError};
-use super::io::{Io, ManifestCache, read_manifest};
-use super::ports::{Shapes, Snapshots};
-use super::shape::{Planned, Shape};
+use super::io::{LeaderIo, ManifestCache, read_manifest};
+use super::ports::{Snapshots, TopologyPlanner};
+use super::topology::{JobTopology, PlannedTopology};
 use holdfast_common::config::options;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{AttemptId, CheckpointId, layout, secrets};
@@ -51,13 +51,13 @@ pub struct PlannedChange {
     /// For the log.
     pub switch: SwitchPlan,
     /// For the next attempt.
-    pub planned: Planned,
+    pub planned: PlannedTopology,
     /// Snapshot storage takes milliseconds for each answer, so that new owners had better copy their state first.
     pub is_storage_remote: bool,
 }
 
 /// Does the work.
-pub async fn operate(io: &Io, work: &OperationWork) -> OperationOutcome {
+pub async fn operate(io: &LeaderIo, work: &OperationWork) -> OperationOutcome {
     let (job, operation) = (&work.job, &work.operation);
     let on_storage = || async {
         let store = io.snapshots.store().await;
@@ -111,7 +111,7 @@ where
 }
 
 async fn export(
-    io: &Io,
+    io: &LeaderIo,
     store: &SnapshotStore,
     work: &OperationWork,
     url: &str,
@@ -147,7 +147,7 @@ async fn export(
 }
 
 async fn import(
-    io: &Io,
+    io: &LeaderIo,
     store: &SnapshotStore,
     job: &Job,
     (url, sha256): (&str, &[u8]),
@@ -214,7 +214,7 @@ async fn dispose(
 /// If a later release has described it in a way that this one does not read.
 pub fn description_of(manifest: &Manifest) -> Result<JobDescription, OperationError> {
     if manifest.description.is_empty() {
-        let vertices = Shape::of_manifest(manifest).vertices.into_iter();
+        let vertices = JobTopology::of_manifest(manifest).vertices.into_iter();
         return Ok(JobDescription::of_identities(
             vertices.flat_map(|vertex| vertex.operators),
         ));
@@ -232,12 +232,12 @@ pub fn description_of(manifest: &Manifest) -> Result<JobDescription, OperationEr
 /// # Errors
 /// If that checkpoint's manifest cannot be read.
 pub async fn current_state(
-    planner: &dyn Shapes,
+    planner: &dyn TopologyPlanner,
     store: &dyn Snapshots,
     job: &Job,
 ) -> Result<(JobDescription, bool), OperationError> {
     let own = planner.shape(job).await.ok();
-    let is_as_stored = |own: &Shape| own.fingerprint == job.fingerprint && !job.is_mapped();
+    let is_as_stored = |own: &JobTopology| own.fingerprint == job.fingerprint && !job.is_mapped();
     let newest = job
         .latest_restorable()
         .filter(|_| !own.as_ref().is_some_and(is_as_stored));
@@ -252,7 +252,7 @@ pub async fn current_state(
     Ok((description_of(&manifest)?, manifest.r#final))
 }
 
-fn change(job: &Job, plan: JobPlan, mapping: Option<Vec<u8>>, planned: Planned) -> PlannedChange {
+fn change(job: &Job, plan: JobPlan, mapping: Option<Vec<u8>>, planned: PlannedTopology) -> PlannedChange {
     PlannedChange {
         switch: SwitchPlan {
             revision: job.revision,
@@ -266,7 +266,7 @@ fn change(job: &Job, plan: JobPlan, mapping: Option<Vec<u8>>, planned: Planned) 
 }
 
 async fn plan_update(
-    io: &Io,
+    io: &LeaderIo,
     job: &Job,
     sql: &str,
     settings: &BTreeMap<String, String>,
@@ -301,7 +301,7 @@ async fn plan_update(
     if let Some(reason) = comparison.report.refusal(allows_loss) {
         return Err(OperationError::IncompatibleUpdate { reason });
     }
-    let shape = Shape::of(&graph);
+    let shape = JobTopology::of(&graph);
     let plan = JobPlan {
         name: graph.name.clone(),
         settings,
@@ -318,7 +318,11 @@ async fn plan_update(
 }
 
 /// Uids do not depend on the parallelism, so the job's checkpoints need no mapping.
-async fn plan_rescale(io: &Io, job: &Job, parallelism: u32) -> Result<OperationOutcome, OperationError> {
+async fn plan_rescale(
+    io: &LeaderIo,
+    job: &Job,
+    parallelism: u32,
+) -> Result<OperationOutcome, OperationError> {
     let mut rescaled = job.clone();
     for (key, value) in [
         (options::PARALLELISM_OVERRIDE.info.key, parallelism),

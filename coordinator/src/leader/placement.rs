@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 
 /// A worker that may take slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct PlacementCandidate {
     /// Stable name.
     pub resource_id: String,
     /// Its process.
@@ -42,7 +42,7 @@ pub enum Prefer {
 #[error(
     "the job needs {needed} slots and only {free} are free on {workers} workers; start more workers, raise taskmanager.numberOfTaskSlots or lower parallelism.default"
 )]
-pub struct Shortage {
+pub struct SlotShortage {
     /// Wanted.
     pub needed: u32,
     /// There.
@@ -57,12 +57,12 @@ pub struct Shortage {
 /// If there are fewer free slots.
 pub fn place(
     needed: u32,
-    candidates: &[Candidate],
+    candidates: &[PlacementCandidate],
     previous: &[SlotAssignment],
     prefer: Prefer,
-) -> Result<Vec<SlotAssignment>, Shortage> {
+) -> Result<Vec<SlotAssignment>, SlotShortage> {
     let previous = &previous[..previous.len().min(needed as usize)];
-    let mut workers: Vec<Worker<'_>> = candidates.iter().map(|c| Worker::new(c, previous)).collect();
+    let mut workers: Vec<WorkerLoad<'_>> = candidates.iter().map(|c| WorkerLoad::new(c, previous)).collect();
     workers.sort_by(|a, b| {
         (&a.candidate.resource_id, a.candidate.incarnation)
             .cmp(&(&b.candidate.resource_id, b.candidate.incarnation))
@@ -71,7 +71,7 @@ pub fn place(
         .iter()
         .fold(0, |sum, c| sum.saturating_add(c.free_slots));
     if free < needed {
-        return Err(Shortage {
+        return Err(SlotShortage {
             needed,
             free,
             workers: candidates.len(),
@@ -85,14 +85,14 @@ pub fn place(
     Ok(assign(needed, &mut workers, previous))
 }
 
-struct Worker<'a> {
-    candidate: &'a Candidate,
+struct WorkerLoad<'a> {
+    candidate: &'a PlacementCandidate,
     held: u32,
     quota: u32,
 }
 
-impl<'a> Worker<'a> {
-    fn new(candidate: &'a Candidate, previous: &[SlotAssignment]) -> Self {
+impl<'a> WorkerLoad<'a> {
+    fn new(candidate: &'a PlacementCandidate, previous: &[SlotAssignment]) -> Self {
         let held = previous
             .iter()
             .filter(|slot| slot.resource_id == candidate.resource_id)
@@ -115,7 +115,7 @@ impl<'a> Worker<'a> {
 
 /// Water-filling: the next slot raises the lowest level; ties go to a worker that is preferred, then to the one with more
 /// free slots.
-fn least_loaded<'w, 'a>(workers: &'w mut [Worker<'a>], prefer: Prefer) -> Option<&'w mut Worker<'a>> {
+fn least_loaded<'w, 'a>(workers: &'w mut [WorkerLoad<'a>], prefer: Prefer) -> Option<&'w mut WorkerLoad<'a>> {
     workers
         .iter_mut()
         .filter(|w| w.quota < w.candidate.free_slots)
@@ -132,7 +132,7 @@ fn least_loaded<'w, 'a>(workers: &'w mut [Worker<'a>], prefer: Prefer) -> Option
         })
 }
 
-fn assign(needed: u32, workers: &mut [Worker<'_>], previous: &[SlotAssignment]) -> Vec<SlotAssignment> {
+fn assign(needed: u32, workers: &mut [WorkerLoad<'_>], previous: &[SlotAssignment]) -> Vec<SlotAssignment> {
     let mut slots: Vec<Option<SlotAssignment>> = vec![None; needed as usize];
     for (slot, before) in slots.iter_mut().zip(previous) {
         let keeper = workers
@@ -165,8 +165,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    fn candidate(name: usize, free_slots: u32) -> Candidate {
-        Candidate {
+    fn candidate(name: usize, free_slots: u32) -> PlacementCandidate {
+        PlacementCandidate {
             resource_id: format!("w{name}"),
             incarnation: Incarnation(name as u128 + 1),
             data_addr: format!("127.0.0.1:{name}"),
@@ -177,9 +177,9 @@ mod tests {
 
     fn place(
         needed: u32,
-        candidates: &[Candidate],
+        candidates: &[PlacementCandidate],
         previous: &[SlotAssignment],
-    ) -> Result<Vec<SlotAssignment>, Shortage> {
+    ) -> Result<Vec<SlotAssignment>, SlotShortage> {
         super::place(needed, candidates, previous, Prefer::Previous)
     }
 
@@ -265,7 +265,7 @@ mod tests {
         let error = place(4, &[candidate(0, 1), candidate(1, 2)], &[]).unwrap_err();
         assert_eq!(
             error,
-            Shortage {
+            SlotShortage {
                 needed: 4,
                 free: 3,
                 workers: 2

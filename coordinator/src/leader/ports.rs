@@ -2,7 +2,7 @@
 //! that tests and simulators can replace them.
 
 use super::error::JobPlanError;
-use super::shape::Shape;
+use super::topology::JobTopology;
 use async_trait::async_trait;
 use bytes::Bytes;
 use holdfast_common::ClusterId;
@@ -116,12 +116,12 @@ impl Snapshots for SnapshotStore {
 
 /// What the leader needs of the process's planner.
 #[async_trait]
-pub trait Shapes: Send + Sync + 'static {
+pub trait TopologyPlanner: Send + Sync + 'static {
     /// The shape of the job's plan.
     ///
     /// # Errors
     /// Why there is none, with the position in the script.
-    async fn shape(&self, job: &Job) -> Result<Shape, JobPlanError>;
+    async fn shape(&self, job: &Job) -> Result<JobTopology, JobPlanError>;
     /// The plan of the script that a job is updated to.
     ///
     /// # Errors
@@ -143,10 +143,10 @@ pub trait Shapes: Send + Sync + 'static {
 }
 
 #[async_trait]
-impl Shapes for holdfast_planner::Planner {
-    async fn shape(&self, job: &Job) -> Result<Shape, JobPlanError> {
+impl TopologyPlanner for holdfast_planner::Planner {
+    async fn shape(&self, job: &Job) -> Result<JobTopology, JobPlanError> {
         let planned = self.plan_job(&job.sql, &job.settings).await;
-        Ok(Shape::of(&planned?.graph))
+        Ok(JobTopology::of(&planned?.graph))
     }
 
     async fn graph(
@@ -195,7 +195,7 @@ pub trait Dialer: Send + Sync + 'static {
     /// True if the connection is refused.
     async fn is_refused(&self, addr: &str) -> bool;
     /// True if the connection is accepted.
-    async fn is_taken(&self, addr: &str) -> bool;
+    async fn accepts_connections(&self, addr: &str) -> bool;
 }
 
 /// Over TCP.
@@ -212,7 +212,7 @@ impl Dialer for TcpDialer {
         }
     }
 
-    async fn is_taken(&self, addr: &str) -> bool {
+    async fn accepts_connections(&self, addr: &str) -> bool {
         let dial = holdfast_runtime::connect(addr);
         matches!(tokio::time::timeout(CONNECT_DEADLINE, dial).await, Ok(Ok(_)))
     }

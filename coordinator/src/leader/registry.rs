@@ -5,14 +5,14 @@
 //! A lost worker that was replaced under its name and returns after a leader change evicts its replacement, because only the
 //! former leader knew which incarnation was older.
 
-use super::input::{Hello, LocalStates, Report, SessionId};
-use crate::live::Machine;
-use crate::notes;
+use super::input::{LocalStates, Registration, ReportedAttempt, SessionId};
+use crate::live::WorkerHardware;
+use crate::warnings;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
 use holdfast_common::memory::{format_bytes, format_usage};
 use holdfast_common::{AttemptId, Incarnation, JobId};
-use holdfast_machine::state::Worker;
+use holdfast_machine::state::RegisteredWorker;
 use holdfast_proto::control::MemoryReport;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ const RETURN_WAIT_MS: u64 = 300;
 
 /// How a worker is connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Link {
+pub enum WorkerConnection {
     /// The log knows it; it has not come to this leader yet.
     Expected,
     /// Its stream is open.
@@ -45,7 +45,7 @@ pub enum Link {
 
 /// A worker.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Entry {
+pub struct WorkerEntry {
     /// Stable name.
     pub resource_id: String,
     /// Its process.
@@ -59,7 +59,7 @@ pub struct Entry {
     /// Its operating-system process.
     pub pid: u32,
     /// What it runs on.
-    pub machine: Machine,
+    pub machine: WorkerHardware,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
     /// When its process started, by this leader's wall clock; 0 if not reported.
@@ -67,20 +67,20 @@ pub struct Entry {
     /// It is being stopped, and waits until its jobs have moved.
     pub leaving: bool,
     /// Connection.
-    pub link: Link,
+    pub link: WorkerConnection,
     /// When its last message arrived.
-    pub heard_ms: u64,
+    pub last_contact_ms: u64,
     /// The same on the wall clock.
-    pub heard_wall_ms: UnixMillis,
+    pub last_contact_wall_ms: UnixMillis,
     /// The attempts that it has reported.
-    pub reports: BTreeMap<JobId, Report>,
+    pub reports: BTreeMap<JobId, ReportedAttempt>,
     /// The copies of checkpoints on its disk.
     pub local_states: LocalStates,
 }
 
 /// What follows from an event.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
+pub enum RegistryChange {
     /// It is attached on this stream now (again).
     Attached(Incarnation, SessionId),
     /// It is lost, and why.
@@ -105,15 +105,15 @@ pub struct LostWorker {
     /// Why.
     pub reason: String,
     /// It was stopped in order, or was gone before this leader came: no failure of the job's.
-    pub excused: bool,
+    pub is_exempt: bool,
     /// What it reported last.
     pub memory: Option<MemoryReport>,
 }
 
 /// All workers.
 #[derive(Debug, Clone, Default)]
-pub struct Registry {
-    workers: BTreeMap<Incarnation, Entry>,
+pub struct WorkerRegistry {
+    workers: BTreeMap<Incarnation, WorkerEntry>,
     sessions: BTreeMap<SessionId, Incarnation>,
     superseded: BTreeSet<Incarnation>,
     /// The last process of each name that was given up. If another one has taken its place, it may not come back.
@@ -124,7 +124,7 @@ pub struct Registry {
     listening: BTreeSet<Incarnation>,
     /// Workers of new names that have come while others were expected: they may be their replacements.
     newcomers: BTreeSet<Incarnation>,
-    looked_ms: u64,
+    last_step_ms: u64,
     /// When [`Self::tick`] was last called. Other steps must not postpone the next tick, which reconciles the jobs that no
     /// worker reports.
     ticked_ms: u64,
@@ -132,7 +132,7 @@ pub struct Registry {
     timeout_ms: u64,
 }
 
-impl Registry {
+impl WorkerRegistry {
     /// No workers.
     #[must_use]
     pub fn new(interval_ms: u64, timeout_ms: u64) -> Self {
@@ -146,50 +146,50 @@ impl Registry {
     /// Called in every step. If this process was stalled (stopped, suspended or starved), it could not have received
     /// heartbeats, so all deadlines are extended by that time.
     pub fn wake(&mut self, now_ms: u64) {
-        let gap_ms = now_ms.saturating_sub(self.looked_ms);
-        if self.looked_ms > 0 && gap_ms > STALL_INTERVALS * self.interval_ms.max(50) {
+        let gap_ms = now_ms.saturating_sub(self.last_step_ms);
+        if self.last_step_ms > 0 && gap_ms > STALL_INTERVALS * self.interval_ms.max(50) {
             for entry in self.workers.values_mut() {
-                entry.heard_ms = entry.heard_ms.saturating_add(gap_ms).min(now_ms);
+                entry.last_contact_ms = entry.last_contact_ms.saturating_add(gap_ms).min(now_ms);
             }
         }
-        self.looked_ms = now_ms;
+        self.last_step_ms = now_ms;
     }
 
     /// A worker that the log knows when the leader begins.
-    pub fn expect(&mut self, worker: &Worker, now_ms: u64) -> Vec<Change> {
-        let entry = Entry {
+    pub fn expect(&mut self, worker: &RegisteredWorker, now_ms: u64) -> Vec<RegistryChange> {
+        let entry = WorkerEntry {
             resource_id: worker.resource_id.clone(),
             incarnation: worker.incarnation,
             data_addr: worker.data_addr.clone(),
             slots: worker.slots,
             version: worker.version.clone(),
             pid: worker.pid,
-            machine: Machine::default(),
+            machine: WorkerHardware::default(),
             memory: None,
             started_ms: 0,
             leaving: false,
-            link: Link::Expected,
-            heard_ms: now_ms,
-            heard_wall_ms: 0,
+            link: WorkerConnection::Expected,
+            last_contact_ms: now_ms,
+            last_contact_wall_ms: 0,
             reports: BTreeMap::new(),
             local_states: LocalStates::new(),
         };
         self.workers.insert(entry.incarnation, entry);
         vec![
-            Change::Redial(worker.incarnation, worker.data_addr.clone()),
-            Change::Probe(worker.incarnation, worker.data_addr.clone()),
+            RegistryChange::Redial(worker.incarnation, worker.data_addr.clone()),
+            RegistryChange::Probe(worker.incarnation, worker.data_addr.clone()),
         ]
     }
 
     /// A worker has registered on a new stream.
-    pub fn attach(&mut self, hello: Hello, now_ms: u64, wall_ms: UnixMillis) -> Vec<Change> {
+    pub fn attach(&mut self, hello: Registration, now_ms: u64, wall_ms: UnixMillis) -> Vec<RegistryChange> {
         let mut changes = Vec::new();
         if self.superseded.contains(&hello.incarnation) {
             let reason = format!(
                 "another process has registered as '{}' since; give every worker its own taskmanager.resource-id",
                 hello.resource_id
             );
-            return vec![Change::Refuse(hello.session, reason)];
+            return vec![RegistryChange::Refuse(hello.session, reason)];
         }
         let given_up = self.given_up.remove(&hello.resource_id);
         let is_known = given_up.is_some() || self.iter().any(|e| e.resource_id == hello.resource_id);
@@ -206,24 +206,28 @@ impl Registry {
                 && old.started_ms > 0
                 && wall_ms.saturating_sub(old.started_ms) < JUST_STARTED_MS;
             match old.link {
-                Link::Attached(session) if may_be_newer => changes.push(Change::Close(session)),
-                Link::Attached(session) => {
+                WorkerConnection::Attached(session) if may_be_newer => {
+                    changes.push(RegistryChange::Close(session))
+                }
+                WorkerConnection::Attached(session) => {
                     self.supersede(old.incarnation);
                     let name = &old.resource_id;
                     let reason = format!(
                         "another process has registered as '{name}'; give every worker its own taskmanager.resource-id"
                     );
-                    changes.push(Change::Refuse(session, reason));
+                    changes.push(RegistryChange::Refuse(session, reason));
                 }
                 _ => self.supersede(old.incarnation),
             }
             changes.extend(self.lose(old.incarnation, "it was restarted as a new process"));
         }
-        if let Some(Link::Attached(session)) = self.workers.get(&hello.incarnation).map(|e| e.link) {
+        if let Some(WorkerConnection::Attached(session)) =
+            self.workers.get(&hello.incarnation).map(|e| e.link)
+        {
             self.sessions.remove(&session);
-            changes.push(Change::Close(session));
+            changes.push(RegistryChange::Close(session));
         }
-        let entry = Entry {
+        let entry = WorkerEntry {
             resource_id: hello.resource_id,
             incarnation: hello.incarnation,
             data_addr: hello.data_addr,
@@ -238,19 +242,19 @@ impl Registry {
             },
             leaving: hello.leaving,
             local_states: hello.local_states,
-            link: Link::Attached(hello.session),
-            heard_ms: now_ms,
-            heard_wall_ms: wall_ms,
+            link: WorkerConnection::Attached(hello.session),
+            last_contact_ms: now_ms,
+            last_contact_wall_ms: wall_ms,
             reports: hello.reports.into_iter().map(|r| (r.job, r)).collect(),
         };
         self.refusing.remove(&entry.incarnation);
         self.sessions.insert(hello.session, entry.incarnation);
-        changes.push(Change::Attached(entry.incarnation, hello.session));
+        changes.push(RegistryChange::Attached(entry.incarnation, hello.session));
         self.workers.insert(entry.incarnation, entry);
         changes
     }
 
-    fn other_process(&self, hello: &Hello) -> Option<Entry> {
+    fn other_process(&self, hello: &Registration) -> Option<WorkerEntry> {
         self.workers
             .values()
             .find(|e| e.resource_id == hello.resource_id && e.incarnation != hello.incarnation)
@@ -258,22 +262,32 @@ impl Registry {
     }
 
     /// Records a message on a stream. Returns the worker's incarnation if the stream is current.
-    pub fn heard(&mut self, session: SessionId, now_ms: u64, wall_ms: UnixMillis) -> Option<Incarnation> {
+    pub fn on_message(
+        &mut self,
+        session: SessionId,
+        now_ms: u64,
+        wall_ms: UnixMillis,
+    ) -> Option<Incarnation> {
         let incarnation = *self.sessions.get(&session)?;
         let entry = self.workers.get_mut(&incarnation)?;
-        entry.heard_ms = now_ms;
-        entry.heard_wall_ms = wall_ms;
+        entry.last_contact_ms = now_ms;
+        entry.last_contact_wall_ms = wall_ms;
         Some(incarnation)
     }
 
     /// What a worker runs, from its heartbeat, and how much memory it takes.
-    pub fn reported(&mut self, incarnation: Incarnation, reports: Vec<Report>, memory_used_bytes: u64) {
+    pub fn reported(
+        &mut self,
+        incarnation: Incarnation,
+        reports: Vec<ReportedAttempt>,
+        memory_used_bytes: u64,
+    ) {
         if let Some(entry) = self.workers.get_mut(&incarnation) {
             entry.machine.memory_used_bytes = memory_used_bytes;
             let mut before = std::mem::take(&mut entry.reports);
             for mut report in reports {
                 if let Some(known) = before.remove(&report.job) {
-                    keep_notes(known, &mut report);
+                    keep_warnings(known, &mut report);
                 }
                 entry.reports.insert(report.job, report);
             }
@@ -307,7 +321,7 @@ impl Registry {
         incarnation: Incarnation,
         job: JobId,
         attempt: AttemptId,
-    ) -> Option<&mut Report> {
+    ) -> Option<&mut ReportedAttempt> {
         let report = self.workers.get_mut(&incarnation)?.reports.get_mut(&job)?;
         (report.attempt == attempt).then_some(report)
     }
@@ -315,10 +329,10 @@ impl Registry {
     /// Records that a worker runs an attempt. Its next heartbeat has the details.
     pub fn add_report(&mut self, incarnation: Incarnation, job: JobId, attempt: AttemptId) {
         if let Some(entry) = self.workers.get_mut(&incarnation) {
-            let report = Report {
+            let report = ReportedAttempt {
                 job,
                 attempt,
-                ..Report::default()
+                ..ReportedAttempt::default()
             };
             entry.reports.insert(job, report);
         }
@@ -334,27 +348,27 @@ impl Registry {
     }
 
     /// A stream has ended: the worker is suspected, and redialled at once.
-    pub fn closed(&mut self, session: SessionId) -> Vec<Change> {
+    pub fn closed(&mut self, session: SessionId) -> Vec<RegistryChange> {
         let Some(incarnation) = self.sessions.remove(&session) else {
             return Vec::new();
         };
         let Some(entry) = self.workers.get_mut(&incarnation) else {
             return Vec::new();
         };
-        entry.link = Link::Suspected;
-        vec![Change::Redial(incarnation, entry.data_addr.clone())]
+        entry.link = WorkerConnection::Suspected;
+        vec![RegistryChange::Redial(incarnation, entry.data_addr.clone())]
     }
 
     /// The result of a redial. If it was refused the worker is lost, unless it has registered meanwhile or may still register
     /// with this new leader.
-    pub fn redialed(&mut self, incarnation: Incarnation, refused: bool) -> Vec<Change> {
+    pub fn redialed(&mut self, incarnation: Incarnation, refused: bool) -> Vec<RegistryChange> {
         match self.workers.get(&incarnation).map(|entry| entry.link) {
-            Some(Link::Expected) if refused => {
-                let until_ms = self.looked_ms.saturating_add(RETURN_WAIT_MS);
+            Some(WorkerConnection::Expected) if refused => {
+                let until_ms = self.last_step_ms.saturating_add(RETURN_WAIT_MS);
                 self.refusing.entry(incarnation).or_insert(until_ms);
                 Vec::new()
             }
-            Some(Link::Suspected) if refused => {
+            Some(WorkerConnection::Suspected) if refused => {
                 self.lose(incarnation, "its connection broke and a new one was refused")
             }
             _ => Vec::new(),
@@ -380,26 +394,26 @@ impl Registry {
     }
 
     /// A worker leaves in order.
-    pub fn leaving(&mut self, session: SessionId, reason: &str) -> Vec<Change> {
+    pub fn leaving(&mut self, session: SessionId, reason: &str) -> Vec<RegistryChange> {
         let Some(incarnation) = self.sessions.get(&session).copied() else {
             return Vec::new();
         };
         let mut changes = self.lose(incarnation, &format!("it was stopped: {reason}"));
         for change in &mut changes {
-            if let Change::Lost(lost) = change {
-                lost.excused = true;
+            if let RegistryChange::Lost(lost) = change {
+                lost.is_exempt = true;
             }
         }
-        changes.push(Change::Close(session));
+        changes.push(RegistryChange::Close(session));
         changes
     }
 
     /// The timeout of a silent worker. An expected worker may still have a stream to the former leader, which is partitioned
     /// or frozen. It searches for a new leader only after its own timeout, and then needs time to find it.
-    fn patience_ms(&self, link: Link) -> u64 {
+    fn silence_timeout_ms(&self, link: WorkerConnection) -> u64 {
         match link {
-            Link::Expected => self.timeout_ms.saturating_add(self.timeout_ms / 2),
-            Link::Attached(_) | Link::Suspected => self.timeout_ms,
+            WorkerConnection::Expected => self.timeout_ms.saturating_add(self.timeout_ms / 2),
+            WorkerConnection::Attached(_) | WorkerConnection::Suspected => self.timeout_ms,
         }
     }
 
@@ -412,31 +426,35 @@ impl Registry {
         }
         let newcomers = || self.newcomers.iter().filter_map(|worker| self.get(*worker));
         let taken: BTreeSet<&str> = newcomers().map(|e| e.data_addr.as_str()).collect();
-        let answers =
-            |e: &Entry| self.listening.contains(&e.incarnation) && !taken.contains(e.data_addr.as_str());
-        let silent = || self.iter().filter(|e| e.link == Link::Expected && !answers(e));
-        let slots = |e: &Entry| u64::from(e.slots);
+        let answers = |e: &WorkerEntry| {
+            self.listening.contains(&e.incarnation) && !taken.contains(e.data_addr.as_str())
+        };
+        let silent = || {
+            self.iter()
+                .filter(|e| e.link == WorkerConnection::Expected && !answers(e))
+        };
+        let slots = |e: &WorkerEntry| u64::from(e.slots);
         if newcomers().map(slots).sum::<u64>() < silent().map(slots).sum() {
             return BTreeSet::new();
         }
         silent().map(|e| e.incarnation).collect()
     }
 
-    fn lost_at(&self, entry: &Entry, replaced: &BTreeSet<Incarnation>) -> u64 {
-        let mut patience_ms = self.patience_ms(entry.link);
+    fn lost_at(&self, entry: &WorkerEntry, replaced: &BTreeSet<Incarnation>) -> u64 {
+        let mut silence_timeout_ms = self.silence_timeout_ms(entry.link);
         if replaced.contains(&entry.incarnation) {
-            patience_ms = patience_ms.min(RETURN_WAIT_MS);
+            silence_timeout_ms = silence_timeout_ms.min(RETURN_WAIT_MS);
         }
-        let silent_ms = entry.heard_ms.saturating_add(patience_ms);
+        let silent_ms = entry.last_contact_ms.saturating_add(silence_timeout_ms);
         let refusing_ms = self.refusing.get(&entry.incarnation).copied();
         refusing_ms.map_or(silent_ms, |until_ms| until_ms.min(silent_ms))
     }
 
     /// Marks workers that have timed out as lost.
-    pub fn tick(&mut self, now_ms: u64) -> Vec<Change> {
+    pub fn tick(&mut self, now_ms: u64) -> Vec<RegistryChange> {
         self.ticked_ms = now_ms;
         let replaced = self.replaced();
-        let silent: Vec<(Incarnation, Link)> = self
+        let silent: Vec<(Incarnation, WorkerConnection)> = self
             .workers
             .values()
             .filter(|e| now_ms >= self.lost_at(e, &replaced))
@@ -445,24 +463,24 @@ impl Registry {
         let mut changes = Vec::new();
         for (incarnation, link) in silent {
             let reason = match link {
-                Link::Expected if self.refusing.contains_key(&incarnation) => {
+                WorkerConnection::Expected if self.refusing.contains_key(&incarnation) => {
                     "it was down when the new leader was elected: its address refuses connections".to_owned()
                 }
-                Link::Expected if replaced.contains(&incarnation) => {
+                WorkerConnection::Expected if replaced.contains(&incarnation) => {
                     "it was down when the new leader was elected: it is not responding, and other workers \
                      have replaced it"
                         .to_owned()
                 }
-                Link::Expected => format!(
+                WorkerConnection::Expected => format!(
                     "it did not register with the new leader within {} ms",
-                    self.patience_ms(link)
+                    self.silence_timeout_ms(link)
                 ),
-                Link::Attached(_) => format!("{HEARTBEAT_TIMED_OUT} {} ms", self.timeout_ms),
-                Link::Suspected => format!("{RECONNECT_TIMED_OUT} {} ms", self.timeout_ms),
+                WorkerConnection::Attached(_) => format!("{HEARTBEAT_TIMED_OUT} {} ms", self.timeout_ms),
+                WorkerConnection::Suspected => format!("{RECONNECT_TIMED_OUT} {} ms", self.timeout_ms),
             };
             changes.extend(self.lose(incarnation, &reason));
-            if let Link::Attached(session) = link {
-                changes.push(Change::Close(session));
+            if let WorkerConnection::Attached(session) = link {
+                changes.push(RegistryChange::Close(session));
             }
         }
         changes
@@ -475,7 +493,7 @@ impl Registry {
         self.superseded.insert(old);
     }
 
-    fn lose(&mut self, incarnation: Incarnation, reason: &str) -> Vec<Change> {
+    fn lose(&mut self, incarnation: Incarnation, reason: &str) -> Vec<RegistryChange> {
         let Some(entry) = self.workers.remove(&incarnation) else {
             return Vec::new();
         };
@@ -485,14 +503,14 @@ impl Registry {
         self.given_up.insert(entry.resource_id.clone(), incarnation);
         self.refusing.remove(&incarnation);
         self.newcomers.remove(&incarnation);
-        if let Link::Attached(session) = entry.link {
+        if let WorkerConnection::Attached(session) = entry.link {
             self.sessions.remove(&session);
         }
-        vec![Change::Lost(Box::new(LostWorker {
+        vec![RegistryChange::Lost(Box::new(LostWorker {
             reason: format!("{reason}{}", last_memory(&entry)),
             resource_id: entry.resource_id,
             incarnation,
-            excused: entry.leaving || entry.link == Link::Expected,
+            is_exempt: entry.leaving || entry.link == WorkerConnection::Expected,
             memory: entry.memory,
         }))]
     }
@@ -515,12 +533,12 @@ impl Registry {
 
     /// A worker.
     #[must_use]
-    pub fn get(&self, incarnation: Incarnation) -> Option<&Entry> {
+    pub fn get(&self, incarnation: Incarnation) -> Option<&WorkerEntry> {
         self.workers.get(&incarnation)
     }
 
     /// All workers.
-    pub fn iter(&self) -> impl Iterator<Item = &Entry> {
+    pub fn iter(&self) -> impl Iterator<Item = &WorkerEntry> {
         self.workers.values()
     }
 
@@ -528,14 +546,19 @@ impl Registry {
     #[must_use]
     pub fn session(&self, incarnation: Incarnation) -> Option<SessionId> {
         match self.workers.get(&incarnation)?.link {
-            Link::Attached(session) => Some(session),
-            Link::Expected | Link::Suspected => None,
+            WorkerConnection::Attached(session) => Some(session),
+            WorkerConnection::Expected | WorkerConnection::Suspected => None,
         }
     }
 
     /// What a worker runs of an attempt.
     #[must_use]
-    pub fn report(&self, incarnation: Incarnation, job: JobId, attempt: AttemptId) -> Option<&Report> {
+    pub fn report(
+        &self,
+        incarnation: Incarnation,
+        job: JobId,
+        attempt: AttemptId,
+    ) -> Option<&ReportedAttempt> {
         self.workers
             .get(&incarnation)?
             .reports
@@ -545,9 +568,10 @@ impl Registry {
 
     /// Whether it is attached and its last heartbeat is recent enough for it to get work.
     #[must_use]
-    pub fn is_fit(&self, entry: &Entry, now_ms: u64) -> bool {
+    pub fn is_fit(&self, entry: &WorkerEntry, now_ms: u64) -> bool {
         let bearable_ms = (MISSED_HEARTBEATS * self.interval_ms.max(50)).min(self.timeout_ms.div_ceil(2));
-        matches!(entry.link, Link::Attached(_)) && now_ms.saturating_sub(entry.heard_ms) < bearable_ms
+        matches!(entry.link, WorkerConnection::Attached(_))
+            && now_ms.saturating_sub(entry.last_contact_ms) < bearable_ms
     }
 
     /// Whether it is lost or about to be, with no recent heartbeat. Its peers may notice that before the leader does.
@@ -560,12 +584,14 @@ impl Registry {
     /// Workers of the log may still come to this leader.
     #[must_use]
     pub fn awaits_any(&self) -> bool {
-        self.workers.values().any(|e| e.link == Link::Expected)
+        self.workers
+            .values()
+            .any(|e| e.link == WorkerConnection::Expected)
     }
 }
 
 /// For the message about a lost worker: one that the kernel kills for its memory logs nothing.
-fn last_memory(entry: &Entry) -> String {
+fn last_memory(entry: &WorkerEntry) -> String {
     let usage = match (&entry.memory, entry.machine.memory_used_bytes) {
         _ if entry.leaving => return String::new(),
         (Some(memory), _) => format_usage(memory.used_bytes, memory.limit_bytes, &memory.limit_source),
@@ -576,13 +602,13 @@ fn last_memory(entry: &Entry) -> String {
 }
 
 /// A heartbeat contains only the warnings that have changed.
-fn keep_notes(known: Report, report: &mut Report) {
+fn keep_warnings(known: ReportedAttempt, report: &mut ReportedAttempt) {
     if known.attempt != report.attempt {
         return;
     }
     for (task, mut known) in known.tasks {
         if let Some(task) = report.tasks.get_mut(&task).filter(|_| !known.warnings.is_empty()) {
-            notes::update(&mut known.warnings, std::mem::take(&mut task.warnings));
+            warnings::update(&mut known.warnings, std::mem::take(&mut task.warnings));
             task.warnings = known.warnings;
         }
     }

@@ -44,7 +44,7 @@ pub enum RestartStrategy {
 
 /// What to do about a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decision {
+pub enum RestartDecision {
     /// Next attempt not before this time.
     RestartAt(UnixMillis),
     /// The job fails, with the reason.
@@ -101,7 +101,7 @@ impl RestartStrategy {
     /// Whether a failure at `now_ms` follows a healthy period that is long enough to reset the count. The caller may then
     /// drop the earlier failures.
     #[must_use]
-    pub fn counts_anew(&self, earlier: &[UnixMillis], now_ms: UnixMillis) -> bool {
+    pub fn resets_failure_count(&self, earlier: &[UnixMillis], now_ms: UnixMillis) -> bool {
         match *self {
             Self::ExponentialDelay {
                 initial_ms,
@@ -127,16 +127,16 @@ impl RestartStrategy {
         failures: u64,
         now_ms: UnixMillis,
         random_bits: u64,
-    ) -> Decision {
+    ) -> RestartDecision {
         match *self {
-            Self::None => Decision::GiveUp("restart-strategy.type is none".to_owned()),
+            Self::None => RestartDecision::GiveUp("restart-strategy.type is none".to_owned()),
             Self::FixedDelay { attempts, delay_ms } => {
                 if failures > u64::from(attempts) {
-                    return Decision::GiveUp(format!(
+                    return RestartDecision::GiveUp(format!(
                         "restart-strategy.fixed-delay.attempts is {attempts}, and this was failure {failures}"
                     ));
                 }
-                Decision::RestartAt(now_ms.saturating_add(delay_ms))
+                RestartDecision::RestartAt(now_ms.saturating_add(delay_ms))
             }
             Self::FailureRate {
                 max_failures,
@@ -146,11 +146,11 @@ impl RestartStrategy {
                 let since = now_ms.saturating_sub(interval_ms);
                 let recent = 1 + earlier.iter().filter(|at| **at > since).count() as u64;
                 if recent > u64::from(max_failures) {
-                    return Decision::GiveUp(format!(
+                    return RestartDecision::GiveUp(format!(
                         "{recent} failures within {interval_ms} ms; restart-strategy.failure-rate.max-failures-per-interval is {max_failures}"
                     ));
                 }
-                Decision::RestartAt(now_ms.saturating_add(delay_ms))
+                RestartDecision::RestartAt(now_ms.saturating_add(delay_ms))
             }
             Self::ExponentialDelay {
                 initial_ms,
@@ -169,12 +169,12 @@ impl RestartStrategy {
                     in_a_row
                 };
                 if in_a_row > attempts {
-                    return Decision::GiveUp(format!(
+                    return RestartDecision::GiveUp(format!(
                         "{in_a_row} failures, each less than {reset_ms} ms after a restart; \
                          restart-strategy.exponential-delay.attempts-before-reset-backoff is {attempts}"
                     ));
                 }
-                Decision::RestartAt(now_ms.saturating_add(jittered(delay_ms, jitter, random_bits)))
+                RestartDecision::RestartAt(now_ms.saturating_add(jittered(delay_ms, jitter, random_bits)))
             }
         }
     }
@@ -233,7 +233,10 @@ mod tests {
         assert!(config.set("restart-strategy.type", "fixed").is_err());
         config.set("restart-strategy.type", "none").unwrap();
         let strategy = RestartStrategy::from_config(&config).unwrap();
-        assert!(matches!(strategy.decide(&[], 1, 5, 0), Decision::GiveUp(_)));
+        assert!(matches!(
+            strategy.decide(&[], 1, 5, 0),
+            RestartDecision::GiveUp(_)
+        ));
     }
 
     #[test]
@@ -242,11 +245,14 @@ mod tests {
             attempts: 2,
             delay_ms: 50,
         };
-        assert_eq!(strategy.decide(&[], 1, 1000, 0), Decision::RestartAt(1050));
-        assert_eq!(strategy.decide(&[1000], 2, 2000, 0), Decision::RestartAt(2050));
+        assert_eq!(strategy.decide(&[], 1, 1000, 0), RestartDecision::RestartAt(1050));
+        assert_eq!(
+            strategy.decide(&[1000], 2, 2000, 0),
+            RestartDecision::RestartAt(2050)
+        );
         assert!(matches!(
             strategy.decide(&[1000, 2000], 3, 3000, 0),
-            Decision::GiveUp(_)
+            RestartDecision::GiveUp(_)
         ));
     }
 
@@ -257,35 +263,38 @@ mod tests {
             interval_ms: 100,
             delay_ms: 7,
         };
-        assert_eq!(strategy.decide(&[1000], 2, 1050, 0), Decision::RestartAt(1057));
+        assert_eq!(
+            strategy.decide(&[1000], 2, 1050, 0),
+            RestartDecision::RestartAt(1057)
+        );
         assert!(matches!(
             strategy.decide(&[1000, 1050], 3, 1090, 0),
-            Decision::GiveUp(_)
+            RestartDecision::GiveUp(_)
         ));
         assert_eq!(
             strategy.decide(&[1000, 1050], 3, 1120, 0),
-            Decision::RestartAt(1127)
+            RestartDecision::RestartAt(1127)
         );
     }
 
     #[test]
     fn exponential_grows_is_capped_and_resets() {
         let times: Vec<u64> = (0..5).map(|i| 1_000 + i * 1_500).collect();
-        let delays: Vec<Decision> = (0..times.len())
+        let delays: Vec<RestartDecision> = (0..times.len())
             .map(|i| EXPONENTIAL.decide(&times[..i], i as u64 + 1, times[i], 0))
             .collect();
         let expected = [100, 200, 400, 800, 1000];
         for ((decision, at), delay) in delays.iter().zip(&times).zip(expected) {
-            assert_eq!(*decision, Decision::RestartAt(at + delay));
+            assert_eq!(*decision, RestartDecision::RestartAt(at + delay));
         }
         assert_eq!(
             EXPONENTIAL.decide(&times, 6, 100_000, 0),
-            Decision::RestartAt(100_100)
+            RestartDecision::RestartAt(100_100)
         );
         let close: Vec<u64> = (0..6).map(|i| 1_000 + i).collect();
         assert!(matches!(
             EXPONENTIAL.decide(&close, 7, 1_010, 0),
-            Decision::GiveUp(_)
+            RestartDecision::GiveUp(_)
         ));
     }
 
@@ -306,8 +315,11 @@ mod tests {
         let times: Vec<u64> = (0..1000).map(|i| i * 1_500).collect();
         for strategy in [fixed, exponential] {
             let decide = |failures| strategy.decide(&times, failures, 1_500_000, 0);
-            assert!(matches!(decide(5000), Decision::RestartAt(_)), "{strategy:?}");
-            assert!(matches!(decide(5001), Decision::GiveUp(_)), "{strategy:?}");
+            assert!(
+                matches!(decide(5000), RestartDecision::RestartAt(_)),
+                "{strategy:?}"
+            );
+            assert!(matches!(decide(5001), RestartDecision::GiveUp(_)), "{strategy:?}");
         }
     }
 
@@ -321,7 +333,7 @@ mod tests {
                 let whole = EXPONENTIAL.decide(&all, all.len() as u64 + 1, now, 0);
                 let short = EXPONENTIAL.decide(&kept, kept.len() as u64 + 1, now, 0);
                 prop_assert_eq!(whole, short);
-                if EXPONENTIAL.counts_anew(&kept, now) {
+                if EXPONENTIAL.resets_failure_count(&kept, now) {
                     kept.clear();
                 }
                 all.push(now);

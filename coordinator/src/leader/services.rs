@@ -1,10 +1,10 @@
 //! The leader's event loop: one task steps the core, and side tasks execute its asynchronous effects.
 
-use super::core::{Core, CoreConfig};
+use super::core::{CoreConfig, LeaderCore};
 use super::crash;
-use super::input::{Effect, Input, Level, Now, SessionId};
-use super::io::Io;
-use crate::control::{Event, Outgoing};
+use super::input::{Effect, LeaderInput, LogLevel, Now, SessionId};
+use super::io::LeaderIo;
+use crate::control::{ControlEvent, WorkerSender};
 use crate::live::{LivePublisher, LiveView};
 use holdfast_common::clock::SharedRandom;
 use holdfast_common::limits::LIVE_VIEW_INTERVAL;
@@ -27,7 +27,7 @@ const APPLIED_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why services ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum StopReason {
     /// Shutdown was requested.
     Stopped,
     /// This coordinator does not lead any more, or has no contact with a quorum.
@@ -40,12 +40,12 @@ pub enum Ended {
 
 /// Services of one epoch.
 pub struct Services {
-    core: Core,
-    io: Io,
+    core: LeaderCore,
+    io: LeaderIo,
     random: SharedRandom,
-    events: mpsc::Receiver<Event>,
-    sessions: BTreeMap<SessionId, Outgoing>,
-    tasks: JoinSet<Option<Input>>,
+    events: mpsc::Receiver<ControlEvent>,
+    sessions: BTreeMap<SessionId, WorkerSender>,
+    tasks: JoinSet<Option<LeaderInput>>,
     live: LivePublisher,
     started: Instant,
     tick_at: Option<Instant>,
@@ -58,9 +58,9 @@ impl Services {
     #[must_use]
     pub fn new(
         config: CoreConfig,
-        io: Io,
+        io: LeaderIo,
         random: SharedRandom,
-        events: mpsc::Receiver<Event>,
+        events: mpsc::Receiver<ControlEvent>,
         live: LivePublisher,
     ) -> Self {
         let started = Instant::now();
@@ -70,7 +70,7 @@ impl Services {
             wall_ms: io.clock.now_ms(),
             bits: random.next_u64(),
         };
-        let (core, effects) = Core::new(config, now, &state);
+        let (core, effects) = LeaderCore::new(config, now, &state);
         let mut services = Self {
             core,
             io,
@@ -98,28 +98,28 @@ impl Services {
         mut leadership: watch::Receiver<Leadership>,
         term: u64,
         stop: CancellationToken,
-    ) -> Ended {
+    ) -> StopReason {
         // What has changed since the claim counts too.
         leadership.mark_changed();
         let mut applied = self.io.log.watch_applied();
         let mut look_at = Instant::now();
         let ended = loop {
             if self.core.is_deposed() {
-                break Ended::Deposed;
+                break StopReason::Deposed;
             }
             self.publish();
             let tick_at = self.tick_at.unwrap_or_else(far);
             let live_at = if self.live_stale { self.live_at } else { far() };
             tokio::select! {
                 biased;
-                () = stop.cancelled() => break Ended::Stopped,
+                () = stop.cancelled() => break StopReason::Stopped,
                 changed = leadership.changed() => {
                     let lost = {
                         let l = leadership.borrow_and_update();
                         changed.is_err() || !l.is_leader || !l.quorum_ok || l.term != term
                     };
                     if lost {
-                        break Ended::NotLeading;
+                        break StopReason::NotLeading;
                     }
                 }
                 Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => match done {
@@ -127,21 +127,21 @@ impl Services {
                     Ok(None) => {}
                     Err(error) => {
                         tracing::error!(%error, "a background task of the leader failed");
-                        break Ended::Broken;
+                        break StopReason::Broken;
                     }
                 },
                 event = self.events.recv() => {
-                    let Some(event) = event else { break Ended::Stopped };
+                    let Some(event) = event else { break StopReason::Stopped };
                     self.take_events(event);
                 }
-                () = tokio::time::sleep_until(tick_at) => self.step(Input::Tick),
+                () = tokio::time::sleep_until(tick_at) => self.step(LeaderInput::Tick),
                 () = tokio::time::sleep_until(live_at) => {}
                 changed = wait_applied(&mut applied, look_at) => {
                     if changed.is_err() {
-                        break Ended::Stopped;
+                        break StopReason::Stopped;
                     }
                     look_at = Instant::now() + APPLIED_PAUSE;
-                    self.step(Input::Applied);
+                    self.step(LeaderInput::Applied);
                 }
             }
         };
@@ -153,7 +153,7 @@ impl Services {
         ended
     }
 
-    fn take_events(&mut self, first: Event) {
+    fn take_events(&mut self, first: ControlEvent) {
         self.take_event(first);
         for _ in 1..EVENTS_AT_ONCE {
             match self.events.try_recv() {
@@ -163,19 +163,19 @@ impl Services {
         }
         // However many events come, timers are kept.
         if self.tick_at.is_some_and(|at| Instant::now() >= at) {
-            self.step(Input::Tick);
+            self.step(LeaderInput::Tick);
         }
     }
 
-    fn take_event(&mut self, event: Event) {
+    fn take_event(&mut self, event: ControlEvent) {
         match event {
-            Event::Attached { hello, outgoing } => {
+            ControlEvent::Attached { hello, outgoing } => {
                 self.sessions.insert(hello.session, outgoing);
-                self.step(Input::Attached(hello));
+                self.step(LeaderInput::Attached(hello));
             }
-            Event::Input(input) => {
-                let input = crash::heard(input);
-                if let Input::Closed { session } = &input {
+            ControlEvent::Input(input) => {
+                let input = crash::on_message(input);
+                if let LeaderInput::Closed { session } = &input {
                     self.sessions.remove(session);
                 }
                 self.step(input);
@@ -191,7 +191,7 @@ impl Services {
         }
     }
 
-    fn step(&mut self, input: Input) {
+    fn step(&mut self, input: LeaderInput) {
         let state = self.io.log.state();
         let now = self.now();
         let effects = self.core.step(now, &state, input);
@@ -233,7 +233,7 @@ impl Services {
                         self.tasks.spawn(io.plan(Arc::clone(job)));
                     }
                 }
-                Effect::Note { level, job, message } => note(level, job, &message),
+                Effect::Log { level, job, message } => log_message(level, job, &message),
                 storage => {
                     if let Ok(work) = io.storage_work(storage) {
                         self.tasks.spawn(work);
@@ -258,7 +258,8 @@ impl Services {
                 "disconnecting a worker that is not reading its messages"
             );
             self.sessions.remove(&session);
-            self.tasks.spawn(async move { Some(Input::Closed { session }) });
+            self.tasks
+                .spawn(async move { Some(LeaderInput::Closed { session }) });
         }
     }
 
@@ -286,12 +287,12 @@ fn far() -> Instant {
     Instant::now() + Duration::from_secs(3600)
 }
 
-fn note(level: Level, job: Option<holdfast_common::JobId>, message: &str) {
+fn log_message(level: LogLevel, job: Option<holdfast_common::JobId>, message: &str) {
     let job = job.map(tracing::field::display);
     match level {
-        Level::Debug => tracing::debug!(job, "{message}"),
-        Level::Info => tracing::info!(job, "{message}"),
-        Level::Warn => tracing::warn!(job, "{message}"),
-        Level::Error => tracing::error!(job, "{message}"),
+        LogLevel::Debug => tracing::debug!(job, "{message}"),
+        LogLevel::Info => tracing::info!(job, "{message}"),
+        LogLevel::Warn => tracing::warn!(job, "{message}"),
+        LogLevel::Error => tracing::error!(job, "{message}"),
     }
 }

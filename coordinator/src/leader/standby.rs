@@ -1,7 +1,7 @@
 //! Placement for jobs with local recovery: chooses each slot's standby worker, and the slot's worker in the next attempt.
 //! Pure. A standby reserves no slot, so another job may take the free slot that it was chosen for.
 
-use super::placement::{Candidate, Prefer, Shortage, place};
+use super::placement::{PlacementCandidate, Prefer, SlotShortage, place};
 use holdfast_common::Incarnation;
 use holdfast_common::config::peers::host_of;
 use holdfast_machine::state::SlotAssignment;
@@ -23,7 +23,7 @@ pub struct WarmSlot {
 /// in order: another host than the owner's, fewer of the job's slots, the current standby, a newer copy, fewer slots to
 /// cache.
 #[must_use]
-pub fn choose_standbys(slots: &[WarmSlot], candidates: &[Candidate]) -> Vec<Option<Incarnation>> {
+pub fn choose_standbys(slots: &[WarmSlot], candidates: &[PlacementCandidate]) -> Vec<Option<Incarnation>> {
     let mut owned: BTreeMap<Incarnation, u32> = BTreeMap::new();
     for slot in slots {
         *owned.entry(slot.owner.incarnation).or_default() += 1;
@@ -36,7 +36,7 @@ pub fn choose_standbys(slots: &[WarmSlot], candidates: &[Candidate]) -> Vec<Opti
     }
     let choose = |slot: &WarmSlot| {
         let owner = slot.owner.incarnation;
-        let load = |c: &Candidate| {
+        let load = |c: &PlacementCandidate| {
             owned.get(&c.incarnation).unwrap_or(&0) + moving.get(&(c.incarnation, owner)).unwrap_or(&0)
         };
         let others = candidates
@@ -67,9 +67,9 @@ pub fn choose_standbys(slots: &[WarmSlot], candidates: &[Candidate]) -> Vec<Opti
 /// If there are too few free slots.
 pub fn place_warm(
     slots: &[WarmSlot],
-    candidates: &[Candidate],
+    candidates: &[PlacementCandidate],
     prefer: Prefer,
-) -> Result<Vec<SlotAssignment>, Shortage> {
+) -> Result<Vec<SlotAssignment>, SlotShortage> {
     let mut free: BTreeMap<Incarnation, u32> =
         candidates.iter().map(|c| (c.incarnation, c.free_slots)).collect();
     let mut placed: Vec<Option<SlotAssignment>> = vec![None; slots.len()];
@@ -80,13 +80,13 @@ pub fn place_warm(
             .zip(&mut placed)
             .filter(|(_, placed)| placed.is_none())
         {
-            let warmth = |c: &Candidate| {
+            let warmth = |c: &PlacementCandidate| {
                 (
                     slot.copies.get(&c.incarnation),
                     slot.standby == Some(c.incarnation),
                 )
             };
-            let has_state = |c: &&Candidate| match takes_copies {
+            let has_state = |c: &&PlacementCandidate| match takes_copies {
                 false => c.incarnation == slot.owner.incarnation,
                 true => warmth(c) != (None, false),
             };
@@ -126,8 +126,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn candidate(number: usize, host: usize, free_slots: u32) -> Candidate {
-        Candidate {
+    fn candidate(number: usize, host: usize, free_slots: u32) -> PlacementCandidate {
+        PlacementCandidate {
             resource_id: format!("w{number}"),
             incarnation: Incarnation(number as u128),
             data_addr: format!("host-{host}:{}", 6000 + number),
@@ -151,7 +151,7 @@ mod tests {
             needed in 1..7_u32,
             lost in 0..6_u128,
         ) {
-            let all: Vec<Candidate> = (0..).zip(workers).map(|(n, (host, free))| candidate(n, host, free)).collect();
+            let all: Vec<PlacementCandidate> = (0..).zip(workers).map(|(n, (host, free))| candidate(n, host, free)).collect();
             let Ok(owners) = place(needed, &all, &[], Prefer::Previous) else { return Ok(()) };
             let mut slots: Vec<WarmSlot> = owners.into_iter().map(cold).collect();
             let standbys = choose_standbys(&slots, &all);
@@ -160,7 +160,7 @@ mod tests {
                 slot.standby = *standby;
             }
             prop_assert_eq!(choose_standbys(&slots, &all), standbys, "the choice stays");
-            let left: Vec<Candidate> = all.into_iter().filter(|c| c.incarnation.0 != lost).collect();
+            let left: Vec<PlacementCandidate> = all.into_iter().filter(|c| c.incarnation.0 != lost).collect();
             let heir = |slot: &WarmSlot| Some(slot.owner.incarnation).filter(|owner| owner.0 != lost).or(slot.standby);
             let wanted: Option<Vec<Incarnation>> = slots.iter().map(heir).collect();
             let placed = place_warm(&slots, &left, Prefer::Previous).ok();

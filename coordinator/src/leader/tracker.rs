@@ -43,7 +43,7 @@ pub struct TrackerSettings {
 
 /// The phase of a checkpoint in flight. A finished checkpoint has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub enum CheckpointPhase {
     /// Tasks are being asked.
     Triggered,
     /// All have acknowledged; its manifest is being written.
@@ -54,7 +54,7 @@ pub enum Phase {
     Committing,
 }
 
-impl Phase {
+impl CheckpointPhase {
     /// The phase's name in REST responses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -75,11 +75,11 @@ pub struct InFlight {
     /// Of which attempt.
     pub attempt: AttemptId,
     /// Its current phase.
-    pub phase: Phase,
+    pub phase: CheckpointPhase,
     /// Every task had ended when it was triggered.
     pub is_final: bool,
     /// It is taken for a stop: sources read nothing after its barrier.
-    pub holds_sources: bool,
+    pub pauses_sources: bool,
     /// When it was triggered, for display.
     pub triggered_ms: UnixMillis,
     /// Tasks that must acknowledge.
@@ -91,7 +91,7 @@ pub struct InFlight {
 
 /// What the owner has to do.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum TrackerStep {
     /// Reserve the next block of numbers in the log.
     Reserve,
     /// Send Trigger to every worker of the attempt.
@@ -115,7 +115,7 @@ pub enum Step {
         reason: String,
     },
     /// It is in the log and its sinks have committed: notify the workers.
-    Settled {
+    NotifyComplete {
         /// Number.
         checkpoint: CheckpointId,
     },
@@ -123,7 +123,7 @@ pub enum Step {
 
 /// The progress of the checkpoint for a graceful stop of the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
+pub enum StopProgress {
     /// It is in flight, or is triggered at this time.
     Due {
         /// When.
@@ -139,7 +139,7 @@ pub enum Stop {
 
 /// The tracker of one attempt under one leader.
 #[derive(Debug, Clone)]
-pub struct Tracker {
+pub struct CheckpointTracker {
     settings: TrackerSettings,
     in_flight: Option<InFlight>,
     ids: (u64, u64),
@@ -147,21 +147,21 @@ pub struct Tracker {
     grid_ms: u64,
     earliest_ms: u64,
     final_earliest_ms: u64,
-    failures_in_a_row: u32,
+    consecutive_failures: u32,
     /// Of these the last ones, which sinks refused that were still preparing an earlier one.
-    busy_in_a_row: u32,
+    consecutive_busy: u32,
     /// Tasks that may still prepare what an aborted checkpoint asked of them, and when the next one may come if none does.
     preparing: BTreeSet<TaskKey>,
     rested_ms: (u64, u64),
     last_failed: Option<CheckpointId>,
-    stop: Option<Stop>,
+    stop: Option<StopProgress>,
     /// A checkpoint is wanted before the interval has passed.
     is_requested: bool,
     /// One is wanted at this time, whatever the least pause is.
     requested_ms: Option<u64>,
 }
 
-impl Tracker {
+impl CheckpointTracker {
     /// Nothing in flight; the first checkpoint comes an interval from now.
     #[must_use]
     pub fn new(settings: TrackerSettings, now_ms: u64) -> Self {
@@ -173,8 +173,8 @@ impl Tracker {
             grid_ms: now_ms.saturating_add(settings.interval_ms),
             earliest_ms: now_ms,
             final_earliest_ms: now_ms,
-            failures_in_a_row: 0,
-            busy_in_a_row: 0,
+            consecutive_failures: 0,
+            consecutive_busy: 0,
             preparing: BTreeSet::new(),
             rested_ms: (now_ms, now_ms),
             last_failed: None,
@@ -190,8 +190,8 @@ impl Tracker {
         self.grid_ms = now_ms.saturating_add(self.settings.interval_ms);
         self.earliest_ms = now_ms;
         self.final_earliest_ms = now_ms;
-        self.failures_in_a_row = 0;
-        self.busy_in_a_row = 0;
+        self.consecutive_failures = 0;
+        self.consecutive_busy = 0;
         self.preparing.clear();
         self.last_failed = None;
         self.stop = None;
@@ -199,13 +199,13 @@ impl Tracker {
         self.requested_ms = None;
         // A stop's checkpoint that is committed only now was the old attempt's: it must not make this one hold its sources.
         if let Some(old) = &mut self.in_flight {
-            old.holds_sources = false;
+            old.pauses_sources = false;
         }
     }
 
     /// Requests a stop at a checkpoint, which is triggered as soon as none is in flight. Returns the progress.
-    pub fn stop(&mut self, now_ms: u64) -> Stop {
-        *self.stop.get_or_insert(Stop::Due {
+    pub fn stop(&mut self, now_ms: u64) -> StopProgress {
+        *self.stop.get_or_insert(StopProgress::Due {
             at_ms: now_ms,
             failures: 0,
         })
@@ -223,7 +223,7 @@ impl Tracker {
 
     /// What [`Self::stop`] would return, if it has been called.
     #[must_use]
-    pub fn stop_so_far(&self) -> Option<Stop> {
+    pub fn stop_so_far(&self) -> Option<StopProgress> {
         self.stop
     }
 
@@ -231,7 +231,7 @@ impl Tracker {
     pub fn resume(&mut self, now_ms: u64) {
         self.stop = None;
         if let Some(held) = &mut self.in_flight {
-            held.holds_sources = false;
+            held.pauses_sources = false;
         }
         self.request_at(now_ms);
     }
@@ -242,7 +242,7 @@ impl Tracker {
     }
 
     /// An earlier leader's checkpoint will never be.
-    pub fn note_failed(&mut self, checkpoint: CheckpointId) {
+    pub fn record_failed(&mut self, checkpoint: CheckpointId) {
         self.last_failed = self.last_failed.max(Some(checkpoint));
     }
 
@@ -253,16 +253,16 @@ impl Tracker {
     }
 
     /// The attempt is over. A checkpoint that was not proposed can never complete: its failure is returned.
-    pub fn attempt_over(&mut self) -> Option<Step> {
+    pub fn attempt_over(&mut self) -> Option<TrackerStep> {
         match self.in_flight.as_ref().map(|c| c.phase)? {
-            Phase::Proposing => None,
-            Phase::Committing => {
+            CheckpointPhase::Proposing => None,
+            CheckpointPhase::Committing => {
                 self.in_flight = None;
                 None
             }
-            Phase::Triggered | Phase::Writing => {
+            CheckpointPhase::Triggered | CheckpointPhase::Writing => {
                 let c = self.in_flight.take()?;
-                Some(Step::Fail {
+                Some(TrackerStep::Fail {
                     checkpoint: c.id,
                     triggered_ms: c.triggered_ms,
                     reason: "its attempt ended".to_owned(),
@@ -282,13 +282,13 @@ impl Tracker {
     pub fn is_undecided(&self) -> bool {
         self.in_flight
             .as_ref()
-            .is_some_and(|c| c.phase == Phase::Proposing)
+            .is_some_and(|c| c.phase == CheckpointPhase::Proposing)
     }
 
     /// Failed checkpoints since the last completed one, in this attempt.
     #[must_use]
-    pub fn failures_in_a_row(&self) -> u32 {
-        self.failures_in_a_row
+    pub fn consecutive_failures(&self) -> u32 {
+        self.consecutive_failures
     }
 
     /// Every number below this one is decided for good: completed, or never to be.
@@ -321,14 +321,14 @@ impl Tracker {
         attempt: AttemptId,
         tasks: &BTreeSet<TaskKey>,
         all_finished: bool,
-    ) -> Vec<Step> {
+    ) -> Vec<TrackerStep> {
         let mut steps = Vec::new();
         if self.ids.0 >= self.ids.1 && !self.reserving {
             self.reserving = true;
-            steps.push(Step::Reserve);
+            steps.push(TrackerStep::Reserve);
         }
         if let Some(c) = &self.in_flight {
-            if c.phase <= Phase::Writing && now_ms >= c.deadline_ms {
+            if c.phase <= CheckpointPhase::Writing && now_ms >= c.deadline_ms {
                 let reason = format!(
                     "it timed out after {} ms: {} of {} tasks have acknowledged",
                     self.settings.timeout_ms,
@@ -352,15 +352,15 @@ impl Tracker {
         self.in_flight = Some(InFlight {
             id,
             attempt,
-            phase: Phase::Triggered,
+            phase: CheckpointPhase::Triggered,
             is_final: all_finished,
-            holds_sources: self.stop.is_some(),
+            pauses_sources: self.stop.is_some(),
             triggered_ms: wall_ms,
             expected: tasks.clone(),
             acks: BTreeMap::new(),
             deadline_ms: now_ms.saturating_add(self.settings.timeout_ms),
         });
-        steps.push(Step::Trigger {
+        steps.push(TrackerStep::Trigger {
             checkpoint: id,
             is_final: all_finished,
         });
@@ -368,7 +368,7 @@ impl Tracker {
     }
 
     fn is_due(&self, now_ms: u64, all_finished: bool) -> bool {
-        if let Some(Stop::Due { at_ms, .. }) = self.stop {
+        if let Some(StopProgress::Due { at_ms, .. }) = self.stop {
             return now_ms >= at_ms;
         }
         if all_finished {
@@ -405,11 +405,11 @@ impl Tracker {
         checkpoint: CheckpointId,
         task: TaskKey,
         ack: TaskAck,
-    ) -> Vec<Step> {
+    ) -> Vec<TrackerStep> {
         let Some(c) = self.in_flight.as_mut().filter(|c| {
             c.id == checkpoint
                 && (c.attempt == attempt || inject::bug(bugs::TWO_ATTEMPTS))
-                && c.phase == Phase::Triggered
+                && c.phase == CheckpointPhase::Triggered
                 && c.expected.contains(&task)
         }) else {
             self.came_free(task);
@@ -420,8 +420,8 @@ impl Tracker {
         if missing > usize::from(inject::bug(bugs::COMPLETE_BEFORE_ALL_ACKS)) {
             return Vec::new();
         }
-        c.phase = Phase::Writing;
-        vec![Step::Write]
+        c.phase = CheckpointPhase::Writing;
+        vec![TrackerStep::Write]
     }
 
     /// A task has declined, perhaps because its sink is `busy` preparing an earlier checkpoint that has failed. Its peers
@@ -435,29 +435,28 @@ impl Tracker {
         task: TaskKey,
         reason: String,
         busy: bool,
-    ) -> Vec<Step> {
-        let concerned = self
-            .in_flight
-            .as_ref()
-            .is_some_and(|c| c.id == checkpoint && c.attempt == attempt && c.phase == Phase::Triggered);
+    ) -> Vec<TrackerStep> {
+        let concerned = self.in_flight.as_ref().is_some_and(|c| {
+            c.id == checkpoint && c.attempt == attempt && c.phase == CheckpointPhase::Triggered
+        });
         if !concerned {
             if !busy {
                 self.came_free(task);
             }
             return Vec::new();
         }
-        let busy_before = std::mem::take(&mut self.busy_in_a_row);
+        let busy_before = std::mem::take(&mut self.consecutive_busy);
         let c = self.in_flight.as_ref();
         let open = c.map(|c| c.expected.iter().filter(|task| !c.acks.contains_key(task)));
         self.preparing = open.into_iter().flatten().copied().collect();
         let steps = self.fail(now_ms, reason);
         self.rested_ms = (self.earliest_ms, self.final_earliest_ms);
         if busy {
-            self.busy_in_a_row = busy_before.saturating_add(1);
+            self.consecutive_busy = busy_before.saturating_add(1);
             // The failure that left it busy has counted; what it waits for has a deadline of its own.
-            self.failures_in_a_row = self.failures_in_a_row.saturating_sub(1);
+            self.consecutive_failures = self.consecutive_failures.saturating_sub(1);
             let initial_ms = self.settings.interval_ms.max(BUSY_PAUSE_MS_MIN);
-            let retries = self.busy_in_a_row;
+            let retries = self.consecutive_busy;
             let after = |max_ms: u64| {
                 now_ms.saturating_add(Backoff::from_millis(initial_ms, max_ms).delay_ms(retries))
             };
@@ -473,35 +472,35 @@ impl Tracker {
         now_ms: u64,
         checkpoint: CheckpointId,
         result: Result<[u8; 32], ManifestWriteError>,
-    ) -> Vec<Step> {
+    ) -> Vec<TrackerStep> {
         let Some(c) = self
             .in_flight
             .as_mut()
-            .filter(|c| c.id == checkpoint && c.phase == Phase::Writing)
+            .filter(|c| c.id == checkpoint && c.phase == CheckpointPhase::Writing)
         else {
             return Vec::new();
         };
         match result {
             Ok(sha256) => {
-                c.phase = Phase::Proposing;
-                vec![Step::Propose(sha256)]
+                c.phase = CheckpointPhase::Proposing;
+                vec![TrackerStep::Propose(sha256)]
             }
             Err(error) => self.fail(now_ms, error.to_string()),
         }
     }
 
     /// The log has decided on the proposed checkpoint: it is there (with its commit done or not), or it never will be.
-    pub fn decided(&mut self, now_ms: u64, checkpoint: CheckpointId, entry: Decided) -> Vec<Step> {
+    pub fn decided(&mut self, now_ms: u64, checkpoint: CheckpointId, entry: Decided) -> Vec<TrackerStep> {
         if !self.is_undecided() || self.in_flight.as_ref().is_none_or(|c| c.id != checkpoint) {
             return Vec::new();
         }
         match entry {
             Decided::Refused(reason) => self.fail(now_ms, reason),
             Decided::Complete { committed } => {
-                self.failures_in_a_row = 0;
-                self.busy_in_a_row = 0;
+                self.consecutive_failures = 0;
+                self.consecutive_busy = 0;
                 if let Some(c) = self.in_flight.as_mut() {
-                    c.phase = Phase::Committing;
+                    c.phase = CheckpointPhase::Committing;
                     c.acks.clear();
                 }
                 if committed {
@@ -513,19 +512,19 @@ impl Tracker {
     }
 
     /// Handles the log entry that the checkpoint's sinks have committed.
-    pub fn committed(&mut self, now_ms: u64, checkpoint: CheckpointId) -> Vec<Step> {
+    pub fn committed(&mut self, now_ms: u64, checkpoint: CheckpointId) -> Vec<TrackerStep> {
         let concerned = self
             .in_flight
             .as_ref()
-            .is_some_and(|c| c.id == checkpoint && c.phase == Phase::Committing);
+            .is_some_and(|c| c.id == checkpoint && c.phase == CheckpointPhase::Committing);
         if !concerned {
             return Vec::new();
         }
-        if self.in_flight.take().is_some_and(|c| c.holds_sources) {
-            self.stop = Some(Stop::Taken(checkpoint));
+        if self.in_flight.take().is_some_and(|c| c.pauses_sources) {
+            self.stop = Some(StopProgress::Taken(checkpoint));
         }
         self.earliest_ms = now_ms.saturating_add(self.settings.min_pause_ms);
-        vec![Step::Settled { checkpoint }]
+        vec![TrackerStep::NotifyComplete { checkpoint }]
     }
 
     /// A new leader found a complete checkpoint whose sinks have not committed: nothing is triggered before that.
@@ -534,9 +533,9 @@ impl Tracker {
             self.in_flight = Some(InFlight {
                 id,
                 attempt,
-                phase: Phase::Committing,
+                phase: CheckpointPhase::Committing,
                 is_final: false,
-                holds_sources: false,
+                pauses_sources: false,
                 triggered_ms,
                 expected: BTreeSet::new(),
                 acks: BTreeMap::new(),
@@ -545,16 +544,16 @@ impl Tracker {
         }
     }
 
-    fn fail(&mut self, now_ms: u64, reason: String) -> Vec<Step> {
+    fn fail(&mut self, now_ms: u64, reason: String) -> Vec<TrackerStep> {
         let Some(c) = self.in_flight.take() else {
             return Vec::new();
         };
-        self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         self.last_failed = Some(c.id);
-        if let Some(Stop::Due { failures, .. }) = self.stop.filter(|_| c.holds_sources) {
+        if let Some(StopProgress::Due { failures, .. }) = self.stop.filter(|_| c.pauses_sources) {
             self.stop = Some(match failures + 1 {
-                STOP_TRIES.. => Stop::GivenUp,
-                failures => Stop::Due {
+                STOP_TRIES.. => StopProgress::GivenUp,
+                failures => StopProgress::Due {
                     at_ms: now_ms.saturating_add(STOP_BACKOFF.delay_ms(failures)),
                     failures,
                 },
@@ -566,7 +565,7 @@ impl Tracker {
             .interval_ms
             .clamp(FINAL_RETRY_MS_MIN, FINAL_RETRY_MS_MAX);
         self.final_earliest_ms = now_ms.saturating_add(final_retry_ms);
-        vec![Step::Fail {
+        vec![TrackerStep::Fail {
             checkpoint: c.id,
             triggered_ms: c.triggered_ms,
             reason,
@@ -577,11 +576,11 @@ impl Tracker {
     #[must_use]
     pub fn next_deadline(&self, all_finished: bool) -> Option<u64> {
         if let Some(c) = &self.in_flight {
-            return (c.phase <= Phase::Writing).then_some(c.deadline_ms);
+            return (c.phase <= CheckpointPhase::Writing).then_some(c.deadline_ms);
         }
         let regular_ms = match self.stop {
             _ if self.ids.0 >= self.ids.1 => return None,
-            Some(Stop::Due { at_ms, .. }) => return Some(at_ms),
+            Some(StopProgress::Due { at_ms, .. }) => return Some(at_ms),
             _ if all_finished => return Some(self.final_earliest_ms),
             _ if self.is_requested => Some(self.earliest_ms),
             _ if self.settings.interval_ms > 0 => Some(self.grid_ms.max(self.earliest_ms)),

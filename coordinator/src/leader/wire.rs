@@ -1,7 +1,9 @@
 //! Validates workers' protobuf messages and converts them to inputs of the core.
 
-use super::input::{CommitPart, FromWorker, Hello, LocalStates, Report, SessionId, TaskAck, TaskKey};
-use crate::live::Machine;
+use super::input::{
+    CommitPart, FromWorker, LocalStates, Registration, ReportedAttempt, SessionId, TaskAck, TaskKey,
+};
+use crate::live::WorkerHardware;
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_proto::control::worker_message::Body;
@@ -31,14 +33,14 @@ pub enum WorkerMessageError {
 ///
 /// # Errors
 /// If an identity is malformed or a name is empty.
-pub fn hello(session: SessionId, register: Register) -> Result<Hello, WorkerMessageError> {
+pub fn hello(session: SessionId, register: Register) -> Result<Registration, WorkerMessageError> {
     if register.resource_id.is_empty() {
         return Err(WorkerMessageError::EmptyResourceId);
     }
     if register.slots == 0 {
         return Err(WorkerMessageError::NoSlots);
     }
-    Ok(Hello {
+    Ok(Registration {
         session,
         resource_id: register.resource_id,
         incarnation: Incarnation::from_bytes(&register.incarnation)?,
@@ -46,7 +48,7 @@ pub fn hello(session: SessionId, register: Register) -> Result<Hello, WorkerMess
         slots: register.slots,
         version: register.version,
         pid: register.pid,
-        machine: Machine {
+        machine: WorkerHardware {
             cpu_cores: register.cpu_cores,
             memory_bytes: register.memory_bytes,
             memory_used_bytes: 0,
@@ -150,11 +152,11 @@ fn is_first_release_plan_mismatch(reason: &str) -> bool {
     reason.starts_with("this worker plans the script differently")
 }
 
-fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<Report>, WorkerMessageError> {
+fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<ReportedAttempt>, WorkerMessageError> {
     attempts
         .into_iter()
         .map(|report| {
-            Ok(Report {
+            Ok(ReportedAttempt {
                 job: job(&report.job_id)?,
                 attempt: AttemptId(report.attempt),
                 checkpoint_seen: CheckpointId(report.checkpoint_seen),

@@ -71,7 +71,7 @@ pub(crate) async fn read(
 }
 
 /// Collects records for as long as it is polled.
-pub(crate) async fn collect_for_ever(store: &dyn Snapshots, log: &dyn ReplicatedLog, cluster: ClusterId) {
+pub(crate) async fn collect_periodically(store: &dyn Snapshots, log: &dyn ReplicatedLog, cluster: ClusterId) {
     tokio::time::sleep(COLLECT_AFTER.0).await;
     loop {
         if let Err(error) = collect(store, cluster, &log.state()).await {

@@ -5,13 +5,13 @@
 
 mod query;
 
-pub(crate) use query::{Cursor, Overtaken};
+pub(crate) use query::{ResultCursor, StaleCursor};
 
 use holdfast_common::JobId;
 use holdfast_common::limits::{RESULT_OFFER_WAIT, RPC_MESSAGE_BYTES_MAX};
 use holdfast_proto::control::results_server::{Results, ResultsServer};
 use holdfast_proto::control::{ConfirmedRows, OfferedRows, QueryRow};
-use query::Query;
+use query::QueryBuffer;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
@@ -19,17 +19,17 @@ use tonic::{Request, Response, Status};
 
 /// Where workers' offers and clients' requests meet.
 #[derive(Clone, Default)]
-pub struct Relay {
-    queries: Arc<Mutex<BTreeMap<JobId, watch::Sender<Query>>>>,
+pub struct ResultRelay {
+    queries: Arc<Mutex<BTreeMap<JobId, watch::Sender<QueryBuffer>>>>,
 }
 
-impl Relay {
+impl ResultRelay {
     /// The gRPC service for workers.
     pub(crate) fn service(&self) -> ResultsServer<Self> {
         ResultsServer::new(self.clone()).max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
     }
 
-    fn query(&self, job: JobId) -> watch::Sender<Query> {
+    fn query(&self, job: JobId) -> watch::Sender<QueryBuffer> {
         let mut queries = self.queries.lock().unwrap_or_else(PoisonError::into_inner);
         queries.entry(job).or_default().clone()
     }
@@ -45,9 +45,9 @@ impl Relay {
         &self,
         job: JobId,
         attempt: u64,
-        cursor: &mut Cursor,
+        cursor: &mut ResultCursor,
         limit: usize,
-    ) -> Result<Vec<QueryRow>, Overtaken> {
+    ) -> Result<Vec<QueryRow>, StaleCursor> {
         let query = self.query(job);
         query.send_modify(|query| {
             query.enter(attempt);
@@ -69,7 +69,7 @@ impl Relay {
 }
 
 #[tonic::async_trait]
-impl Results for Relay {
+impl Results for ResultRelay {
     async fn offer(&self, request: Request<OfferedRows>) -> Result<Response<ConfirmedRows>, Status> {
         let offer = request.into_inner();
         let job =

@@ -8,12 +8,12 @@ use std::fmt;
 
 /// How many rows of each subtask of one attempt a client has. Its text is `ATTEMPT_SUBTASK.ROWS_SUBTASK.ROWS`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Cursor {
+pub(crate) struct ResultCursor {
     attempt: u64,
     counts: BTreeMap<u32, u64>,
 }
 
-impl Cursor {
+impl ResultCursor {
     /// `None` if no answer about a job of this parallelism has such a cursor.
     pub(crate) fn parse(text: &str, parallelism: u32) -> Option<Self> {
         let mut parts = text.split('_');
@@ -48,7 +48,7 @@ impl Cursor {
     }
 }
 
-impl fmt::Display for Cursor {
+impl fmt::Display for ResultCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.attempt)?;
         self.counts
@@ -59,18 +59,18 @@ impl fmt::Display for Cursor {
 
 /// A later cursor has confirmed rows behind this one, and they are gone.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Overtaken;
+pub(crate) struct StaleCursor;
 
 #[derive(Debug, Default)]
-pub(super) struct Query {
+pub(super) struct QueryBuffer {
     /// Of the newest attempt that is known.
-    confirmed: Cursor,
+    confirmed: ResultCursor,
     offers: BTreeMap<u32, OfferedRows>,
     /// The subtask that is read first next time, so that a busy one starves no other.
     turn: u32,
 }
 
-impl Query {
+impl QueryBuffer {
     /// Earlier attempts are over.
     pub(super) fn enter(&mut self, attempt: u64) {
         if attempt > self.confirmed.attempt {
@@ -87,7 +87,7 @@ impl Query {
         }
     }
 
-    pub(super) fn confirm(&mut self, cursor: &Cursor) {
+    pub(super) fn confirm(&mut self, cursor: &ResultCursor) {
         if cursor.attempt == self.confirmed.attempt {
             for (subtask, count) in &cursor.counts {
                 self.confirmed.raise(*subtask, *count);
@@ -104,7 +104,11 @@ impl Query {
     }
 
     /// At most `limit` rows behind the cursor, which moves over them.
-    pub(super) fn read(&mut self, cursor: &mut Cursor, limit: usize) -> Result<Vec<QueryRow>, Overtaken> {
+    pub(super) fn read(
+        &mut self,
+        cursor: &mut ResultCursor,
+        limit: usize,
+    ) -> Result<Vec<QueryRow>, StaleCursor> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         cursor.enter(self.confirmed.attempt);
         if cursor.attempt != self.confirmed.attempt {
@@ -116,7 +120,7 @@ impl Query {
             .iter()
             .any(|(subtask, count)| cursor.count(*subtask) < *count)
         {
-            return Err(Overtaken);
+            return Err(StaleCursor);
         }
         for (subtask, offer) in self
             .offers
@@ -169,20 +173,20 @@ mod tests {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) % below
             };
-            let (mut leader, mut cursor) = (Query::default(), Cursor::default());
+            let (mut leader, mut cursor) = (QueryBuffer::default(), ResultCursor::default());
             let (mut forgotten, mut got) = ([0; 3], Vec::new());
             for _ in 0..2000 {
                 let subtask = draw(3) as u32;
                 let first = &mut forgotten[subtask as usize];
                 leader.enter(7);
                 match draw(12) {
-                    0 => leader = Query::default(),
+                    0 => leader = QueryBuffer::default(),
                     1 => leader.offer(offer(6, subtask, 0..ROWS)),
                     2 => leader.offer(offer(7, subtask, 0..draw(*first + 1))),
                     3..6 => leader.offer(offer(7, subtask, *first..ROWS.min(*first + 1 + draw(5)))),
                     6..8 => *first = leader.confirmed(7, subtask).max(*first),
                     step => {
-                        let mut next = Cursor::parse(&cursor.to_string(), 3).unwrap();
+                        let mut next = ResultCursor::parse(&cursor.to_string(), 3).unwrap();
                         leader.confirm(&next);
                         let rows = leader.read(&mut next, 1 + draw(6) as usize).unwrap();
                         let answer_arrives = step != 8;
@@ -203,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_cursor_confirms_nothing_of_a_later_attempt() {
-        let (mut leader, mut cursor) = (Query::default(), Cursor::parse("7_0.5", 1).unwrap());
+        let (mut leader, mut cursor) = (QueryBuffer::default(), ResultCursor::parse("7_0.5", 1).unwrap());
         leader.offer(offer(9, 0, 0..2));
         leader.confirm(&cursor);
         assert_eq!(leader.confirmed(9, 0), 0);
@@ -211,15 +215,15 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_are_gone_are_not_passed_over() {
-        let mut leader = Query::default();
+    fn lost_rows_are_not_skipped() {
+        let mut leader = QueryBuffer::default();
         leader.offer(offer(7, 0, 5..9));
-        assert_eq!(leader.read(&mut Cursor::default(), 10), Err(Overtaken));
+        assert_eq!(leader.read(&mut ResultCursor::default(), 10), Err(StaleCursor));
     }
 
     #[test]
-    fn subtasks_take_turns() {
-        let (mut leader, mut cursor) = (Query::default(), Cursor::default());
+    fn subtasks_are_read_round_robin() {
+        let (mut leader, mut cursor) = (QueryBuffer::default(), ResultCursor::default());
         (0..3).for_each(|subtask| leader.offer(offer(7, subtask, 0..9)));
         (0..3).for_each(|_| drop(leader.read(&mut cursor, 2)));
         assert_eq!(cursor.to_string(), "7_0.2_1.2_2.2");

@@ -1,7 +1,7 @@
 //! The event of a leader change: from the former leader's last message until every job has a checkpoint under the new one.
 
-use super::historian::{Sight, completions};
-use super::{Event, PATIENCE_MS};
+use super::builder::{TimelineInputs, completions};
+use super::{PATIENCE_MS, TimelineEvent};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, JobId, LeaderEpoch};
 use holdfast_machine::state::{Job, JobStatus, State};
@@ -24,7 +24,7 @@ pub struct Election {
     /// The last sign of the former leader.
     pub began_ms: UnixMillis,
     /// When that one was given up; `None` if it did not have to be.
-    pub noticed_ms: Option<UnixMillis>,
+    pub detected_ms: Option<UnixMillis>,
     /// When a majority followed this one.
     pub elected_ms: UnixMillis,
     /// When it had applied the log and claimed its epoch.
@@ -32,7 +32,7 @@ pub struct Election {
 }
 
 /// A job that ran when the leader changed, until its next checkpoint and its next rows.
-struct Waiting {
+struct AwaitedJob {
     job: JobId,
     attempt: AttemptId,
     /// `None` once the next one is complete, or if the job has had none.
@@ -42,9 +42,9 @@ struct Waiting {
 }
 
 pub(super) struct LeaderChange {
-    pub(super) event: Event,
+    pub(super) event: TimelineEvent,
     claimed_ms: UnixMillis,
-    waiting: Vec<Waiting>,
+    waiting: Vec<AwaitedJob>,
     had_jobs: bool,
     last_checkpoint_ms: Option<UnixMillis>,
 }
@@ -53,27 +53,27 @@ impl LeaderChange {
     pub(super) fn new(election: &Election, state: &State) -> Self {
         let running = state.jobs.values().filter(|job| job.status == JobStatus::Running);
         let waiting = running.filter_map(|job| {
-            Some(Waiting {
+            Some(AwaitedJob {
                 job: job.id,
                 attempt: job.attempt.as_ref()?.id,
                 checkpoint_before_ms: completions(job).rfind(|ms| *ms <= election.claimed_ms),
                 is_silent: true,
             })
         });
-        let waiting: Vec<Waiting> = waiting.collect();
+        let waiting: Vec<AwaitedJob> = waiting.collect();
         let record = Failover {
             kind: FailoverKind::LeaderChange.into(),
             cause: election.cause.clone(),
             began_ms: election.began_ms,
-            noticed_ms: election.noticed_ms,
-            placed_ms: Some(election.elected_ms),
+            detected_ms: election.detected_ms,
+            scheduled_ms: Some(election.elected_ms),
             restored_ms: Some(election.claimed_ms),
             leader: Some(election.leader),
             former_leader: election.former_leader,
             ..Failover::default()
         };
         Self {
-            event: Event {
+            event: TimelineEvent {
                 id: format!("leader-{}", election.epoch.0),
                 job: None,
                 record,
@@ -86,10 +86,10 @@ impl LeaderChange {
     }
 
     /// `last_loss_ms`: when this leader last gave a worker up.
-    pub(super) fn look(&mut self, sight: Sight<'_>, last_loss_ms: Option<UnixMillis>) {
+    pub(super) fn observe(&mut self, inputs: TimelineInputs<'_>, last_loss_ms: Option<UnixMillis>) {
         if self.event.record.running_ms.is_none() {
-            let attached = sight.state.workers.values().map(|worker| {
-                let heard = sight.witness.workers.get(&worker.incarnation)?;
+            let attached = inputs.state.workers.values().map(|worker| {
+                let heard = inputs.collector.workers.get(&worker.incarnation)?;
                 // The streams of an earlier epoch have ended with it.
                 heard.closed_ms.is_none().then_some(heard.attached_ms)
             });
@@ -102,10 +102,10 @@ impl LeaderChange {
             self.event.record.running_ms = all.map(last);
         }
         for mut waiting in std::mem::take(&mut self.waiting) {
-            let Some(job) = sight.state.jobs.get(&waiting.job) else {
+            let Some(job) = inputs.state.jobs.get(&waiting.job) else {
                 continue;
             };
-            self.look_at_job(sight, job, &mut waiting);
+            self.observe_job(inputs, job, &mut waiting);
             if !job.status.is_terminal() && (waiting.is_silent || waiting.checkpoint_before_ms.is_some()) {
                 self.waiting.push(waiting);
             }
@@ -117,17 +117,17 @@ impl LeaderChange {
                 .or(record.running_ms.filter(|_| self.had_jobs));
             record.closed = self.waiting.is_empty();
         }
-        record.closed |= sight.now_ms > self.claimed_ms + PATIENCE_MS;
+        record.closed |= inputs.now_ms > self.claimed_ms + PATIENCE_MS;
     }
 
-    fn look_at_job(&mut self, sight: Sight<'_>, job: &Job, waiting: &mut Waiting) {
+    fn observe_job(&mut self, inputs: TimelineInputs<'_>, job: &Job, waiting: &mut AwaitedJob) {
         let restarted = job.attempt.as_ref().is_none_or(|now| now.id != waiting.attempt);
         if let Some(before_ms) = waiting.checkpoint_before_ms
             && let Some(after_ms) = completions(job).find(|ms| *ms > before_ms)
         {
             waiting.checkpoint_before_ms = None;
             self.last_checkpoint_ms = self.last_checkpoint_ms.max(Some(after_ms));
-            self.tell(job.id, |told| {
+            self.update(job.id, |told| {
                 (told.restarted, told.checkpoint_gap_ms) = (restarted, Some(after_ms - before_ms));
             });
         }
@@ -135,18 +135,18 @@ impl LeaderChange {
             return;
         }
         // The job was silent only while all its sinks were, so for no longer than any one of them.
-        let seen = sight.witness.seen(job.id, waiting.attempt);
+        let seen = inputs.collector.seen(job.id, waiting.attempt);
         let tasks = seen.into_iter().flat_map(|seen| seen.tasks.values());
         let silent_ms = tasks.filter_map(|task| task.leaderless_pause_ms).min();
         if silent_ms.is_some() {
-            self.tell(job.id, |told| told.output_silent_ms = silent_ms);
+            self.update(job.id, |told| told.output_silent_ms = silent_ms);
         }
         // A restart has an event of its own.
         waiting.is_silent = silent_ms.is_none() && !restarted;
     }
 
     /// Updates a job's metrics. Beyond the limit, restarted jobs and those with the longest wait are kept.
-    fn tell(&mut self, job: JobId, news: impl FnOnce(&mut LeaderChangeOfJob)) {
+    fn update(&mut self, job: JobId, news: impl FnOnce(&mut LeaderChangeOfJob)) {
         let jobs = &mut self.event.record.jobs;
         if let Some(told) = jobs.iter_mut().find(|told| told.job[..] == job.to_bytes()) {
             return news(told);

@@ -1,19 +1,19 @@
 //! The failover timeline: each leader change, lost worker and restart with its phases and its costs.
 //!
-//! The [`Witness`] observes the workers' streams, and the [`Historian`] builds events from its observations and the
+//! The [`EventCollector`] observes the workers' streams, and the [`TimelineBuilder`] builds events from its observations and the
 //! replicated state. No decision of the leader depends on them. `api/recorder.rs` writes the events to the log.
 
-mod historian;
+mod builder;
+mod collector;
 mod leader_change;
 mod restart;
 #[cfg(test)]
 mod tests;
-mod witness;
 
-pub use historian::{Ends, Historian, Sight};
+pub use builder::{SourcesAndSinks, TimelineBuilder, TimelineInputs};
+pub use collector::{AckStats, EventCollector, SharedEventCollector};
 pub use leader_change::Election;
 pub use restart::describe;
-pub use witness::{Acked, SharedWitness, Witness};
 
 use holdfast_common::JobId;
 use holdfast_machine::state::TimelineEntry;
@@ -25,7 +25,7 @@ const PATIENCE_MS: u64 = 600_000;
 
 /// An event with its identity.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Event {
+pub struct TimelineEvent {
     /// The same on every leader.
     pub id: String,
     /// The job of a restart.
@@ -34,7 +34,7 @@ pub struct Event {
     pub record: Failover,
 }
 
-impl Event {
+impl TimelineEvent {
     /// From the log. Nothing depends on an event, so one that cannot be read is only not shown.
     #[must_use]
     pub fn from_entry(entry: &TimelineEntry) -> Option<Self> {

@@ -3,9 +3,9 @@
 //! Attempts that fail before they run belong to the same event. An update or a rescale restarts a job too: its event begins
 //! with the switch, and the view joins it to the operation.
 
-use super::historian::{Ends, Loss, Sight, completions};
-use super::witness::{Progress, Seen, Task};
-use super::{Event, PATIENCE_MS, brief};
+use super::builder::{SourcesAndSinks, TimelineInputs, WorkerLoss, completions};
+use super::collector::{AttemptProgress, SubtaskKey, TaskProgress};
+use super::{PATIENCE_MS, TimelineEvent, brief};
 use holdfast_common::Incarnation;
 use holdfast_machine::operations::{Operation, OperationKind};
 use holdfast_machine::state::{Attempt, Job, JobStatus};
@@ -53,8 +53,8 @@ fn first_switch(job: &Job, ran: Option<&Attempt>) -> Option<(u64, String)> {
 }
 
 pub(super) struct Restart {
-    pub(super) event: Event,
-    pub(super) ends: Option<Ends>,
+    pub(super) event: TimelineEvent,
+    pub(super) ends: Option<SourcesAndSinks>,
     /// The attempt that ran last before the restart, by its number and, if this leader saw it, in full.
     number: u32,
     failed: Option<Attempt>,
@@ -71,32 +71,32 @@ impl Restart {
             .exceptions
             .iter()
             .rfind(|failure| failure.attempt_number == number.max(1));
-        let placed_ms = job
+        let scheduled_ms = job
             .attempt
             .as_ref()
             .filter(|a| a.number > number)
             .map(|a| a.started_ms);
-        let noticed_ms = failure.map_or(job.status_ms, |failure| failure.at_ms);
-        let noticed_ms = placed_ms.map_or(noticed_ms, |placed_ms| placed_ms.min(noticed_ms));
+        let detected_ms = failure.map_or(job.status_ms, |failure| failure.at_ms);
+        let detected_ms = scheduled_ms.map_or(detected_ms, |scheduled_ms| scheduled_ms.min(detected_ms));
         let cause = failure.map_or("the leader has rescheduled its tasks", |failure| &failure.message);
         let switch = first_switch(job, failed.as_ref());
         let is_replanned = switch.is_some();
         // A failure after the switch is that of the new script.
         let is_cause = |at_ms: u64| match failure {
             Some(failure) => at_ms <= failure.at_ms,
-            None => placed_ms.is_none_or(|placed_ms| at_ms <= placed_ms),
+            None => scheduled_ms.is_none_or(|scheduled_ms| at_ms <= scheduled_ms),
         };
         let switch = switch.filter(|(at_ms, _)| is_cause(*at_ms));
-        let (noticed_ms, cause) = switch.unwrap_or_else(|| (noticed_ms, brief(cause)));
+        let (detected_ms, cause) = switch.unwrap_or_else(|| (detected_ms, brief(cause)));
         let record = Failover {
             kind: FailoverKind::Restart.into(),
             cause,
-            began_ms: noticed_ms,
-            noticed_ms: Some(noticed_ms),
+            began_ms: detected_ms,
+            detected_ms: Some(detected_ms),
             ..Failover::default()
         };
         Self {
-            event: Event {
+            event: TimelineEvent {
                 id: format!("restart-{}-{number}", job.id),
                 job: Some(job.id),
                 record,
@@ -110,7 +110,7 @@ impl Restart {
     }
 
     /// Resumes a former leader's event.
-    pub(super) fn resume(event: Event) -> Self {
+    pub(super) fn resume(event: TimelineEvent) -> Self {
         let number = event.id.rsplit('-').next().and_then(|number| number.parse().ok());
         Self {
             event,
@@ -127,12 +127,12 @@ impl Restart {
         number == self.number || self.event.record.running_ms.is_none()
     }
 
-    pub(super) fn look(
+    pub(super) fn observe(
         &mut self,
-        sight: Sight<'_>,
+        inputs: TimelineInputs<'_>,
         job: &Job,
         current: &Attempt,
-        losses: &BTreeMap<Incarnation, Loss>,
+        losses: &BTreeMap<Incarnation, WorkerLoss>,
     ) {
         if self.event.record.running_ms.is_none() {
             self.blame(losses);
@@ -148,19 +148,19 @@ impl Restart {
         let before = self
             .failed
             .as_ref()
-            .and_then(|failed| sight.witness.seen(job.id, failed.id));
+            .and_then(|failed| inputs.collector.seen(job.id, failed.id));
         if let (Some(before), Some(ends)) = (before, &self.ends) {
             self.event.record.output_before_ms = last_output_ms(before, ends);
         }
         if current.number > self.number {
-            self.follow(sight, job, current, before);
+            self.follow(inputs, job, current, before);
         }
         self.event.record.closed |= job.status.is_terminal();
     }
 
     /// The event began when a worker of the failed attempt was lost, if one was. The log may have the failure first: a task
     /// on another worker can notice before the leader does.
-    fn blame(&mut self, losses: &BTreeMap<Incarnation, Loss>) {
+    fn blame(&mut self, losses: &BTreeMap<Incarnation, WorkerLoss>) {
         let record = &mut self.event.record;
         for slot in self.failed.iter().flat_map(|failed| &failed.assignment) {
             let loss = losses.get(&slot.incarnation);
@@ -176,12 +176,18 @@ impl Restart {
     }
 
     /// The phases of the attempt that follows.
-    fn follow(&mut self, sight: Sight<'_>, job: &Job, current: &Attempt, before: Option<&Seen>) {
-        let seen = sight.witness.seen(job.id, current.id);
+    fn follow(
+        &mut self,
+        inputs: TimelineInputs<'_>,
+        job: &Job,
+        current: &Attempt,
+        before: Option<&AttemptProgress>,
+    ) {
+        let seen = inputs.collector.seen(job.id, current.id);
         let record = &mut self.event.record;
         record.attempt = Some(current.number);
         record.checkpoint = current.restored.map(|checkpoint| checkpoint.0);
-        record.placed_ms = Some(current.started_ms);
+        record.scheduled_ms = Some(current.started_ms);
         let checkpoint_before_ms = completions(job).rfind(|ms| *ms <= current.started_ms);
         record.checkpoint_before_ms = record.checkpoint_before_ms.or(checkpoint_before_ms);
         let Some(running_ms) = ran_since(job, current) else {
@@ -198,7 +204,7 @@ impl Restart {
         record.tasks = Some(ends.tasks);
         if let (None, Some(before), Some(failed)) = (record.rows_repeated, before, &self.failed) {
             record.rows_repeated = match self.is_replanned {
-                true => was_held(before, current).then_some(0),
+                true => was_paused(before, current).then_some(0),
                 false => rows_repeated(before, failed, current, ends),
             };
         }
@@ -206,7 +212,7 @@ impl Restart {
             let outputs = progress(seen, &ends.sinks).filter_map(|task| task.first_output_ms);
             record.output_after_ms = outputs.chain(record.output_after_ms).min();
         }
-        let read = |seen: &Seen| {
+        let read = |seen: &AttemptProgress| {
             progress(seen, &ends.sources)
                 .map(|task| task.records_in)
                 .sum::<u64>()
@@ -223,7 +229,7 @@ impl Restart {
             && record.checkpoint_after_ms.is_some()
             && (record.output_after_ms.is_some() || record.output_before_ms.is_none());
         let catches_up = record.rows_repeated.is_some() && record.caught_up_ms.is_none();
-        record.closed = is_complete || (!catches_up && sight.now_ms > running_ms + PATIENCE_MS);
+        record.closed = is_complete || (!catches_up && inputs.now_ms > running_ms + PATIENCE_MS);
     }
 }
 
@@ -238,19 +244,22 @@ fn ran_since(job: &Job, attempt: &Attempt) -> Option<u64> {
     (!failed_first).then_some(running_ms)
 }
 
-fn tasks(vertices: &[(u32, u32)]) -> impl Iterator<Item = Task> {
+fn tasks(vertices: &[(u32, u32)]) -> impl Iterator<Item = SubtaskKey> {
     vertices
         .iter()
         .flat_map(|&(vertex, parallelism)| (0..parallelism).map(move |index| (vertex, index)))
 }
 
-fn progress<'a>(seen: &'a Seen, vertices: &'a [(u32, u32)]) -> impl Iterator<Item = &'a Progress> {
+fn progress<'a>(
+    seen: &'a AttemptProgress,
+    vertices: &'a [(u32, u32)],
+) -> impl Iterator<Item = &'a TaskProgress> {
     tasks(vertices).filter_map(|task| seen.tasks.get(&task))
 }
 
 /// When a sink of the former attempt took its last row. That attempt may have had another parallelism, or other vertices. Of
 /// those only the last one is known to be a sink.
-fn last_output_ms(before: &Seen, ends: &Ends) -> Option<u64> {
+fn last_output_ms(before: &AttemptProgress, ends: &SourcesAndSinks) -> Option<u64> {
     let (last, _) = *before.tasks.keys().next_back()?;
     let has_same_vertices = ends.sinks.last().is_some_and(|(vertex, _)| *vertex == last);
     let is_sink = |vertex: u32| {
@@ -261,12 +270,12 @@ fn last_output_ms(before: &Seen, ends: &Ends) -> Option<u64> {
 }
 
 /// Whether no task of the former attempt took a row after the restored checkpoint.
-fn was_held(before: &Seen, current: &Attempt) -> bool {
+fn was_paused(before: &AttemptProgress, current: &Attempt) -> bool {
     let acks = current
         .restored
         .and_then(|restored| before.checkpoints.get(&restored));
     acks.is_some_and(|acks| {
-        let kept = |task: &Task| acks.get(task).and_then(|ack| ack.records_in);
+        let kept = |task: &SubtaskKey| acks.get(task).and_then(|ack| ack.records_in);
         before
             .tasks
             .iter()
@@ -276,8 +285,13 @@ fn was_held(before: &Seen, current: &Attempt) -> bool {
 
 /// Rows that the failed attempt's sources had read beyond the restored checkpoint, as of their last heartbeats. `None` unless
 /// this leader has received both counts of every source.
-fn rows_repeated(before: &Seen, failed: &Attempt, current: &Attempt, ends: &Ends) -> Option<u64> {
-    let of_task = |task: Task| {
+fn rows_repeated(
+    before: &AttemptProgress,
+    failed: &Attempt,
+    current: &Attempt,
+    ends: &SourcesAndSinks,
+) -> Option<u64> {
+    let of_task = |task: SubtaskKey| {
         let kept = match current.restored {
             restored if restored == failed.restored => 0,
             restored => before.checkpoints.get(&restored?)?.get(&task)?.records_in?,

@@ -3,7 +3,7 @@
 
 use super::*;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, LeaderEpoch, NodeId};
-use holdfast_machine::state::{Checkpoint, Failure, SlotAssignment, Worker};
+use holdfast_machine::state::{Checkpoint, JobFailure, RegisteredWorker, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Response, State};
 use holdfast_proto::command::FailoverKind;
 use holdfast_proto::control::worker_message::Body;
@@ -18,8 +18,8 @@ const JOB: JobId = JobId(1);
 struct Play {
     now_ms: u64,
     state: State,
-    witness: Witness,
-    historian: Option<Historian>,
+    collector: EventCollector,
+    builder: Option<TimelineBuilder>,
 }
 
 impl Play {
@@ -28,13 +28,13 @@ impl Play {
         let mut play = Self {
             now_ms: 1000,
             state: State::default(),
-            witness: Witness::default(),
-            historian: None,
+            collector: EventCollector::default(),
+            builder: None,
         };
         play.elect(1);
         let epoch = play.epoch();
         for number in [1, 2] {
-            let worker = Worker {
+            let worker = RegisteredWorker {
                 resource_id: format!("worker-{number}"),
                 incarnation: Incarnation(number),
                 data_addr: String::new(),
@@ -93,34 +93,34 @@ impl Play {
 
     fn log(&mut self, command: Command) {
         self.apply(command);
-        self.look();
+        self.observe();
     }
 
-    fn look(&mut self) {
-        let Some(historian) = &mut self.historian else {
+    fn observe(&mut self) {
+        let Some(builder) = &mut self.builder else {
             return;
         };
-        let sight = Sight {
+        let inputs = TimelineInputs {
             now_ms: self.now_ms,
             state: &self.state,
-            witness: &self.witness,
+            collector: &self.collector,
         };
-        historian.look(sight);
-        for job in historian.wanted() {
+        builder.observe(inputs);
+        for job in builder.wanted() {
             let (sources, sinks) = (vec![(0, 1)], vec![(1, 1)]);
-            historian.learn(
+            builder.learn(
                 job,
-                Ends {
+                SourcesAndSinks {
                     sources,
                     sinks,
                     tasks: 2,
                 },
             );
         }
-        historian.look(sight);
-        let events: Vec<Event> = historian.unwritten().cloned().collect();
-        historian.written(&events);
-        let entries = events.iter().map(Event::to_entry).collect();
+        builder.observe(inputs);
+        let events: Vec<TimelineEvent> = builder.unwritten().cloned().collect();
+        builder.written(&events);
+        let entries = events.iter().map(TimelineEvent::to_entry).collect();
         self.apply(Command::RecordTimeline {
             epoch: self.epoch(),
             entries,
@@ -138,13 +138,13 @@ impl Play {
             former_leader: None,
             cause: String::new(),
             began_ms: self.now_ms - 80,
-            noticed_ms: Some(self.now_ms - 70),
+            detected_ms: Some(self.now_ms - 70),
             elected_ms: self.now_ms - 10,
             claimed_ms: self.now_ms,
         };
-        self.witness = Witness::default();
-        self.historian = Some(Historian::new(&election, 2000, &self.state));
-        self.look();
+        self.collector = EventCollector::default();
+        self.builder = Some(TimelineBuilder::new(&election, 2000, &self.state));
+        self.observe();
     }
 
     fn attach(&mut self, worker: u128) {
@@ -153,13 +153,13 @@ impl Play {
             incarnation: bytes(worker),
             ..Register::default()
         };
-        self.witness.registered(self.now_ms, 0, &register);
-        self.look();
+        self.collector.registered(self.now_ms, 0, &register);
+        self.observe();
     }
 
     fn say(&mut self, worker: u128, body: &Body) {
-        self.witness.heard(self.now_ms, Incarnation(worker), body);
-        self.look();
+        self.collector.heard(self.now_ms, Incarnation(worker), body);
+        self.observe();
     }
 
     /// The source has read `rows`, and the sink has written between the two times.
@@ -244,7 +244,7 @@ impl Play {
     }
 
     fn fail(&mut self, message: &str) {
-        let failure = Failure {
+        let failure = JobFailure {
             at_ms: self.now_ms,
             attempt_number: self.state.jobs[&JOB].attempts,
             task: String::new(),
@@ -257,8 +257,8 @@ impl Play {
             attempt: self.attempt(),
             failure,
             terminal: false,
-            excused: false,
-            counts_anew: false,
+            is_exempt: false,
+            resets_failure_count: false,
             cause: holdfast_machine::command::FailureCause::Other,
             restart_at_ms: 0,
             last_reports: Bytes::new(),
@@ -276,7 +276,7 @@ impl Play {
 
     /// What the log has, oldest first.
     fn events(&self, kind: FailoverKind) -> Vec<Failover> {
-        let events = self.state.timeline.values().filter_map(Event::from_entry);
+        let events = self.state.timeline.values().filter_map(TimelineEvent::from_entry);
         let mut records: Vec<_> = events
             .map(|event| event.record)
             .filter(|r| r.kind() == kind)
@@ -293,8 +293,8 @@ fn bytes(id: u128) -> Bytes {
 fn phases(r: &Failover) -> [Option<u64>; 6] {
     [
         Some(r.began_ms),
-        r.noticed_ms,
-        r.placed_ms,
+        r.detected_ms,
+        r.scheduled_ms,
         r.restored_ms,
         r.running_ms,
         r.caught_up_ms,
@@ -305,7 +305,7 @@ fn phases(r: &Failover) -> [Option<u64>; 6] {
 fn a_killed_worker_gives_a_restart_with_all_its_phases_and_costs() {
     let mut play = Play::running();
     play.at(2400).report(1, 140, (1010, 2390));
-    play.witness.closed(2500, Incarnation(1), 0);
+    play.collector.closed(2500, Incarnation(1), 0);
     play.at(2504).fail("worker-1 is lost");
     play.at(2505).remove(1);
     play.at(2520).place(2);
@@ -342,24 +342,24 @@ fn a_killed_worker_gives_a_restart_with_all_its_phases_and_costs() {
         panic!()
     };
     assert_eq!(
-        (lost.began_ms, lost.noticed_ms, &*lost.cause),
+        (lost.began_ms, lost.detected_ms, &*lost.cause),
         (2500, Some(2505), "its connection broke")
     );
 }
 
 #[test]
-fn a_silent_worker_was_lost_when_it_was_last_heard() {
+fn a_silent_worker_was_lost_at_its_last_message() {
     let mut play = Play::running();
-    play.witness.closed(4000, Incarnation(1), 0);
+    play.collector.closed(4000, Incarnation(1), 0);
     play.at(4001).remove(1);
     let [lost] = &play.events(FailoverKind::WorkerLost)[..] else {
         panic!()
     };
-    assert_eq!((lost.began_ms, &*lost.cause), (2000, "nothing was heard of it"));
+    assert_eq!((lost.began_ms, &*lost.cause), (2000, "its heartbeat timed out"));
 }
 
 #[test]
-fn a_worker_that_leaves_in_order_says_so() {
+fn a_graceful_shutdown_is_named_as_the_cause() {
     let mut play = Play::running();
     let leaving = Leaving {
         reason: String::new(),
@@ -412,7 +412,7 @@ fn a_leader_change_ends_with_the_next_checkpoint_and_restarts_nothing() {
 }
 
 #[test]
-fn the_next_leader_finishes_a_restart_and_claims_no_figure_that_it_cannot_know() {
+fn the_next_leader_finishes_a_restart_event_without_unknown_metrics() {
     let mut play = Play::running();
     play.at(2400).report(1, 140, (1010, 2390));
     play.at(2500).fail("a task failed");
@@ -442,14 +442,14 @@ fn the_next_leader_finishes_a_restart_and_claims_no_figure_that_it_cannot_know()
 }
 
 #[test]
-fn restarts_between_two_looks_and_restarts_in_a_row_are_each_an_event() {
+fn restarts_between_polls_and_consecutive_restarts_are_each_an_event() {
     let mut play = Play::running();
     play.at(2400).report(1, 140, (0, 0));
-    let historian = play.historian.take();
+    let builder = play.builder.take();
     play.at(2500).fail("first");
     play.at(2510).place(1);
     play.at(2520).run();
-    play.historian = historian;
+    play.builder = builder;
     play.at(2600).report(1, 7, (0, 0));
     play.at(2700).fail("second");
     play.at(2710).place(1);
@@ -474,5 +474,5 @@ fn a_workers_log_has_each_line_once_when_it_comes_again() {
         play.attach(1);
         play.say(1, &Body::Heartbeat(heartbeat));
     }
-    assert_eq!(play.witness.log("worker-1").unwrap(), b"a\nb\nc\n");
+    assert_eq!(play.collector.log("worker-1").unwrap(), b"a\nb\nc\n");
 }

@@ -264,14 +264,14 @@ pub struct AttemptFailed {
     pub last_reports: ::prost::bytes::Bytes,
     /// No failure of the job's: the restart strategy does not count it.
     #[prost(bool, tag = "7")]
-    pub excused: bool,
+    pub is_exempt: bool,
     /// The job was healthy for so long before that the restart strategy counts from here.
     #[prost(bool, tag = "8")]
-    pub counts_anew: bool,
+    pub resets_failure_count: bool,
     /// From feature level 3 on.
     #[prost(enumeration = "FailureCause", tag = "9")]
     pub cause: i32,
-    /// With FAILURE_CAUSE_OUT_OF_MEMORY: the room that each slot of the next attempt needs.
+    /// With FAILURE_CAUSE_OUT_OF_MEMORY: the memory that each slot of the next attempt needs.
     #[prost(uint64, tag = "45")]
     pub slot_bytes: u64,
 }
@@ -420,7 +420,7 @@ pub struct RequestOperation {
 pub struct OperationRequest {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// What becomes of the job's state, as JSON, for people.
+    /// The state compatibility report, as JSON, for display.
     #[prost(bytes = "bytes", tag = "7")]
     pub report: ::prost::bytes::Bytes,
     #[prost(oneof = "operation_request::Kind", tags = "2, 3, 4, 5, 6")]
@@ -599,7 +599,7 @@ pub struct EndJob {
     pub status: i32,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// What workers reported last, for people: an encoded holdfast.control LastReports.
+    /// The last task reports, for display: an encoded holdfast.control LastReports.
     #[prost(bytes = "bytes", tag = "4")]
     pub last_reports: ::prost::bytes::Bytes,
 }
@@ -823,7 +823,7 @@ pub struct CheckpointStats {
     #[prost(uint64, tag = "2")]
     pub failed: u64,
     #[prost(uint32, tag = "3")]
-    pub failed_in_a_row: u32,
+    pub consecutive_failures: u32,
     #[prost(uint64, tag = "4")]
     pub restored: u64,
     #[prost(message, repeated, tag = "5")]
@@ -880,8 +880,8 @@ pub struct Job {
     pub last_reports: ::prost::bytes::Bytes,
     /// Failures that count and whose times are no longer in failure_times_ms.
     #[prost(uint64, tag = "22")]
-    pub failures_forgotten: u64,
-    /// The permanent error at which it stands still; from feature level 3 on.
+    pub failures_evicted: u64,
+    /// The permanent error that blocks the job; from feature level 3 on.
     #[prost(message, optional, tag = "30")]
     pub standstill: ::core::option::Option<Failure>,
     /// From feature level 3 on.
@@ -972,7 +972,7 @@ pub struct TimelineEntry {
     pub job: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub at_ms: u64,
-    /// A Failover. The state machine does not look into it, so that it can get fields without a feature level.
+    /// A Failover. It is opaque to the state machine, so that it can get fields without a feature level.
     #[prost(bytes = "bytes", tag = "4")]
     pub record: ::prost::bytes::Bytes,
 }
@@ -987,10 +987,10 @@ pub struct Failover {
     #[prost(uint64, tag = "3")]
     pub began_ms: u64,
     #[prost(uint64, optional, tag = "4")]
-    pub noticed_ms: ::core::option::Option<u64>,
+    pub detected_ms: ::core::option::Option<u64>,
     /// A leader is elected, or a job's slots are chosen.
     #[prost(uint64, optional, tag = "5")]
-    pub placed_ms: ::core::option::Option<u64>,
+    pub scheduled_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "6")]
     pub restored_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "7")]
@@ -1048,9 +1048,9 @@ pub struct LeaderChangeOfJob {
 #[repr(i32)]
 pub enum FailureCause {
     Other = 0,
-    /// The same input fails in the same way. If the job has had this error before, it stands still.
+    /// The same input fails in the same way. If the job has had this error before, it enters a standstill.
     Permanent = 1,
-    /// A dry run has got past the error at which the job stood still.
+    /// A dry run has got past the error that blocked the job.
     Resolved = 2,
     /// A worker has stopped the attempt for lack of memory.
     OutOfMemory = 45,

@@ -106,7 +106,7 @@ pub struct Register {
     pub cpu_cores: u32,
     #[prost(uint64, tag = "12")]
     pub memory_bytes: u64,
-    /// For how long the process has run; 0 if it does not say.
+    /// The uptime of the process; 0 if not reported.
     #[prost(uint64, tag = "13")]
     pub age_ms: u64,
     /// It is being stopped, and waits for Released.
@@ -128,13 +128,13 @@ pub struct MemoryReport {
     /// Of a cgroup or machine, what other processes leave this one.
     #[prost(uint64, tag = "2")]
     pub limit_bytes: u64,
-    /// Where the limit comes from, for people.
+    /// Where the limit comes from, for display.
     #[prost(string, tag = "3")]
     pub limit_source: ::prost::alloc::string::String,
     /// What another job may take here.
     #[prost(uint64, tag = "4")]
     pub available_bytes: u64,
-    /// Workers that name the same cgroup or machine have only this much room together.
+    /// Workers that name the same cgroup or machine share this much available memory.
     #[prost(string, tag = "5")]
     pub shared_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
@@ -142,7 +142,7 @@ pub struct MemoryReport {
     /// Absent unless jobs' state is a notable part of the memory.
     #[prost(message, optional, tag = "7")]
     pub largest: ::core::option::Option<LargestState>,
-    /// The attempts that it has stopped lately.
+    /// The attempts that it has stopped recently.
     #[prost(message, repeated, tag = "8")]
     pub stopped: ::prost::alloc::vec::Vec<StoppedAttempt>,
 }
@@ -166,7 +166,7 @@ pub struct StoppedAttempt {
     pub attempt: u64,
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
-    /// The room that the attempt's slots on that worker need together.
+    /// The memory that the attempt's slots on that worker need together.
     #[prost(uint64, tag = "4")]
     pub needed_bytes: u64,
 }
@@ -214,7 +214,7 @@ pub struct TaskReport {
     pub late_records_dropped: u64,
     #[prost(uint64, tag = "11")]
     pub bad_records_skipped: u64,
-    /// Time the subtask's thread was busy, and waiting for room downstream.
+    /// Time that the subtask's thread was busy, and backpressured.
     #[prost(uint64, tag = "12")]
     pub busy_ms: u64,
     #[prost(uint64, tag = "13")]
@@ -250,7 +250,7 @@ pub struct EventTimeReport {
     /// The mean event time between two rows of that split; absent before its second row.
     #[prost(uint64, optional, tag = "3")]
     pub row_spacing_ms: ::core::option::Option<u64>,
-    /// Absent unless the subtask's watermark has stood still for a while, and the subtask is not idle.
+    /// Absent unless the subtask's watermark has been stalled for a while, and the subtask is not idle.
     #[prost(message, optional, tag = "4")]
     pub slowest_split: ::core::option::Option<SlowestSplit>,
 }
@@ -265,12 +265,12 @@ pub struct SlowestSplit {
     /// The subtask's watermark; i64::MIN if none.
     #[prost(int64, tag = "3")]
     pub watermark_ms: i64,
-    /// Since when it stands there, by the worker's clock, and for how long.
+    /// When the watermark last advanced, by the worker's clock, and how long ago that is.
     #[prost(uint64, tag = "4")]
     pub since_ms: u64,
     #[prost(uint64, tag = "5")]
     pub age_ms: u64,
-    /// Other splits of the subtask that stand at the same watermark.
+    /// Other splits of the subtask that have the same watermark.
     #[prost(uint32, tag = "6")]
     pub other_splits: u32,
     /// The table's idle timeout; 0 if it has none.
@@ -324,7 +324,7 @@ pub struct StateSize {
     #[prost(uint64, tag = "2")]
     pub disk_bytes: u64,
 }
-/// How a subtask has fared of late.
+/// A subtask's metrics over the last few seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecentMetrics {
     /// The counters of TaskReport over the last few seconds, and how long those were.
@@ -736,7 +736,7 @@ pub struct AbortCheckpoint {
     #[prost(string, tag = "5")]
     pub reason: ::prost::alloc::string::String,
 }
-/// The log says that the checkpoint is complete (and its sinks have committed).
+/// The checkpoint is complete in the log, and its sinks have committed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointComplete {
     #[prost(uint64, tag = "1")]

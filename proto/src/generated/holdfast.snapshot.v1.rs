@@ -10,7 +10,7 @@ pub struct SubtaskState {
     /// Subtask had ended (its sources exhausted) before the barrier.
     #[prost(bool, tag = "3")]
     pub ended: bool,
-    /// What it had told and counted: the attempt that goes on from here counts on.
+    /// Its warnings and counters, which a restored attempt continues.
     #[prost(message, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<TaskWarning>,
     #[prost(uint64, tag = "5")]
@@ -43,10 +43,10 @@ pub struct OperatorState {
     /// State that belongs to the subtask rather than to keys.
     #[prost(bytes = "bytes", tag = "3")]
     pub operator: ::prost::bytes::Bytes,
-    /// Sources: where each split goes on.
+    /// Sources: the position of each split.
     #[prost(message, repeated, tag = "4")]
     pub splits: ::prost::alloc::vec::Vec<SplitState>,
-    /// Where its keyed state lies if that is too large for the part, in the order of key groups.
+    /// The objects with its keyed state if that is too large for the part, in the order of key groups.
     #[prost(message, repeated, tag = "5")]
     pub objects: ::prost::alloc::vec::Vec<KeyedObject>,
     /// Present if the objects are runs.
@@ -79,7 +79,7 @@ pub struct KeyedObject {
     pub object: ::core::option::Option<ObjectRef>,
     #[prost(string, tag = "2")]
     pub uid: ::prost::alloc::string::String,
-    /// Both are included. A large key group goes on in the next object.
+    /// Both are inclusive. A large key group continues in the next object.
     #[prost(uint32, tag = "3")]
     pub first_group: u32,
     #[prost(uint32, tag = "4")]
@@ -102,7 +102,7 @@ pub struct Run {
     #[prost(uint32, tag = "4")]
     pub index_crc32c: u32,
 }
-/// The content of a keyed object that is no run.
+/// The content of a keyed object that is not a run.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyedChunks {
     #[prost(message, repeated, tag = "1")]

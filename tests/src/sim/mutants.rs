@@ -247,7 +247,7 @@ mod tests {
     use crate::sim::{core, full};
 
     #[test]
-    fn bugs_and_invariants_exist_and_no_bug_stands_here_twice() {
+    fn bugs_and_invariants_exist_and_no_bug_is_listed_twice() {
         let mut seen = BTreeSet::new();
         let simulators = [
             (MUTANTS, core::INVARIANTS),

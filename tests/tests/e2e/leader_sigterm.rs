@@ -41,7 +41,9 @@ fn leader_sigterm_hands_over() {
         probe.stop();
         println!("    write gap: {gaps}");
         // A follower that the machine holds up cannot take over, and the leader then rightly goes without a successor.
-        let handovers = causes.iter().filter(|cause| cause.ends_with("handed over"));
+        let handovers = causes
+            .iter()
+            .filter(|cause| cause.ends_with("transferred its leadership"));
         ensure!(
             handovers.count() > STOPS / 2,
             "the leaders changed because {causes:?}"

@@ -161,7 +161,7 @@ fn a_worker_above_its_limit_warns_and_stops_no_job_with_little_state() {
         ensure!(problems.contains("worker-memory-short"), "{problems}");
         let said = cluster.cli(&["job", &job.0])?.stdout;
         ensure!(
-            said.contains("warning: worker 'worker-1' runs short of memory"),
+            said.contains("warning: worker 'worker-1' is low on memory"),
             "{said}"
         );
         let logs = cluster.worker_logs()?.into_iter().map(std::fs::read_to_string);

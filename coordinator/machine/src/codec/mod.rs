@@ -11,7 +11,7 @@ mod snapshot;
 mod state;
 mod timeline;
 
-pub use snapshot::Digest;
+pub use snapshot::StateDigest;
 
 use holdfast_proto::command as pb;
 

@@ -3,8 +3,8 @@
 use super::state::{checkpoint_from, checkpoint_to, outcome_from, outcome_to};
 use super::{Result, unknown};
 use crate::operations::{
-    AfterSavepoint, InitialState, JobPlan, Operation, OperationKind, OperationRequest, OperationStatus,
-    OperationStep, ReplacedScript, StateMapping, SwitchPlan,
+    AfterSavepoint, EncodedStateMapping, InitialState, JobPlan, Operation, OperationKind, OperationRequest,
+    OperationStatus, OperationStep, ReplacedScript, SwitchPlan,
 };
 use holdfast_common::CheckpointId;
 use holdfast_proto::command as pb;
@@ -213,15 +213,15 @@ fn plan_from(wire: Option<pb::JobPlan>) -> Result<JobPlan> {
     })
 }
 
-pub(super) fn mapping_to(mapping: &StateMapping) -> pb::StateMapping {
+pub(super) fn mapping_to(mapping: &EncodedStateMapping) -> pb::StateMapping {
     pb::StateMapping {
         through: mapping.through.0,
         encoded: mapping.encoded.clone(),
     }
 }
 
-pub(super) fn mapping_from(wire: pb::StateMapping) -> StateMapping {
-    StateMapping {
+pub(super) fn mapping_from(wire: pb::StateMapping) -> EncodedStateMapping {
+    EncodedStateMapping {
         through: CheckpointId(wire.through),
         encoded: wire.encoded,
     }

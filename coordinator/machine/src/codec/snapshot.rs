@@ -28,15 +28,15 @@ const CRC_BYTES: usize = 4;
 
 /// Equal states have equal digests; a difference between coordinators at the same log index is a defect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Digest(pub [u8; 16]);
+pub struct StateDigest(pub [u8; 16]);
 
-impl fmt::Display for Digest {
+impl fmt::Display for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for Digest {
+impl fmt::Debug for StateDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Digest({self})")
     }
@@ -71,10 +71,10 @@ impl State {
             .ok_or_else(|| damaged("it has no digest"))?;
         let state = Self::from_records(records)?;
         let read = state.digest();
-        if read != Digest(*written) {
+        if read != StateDigest(*written) {
             return Err(damaged(format!(
                 "digest mismatch: the state was written with digest {} and reads back with {read}",
-                Digest(*written)
+                StateDigest(*written)
             )));
         }
         Ok(state)
@@ -90,7 +90,7 @@ impl State {
     }
 
     fn from_records(rest: &[u8]) -> Result<Self> {
-        let mut reader = Reader { rest };
+        let mut reader = SnapshotRecordReader { rest };
         let mut state = None;
         let mut records = 0_u64;
         loop {
@@ -113,10 +113,10 @@ impl State {
 
     /// The digest of the whole state.
     #[must_use]
-    pub fn digest(&self) -> Digest {
+    pub fn digest(&self) -> StateDigest {
         let mut hash = Xxh3::new();
         self.for_each_record(|record| hash.update(record));
-        Digest(hash.digest128().to_be_bytes())
+        StateDigest(hash.digest128().to_be_bytes())
     }
 
     /// Every record with its length before it, in the one order that equal states have.
@@ -215,11 +215,11 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array)
 }
 
-struct Reader<'a> {
+struct SnapshotRecordReader<'a> {
     rest: &'a [u8],
 }
 
-impl Reader<'_> {
+impl SnapshotRecordReader<'_> {
     fn next(&mut self) -> Result<Body> {
         if self.rest.len() < 4 {
             return Err(damaged("the end record is missing"));

@@ -5,13 +5,13 @@ use super::response::{response_from, response_to};
 use super::{CodecError, Result, status_from, status_to, unknown, wide, wide_bytes};
 use crate::operations::ParallelismBounds;
 use crate::state::{
-    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Damage, Failure, Job, LeaderClaim,
-    OutOfMemory, Session, Sharing, SlotAssignment, Worker,
+    Attempt, Checkpoint, CheckpointDamage, CheckpointOutcome, CheckpointStats, ClientSession,
+    ClusterIdentity, Job, JobFailure, LeaderClaim, OutOfMemory, RegisteredWorker, Sharing, SlotAssignment,
 };
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
 
-pub(super) fn worker_to(worker: &Worker) -> pb::Worker {
+pub(super) fn worker_to(worker: &RegisteredWorker) -> pb::Worker {
     pb::Worker {
         resource_id: worker.resource_id.clone(),
         incarnation: wide_bytes(worker.incarnation.0),
@@ -23,8 +23,8 @@ pub(super) fn worker_to(worker: &Worker) -> pb::Worker {
     }
 }
 
-pub(super) fn worker_from(wire: pb::Worker) -> Result<Worker> {
-    Ok(Worker {
+pub(super) fn worker_from(wire: pb::Worker) -> Result<RegisteredWorker> {
+    Ok(RegisteredWorker {
         incarnation: Incarnation(wide("incarnation", &wire.incarnation)?),
         resource_id: wire.resource_id,
         data_addr: wire.data_addr,
@@ -51,7 +51,7 @@ pub(super) fn slot_from(wire: pb::SlotAssignment) -> Result<SlotAssignment> {
     })
 }
 
-pub(super) fn failure_to(failure: &Failure) -> pb::Failure {
+pub(super) fn failure_to(failure: &JobFailure) -> pb::Failure {
     pb::Failure {
         at_ms: failure.at_ms,
         attempt_number: failure.attempt_number,
@@ -61,8 +61,8 @@ pub(super) fn failure_to(failure: &Failure) -> pb::Failure {
     }
 }
 
-pub(super) fn failure_from(wire: pb::Failure) -> Failure {
-    Failure {
+pub(super) fn failure_from(wire: pb::Failure) -> JobFailure {
+    JobFailure {
         at_ms: wire.at_ms,
         attempt_number: wire.attempt_number,
         task: wire.task,
@@ -123,7 +123,7 @@ pub(super) fn checkpoint_from(wire: pb::Checkpoint) -> Result<Checkpoint> {
     })
 }
 
-fn damage_to(damage: &Damage) -> pb::Damage {
+fn damage_to(damage: &CheckpointDamage) -> pb::Damage {
     pb::Damage {
         since_ms: damage.since_ms,
         newest: damage.newest.0,
@@ -134,8 +134,8 @@ fn damage_to(damage: &Damage) -> pb::Damage {
     }
 }
 
-fn damage_from(wire: pb::Damage) -> Damage {
-    Damage {
+fn damage_from(wire: pb::Damage) -> CheckpointDamage {
+    CheckpointDamage {
         since_ms: wire.since_ms,
         newest: CheckpointId(wire.newest),
         checkpoints: wire.checkpoints.into_iter().map(CheckpointId).collect(),
@@ -145,7 +145,7 @@ fn damage_from(wire: pb::Damage) -> Damage {
     }
 }
 
-pub(super) fn cluster_to(cluster: &Cluster) -> pb::ClusterRecord {
+pub(super) fn cluster_to(cluster: &ClusterIdentity) -> pb::ClusterRecord {
     pb::ClusterRecord {
         id: wide_bytes(cluster.id.0),
         name: cluster.name.clone(),
@@ -153,8 +153,8 @@ pub(super) fn cluster_to(cluster: &Cluster) -> pb::ClusterRecord {
     }
 }
 
-pub(super) fn cluster_from(wire: pb::ClusterRecord) -> Result<Cluster> {
-    Ok(Cluster {
+pub(super) fn cluster_from(wire: pb::ClusterRecord) -> Result<ClusterIdentity> {
+    Ok(ClusterIdentity {
         id: ClusterId(wide("cluster id", &wire.id)?),
         name: wire.name,
         created_ms: wire.created_ms,
@@ -231,7 +231,7 @@ fn stats_to(stats: &CheckpointStats) -> pb::CheckpointStats {
     pb::CheckpointStats {
         completed: stats.completed,
         failed: stats.failed,
-        failed_in_a_row: stats.failed_in_a_row,
+        consecutive_failures: stats.consecutive_failures,
         restored: stats.restored,
         newest_completed: stats.newest_completed.0,
         history: stats.history.iter().map(outcome_to).collect(),
@@ -242,7 +242,7 @@ fn stats_from(wire: pb::CheckpointStats) -> CheckpointStats {
     CheckpointStats {
         completed: wire.completed,
         failed: wire.failed,
-        failed_in_a_row: wire.failed_in_a_row,
+        consecutive_failures: wire.consecutive_failures,
         restored: wire.restored,
         newest_completed: CheckpointId(wire.newest_completed),
         history: wire.history.into_iter().map(outcome_from).collect(),
@@ -266,7 +266,7 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         attempts: job.attempts,
         restart_at_ms: job.restart_at_ms,
         failure_times_ms: job.failure_times_ms.iter().copied().collect(),
-        failures_forgotten: job.failures_forgotten,
+        failures_evicted: job.failures_evicted,
         standstill: job.standstill.as_ref().map(failure_to),
         out_of_memory: job.out_of_memory.as_ref().map(|stop| pb::OutOfMemory {
             failure: Some(failure_to(&stop.failure)),
@@ -314,7 +314,7 @@ pub(super) fn job_from(wire: pb::Job) -> Result<Job> {
         attempts: wire.attempts,
         restart_at_ms: wire.restart_at_ms,
         failure_times_ms: wire.failure_times_ms.into(),
-        failures_forgotten: wire.failures_forgotten,
+        failures_evicted: wire.failures_evicted,
         standstill: wire.standstill.map(failure_from),
         out_of_memory: wire.out_of_memory.map(|stop| OutOfMemory {
             failure: failure_from(stop.failure.unwrap_or_default()),
@@ -344,7 +344,7 @@ pub(super) fn job_from(wire: pb::Job) -> Result<Job> {
     })
 }
 
-pub(super) fn session_to(id: u64, session: &Session) -> pb::SessionRecord {
+pub(super) fn session_to(id: u64, session: &ClientSession) -> pb::SessionRecord {
     pb::SessionRecord {
         id,
         client: session.client.clone(),
@@ -361,7 +361,7 @@ pub(super) fn session_to(id: u64, session: &Session) -> pb::SessionRecord {
     }
 }
 
-pub(super) fn session_from(wire: pb::SessionRecord) -> Result<(u64, Session)> {
+pub(super) fn session_from(wire: pb::SessionRecord) -> Result<(u64, ClientSession)> {
     let responses = wire
         .responses
         .into_iter()
@@ -372,7 +372,7 @@ pub(super) fn session_from(wire: pb::SessionRecord) -> Result<(u64, Session)> {
             ))
         })
         .collect::<Result<_>>()?;
-    let session = Session {
+    let session = ClientSession {
         client: wire.client,
         acked_up_to: wire.acked_up_to,
         responses,

@@ -147,7 +147,7 @@ pub struct SwitchPlan {
     pub is_mapped: bool,
     /// The new plan.
     pub plan: JobPlan,
-    /// [`StateMapping::encoded`] for the job's checkpoints so far; `None` if the plan reads them as the old one did.
+    /// [`EncodedStateMapping::encoded`] for the job's checkpoints so far; `None` if the plan reads them as the old one did.
     pub mapping: Option<Bytes>,
 }
 
@@ -166,7 +166,7 @@ pub struct JobPlan {
 
 /// How a job's script reads the checkpoints that another script took.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StateMapping {
+pub struct EncodedStateMapping {
     /// The newest of those checkpoints.
     pub through: CheckpointId,
     /// For the workers. Opaque to the state machine.
@@ -179,7 +179,7 @@ pub struct InitialState {
     /// Of the kind [`OperationKind::Restore`].
     pub restore: OperationRequest,
     /// For its checkpoint.
-    pub mapping: StateMapping,
+    pub mapping: EncodedStateMapping,
 }
 
 /// The script that a job had before, until its next checkpoint.
@@ -190,7 +190,7 @@ pub struct ReplacedScript {
     /// Its plan.
     pub plan: JobPlan,
     /// Its [`Job::mapping`].
-    pub mapping: Option<StateMapping>,
+    pub mapping: Option<EncodedStateMapping>,
 }
 
 /// Within these the leader chooses a job's parallelism by the slots that there are.
@@ -299,7 +299,7 @@ impl Job {
 
     /// How to read a checkpoint, if another script took it.
     #[must_use]
-    pub fn mapping_of(&self, checkpoint: CheckpointId) -> Option<&StateMapping> {
+    pub fn mapping_of(&self, checkpoint: CheckpointId) -> Option<&EncodedStateMapping> {
         self.mapping
             .as_ref()
             .filter(|mapping| checkpoint <= mapping.through)

@@ -1,13 +1,13 @@
 //! State transitions of a job's operations, caused by user requests and by the leader's steps.
 
 use super::{
-    AfterSavepoint, InitialState, JobPlan, Operation, OperationKind, OperationRequest, OperationStatus,
-    OperationStep, ParallelismBounds, ReplacedScript, StateMapping, SwitchPlan,
+    AfterSavepoint, EncodedStateMapping, InitialState, JobPlan, Operation, OperationKind, OperationRequest,
+    OperationStatus, OperationStep, ParallelismBounds, ReplacedScript, SwitchPlan,
 };
-use crate::apply::{Outcome, bounded};
+use crate::apply::{ApplyResult, bounded};
 use crate::command::{Command, Rejection, Response};
 use crate::jobs::{bound_ended, find, find_live, finish, push_exception, set_status};
-use crate::state::{Checkpoint, CheckpointOutcome, Failure, Job, JobStatus, State};
+use crate::state::{Checkpoint, CheckpointOutcome, Job, JobFailure, JobStatus, State};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::{
@@ -18,7 +18,7 @@ use prost::bytes::Bytes;
 /// Operations whose report is kept.
 const REPORTS_MAX: usize = 4;
 
-pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
+pub(crate) fn dispatch(state: &mut State, command: &Command) -> ApplyResult {
     let now_ms = state.now_ms;
     match command {
         Command::RequestOperation { job, request }
@@ -316,7 +316,7 @@ fn switch(job: &mut Job, at: usize, planned: &SwitchPlan, now_ms: UnixMillis) {
                 .range_mut(..=earlier.through)
                 .for_each(|(_, c)| c.retired = true);
         }
-        job.mapping = Some(StateMapping { through, encoded });
+        job.mapping = Some(EncodedStateMapping { through, encoded });
     }
 }
 
@@ -328,7 +328,7 @@ fn fail(job: &mut Job, at: usize, reason: String, now_ms: UnixMillis) {
     }
     let is_drain = operation.after_savepoint() == Some(AfterSavepoint::Drain);
     let report = |job: &mut Job, what: &str| {
-        let failure = Failure {
+        let failure = JobFailure {
             at_ms: now_ms,
             attempt_number: job.attempts,
             task: String::new(),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::api::TimingProfile;
 use crate::tests::harness::{Cluster, wait_until};
-use crate::types::{Entry, LeaderId, LogId, Membership, Payload, Vote};
+use crate::types::{LeaderId, LogId, RaftEntry, RaftMembership, RaftPayload, Vote};
 use holdfast_common::features::FEATURE_LEVEL;
 use openraft::raft::AppendEntriesRequest;
 use std::collections::BTreeSet;
@@ -28,17 +28,17 @@ async fn wait_for_keys(cluster: &Cluster, keys: &[&str]) {
 }
 
 /// Gives a coordinator the next entry of a leader that then disappears: a membership of only itself.
-async fn replay(core: &Core, index: u64, dir: DirId) {
+async fn replay(core: &RaftCore, index: u64, dir: DirId) {
     let id = |index| LogId::new(LeaderId { term: 1, node_id: 9 }, index);
     let nodes = BTreeMap::from([(core.id(), node_info(&MemberAddr::default(), dir))]);
-    let membership = Membership::new(vec![BTreeSet::from([core.id()])], nodes).unwrap();
+    let membership = RaftMembership::new(vec![BTreeSet::from([core.id()])], nodes).unwrap();
     let request = AppendEntriesRequest {
         vote: Vote::new_committed(1, 9),
         prev_log_id: index.checked_sub(1).map(id),
         leader_commit: None,
-        entries: vec![Entry {
+        entries: vec![RaftEntry {
             log_id: id(index),
-            payload: Payload::Membership(membership),
+            payload: RaftPayload::Membership(membership),
         }],
     };
     let answer = core.raft.ask(|raft| raft.append_entries(request)).await;
@@ -54,7 +54,7 @@ async fn a_newcomer_does_not_lead_by_a_membership_of_the_one_that_it_replaces() 
     cluster.start_node(new).await.unwrap();
     let core = Arc::clone(&cluster.node(new).core);
     replay(&core, 0, DirId(77)).await;
-    tokio::time::sleep(TimingProfile::Standard.patience()).await;
+    tokio::time::sleep(TimingProfile::Standard.leader_timeout()).await;
     assert_eq!(core.raft_metrics().current_term, 1, "it has asked to be elected");
     replay(&core, 1, core.identity.dir()).await;
     wait_until("it leads", || core.raft_metrics().state.is_leader()).await;
@@ -80,7 +80,7 @@ async fn an_empty_disk_makes_no_majority_until_it_has_joined() {
 }
 
 /// The first `steps` entries of a replacement, without the checks between them.
-async fn begin_to_replace(core: &Core, id: NodeId, dir: DirId, steps: usize) -> Option<()> {
+async fn begin_to_replace(core: &RaftCore, id: NodeId, dir: DirId, steps: usize) -> Option<()> {
     let membership = core.raft_metrics().membership_config;
     let mut nodes: BTreeMap<u64, NodeInfo> =
         membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
@@ -98,10 +98,10 @@ async fn begin_to_replace(core: &Core, id: NodeId, dir: DirId, steps: usize) -> 
         (vec![with], new),
     ];
     for (voters, nodes) in entries.into_iter().take(steps) {
-        let next = Membership::new(voters, nodes).unwrap();
+        let next = RaftMembership::new(voters, nodes).unwrap();
         let append = core
             .raft
-            .ask(|raft| raft.append_membership(next.clone(), Payload::Membership(next), []));
+            .ask(|raft| raft.append_membership(next.clone(), RaftPayload::Membership(next), []));
         // A busy machine may depose the leader: that is one more interruption.
         append.await.ok()?;
     }
@@ -195,7 +195,7 @@ async fn a_build_below_the_clusters_level_does_not_join() {
     let cluster = Cluster::start(1).await;
     let core = &cluster.node(cluster.leader().await).core;
     let fit = |feature_level| {
-        let applicant = Applicant {
+        let applicant = JoiningNode {
             dir: DirId(7),
             is_pristine: true,
             rest: String::new(),

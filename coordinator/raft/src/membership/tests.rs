@@ -3,7 +3,7 @@
 use super::{ChangeMembers, has_majority};
 use crate::api::MembershipError;
 use crate::tests::harness::{Cluster, wait_until};
-use crate::types::{Membership, NodeInfo, Payload};
+use crate::types::{NodeInfo, RaftMembership, RaftPayload};
 use holdfast_common::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ async fn begin_to_remove(cluster: &Cluster, leader: NodeId, leaving: NodeId) {
     let nodes: BTreeMap<u64, NodeInfo> = membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
     let before: BTreeSet<u64> = membership.voter_ids().collect();
     let after = before.iter().copied().filter(|id| *id != leaving.0).collect();
-    let joint = Membership::new(vec![before, after], nodes).unwrap();
+    let joint = RaftMembership::new(vec![before, after], nodes).unwrap();
     core.raft
-        .ask(|raft| raft.append_membership(joint.clone(), Payload::Membership(joint), []))
+        .ask(|raft| raft.append_membership(joint.clone(), RaftPayload::Membership(joint), []))
         .await
         .unwrap();
 }
@@ -125,7 +125,7 @@ async fn a_new_member_that_dies_is_named_soon() {
     add_one_that_dies(&mut cluster, leader, new).await;
     let core = &cluster.node(leader).core;
     let error = core.promote(new.0).await.unwrap_err();
-    assert!(error.to_string().contains("has stopped answering"), "{error}");
+    assert!(error.to_string().contains("has stopped responding"), "{error}");
     assert!(error.to_string().contains(&cluster.addr(new).rpc), "{error}");
     cluster.stop().await;
 }
@@ -188,7 +188,7 @@ async fn a_removal_is_finished_by_the_next_leader_and_the_removed_one_ends() {
 }
 
 #[tokio::test]
-async fn a_leader_that_dies_while_it_removes_itself_is_no_member_when_it_comes_back() {
+async fn a_leader_that_crashes_while_removing_itself_stays_removed() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let stay = cluster.others(leader);

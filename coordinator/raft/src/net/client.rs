@@ -1,15 +1,15 @@
 //! The gRPC client for openraft's outgoing messages.
 
 use super::piggyback::Piggyback;
-use super::requests::{Ends, outgoing};
-use super::{Lane, Peers};
+use super::requests::{RequestStreamGuard, outgoing};
+use super::{ConnectionKind, Peers};
 use crate::api::RaftConfig;
 use crate::codec::{
-    WireError, append_result_from, meta_to, transfer_to, vote_from, vote_request_to, vote_response_from,
-    vote_to,
+    RaftDecodeError, append_result_from, meta_to, transfer_to, vote_from, vote_request_to,
+    vote_response_from, vote_to,
 };
 use crate::core::caller;
-use crate::identity::Identity;
+use crate::identity::IdentityFile;
 use crate::types::{NodeInfo, Snapshot, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use holdfast_proto::raft as pb;
@@ -43,7 +43,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
     pub(crate) config: Arc<RaftConfig>,
-    pub(crate) identity: Arc<Identity>,
+    pub(crate) identity: Arc<IdentityFile>,
     pub(crate) peers: Arc<Peers>,
     /// The newest term for which this coordinator has asked to be elected.
     pub(crate) asked_for: Arc<AtomicU64>,
@@ -51,13 +51,13 @@ pub(crate) struct NetworkFactory {
 
 impl NetworkFactory {
     /// Stamps the beginning of a candidacy, once per term: the moment at which the leader is taken for dead.
-    fn note_candidacy(&self, term: u64) {
+    fn log_candidacy(&self, term: u64) {
         if self.asked_for.fetch_max(term, Ordering::Relaxed) < term {
             tracing::info!(term, "asks for votes");
         }
     }
 
-    fn network(&self, target: u64, node: &NodeInfo, lane: Lane) -> Network {
+    fn network(&self, target: u64, node: &NodeInfo, lane: ConnectionKind) -> Network {
         let addr = self.peers.addr(target, node);
         Network {
             factory: self.clone(),
@@ -73,15 +73,15 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &NodeInfo) -> Network {
-        self.network(target, node, Lane::Append)
+        self.network(target, node, ConnectionKind::Append)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &NodeInfo) -> Network {
-        self.network(target, node, Lane::Heartbeat)
+        self.network(target, node, ConnectionKind::Heartbeat)
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &NodeInfo) -> Network {
-        self.network(target, node, Lane::Snapshot)
+        self.network(target, node, ConnectionKind::Snapshot)
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct Network {
     target: u64,
     node: NodeInfo,
     addr: String,
-    lane: Lane,
+    lane: ConnectionKind,
 }
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
@@ -162,7 +162,7 @@ fn rpc_error(target: u64, status: &Status) -> RPCError<TypeConfig> {
     }
 }
 
-fn wire_error(error: &WireError) -> RPCError<TypeConfig> {
+fn wire_error(error: &RaftDecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(error))
 }
 
@@ -201,7 +201,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
-            if self.lane == Lane::Append
+            if self.lane == ConnectionKind::Append
                 && !first.entries.is_empty()
                 && let Some(known) =
                     self.factory
@@ -211,12 +211,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 let answer = std::future::ready(Ok(Ok(Some(known))));
                 return Ok(Box::pin(futures::stream::once(answer)) as BoxStream<'s, _>);
             }
-            if self.factory.peers.is_held_back(self.lane) {
+            if self.factory.peers.is_paused(self.lane) {
                 return Err(RPCError::Network(NetworkError::from_string(
                     "heartbeats are paused because no quorum responds",
                 )));
             }
-            let heartbeat = (self.lane == Lane::Heartbeat).then(|| Heartbeat {
+            let heartbeat = (self.lane == ConnectionKind::Heartbeat).then(|| Heartbeat {
                 term: first.vote.leader_id.term,
                 sent: self.factory.peers.confirmations.moment(),
             });
@@ -236,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                     ));
                 }
             };
-            let answers = Answers {
+            let answers = AppendResponses {
                 stream: opened,
                 _requests: ends,
                 sent,
@@ -273,7 +273,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if answer.vote_granted {
             let term = rpc.vote.leader_id.term;
             let peers = &self.factory.peers;
-            peers.note_vote(self.target, term, rpc.last_log_id, answer.last_log_id);
+            peers.record_vote(self.target, term, rpc.last_log_id, answer.last_log_id);
         }
         Ok(answer)
     }
@@ -283,7 +283,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.factory.note_candidacy(rpc.vote.leader_id.term);
+        self.factory.log_candidacy(rpc.vote.leader_id.term);
         let mut client = self.client()?;
         let request = vote_request_to(self.caller(), &rpc);
         let answer = self
@@ -335,9 +335,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
 fn transfer_answer(
     answer: pb::TransferLeaderResponse,
     request: &TransferLeaderRequest<TypeConfig>,
-) -> Result<TransferLeaderResponse<TypeConfig>, WireError> {
+) -> Result<TransferLeaderResponse<TypeConfig>, RaftDecodeError> {
     use openraft::raft::TransferLeaderError;
-    match answer.result.ok_or(WireError("transfer response"))? {
+    match answer.result.ok_or(RaftDecodeError("transfer response"))? {
         pb::transfer_leader_response::Result::Accepted(_) => Ok(Ok(())),
         pb::transfer_leader_response::Result::VoteChanged(vote) => {
             Ok(Err(TransferLeaderError::VoteChanged {
@@ -355,15 +355,15 @@ fn transfer_answer(
 }
 
 /// Answers on a log stream.
-struct Answers {
+struct AppendResponses {
     stream: tonic::Streaming<pb::AppendResponse>,
-    _requests: Ends,
+    _requests: RequestStreamGuard,
     sent: Arc<AtomicU64>,
     received: u64,
     target: u64,
     peers: Arc<Peers>,
     addr: String,
-    lane: Lane,
+    lane: ConnectionKind,
     heartbeat: Option<Heartbeat>,
 }
 
@@ -375,7 +375,7 @@ struct Heartbeat {
     sent: u64,
 }
 
-impl Answers {
+impl AppendResponses {
     /// The next answer; `None` at the stream's end. Requests without an answer for a whole idle period end it.
     async fn next(&mut self) -> Option<Rpc<StreamAppendResult<TypeConfig>>> {
         let mut unanswered = None;
@@ -384,7 +384,7 @@ impl Answers {
                 Ok(Ok(Some(answer))) => {
                     self.received += 1;
                     let result = append_result_from(answer).map_err(|e| wire_error(&e));
-                    self.note(&result).await;
+                    self.record_response(&result).await;
                     return Some(result);
                 }
                 Ok(Ok(None)) => return None,
@@ -403,16 +403,16 @@ impl Answers {
     }
 }
 
-impl Answers {
+impl AppendResponses {
     /// Records what a response confirms.
-    async fn note(&self, result: &Rpc<StreamAppendResult<TypeConfig>>) {
+    async fn record_response(&self, result: &Rpc<StreamAppendResult<TypeConfig>>) {
         #[cfg(test)]
-        if self.lane == Lane::Append {
+        if self.lane == ConnectionKind::Append {
             let mut late = self.peers.late.subscribe();
             let _ = late.wait_for(|late| !late.contains(&self.target)).await;
         }
         #[cfg(test)]
-        if self.lane == Lane::Heartbeat {
+        if self.lane == ConnectionKind::Heartbeat {
             let slow = *self.peers.slow.lock();
             if !slow.is_zero() {
                 tokio::time::sleep(slow).await;

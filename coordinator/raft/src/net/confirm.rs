@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// The newest heartbeat that a coordinator has answered: the leader's term, and when it was sent.
-type Answered = (u64, u64);
+type HeartbeatAck = (u64, u64);
 
 /// The answers to this coordinator's heartbeats. Moments are counted, so that no two are the same.
 #[derive(Debug)]
 pub(crate) struct Confirmations {
     moment: AtomicU64,
-    answered: watch::Sender<BTreeMap<u64, Answered>>,
+    answered: watch::Sender<BTreeMap<u64, HeartbeatAck>>,
 }
 
 impl Default for Confirmations {
@@ -58,7 +58,7 @@ impl Confirmations {
 }
 
 fn is_quorum(
-    answered: &BTreeMap<u64, Answered>,
+    answered: &BTreeMap<u64, HeartbeatAck>,
     own: u64,
     voters: &[BTreeSet<u64>],
     term: u64,

@@ -9,4 +9,4 @@ mod requests;
 pub(crate) mod server;
 
 pub(crate) use client::NetworkFactory;
-pub(crate) use peers::{Lane, Peers};
+pub(crate) use peers::{ConnectionKind, Peers};

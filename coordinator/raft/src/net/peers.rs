@@ -22,7 +22,7 @@ const REFUSAL_REPEATED: Duration = Duration::from_secs(60);
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Lane {
+pub(crate) enum ConnectionKind {
     /// Votes, log streams, and everything rare.
     Append,
     /// Heartbeats alone.
@@ -33,7 +33,7 @@ pub(crate) enum Lane {
 
 /// What a voter's log is known to hold.
 #[derive(Debug)]
-struct Match {
+struct KnownMatch {
     /// The candidate's.
     term: u64,
     /// Its last entry when it voted.
@@ -47,11 +47,11 @@ struct Match {
 pub(crate) struct Peers {
     configured: BTreeMap<NodeId, MemberAddr>,
     /// With the moment at which each was begun.
-    channels: Mutex<HashMap<(String, Lane), (Channel, Instant)>>,
+    channels: Mutex<HashMap<(String, ConnectionKind), (Channel, Instant)>>,
     /// No heartbeat goes out.
     quiet: AtomicBool,
     /// What the log of each is known to hold, from its vote for this one.
-    matches: Mutex<HashMap<u64, Match>>,
+    matches: Mutex<HashMap<u64, KnownMatch>>,
     /// Each peer's last logged rejection, and its time.
     refusals: Mutex<HashMap<u64, (String, Instant)>>,
     /// Who has answered heartbeats.
@@ -100,7 +100,7 @@ impl Peers {
 
     /// Handles a peer's rejection. A peer that waits to be replaced rejects every heartbeat, so a reason is logged once a
     /// minute. The connection is dropped, because the name may resolve to the right process by now.
-    pub(crate) fn refused(&self, target: u64, addr: &str, lane: Lane, reason: &str) {
+    pub(crate) fn refused(&self, target: u64, addr: &str, lane: ConnectionKind, reason: &str) {
         self.discard_old(addr, lane, KEEPALIVE);
         let mut told = self.refusals.lock();
         let is_told = |(said, at): &(String, Instant)| said == reason && at.elapsed() < REFUSAL_REPEATED;
@@ -115,7 +115,11 @@ impl Peers {
     }
 
     /// A client on the lane's connection; nothing is dialled here.
-    pub(crate) fn client(&self, addr: &str, lane: Lane) -> Result<RaftClient<Channel>, InvalidPeerAddress> {
+    pub(crate) fn client(
+        &self,
+        addr: &str,
+        lane: ConnectionKind,
+    ) -> Result<RaftClient<Channel>, InvalidPeerAddress> {
         let mut channels = self.channels.lock();
         let key = (addr.to_owned(), lane);
         let channel = match channels.get(&key) {
@@ -133,14 +137,14 @@ impl Peers {
 
     /// A voter has granted its vote for `term` and reported where its log ends; `own_last` is where this one's does. If both
     /// ends are of one leader, the voter's log is a part of this one's (log matching, Raft, section 5.3).
-    pub(crate) fn note_vote(&self, target: u64, term: u64, own_last: Option<LogId>, last: Option<LogId>) {
+    pub(crate) fn record_vote(&self, target: u64, term: u64, own_last: Option<LogId>, last: Option<LogId>) {
         let known = last.zip(own_last).filter(|(last, own)| {
             last.committed_leader_id() == own.committed_leader_id() && last.index() <= own.index()
         });
         let mut matches = self.matches.lock();
         match known {
             Some((last, _)) => {
-                let known = Match {
+                let known = KnownMatch {
                     term,
                     last,
                     answered: None,
@@ -176,7 +180,7 @@ impl Peers {
     }
 
     /// Holds heartbeats back, or no longer: see [`crate::leadership`].
-    pub(crate) fn be_quiet(&self, quiet: bool) {
+    pub(crate) fn pause_heartbeats(&self, quiet: bool) {
         match (self.quiet.swap(quiet, Ordering::Relaxed), quiet) {
             (false, true) => {
                 tracing::warn!(
@@ -189,13 +193,13 @@ impl Peers {
     }
 
     /// Whether messages of this lane are paused.
-    pub(crate) fn is_held_back(&self, lane: Lane) -> bool {
-        lane == Lane::Heartbeat && self.quiet.load(Ordering::Relaxed)
+    pub(crate) fn is_paused(&self, lane: ConnectionKind) -> bool {
+        lane == ConnectionKind::Heartbeat && self.quiet.load(Ordering::Relaxed)
     }
 
     /// Discards a connection unless it is younger than this. On a slow link it may still be connecting, and replacing it each
     /// time would never yield a connection.
-    pub(crate) fn discard_old(&self, addr: &str, lane: Lane, young: Duration) {
+    pub(crate) fn discard_old(&self, addr: &str, lane: ConnectionKind, young: Duration) {
         let mut channels = self.channels.lock();
         let key = (addr.to_owned(), lane);
         if channels
@@ -207,7 +211,7 @@ impl Peers {
     }
 
     /// Forgets a connection: a deadline has passed on it, and whatever hangs there would hang again.
-    pub(crate) fn discard(&self, addr: &str, lane: Lane) {
+    pub(crate) fn discard(&self, addr: &str, lane: ConnectionKind) {
         self.channels.lock().remove(&(addr.to_owned(), lane));
     }
 }
@@ -236,23 +240,23 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_tells_what_its_voter_has_and_each_question_is_answered_once() {
+    fn a_vote_response_answers_each_log_probe_once() {
         let peers = Peers::new(BTreeMap::new());
-        peers.note_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
+        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
         assert_eq!(peers.known_match(2, 7, Some(id(3, 48))), Some(id(3, 48)));
         assert_eq!(peers.known_match(2, 7, Some(id(6, 88))), Some(id(6, 88)));
         // The same one again: openraft is where it can ask for the last time.
         assert_eq!(peers.known_match(2, 7, Some(id(6, 88))), None);
         assert_eq!(peers.known_match(2, 7, Some(id(6, 89))), None, "for good");
 
-        peers.note_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
+        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
         assert_eq!(peers.known_match(2, 7, Some(id(6, 96))), None, "behind its end");
-        peers.note_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
+        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
         assert_eq!(peers.known_match(2, 8, Some(id(3, 48))), None, "another term");
         // Its last entries are another leader's: they may have to go.
-        peers.note_vote(2, 7, Some(id(6, 100)), Some(id(5, 90)));
+        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(5, 90)));
         assert_eq!(peers.known_match(2, 7, Some(id(3, 48))), None);
-        peers.note_vote(2, 7, Some(id(6, 100)), Some(id(6, 101)));
+        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 101)));
         assert_eq!(peers.known_match(2, 7, Some(id(3, 48))), None);
     }
 }

@@ -18,17 +18,17 @@ use tokio::time::{Instant, Sleep};
 /// client.
 const WAIT: Duration = Duration::from_millis(10);
 
-type Request = AppendEntriesRequest<TypeConfig>;
+type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
 /// Requests of one log stream, behind its first one. An answer acknowledges all that was sent before it, so that openraft
 /// does not miss the answer to a request that was left out.
 pub(super) struct Piggyback<S> {
     input: Fuse<S>,
     /// A request without entries, and until when it waits.
-    held: Option<(Request, Pin<Box<Sleep>>)>,
+    held: Option<(AppendRequest, Pin<Box<Sleep>>)>,
 }
 
-impl<S: Stream<Item = Request> + Unpin> Piggyback<S> {
+impl<S: Stream<Item = AppendRequest> + Unpin> Piggyback<S> {
     pub(super) fn new(input: S) -> Self {
         Self {
             input: input.fuse(),
@@ -37,7 +37,7 @@ impl<S: Stream<Item = Request> + Unpin> Piggyback<S> {
     }
 
     /// Keeps a request without entries, in the place of one that is kept.
-    fn hold(&mut self, request: Request) {
+    fn hold(&mut self, request: AppendRequest) {
         let timer = match self.held.take() {
             Some((_, timer)) => timer,
             None => Box::pin(tokio::time::sleep_until(Instant::now() + WAIT)),
@@ -46,10 +46,10 @@ impl<S: Stream<Item = Request> + Unpin> Piggyback<S> {
     }
 }
 
-impl<S: Stream<Item = Request> + Unpin> Stream for Piggyback<S> {
-    type Item = Request;
+impl<S: Stream<Item = AppendRequest> + Unpin> Stream for Piggyback<S> {
+    type Item = AppendRequest;
 
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Request>> {
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendRequest>> {
         let this = self.get_mut();
         loop {
             match this.input.poll_next_unpin(cx) {
@@ -77,34 +77,37 @@ impl<S: Stream<Item = Request> + Unpin> Stream for Piggyback<S> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::types::{Entry, LeaderId, LogId, Payload, Vote};
+    use crate::types::{LeaderId, LogId, RaftEntry, RaftPayload, Vote};
     use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 
     fn log_id(index: u64) -> LogId {
         LogId::new(LeaderId { term: 1, node_id: 1 }, index)
     }
 
-    fn request(committed: u64, entry: Option<u64>) -> Request {
-        Request {
+    fn request(committed: u64, entry: Option<u64>) -> AppendRequest {
+        AppendRequest {
             vote: Vote::new_committed(1, 1),
             prev_log_id: None,
             leader_commit: Some(log_id(committed)),
             entries: entry
-                .map(|index| Entry {
+                .map(|index| RaftEntry {
                     log_id: log_id(index),
-                    payload: Payload::Blank,
+                    payload: RaftPayload::Blank,
                 })
                 .into_iter()
                 .collect(),
         }
     }
 
-    fn stream() -> (UnboundedSender<Request>, Piggyback<UnboundedReceiver<Request>>) {
+    fn stream() -> (
+        UnboundedSender<AppendRequest>,
+        Piggyback<UnboundedReceiver<AppendRequest>>,
+    ) {
         let (sender, receiver) = unbounded();
         (sender, Piggyback::new(receiver))
     }
 
-    fn commit_of(request: Option<Request>) -> u64 {
+    fn commit_of(request: Option<AppendRequest>) -> u64 {
         request.unwrap().leader_commit.unwrap().index()
     }
 

@@ -1,6 +1,6 @@
 //! The outgoing requests of a replication stream. The stream ends when the reader of its responses is dropped.
 
-use super::Lane;
+use super::ConnectionKind;
 use crate::codec::append_to;
 use crate::types::TypeConfig;
 use futures::{Stream, StreamExt};
@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 /// HTTP/2 keeps sending a request whose responses are no longer read. openraft feeds all successive replication streams to
 /// one follower from the same source, so an abandoned stream could take entries from its successor, and their responses would
 /// be lost.
-pub(super) struct Ends {
+pub(super) struct RequestStreamGuard {
     _source: Box<dyn Send + Sync>,
 }
 
@@ -26,11 +26,11 @@ pub(super) struct Ends {
 pub(super) fn outgoing<S>(
     input: S,
     caller: pb::Caller,
-    lane: Lane,
+    lane: ConnectionKind,
     sent: Arc<AtomicU64>,
 ) -> (
     impl Stream<Item = pb::AppendRequest> + OptionalSend + OptionalSync + 'static,
-    Ends,
+    RequestStreamGuard,
 )
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -40,30 +40,30 @@ where
         sent.fetch_add(1, Ordering::Relaxed);
         pb::AppendRequest {
             caller: caller.take(),
-            heartbeat: lane == Lane::Heartbeat,
+            heartbeat: lane == ConnectionKind::Heartbeat,
             ..append_to(&request)
         }
     }))
 }
 
-fn until_dropped<S>(source: S) -> (UntilDropped<S>, Ends)
+fn until_dropped<S>(source: S) -> (UntilDropped<S>, RequestStreamGuard)
 where
     S: Stream + OptionalSend + Unpin + 'static,
 {
-    let shared = Arc::new(Mutex::new(Source {
+    let shared = Arc::new(Mutex::new(SharedRequests {
         stream: Some(source),
         reader: None,
     }));
-    let ends = Ends {
+    let ends = RequestStreamGuard {
         _source: Box::new(DropSource(Arc::clone(&shared))),
     };
     (UntilDropped(shared), ends)
 }
 
-/// A stream that its [`Ends`] can take away. Only one task polls it; tonic wants it to be shareable all the same.
-struct UntilDropped<S>(Arc<Mutex<Source<S>>>);
+/// A stream that its [`RequestStreamGuard`] can take away. Only one task polls it; tonic wants it to be shareable all the same.
+struct UntilDropped<S>(Arc<Mutex<SharedRequests<S>>>);
 
-struct Source<S> {
+struct SharedRequests<S> {
     stream: Option<S>,
     /// Who waits for the next request.
     reader: Option<Waker>,
@@ -85,7 +85,7 @@ impl<S: Stream + Unpin> Stream for UntilDropped<S> {
     }
 }
 
-struct DropSource<S>(Arc<Mutex<Source<S>>>);
+struct DropSource<S>(Arc<Mutex<SharedRequests<S>>>);
 
 impl<S> Drop for DropSource<S> {
     fn drop(&mut self) {

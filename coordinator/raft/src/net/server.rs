@@ -2,11 +2,11 @@
 //! first vote or entry in the identity file before it responds.
 
 use crate::codec::{
-    WireError, append_from, append_result_to, dir_from, dir_to, log_id_to, meta_from, transfer_from,
+    RaftDecodeError, append_from, append_result_to, dir_from, dir_to, log_id_to, meta_from, transfer_from,
     vote_from, vote_request_from, vote_response_to, vote_to,
 };
-use crate::core::{Core, describe, is_formed};
-use crate::hint::is_heard_again;
+use crate::core::{RaftCore, describe, is_formed};
+use crate::leader_probe::has_leader_resumed;
 use crate::types::{DirId, LogId, Snapshot, TypeConfig};
 use futures::{Stream, StreamExt};
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
@@ -29,15 +29,15 @@ const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 /// A snapshot beyond this is refused rather than allowed to exhaust memory.
 const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The service.
 #[derive(Clone)]
-pub(crate) struct Server {
-    pub(crate) core: Arc<Core>,
+pub(crate) struct RaftGrpcService {
+    pub(crate) core: Arc<RaftCore>,
 }
 
-fn invalid(error: &WireError) -> Status {
+fn invalid(error: &RaftDecodeError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -57,7 +57,7 @@ fn raft_fatal(error: RaftError<TypeConfig>) -> Status {
     }
 }
 
-impl Server {
+impl RaftGrpcService {
     /// Refuses requests from another cluster or an outdated build, for another coordinator, or for another directory.
     ///
     /// The caller's directory id is not checked. A coordinator that has missed a replacement knows only the old one and must
@@ -105,7 +105,7 @@ impl Server {
     }
 
     /// What was just answered is in the log; from now on an empty log means a lost one.
-    fn note_joined(&self) -> Result<(), Status> {
+    fn record_joined(&self) -> Result<(), Status> {
         if self.core.identity.joined() {
             return Ok(());
         }
@@ -116,8 +116,8 @@ impl Server {
         })
     }
 
-    fn note_leader(&self) {
-        self.core.heard_leader();
+    fn record_leader(&self) {
+        self.core.record_leader_contact();
     }
 
     /// Answers a heartbeat.
@@ -131,19 +131,19 @@ impl Server {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<pb::AppendResponse, Status> {
         if request.vote.committed {
-            self.note_leader();
+            self.record_leader();
         }
         let (vote, prev) = (request.vote, request.prev_log_id);
         let (sender, accepted) = tokio::sync::oneshot::channel();
-        let look = async {
-            let look = move |state: &openraft::RaftState<TypeConfig>| {
+        let poll_once = async {
+            let poll_once = move |state: &openraft::RaftState<TypeConfig>| {
                 let follows = *state.vote_ref() == vote && state.log_ids.last().copied() >= prev;
                 // The receiver is gone if openraft has already responded.
                 let _ = sender.send(follows);
             };
             self.core
                 .raft
-                .ask(|raft| raft.external_request(look))
+                .ask(|raft| raft.external_request(poll_once))
                 .await
                 .map_err(|e| fatal(&e))?;
             accepted
@@ -158,7 +158,7 @@ impl Server {
             tokio::select! {
                 biased;
                 answer = &mut appending => return self.heartbeat_answer(prev, answer),
-                follows = look => if follows? {
+                follows = poll_once => if follows? {
                     return Ok(append_result_to(&Ok(None)));
                 },
             }
@@ -172,16 +172,16 @@ impl Server {
         answer: Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>>,
     ) -> Result<pb::AppendResponse, Status> {
         let result = answer.map_err(raft_fatal)?.into_stream_result(prev, None);
-        self.note_joined()?;
+        self.record_joined()?;
         Ok(append_result_to(&result))
     }
 }
 
 #[tonic::async_trait]
-impl RaftService for Server {
+impl RaftService for RaftGrpcService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<pb::AppendResponse, Status>> + Send>>;
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
         let request = vote_request_from(request).map_err(|e| invalid(&e))?;
@@ -191,15 +191,15 @@ impl RaftService for Server {
             .ask(|raft| raft.vote(request))
             .await
             .map_err(raft_fatal)?;
-        self.note_joined()?;
+        self.record_joined()?;
         inject::point(points::RAFT_VOTE_ANSWER).map_err(cut_off)?;
         Ok(Response::new(vote_response_to(&answer)))
     }
 
-    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
+    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
-        if is_heard_again(&self.core) {
+        if has_leader_resumed(&self.core) {
             return Err(Status::unavailable("the current leader is still alive"));
         }
         let request = vote_request_from(request).map_err(|e| invalid(&e))?;
@@ -215,7 +215,7 @@ impl RaftService for Server {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> Answer<pb::TransferLeaderResponse> {
+    ) -> RpcResult<pb::TransferLeaderResponse> {
         use pb::transfer_leader_response::Result as Wire;
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
@@ -244,7 +244,7 @@ impl RaftService for Server {
         Ok(Response::new(pb::TransferLeaderResponse { result: Some(result) }))
     }
 
-    async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> Answer<Self::AppendStream> {
+    async fn append(&self, request: Request<Streaming<pb::AppendRequest>>) -> RpcResult<Self::AppendStream> {
         let mut incoming = request.into_inner();
         let first = tokio::time::timeout(RPC_DEADLINE, incoming.message())
             .await
@@ -269,7 +269,7 @@ impl RaftService for Server {
             .chain(rest)
             .inspect(move |request| {
                 if request.vote.committed {
-                    contact.note_leader();
+                    contact.record_leader();
                 }
                 if !request.entries.is_empty() {
                     noted.store(true, Ordering::Relaxed);
@@ -278,7 +278,7 @@ impl RaftService for Server {
         let server = self.clone();
         let answers = self.core.raft.append(requests).map(move |result| {
             let result = result.map_err(|e| fatal(&e))?;
-            server.note_joined()?;
+            server.record_joined()?;
             if carried.swap(false, Ordering::Relaxed) {
                 inject::point(points::RAFT_REPLICATED).map_err(cut_off)?;
             }
@@ -287,13 +287,16 @@ impl RaftService for Server {
         Ok(Response::new(Box::pin(answers)))
     }
 
-    async fn snapshot(&self, request: Request<Streaming<pb::SnapshotChunk>>) -> Answer<pb::SnapshotResponse> {
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<pb::SnapshotChunk>>,
+    ) -> RpcResult<pb::SnapshotResponse> {
         let mut incoming = request.into_inner();
         let first = next_chunk(&mut incoming)
             .await?
             .ok_or_else(|| Status::invalid_argument("no snapshot"))?;
         self.admit(first.caller.as_ref())?;
-        self.note_leader();
+        self.record_leader();
         let vote = vote_from(first.vote).map_err(|e| invalid(&e))?;
         let meta = meta_from(first.meta).map_err(|e| invalid(&e))?;
         if first.total_bytes > SNAPSHOT_BYTES_MAX {
@@ -310,13 +313,13 @@ impl RaftService for Server {
             .ask(|raft| raft.install_full_snapshot(vote, snapshot))
             .await
             .map_err(|e| fatal(&e))?;
-        self.note_joined()?;
+        self.record_joined()?;
         Ok(Response::new(pb::SnapshotResponse {
             vote: Some(vote_to(&answer.vote)),
         }))
     }
 
-    async fn probe(&self, request: Request<pb::ProbeRequest>) -> Answer<pb::ProbeResponse> {
+    async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {
         let request = request.into_inner();
         let core = &self.core;
         if request.cluster_name != core.config.cluster_name {
@@ -356,7 +359,7 @@ impl RaftService for Server {
     async fn compare_digest(
         &self,
         request: Request<pb::CompareDigestRequest>,
-    ) -> Answer<pb::CompareDigestResponse> {
+    ) -> RpcResult<pb::CompareDigestResponse> {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
         let caller = request.caller.unwrap_or_default();
@@ -370,7 +373,7 @@ impl RaftService for Server {
     }
 }
 
-impl Server {
+impl RaftGrpcService {
     async fn collect(
         &self,
         incoming: &mut Streaming<pb::SnapshotChunk>,
@@ -378,7 +381,7 @@ impl Server {
     ) -> Result<Bytes, Status> {
         let mut body = BytesMut::new();
         while let Some(chunk) = next_chunk(incoming).await? {
-            self.note_leader();
+            self.record_leader();
             if (body.len() + chunk.data.len()) as u64 > total {
                 return Err(Status::invalid_argument(
                     "the snapshot is longer than its declared size",

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::disk::{NoFaults, Step};
+use crate::disk::{FileStep, NoFaults};
 use crate::types::{LeaderId, LogId, StoredMembership};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,8 +11,8 @@ struct CrashAt {
     left: Arc<AtomicUsize>,
 }
 
-impl Faults for CrashAt {
-    fn before(&self, step: Step) -> io::Result<()> {
+impl DiskFaults for CrashAt {
+    fn before(&self, step: FileStep) -> io::Result<()> {
         let left = self.left.load(Ordering::Relaxed);
         if left == 0 {
             return Err(io::Error::other(format!("crash before {step:?}")));
@@ -101,9 +101,9 @@ fn every_flipped_bit_and_every_cut_is_found() {
 /// Writes the next snapshot only once the reader has had its answer.
 struct WaitForReader(std::sync::Mutex<std::sync::mpsc::Receiver<()>>);
 
-impl Faults for WaitForReader {
-    fn before(&self, step: Step) -> io::Result<()> {
-        if step == Step::Rename {
+impl DiskFaults for WaitForReader {
+    fn before(&self, step: FileStep) -> io::Result<()> {
+        if step == FileStep::Rename {
             self.0.lock().unwrap().recv().map_err(io::Error::other)?;
         }
         Ok(())
@@ -146,7 +146,7 @@ fn what_was_half_written_goes_first_and_nothing_else() {
 
 /// An error would end the leader, and it could not start again although it has everything in memory.
 #[tokio::test]
-async fn a_snapshot_that_cannot_be_read_is_written_anew() {
+async fn an_unreadable_snapshot_is_rewritten() {
     use crate::fsm::StateMachine;
     use openraft::storage::RaftStateMachine;
     let dir = tempfile::tempdir().unwrap();
@@ -174,7 +174,7 @@ fn what_cannot_be_read_goes_with_the_next_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
     snapshots.store(&meta(5), b"five").unwrap();
-    snapshots.give_up_current();
+    snapshots.discard_current();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     snapshots.store(&meta(9), b"nine").unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -3,9 +3,9 @@
 
 use super::*;
 use crate::api::{LogStoreKind, MemberAddr, ProposeError, TimingProfile};
-use crate::store::{Bounds, Flushed, LogBackend};
+use crate::store::{Flushed, LogBackend, LogBounds};
 use crate::tests::harness::{put, random, wait_until};
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{LogId, RaftEntry, Vote};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ struct FailingDisk {
 }
 
 impl LogBackend for FailingDisk {
-    fn bounds(&self) -> io::Result<Bounds> {
+    fn bounds(&self) -> io::Result<LogBounds> {
         self.below.bounds()
     }
 
@@ -33,11 +33,11 @@ impl LogBackend for FailingDisk {
         self.below.committed()
     }
 
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         self.below.read(range, bytes_max)
     }
 
-    fn append(&self, entries: Vec<Entry>, flushed: Flushed) -> io::Result<()> {
+    fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
         if !self.failing.load(Ordering::Relaxed) {
             return self.below.append(entries, flushed);
         }

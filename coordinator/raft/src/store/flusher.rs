@@ -20,18 +20,18 @@ pub(super) trait Durable: Send + Sync + 'static {
     fn delete(&self, range: Range<u64>) -> io::Result<()>;
 }
 
-enum Job {
+enum FlushRequest {
     Sync(Flushed),
     Delete(Range<u64>),
 }
 
 /// Ends, and waits for its thread, when dropped.
-pub(super) struct Flusher {
-    jobs: Option<Sender<Job>>,
+pub(super) struct LogFlusher {
+    jobs: Option<Sender<FlushRequest>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Flusher {
+impl LogFlusher {
     pub(super) fn spawn(store: impl Durable) -> io::Result<Self> {
         let (jobs, queue) = channel();
         let thread = std::thread::Builder::new()
@@ -47,21 +47,21 @@ impl Flusher {
 
     /// Calls back once everything written until now is durable.
     pub(super) fn sync(&self, flushed: Flushed) -> io::Result<()> {
-        self.send(Job::Sync(flushed))
+        self.send(FlushRequest::Sync(flushed))
     }
 
     /// Deletes entries when there is time.
     pub(super) fn delete(&self, range: Range<u64>) -> io::Result<()> {
-        self.send(Job::Delete(range))
+        self.send(FlushRequest::Delete(range))
     }
 
-    fn send(&self, job: Job) -> io::Result<()> {
+    fn send(&self, job: FlushRequest) -> io::Result<()> {
         let gone = || io::Error::other("the log's writer has stopped");
         self.jobs.as_ref().ok_or_else(gone)?.send(job).map_err(|_| gone())
     }
 }
 
-impl Drop for Flusher {
+impl Drop for LogFlusher {
     fn drop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
@@ -71,7 +71,7 @@ impl Drop for Flusher {
     }
 }
 
-fn run(store: &impl Durable, queue: &Receiver<Job>) {
+fn run(store: &impl Durable, queue: &Receiver<FlushRequest>) {
     // After a failed sync the kernel may have dropped what was written: nothing is durable any more.
     let mut failed: Option<String> = None;
     let mut purging: Option<Range<u64>> = None;
@@ -90,8 +90,8 @@ fn run(store: &impl Durable, queue: &Receiver<Job>) {
             .take(BATCH);
         for job in arrived {
             match job {
-                Job::Sync(flushed) => waiting.push(flushed),
-                Job::Delete(range) => {
+                FlushRequest::Sync(flushed) => waiting.push(flushed),
+                FlushRequest::Delete(range) => {
                     let start = purging.map_or(range.start, |p| p.start.min(range.start));
                     purging = Some(start..range.end);
                 }
@@ -153,7 +153,7 @@ mod tests {
             fail_from: 2,
             ..Fake::default()
         });
-        let flusher = Flusher::spawn(Arc::clone(&fake)).unwrap();
+        let flusher = LogFlusher::spawn(Arc::clone(&fake)).unwrap();
         let outcome = || {
             let (tx, rx) = channel();
             flusher
@@ -171,7 +171,7 @@ mod tests {
             fail_from: 99,
             ..Fake::default()
         });
-        let flusher = Flusher::spawn(Arc::clone(&fake)).unwrap();
+        let flusher = LogFlusher::spawn(Arc::clone(&fake)).unwrap();
         flusher.delete(0..1000).unwrap();
         while fake.deleted.lock().len() < 1000 {
             std::thread::yield_now();

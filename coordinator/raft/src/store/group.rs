@@ -11,13 +11,13 @@ use std::io;
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-struct State {
+struct GroupCommitState {
     under_way: bool,
     bytes_under_way: usize,
-    next: Batch,
+    next: SyncBatch,
 }
 
-impl State {
+impl GroupCommitState {
     fn is_full(&self) -> bool {
         self.bytes_under_way + self.next.bytes >= BYTES_MAX
     }
@@ -25,7 +25,7 @@ impl State {
 
 /// What one sync serves.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct SyncBatch {
     waiting: Vec<Flushed>,
     bytes: usize,
     /// Whether a caller needs it synced, and not only written.
@@ -34,9 +34,9 @@ pub(super) struct Batch {
     asked: bool,
 }
 
-impl Batch {
+impl SyncBatch {
     /// Reports the result to all waiting callers.
-    pub(super) fn tell(self, result: &io::Result<()>) {
+    pub(super) fn complete(self, result: &io::Result<()>) {
         for flushed in self.waiting {
             flushed.done(match result {
                 Ok(()) => Ok(()),
@@ -48,14 +48,14 @@ impl Batch {
 
 /// Who waits for which sync.
 #[derive(Default)]
-pub(super) struct Group {
-    state: Mutex<State>,
+pub(super) struct GroupCommit {
+    state: Mutex<GroupCommitState>,
     ended: Condvar,
 }
 
-impl Group {
+impl GroupCommit {
     /// Holds the caller up for as long as too much waits for the disk.
-    pub(super) fn wait_for_room(&self) {
+    pub(super) fn wait_for_capacity(&self) {
         self.ended.wait_while(&mut self.state.lock(), |s| s.is_full());
     }
 
@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// Begins a sync if it is due; [`Self::ended`] must follow.
-    pub(super) fn begin(&self) -> Option<Batch> {
+    pub(super) fn begin(&self) -> Option<SyncBatch> {
         let mut state = self.state.lock();
         if !state.next.asked || state.under_way {
             return None;
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn who_comes_during_a_sync_waits_for_the_next_one() {
-        let group = Group::default();
+        let group = GroupCommit::default();
         assert!(!group.is_due() && group.begin().is_none());
         let (a, told_a) = flushed();
         group.ask(Some(a), false, 10);
@@ -139,22 +139,22 @@ mod tests {
         group.ask(Some(b), true, 10);
         group.ask(Some(c), false, 10);
         assert!(!group.is_due() && group.begin().is_none());
-        first.tell(&Ok(()));
+        first.complete(&Ok(()));
         assert!(told_a.recv().unwrap());
         assert!(told_b.try_recv().is_err());
         group.ended();
         let second = group.begin().unwrap();
         assert!(second.sync, "one of them needs the disk");
-        second.tell(&Err(io::Error::other("disk gone")));
+        second.complete(&Err(io::Error::other("disk gone")));
         assert_eq!((told_b.recv().unwrap(), told_c.recv().unwrap()), (false, false));
         group.ended();
         assert!(!group.is_due());
     }
 
     #[test]
-    fn too_much_that_waits_holds_writers_up() {
-        let group = Arc::new(Group::default());
-        group.wait_for_room();
+    fn too_many_unsynced_bytes_block_writers() {
+        let group = Arc::new(GroupCommit::default());
+        group.wait_for_capacity();
         group.ask(None, true, BYTES_MAX - 1);
         assert!(!group.state.lock().is_full());
         group.ask(None, true, 1);
@@ -164,11 +164,11 @@ mod tests {
         let writer = {
             let (group, has_ended) = (Arc::clone(&group), Arc::clone(&has_ended));
             std::thread::spawn(move || {
-                group.wait_for_room();
+                group.wait_for_capacity();
                 has_ended.load(Ordering::SeqCst)
             })
         };
-        batch.tell(&Ok(()));
+        batch.complete(&Ok(()));
         has_ended.store(true, Ordering::SeqCst);
         group.ended();
         assert!(writer.join().unwrap(), "it went on before there was room");

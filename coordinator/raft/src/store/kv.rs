@@ -1,11 +1,11 @@
 //! A log on an ordered key-value store, shared by RocksDB and sled. The vote, the positions and the entries are in one store
 //! with one write-ahead log, so that a later write is never durable without the earlier ones.
 
-use super::flusher::{Durable, Flusher};
+use super::flusher::{Durable, LogFlusher};
 use super::frame;
-use super::{Attempts, Bounds, ByteBudget, Flushed, LogBackend};
+use super::{ByteBudget, Flushed, LogBackend, LogBounds, WriteGuard};
 use crate::codec::{entry_from, entry_to, log_id_from, log_id_to, vote_from, vote_to};
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{LogId, RaftEntry, Vote};
 use holdfast_common::inject::{self, bugs};
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
@@ -21,17 +21,17 @@ const PURGED: &str = "purged";
 
 /// Entries to put or delete and records to put: all or nothing.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct KvWriteBatch {
     pub(super) entries: Vec<(u64, Vec<u8>)>,
     pub(super) records: Vec<(&'static str, Vec<u8>)>,
     pub(super) delete: Option<Range<u64>>,
 }
 
 /// An ordered key-value store.
-pub(super) trait Engine: Send + Sync + 'static {
+pub(super) trait KvEngine: Send + Sync + 'static {
     fn record(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
     /// Atomic, and readable on return; durable with the next sync.
-    fn write(&self, batch: Batch) -> io::Result<()>;
+    fn write(&self, batch: KvWriteBatch) -> io::Result<()>;
     /// Entries in the range, in order, until `each` returns false.
     fn scan(&self, range: Range<u64>, each: &mut dyn FnMut(u64, &[u8]) -> io::Result<bool>)
     -> io::Result<()>;
@@ -39,25 +39,25 @@ pub(super) trait Engine: Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 }
 
-struct Shared<E>(Arc<E>);
+struct KvLog<E>(Arc<E>);
 
-impl<E: Engine> Durable for Shared<E> {
+impl<E: KvEngine> Durable for KvLog<E> {
     fn sync(&self) -> io::Result<()> {
         self.0.sync()
     }
 
     fn delete(&self, range: Range<u64>) -> io::Result<()> {
-        self.0.write(Batch {
+        self.0.write(KvWriteBatch {
             delete: Some(range),
-            ..Batch::default()
+            ..KvWriteBatch::default()
         })
     }
 }
 
 /// What is asked for often.
 #[derive(Default)]
-struct Known {
-    bounds: Bounds,
+struct KvLogPositions {
+    bounds: LogBounds,
     vote: Option<Vote>,
     committed: Option<LogId>,
 }
@@ -65,17 +65,17 @@ struct Known {
 /// The log on such a store.
 pub(super) struct KvBackend<E> {
     // Dropped first: its thread uses the engine.
-    flusher: Flusher,
+    flusher: LogFlusher,
     engine: Arc<E>,
-    known: Mutex<Known>,
-    attempts: Attempts,
+    known: Mutex<KvLogPositions>,
+    attempts: WriteGuard,
 }
 
 fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
-impl<E: Engine> KvBackend<E> {
+impl<E: KvEngine> KvBackend<E> {
     /// Reads and verifies all that is there.
     pub(super) fn open(engine: E) -> io::Result<Self> {
         let log_id = |name: &'static str| -> io::Result<Option<LogId>> {
@@ -113,13 +113,13 @@ impl<E: Engine> KvBackend<E> {
             )));
         }
         let engine = Arc::new(engine);
-        let flusher = Flusher::spawn(Shared(Arc::clone(&engine)))?;
+        let flusher = LogFlusher::spawn(KvLog(Arc::clone(&engine)))?;
         if first > 0 {
             // What a crash kept from being deleted.
             flusher.delete(0..first)?;
         }
-        let known = Mutex::new(Known {
-            bounds: Bounds { purged, last },
+        let known = Mutex::new(KvLogPositions {
+            bounds: LogBounds { purged, last },
             vote,
             committed,
         });
@@ -127,22 +127,22 @@ impl<E: Engine> KvBackend<E> {
             flusher,
             engine,
             known,
-            attempts: Attempts::default(),
+            attempts: WriteGuard::default(),
         })
     }
 
-    fn write(&self, batch: Batch) -> io::Result<()> {
+    fn write(&self, batch: KvWriteBatch) -> io::Result<()> {
         self.attempts.attempt(|| self.engine.write(batch))
     }
 }
 
-fn decode_entry(index: u64, record: &[u8]) -> io::Result<Entry> {
+fn decode_entry(index: u64, record: &[u8]) -> io::Result<RaftEntry> {
     let body = frame::open(&format!("entry {index}"), record)?;
     entry_from(holdfast_proto::raft::Entry::decode(body).map_err(invalid)?).map_err(invalid)
 }
 
-impl<E: Engine> LogBackend for KvBackend<E> {
-    fn bounds(&self) -> io::Result<Bounds> {
+impl<E: KvEngine> LogBackend for KvBackend<E> {
+    fn bounds(&self) -> io::Result<LogBounds> {
         Ok(self.known.lock().bounds)
     }
 
@@ -154,7 +154,7 @@ impl<E: Engine> LogBackend for KvBackend<E> {
         Ok(self.known.lock().committed)
     }
 
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         // Purged entries may still be there.
         let start = range.start.max(self.known.lock().bounds.purged.next_index());
         let mut entries = Vec::new();
@@ -171,16 +171,16 @@ impl<E: Engine> LogBackend for KvBackend<E> {
         Ok(entries)
     }
 
-    fn append(&self, entries: Vec<Entry>, flushed: Flushed) -> io::Result<()> {
+    fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
         let mut known = self.known.lock();
         let last = entries.last().map(|e| e.log_id);
         let entries = entries
             .iter()
             .map(|e| (e.log_id.index(), frame::seal(&entry_to(e).encode_to_vec())))
             .collect();
-        self.write(Batch {
+        self.write(KvWriteBatch {
             entries,
-            ..Batch::default()
+            ..KvWriteBatch::default()
         })?;
         known.bounds.last = last.or(known.bounds.last);
         if inject::bug(bugs::ACK_BEFORE_FSYNC) {
@@ -193,9 +193,9 @@ impl<E: Engine> LogBackend for KvBackend<E> {
     fn save_vote(&self, vote: Vote, flushed: Flushed) -> io::Result<()> {
         let mut known = self.known.lock();
         let record = frame::seal(&vote_to(&vote).encode_to_vec());
-        self.write(Batch {
+        self.write(KvWriteBatch {
             records: vec![(VOTE, record)],
-            ..Batch::default()
+            ..KvWriteBatch::default()
         })?;
         known.vote = Some(vote);
         self.flusher.sync(flushed)
@@ -204,9 +204,9 @@ impl<E: Engine> LogBackend for KvBackend<E> {
     fn save_committed(&self, committed: LogId) -> io::Result<()> {
         let mut known = self.known.lock();
         let record = frame::seal(&log_id_to(&committed).encode_to_vec());
-        self.write(Batch {
+        self.write(KvWriteBatch {
             records: vec![(COMMITTED, record)],
-            ..Batch::default()
+            ..KvWriteBatch::default()
         })?;
         known.committed = Some(committed);
         Ok(())
@@ -215,9 +215,9 @@ impl<E: Engine> LogBackend for KvBackend<E> {
     fn truncate_after(&self, last: Option<LogId>, flushed: Flushed) -> io::Result<()> {
         let mut known = self.known.lock();
         let range = last.next_index()..known.bounds.last.next_index();
-        self.write(Batch {
+        self.write(KvWriteBatch {
             delete: Some(range),
-            ..Batch::default()
+            ..KvWriteBatch::default()
         })?;
         known.bounds.last = last.max(known.bounds.purged);
         self.flusher.sync(flushed)
@@ -226,9 +226,9 @@ impl<E: Engine> LogBackend for KvBackend<E> {
     fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut known = self.known.lock();
         let record = frame::seal(&log_id_to(&upto).encode_to_vec());
-        self.write(Batch {
+        self.write(KvWriteBatch {
             records: vec![(PURGED, record)],
-            ..Batch::default()
+            ..KvWriteBatch::default()
         })?;
         let start = known.bounds.purged.next_index();
         known.bounds.purged = Some(upto);

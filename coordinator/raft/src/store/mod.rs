@@ -27,7 +27,7 @@ mod sled_store;
 
 use crate::api::{LogStoreKind, StartError};
 use crate::disk::sync_tree;
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::types::{LogId, RaftEntry, TypeConfig, Vote};
 use holdfast_common::inject::{self, bugs, points};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
@@ -69,7 +69,7 @@ const WRITER_GONE: &str = "the log's writer has stopped";
 
 /// Where the log begins and ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Bounds {
+pub(crate) struct LogBounds {
     /// The last entry that was purged.
     pub(crate) purged: Option<LogId>,
     /// The last entry, or the last purged one if there is none.
@@ -78,12 +78,12 @@ pub(crate) struct Bounds {
 
 /// A log on disk. The module's documentation lists the guarantees that it must give.
 pub(crate) trait LogBackend: Send + Sync + 'static {
-    fn bounds(&self) -> io::Result<Bounds>;
+    fn bounds(&self) -> io::Result<LogBounds>;
     fn vote(&self) -> io::Result<Option<Vote>>;
     fn committed(&self) -> io::Result<Option<LogId>>;
     /// Entries in the range that exist, in order, at most `bytes_max` of them but at least one.
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>>;
-    fn append(&self, entries: Vec<Entry>, flushed: Flushed) -> io::Result<()>;
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>>;
+    fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()>;
     fn save_vote(&self, vote: Vote, flushed: Flushed) -> io::Result<()>;
     /// Durable whenever a later write is.
     fn save_committed(&self, committed: LogId) -> io::Result<()>;
@@ -95,9 +95,9 @@ pub(crate) trait LogBackend: Send + Sync + 'static {
 
 /// After the first failure nothing is tried any more: what the disk holds then is not known.
 #[derive(Default)]
-pub(crate) struct Attempts(Mutex<Option<String>>);
+pub(crate) struct WriteGuard(Mutex<Option<String>>);
 
-impl Attempts {
+impl WriteGuard {
     /// Does it, unless something has failed before.
     pub(crate) fn attempt<T>(&self, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let mut failed = self.0.lock();
@@ -153,7 +153,7 @@ impl LogStore {
         Arc::clone(&self.backend)
     }
 
-    pub(crate) fn bounds(&self) -> io::Result<Bounds> {
+    pub(crate) fn bounds(&self) -> io::Result<LogBounds> {
         self.backend.bounds()
     }
 
@@ -173,7 +173,7 @@ impl LogStore {
 
     /// Nothing was ever promised or stored.
     pub(crate) fn is_empty(&self) -> io::Result<bool> {
-        Ok(self.backend.vote()?.is_none() && self.backend.bounds()? == Bounds::default())
+        Ok(self.backend.vote()?.is_none() && self.backend.bounds()? == LogBounds::default())
     }
 }
 
@@ -181,7 +181,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftEntry>> {
         self.backend.read(half_open(&range), usize::MAX)
     }
 
@@ -192,7 +192,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.backend.vote()
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         self.backend.read(start..end, READ_BYTES)
     }
 }
@@ -223,7 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let Bounds { purged, last } = self.backend.bounds()?;
+        let LogBounds { purged, last } = self.backend.bounds()?;
         Ok(LogState {
             last_purged_log_id: purged,
             last_log_id: last,
@@ -260,7 +260,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         inject::point(points::RAFT_APPEND_BEFORE)?;
@@ -318,7 +318,7 @@ impl ByteBudget {
 }
 
 /// An entry's size on disk, roughly.
-pub(crate) fn entry_bytes(entry: &Entry) -> usize {
+pub(crate) fn entry_bytes(entry: &RaftEntry) -> usize {
     match &entry.payload {
         openraft::EntryPayload::Normal(command) => 64 + command.0.len(),
         openraft::EntryPayload::Blank => 64,

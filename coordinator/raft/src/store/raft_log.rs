@@ -8,10 +8,10 @@
 //! `raft-log` syncs its directory inside consensus at every new file of 16 MiB, on all members at about the same entry. A
 //! partial last record that is followed by zeroes, not by the end of the file, is rejected as corruption.
 
-use super::group::Group;
-use super::{Attempts, Bounds, ByteBudget, Flushed, LogBackend, WRITER_GONE, entry_bytes};
+use super::group::GroupCommit;
+use super::{ByteBudget, Flushed, LogBackend, LogBounds, WRITER_GONE, WriteGuard, entry_bytes};
 use crate::codec::{payload_from, payload_to};
-use crate::types::{Entry, LeaderId, LogId, Payload, Vote};
+use crate::types::{LeaderId, LogId, RaftEntry, RaftPayload, Vote};
 use codeq::{Decode, Encode};
 use holdfast_common::inject::{self, bugs};
 use openraft::LogIdOptionExt;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// `raft-log` would hold a writer up for as long as this much waits for its thread, and that thread asks for the next sync
-/// itself. So it is never reached: [`Group`] holds writers up long before.
+/// itself. So it is never reached: [`GroupCommit`] holds writers up long before.
 const QUEUE_BYTES_MAX: usize = 1 << 40;
 /// A chunk is deleted as a whole once all of it is purged; the open one stays in memory.
 /// Small in tests and under the fault harness, so that they see many.
@@ -48,7 +48,7 @@ const TAG_PAYLOAD: u8 = 0x50;
 
 /// The parameters of `raft-log`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Types;
+struct WalTypes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct DiskLogId(LogId);
@@ -57,7 +57,7 @@ struct DiskLogId(LogId);
 struct DiskVote(Vote);
 
 #[derive(Debug, Clone)]
-struct DiskPayload(Payload);
+struct DiskPayload(RaftPayload);
 
 impl raft_log::Callback for Flushed {
     fn send(self, result: io::Result<()>) {
@@ -65,7 +65,7 @@ impl raft_log::Callback for Flushed {
     }
 }
 
-impl raft_log::Types for Types {
+impl raft_log::Types for WalTypes {
     type LogId = DiskLogId;
     type LogPayload = DiskPayload;
     type Vote = DiskVote;
@@ -78,8 +78,8 @@ impl raft_log::Types for Types {
 
     fn payload_size(payload: &DiskPayload) -> u64 {
         match &payload.0 {
-            Payload::Normal(command) => command.0.len() as u64,
-            Payload::Blank | Payload::Membership(_) => 64,
+            RaftPayload::Normal(command) => command.0.len() as u64,
+            RaftPayload::Blank | RaftPayload::Membership(_) => 64,
         }
     }
 }
@@ -189,14 +189,14 @@ impl Decode for DiskPayload {
 }
 
 /// The log in one directory.
-pub(super) struct RaftLogBackend(Arc<Shared>);
+pub(super) struct RaftLogBackend(Arc<SharedWal>);
 
-struct Shared {
+struct SharedWal {
     /// `None` once it is being closed.
-    log: Mutex<Option<RaftLog<Types>>>,
+    log: Mutex<Option<RaftLog<WalTypes>>>,
     /// Never locked during a call to the log.
-    group: Group,
-    attempts: Attempts,
+    group: GroupCommit,
+    attempts: WriteGuard,
 }
 
 impl RaftLogBackend {
@@ -212,10 +212,10 @@ impl RaftLogBackend {
         config.wal.read_buffer_size = Some(READ_BUFFER_BYTES);
         config.log_cache_capacity = Some(CACHE_BYTES);
         config.log_cache_max_items = Some(CACHE_ITEMS);
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(SharedWal {
             log: Mutex::new(Some(open_log(&Arc::new(config), dir)?)),
-            group: Group::default(),
-            attempts: Attempts::default(),
+            group: GroupCommit::default(),
+            attempts: WriteGuard::default(),
         })))
     }
 }
@@ -233,9 +233,9 @@ impl Drop for RaftLogBackend {
     }
 }
 
-impl Shared {
+impl SharedWal {
     /// Does something with the log, begins a sync that it asked for, and afterwards what others asked for meanwhile.
-    fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut RaftLog<Types>) -> io::Result<T>) -> io::Result<T> {
+    fn with<T>(self: &Arc<Self>, act: impl FnOnce(&mut RaftLog<WalTypes>) -> io::Result<T>) -> io::Result<T> {
         let result = {
             let mut log = self.log.lock();
             let result = match log.as_mut() {
@@ -256,9 +256,9 @@ impl Shared {
         flushed: Option<Flushed>,
         sync: bool,
         bytes: usize,
-        act: impl FnOnce(&mut RaftLog<Types>) -> io::Result<()>,
+        act: impl FnOnce(&mut RaftLog<WalTypes>) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.group.wait_for_room();
+        self.group.wait_for_capacity();
         self.with(|log| {
             self.attempts.attempt(|| act(log))?;
             self.group.ask(flushed, sync, bytes);
@@ -277,7 +277,7 @@ impl Shared {
         }
     }
 
-    fn begin_sync(self: &Arc<Self>, log: Option<&mut RaftLog<Types>>) {
+    fn begin_sync(self: &Arc<Self>, log: Option<&mut RaftLog<WalTypes>>) {
         let Some(batch) = self.group.begin() else { return };
         let Some(log) = log else {
             return self.group.ended();
@@ -285,7 +285,7 @@ impl Shared {
         let sync = batch.sync;
         let shared = Arc::downgrade(self);
         let flushed = Flushed::new(move |result| {
-            batch.tell(&result);
+            batch.complete(&result);
             if let Some(shared) = shared.upgrade() {
                 shared.group.ended();
                 shared.sync_if_due();
@@ -296,7 +296,7 @@ impl Shared {
     }
 }
 
-fn open_log(config: &Arc<Config>, dir: &Path) -> io::Result<RaftLog<Types>> {
+fn open_log(config: &Arc<Config>, dir: &Path) -> io::Result<RaftLog<WalTypes>> {
     loop {
         match RaftLog::open(Arc::clone(config)) {
             Err(_) if inject::bug(bugs::LOST_TAIL_ACCEPTED) && shorten(dir)? => {}
@@ -329,10 +329,10 @@ fn sync_appended() -> bool {
 }
 
 impl LogBackend for RaftLogBackend {
-    fn bounds(&self) -> io::Result<Bounds> {
+    fn bounds(&self) -> io::Result<LogBounds> {
         self.0.with(|log| {
             let state = log.log_state();
-            Ok(Bounds {
+            Ok(LogBounds {
                 purged: state.purged().map(|id| id.0),
                 last: state.last().map(|id| id.0),
             })
@@ -347,13 +347,13 @@ impl LogBackend for RaftLogBackend {
         self.0.with(|log| Ok(log.log_state().committed().map(|id| id.0)))
     }
 
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         self.0.with(|log| {
             let mut budget = ByteBudget::new(bytes_max);
             let mut entries = Vec::new();
             for read in log.read(range.start, range.end) {
                 let (id, payload) = read?;
-                let entry = Entry {
+                let entry = RaftEntry {
                     log_id: id.0,
                     payload: payload.0,
                 };
@@ -366,7 +366,7 @@ impl LogBackend for RaftLogBackend {
         })
     }
 
-    fn append(&self, entries: Vec<Entry>, flushed: Flushed) -> io::Result<()> {
+    fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
         let bytes = entries.iter().map(entry_bytes).sum();
         let entries = entries
             .into_iter()
@@ -420,26 +420,26 @@ mod tests {
     const ENTRIES: u64 = 70;
     const DEADLINE: Duration = Duration::from_secs(60);
 
-    fn large(index: u64) -> Entry {
-        Entry {
+    fn large(index: u64) -> RaftEntry {
+        RaftEntry {
             log_id: id(1, index),
-            payload: Payload::Normal(LogCommand(vec![index as u8; ENTRY_BYTES].into())),
+            payload: RaftPayload::Normal(LogCommand(vec![index as u8; ENTRY_BYTES].into())),
         }
     }
 
     /// The disk stalls at the first entry's sync: 64 MiB may queue up, and further writers block. When it recovers, all
     /// entries are in order and every callback runs once.
     #[test]
-    fn a_disk_that_stands_still_holds_writers_up_and_loses_nothing() {
+    fn a_stalled_disk_blocks_writers_and_loses_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let backend = Arc::new(RaftLogBackend::open(dir.path()).unwrap());
         let (told, who_was_told) = channel();
-        let (go_on, stands_still) = channel();
+        let (go_on, is_in_standstill) = channel();
         let (synced, first_synced) = channel();
         // On the writer's own thread: nothing is written or synced while it waits here.
         let first = Flushed::new(move |result| {
             synced.send(result.is_ok()).unwrap();
-            stands_still.recv().unwrap();
+            is_in_standstill.recv().unwrap();
         });
         backend.append(vec![large(0)], first).unwrap();
         assert!(first_synced.recv_timeout(DEADLINE).unwrap());

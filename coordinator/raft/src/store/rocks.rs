@@ -2,7 +2,7 @@
 //!
 //! Writes go to RocksDB's write-ahead log unsynced, where they can be read at once; one thread syncs it for all.
 
-use super::kv::{Batch, Engine, KvBackend};
+use super::kv::{KvBackend, KvEngine, KvWriteBatch};
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, DBRecoveryMode, DBWithThreadMode, Direction, IteratorMode, Options,
     ReadOptions, SingleThreaded, WriteBatch,
@@ -58,12 +58,12 @@ impl RocksEngine {
     }
 }
 
-impl Engine for RocksEngine {
+impl KvEngine for RocksEngine {
     fn record(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         self.db.get_cf(self.family(RECORDS)?, name).map_err(failed)
     }
 
-    fn write(&self, batch: Batch) -> io::Result<()> {
+    fn write(&self, batch: KvWriteBatch) -> io::Result<()> {
         let (entries, records) = (self.family(ENTRIES)?, self.family(RECORDS)?);
         let mut writes = WriteBatch::default();
         if let Some(range) = batch.delete {

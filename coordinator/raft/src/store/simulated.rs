@@ -3,8 +3,8 @@
 //!
 //! The log is kept as a list of writes, so that every prefix is a state that a real disk may have.
 
-use super::{Bounds, ByteBudget, Flushed, LogBackend, believed, entry_bytes};
-use crate::types::{Entry, LogId, Vote};
+use super::{ByteBudget, Flushed, LogBackend, LogBounds, believed, entry_bytes};
+use crate::types::{LogId, RaftEntry, Vote};
 use holdfast_common::inject::{self, bugs};
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
@@ -20,17 +20,17 @@ const SYNC_FAILS: &str = "the simulated disk cannot sync";
 
 /// One write.
 #[derive(Clone)]
-pub(crate) enum Write {
+pub(crate) enum DiskWrite {
     Vote(Vote),
-    Entry(Entry),
+    Entry(RaftEntry),
     Committed(LogId),
     Truncate(Option<LogId>),
     Purge(LogId),
 }
 
 /// A disk: its writes in order, and how many of them are synced.
-pub(crate) struct Disk {
-    pub(crate) writes: Vec<Write>,
+pub(crate) struct SimulatedDisk {
+    pub(crate) writes: Vec<DiskWrite>,
     pub(crate) synced: usize,
     /// How many writes each loss of power has left.
     pub(crate) losses: Vec<usize>,
@@ -42,7 +42,7 @@ pub(crate) struct Disk {
     pub(crate) syncs: u64,
 }
 
-impl Default for Disk {
+impl Default for SimulatedDisk {
     fn default() -> Self {
         Self {
             writes: Vec::new(),
@@ -56,7 +56,7 @@ impl Default for Disk {
     }
 }
 
-impl Disk {
+impl SimulatedDisk {
     /// The machine loses its power: of the writes that were not synced, the first `keep` are there, the rest is gone.
     /// Answers how many are gone.
     pub(crate) fn lose_power(&mut self, keep: impl FnOnce(usize) -> usize) -> usize {
@@ -77,10 +77,10 @@ impl Disk {
     }
 }
 
-static DISKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<Disk>>>> = Mutex::new(BTreeMap::new());
+static DISKS: Mutex<BTreeMap<PathBuf, Arc<Mutex<SimulatedDisk>>>> = Mutex::new(BTreeMap::new());
 
 /// The disk of a directory.
-pub(crate) fn disk(dir: &Path) -> Arc<Mutex<Disk>> {
+pub(crate) fn disk(dir: &Path) -> Arc<Mutex<SimulatedDisk>> {
     Arc::clone(DISKS.lock().entry(dir.to_owned()).or_default())
 }
 
@@ -91,27 +91,27 @@ pub(crate) fn discard(dir: &Path) {
 
 /// What the writes come to.
 #[derive(Default)]
-struct Known {
-    bounds: Bounds,
+struct SimulatedLog {
+    bounds: LogBounds,
     vote: Option<Vote>,
     committed: Option<LogId>,
-    entries: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, RaftEntry>,
 }
 
-impl Known {
-    fn take(&mut self, write: Write) {
+impl SimulatedLog {
+    fn take(&mut self, write: DiskWrite) {
         match write {
-            Write::Vote(vote) => self.vote = Some(vote),
-            Write::Committed(id) => self.committed = Some(id),
-            Write::Entry(entry) => {
+            DiskWrite::Vote(vote) => self.vote = Some(vote),
+            DiskWrite::Committed(id) => self.committed = Some(id),
+            DiskWrite::Entry(entry) => {
                 self.bounds.last = Some(entry.log_id);
                 self.entries.insert(entry.log_id.index(), entry);
             }
-            Write::Truncate(last) => {
+            DiskWrite::Truncate(last) => {
                 self.entries.split_off(&last.next_index());
                 self.bounds.last = last.max(self.bounds.purged);
             }
-            Write::Purge(upto) => {
+            DiskWrite::Purge(upto) => {
                 self.entries = self.entries.split_off(&(upto.index() + 1));
                 self.bounds.purged = Some(upto);
                 self.bounds.last = self.bounds.last.max(Some(upto));
@@ -122,8 +122,8 @@ impl Known {
 
 /// The log.
 pub(crate) struct SimulatedBackend {
-    disk: Arc<Mutex<Disk>>,
-    known: Mutex<Known>,
+    disk: Arc<Mutex<SimulatedDisk>>,
+    known: Mutex<SimulatedLog>,
     syncs: mpsc::UnboundedSender<Flushed>,
 }
 
@@ -131,7 +131,7 @@ impl SimulatedBackend {
     /// Reads what the directory's disk holds, after making it durable.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let disk = disk(dir);
-        let mut known = Known::default();
+        let mut known = SimulatedLog::default();
         {
             let mut disk = disk.lock();
             match disk.sync_fails {
@@ -150,7 +150,7 @@ impl SimulatedBackend {
         })
     }
 
-    fn write(&self, writes: Vec<Write>) {
+    fn write(&self, writes: Vec<DiskWrite>) {
         let mut known = self.known.lock();
         let mut disk = self.disk.lock();
         for write in writes {
@@ -167,7 +167,7 @@ impl SimulatedBackend {
 }
 
 /// One sync for all that wait, one after the other.
-async fn sync_for_ever(disk: Arc<Mutex<Disk>>, mut waiting: mpsc::UnboundedReceiver<Flushed>) {
+async fn sync_for_ever(disk: Arc<Mutex<SimulatedDisk>>, mut waiting: mpsc::UnboundedReceiver<Flushed>) {
     while let Some(first) = waiting.recv().await {
         let mut all = vec![first];
         while let Ok(next) = waiting.try_recv() {
@@ -197,7 +197,7 @@ async fn sync_for_ever(disk: Arc<Mutex<Disk>>, mut waiting: mpsc::UnboundedRecei
 }
 
 impl LogBackend for SimulatedBackend {
-    fn bounds(&self) -> io::Result<Bounds> {
+    fn bounds(&self) -> io::Result<LogBounds> {
         Ok(self.known.lock().bounds)
     }
 
@@ -209,7 +209,7 @@ impl LogBackend for SimulatedBackend {
         Ok(self.known.lock().committed)
     }
 
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let known = self.known.lock();
         let mut budget = ByteBudget::new(bytes_max);
         let fitting = known
@@ -219,8 +219,8 @@ impl LogBackend for SimulatedBackend {
         Ok(fitting.map(|(_, entry)| entry.clone()).collect())
     }
 
-    fn append(&self, entries: Vec<Entry>, flushed: Flushed) -> io::Result<()> {
-        self.write(entries.into_iter().map(Write::Entry).collect());
+    fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
+        self.write(entries.into_iter().map(DiskWrite::Entry).collect());
         if inject::bug(bugs::ACK_BEFORE_FSYNC) {
             flushed.done(Ok(()));
             return Ok(());
@@ -229,22 +229,22 @@ impl LogBackend for SimulatedBackend {
     }
 
     fn save_vote(&self, vote: Vote, flushed: Flushed) -> io::Result<()> {
-        self.write(vec![Write::Vote(vote)]);
+        self.write(vec![DiskWrite::Vote(vote)]);
         self.sync(flushed)
     }
 
     fn save_committed(&self, committed: LogId) -> io::Result<()> {
-        self.write(vec![Write::Committed(committed)]);
+        self.write(vec![DiskWrite::Committed(committed)]);
         Ok(())
     }
 
     fn truncate_after(&self, last: Option<LogId>, flushed: Flushed) -> io::Result<()> {
-        self.write(vec![Write::Truncate(last)]);
+        self.write(vec![DiskWrite::Truncate(last)]);
         self.sync(flushed)
     }
 
     fn purge(&self, upto: LogId) -> io::Result<()> {
-        self.write(vec![Write::Purge(upto)]);
+        self.write(vec![DiskWrite::Purge(upto)]);
         Ok(())
     }
 }
@@ -254,7 +254,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::store::tests::{entry, vote};
-    use crate::testing::{LogNews, LogWrite, lose_power, read_log};
+    use crate::testing::{LogChanges, LogWrite, lose_power, read_log};
     use holdfast_common::NodeId;
     use std::collections::BTreeSet;
 
@@ -262,7 +262,7 @@ mod tests {
         Flushed::new(|_| {})
     }
 
-    fn indexes(news: &LogNews) -> Vec<u64> {
+    fn indexes(news: &LogChanges) -> Vec<u64> {
         let index = |write: &LogWrite| match write {
             LogWrite::Entry { id, .. } => Some(id.index),
             _ => None,

@@ -3,7 +3,7 @@
 //! sled's own `flush` is `sync_file_range` on Linux, which does not survive a loss of power: the file is synced here
 //! after it. One tree holds everything, so that a batch is atomic.
 
-use super::kv::{Batch, Engine, KvBackend};
+use super::kv::{KvBackend, KvEngine, KvWriteBatch};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -100,7 +100,7 @@ fn record_key(name: &str) -> Vec<u8> {
     key
 }
 
-impl Engine for SledEngine {
+impl KvEngine for SledEngine {
     fn record(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         Ok(self
             .db
@@ -109,7 +109,7 @@ impl Engine for SledEngine {
             .map(|value| value.to_vec()))
     }
 
-    fn write(&self, batch: Batch) -> io::Result<()> {
+    fn write(&self, batch: KvWriteBatch) -> io::Result<()> {
         let mut writes = sled::Batch::default();
         if let Some(range) = batch.delete {
             for key in self.db.range(entry_key(range.start)..entry_key(range.end)).keys() {

@@ -1,12 +1,14 @@
 //! One suite for all log stores: openraft's conformance cases, restarts, and a matrix of crashes and damage.
 #![allow(clippy::unwrap_used)]
 
-use super::{Bounds, LogBackend, LogStore, open};
+use super::{LogBackend, LogBounds, LogStore, open};
 use crate::api::LogStoreKind;
 use crate::disk::NoFaults;
 use crate::fsm::StateMachine;
 use crate::snapshots::SnapshotDir;
-use crate::types::{Entry, LeaderId, LogCommand, LogId, Membership, NodeInfo, Payload, TypeConfig, Vote};
+use crate::types::{
+    LeaderId, LogCommand, LogId, NodeInfo, RaftEntry, RaftMembership, RaftPayload, TypeConfig, Vote,
+};
 use openraft::StorageError;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -57,9 +59,9 @@ pub(super) fn vote(term: u64) -> Vote {
     }
 }
 
-pub(super) fn entry(term: u64, index: u64) -> Entry {
+pub(super) fn entry(term: u64, index: u64) -> RaftEntry {
     let payload = match index % 5 {
-        0 => Payload::Blank,
+        0 => RaftPayload::Blank,
         1 => {
             let nodes: BTreeMap<u64, NodeInfo> = [(
                 1,
@@ -69,11 +71,11 @@ pub(super) fn entry(term: u64, index: u64) -> Entry {
                 },
             )]
             .into();
-            Payload::Membership(Membership::new(vec![BTreeSet::from([1])], nodes).unwrap())
+            RaftPayload::Membership(RaftMembership::new(vec![BTreeSet::from([1])], nodes).unwrap())
         }
-        n => Payload::Normal(LogCommand(vec![n as u8; 10 * n as usize].into())),
+        n => RaftPayload::Normal(LogCommand(vec![n as u8; 10 * n as usize].into())),
     };
-    Entry {
+    RaftEntry {
         log_id: id(term, index),
         payload,
     }
@@ -89,10 +91,10 @@ async fn append(store: &mut LogStore, term: u64, range: std::ops::Range<u64>) {
 /// Everything that a store holds.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Content {
-    pub(super) bounds: Bounds,
+    pub(super) bounds: LogBounds,
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<RaftEntry>,
 }
 
 pub(super) async fn content(store: &mut LogStore) -> Content {
@@ -126,7 +128,7 @@ async fn a_restart_finds_what_was_written() {
         let before = content(&mut store).await;
         assert_eq!(
             before.bounds,
-            Bounds {
+            LogBounds {
                 purged: Some(id(1, 3)),
                 last: Some(id(2, 15))
             }
@@ -147,7 +149,7 @@ async fn a_restart_finds_what_was_written() {
         assert_eq!(content(&mut again).await, before, "{kind}");
         assert_eq!(
             before.bounds,
-            Bounds {
+            LogBounds {
                 purged: Some(id(3, 40)),
                 last: Some(id(3, 42))
             }
@@ -344,9 +346,9 @@ async fn a_hole_between_two_files_is_damage() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(LogStoreKind::RaftLog, dir.path()).unwrap();
     // More than one file holds.
-    let large = |index| Entry {
+    let large = |index| RaftEntry {
         log_id: id(1, index),
-        payload: Payload::Normal(LogCommand(vec![7; 1 << 20].into())),
+        payload: RaftPayload::Normal(LogCommand(vec![7; 1 << 20].into())),
     };
     store.blocking_append((0..20).map(large)).await.unwrap();
     drop(store);
@@ -364,7 +366,7 @@ async fn a_hole_between_two_files_is_damage() {
 }
 
 #[test]
-fn a_store_that_is_not_built_in_says_so() {
+fn a_store_that_is_not_built_in_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     if cfg!(not(feature = "rocksdb")) {
         let error = open(LogStoreKind::RocksDb, dir.path()).err().unwrap().to_string();

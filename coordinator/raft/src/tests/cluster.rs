@@ -154,7 +154,7 @@ async fn leadership_is_handed_over_on_request_and_on_shutdown() {
     assert_ne!(third, wanted);
     cluster.node(third).propose(put("c", 3)).await.unwrap();
     assert_eq!(
-        cluster.node(third).succession().missed_ago,
+        cluster.node(third).succession().detected_ago,
         None,
         "it had to notice the end itself"
     );
@@ -196,7 +196,7 @@ async fn members_are_added_and_removed() {
         .add_member(NodeId(4), moved)
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("is a member already"), "{error}");
+    assert!(error.to_string().contains("is already a member"), "{error}");
     cluster.wait_equal().await;
     wait_until("four vote", || {
         let members = cluster.node(leader).metrics().members;
@@ -336,7 +336,7 @@ async fn addresses_may_change_between_starts() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_is_acknowledged_and_leadership_says_so() {
+async fn without_a_quorum_nothing_is_acknowledged_and_the_loss_is_reported() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     for id in cluster.others(leader) {

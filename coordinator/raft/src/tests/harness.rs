@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Longer than anything takes, so that only a defect meets it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Those that are built in.
 pub const LOG_STORES: &[LogStoreKind] = &[
@@ -58,7 +58,7 @@ pub fn put(key: &str, n: u64) -> Proposal {
 pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < PATIENCE, "in vain: {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "in vain: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -217,7 +217,7 @@ impl Cluster {
             let leader = self.leader().await;
             match self.node(leader).propose(put(key, 1)).await {
                 Ok(_) => return,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
@@ -229,7 +229,7 @@ impl Cluster {
             let leader = self.leader().await;
             match self.node(leader).add_member(id, self.addr(id)).await {
                 Ok(()) => return,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
@@ -242,7 +242,7 @@ impl Cluster {
             let leader = self.leader().await;
             match self.node(leader).replace_member(id, addr.clone()).await {
                 Ok(replaced) => return replaced,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -272,7 +272,7 @@ impl Cluster {
             match self.node(leader).remove_member(id).await {
                 Ok(()) => return,
                 Err(_) if !member => return,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
         }
     }
@@ -283,7 +283,7 @@ impl Cluster {
         loop {
             match self.node(from).transfer_leader(to).await {
                 Ok(leader) => return leader,
-                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error}"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -311,7 +311,7 @@ impl Cluster {
 
     pub async fn restart(&mut self, id: NodeId) -> Result<(), StartError> {
         // Another test may have the port for a moment.
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         let listener = loop {
             match TcpListener::bind(&self.addrs[&id].rpc) {
                 Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < until => {

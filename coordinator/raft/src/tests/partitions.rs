@@ -26,9 +26,9 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
 /// A leader whose lease had run out used to fall silent by itself, for as long as followers wait: every such moment
 /// ended in an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_nobody_hears_for_less_than_the_patience_stays() {
+async fn a_leader_that_is_partitioned_for_less_than_the_timeout_stays() {
     let cluster = Cluster::start(3).await;
-    let moment = PROFILE.election_max() + PROFILE.patience() / 4;
+    let moment = PROFILE.election_max() + PROFILE.leader_timeout() / 4;
     let mut kept = 0;
     for _ in 0..5 {
         let leader = cluster.leader().await;
@@ -37,7 +37,7 @@ async fn a_leader_that_nobody_hears_for_less_than_the_patience_stays() {
         others.iter().for_each(|to| cut(&cluster, leader, *to, true));
         tokio::time::sleep(moment).await;
         others.iter().for_each(|to| cut(&cluster, leader, *to, false));
-        tokio::time::sleep(PROFILE.patience() * 2).await;
+        tokio::time::sleep(PROFILE.leader_timeout() * 2).await;
         let now = cluster.leader().await;
         kept += u32::from(term(&cluster, now) == before);
     }
@@ -90,7 +90,7 @@ async fn a_leader_reads_although_answers_take_longer_than_the_next_heartbeat() {
     let core = Arc::clone(&cluster.node(leader).core);
     *core.peers.slow.lock() = PROFILE.heartbeat() * 2;
     // Longer than a leader counts as one that has a quorum without any answer.
-    tokio::time::sleep(PROFILE.patience() * 2).await;
+    tokio::time::sleep(PROFILE.leader_timeout() * 2).await;
     let mut read = Vec::new();
     // A busy machine may hold some answers up for longer than was meant.
     for _ in 0..20 {
@@ -143,7 +143,7 @@ async fn a_leader_that_stops_waits_for_a_follower_to_come_near() {
         let core = Arc::clone(&cluster.node(leader).core);
         let others = cluster.others(leader);
         others.iter().for_each(|to| cut(&cluster, leader, *to, true));
-        wait_until("nobody is near", || core.nobody_is_near()).await;
+        wait_until("nobody is near", || core.no_follower_caught_up()).await;
         let at_once = core.transfer_leader(None).await;
         let handing_over = tokio::spawn(async move { core.hand_over().await });
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -3,10 +3,10 @@
 
 use crate::api::{LogStoreKind, RaftConfig, TimingProfile};
 use crate::disk::NoFaults;
-use crate::identity::Identity;
+use crate::identity::IdentityFile;
 use crate::snapshots::SnapshotDir;
 use crate::store::open;
-use crate::types::{DirId, Payload};
+use crate::types::{DirId, RaftPayload};
 use holdfast_common::{Incarnation, NodeId};
 use holdfast_machine::command::{Command, Proposal};
 use holdfast_machine::state::State;
@@ -25,8 +25,8 @@ async fn the_log_is_read() {
     let last = entries.last().map(|entry| entry.log_id.index());
     assert_eq!(last, log.bounds().unwrap().last.map(|id| id.index()));
     let commands = entries.iter().filter_map(|entry| match &entry.payload {
-        Payload::Normal(command) => Some(Proposal::decode(&command.0).unwrap().command),
-        Payload::Blank | Payload::Membership(_) => None,
+        RaftPayload::Normal(command) => Some(Proposal::decode(&command.0).unwrap().command),
+        RaftPayload::Blank | RaftPayload::Membership(_) => None,
     });
     let commands: Vec<Command> = commands.collect();
     let completed = commands
@@ -65,7 +65,7 @@ fn the_identity_is_read() {
         snapshot_after_logs: 100,
         incarnation: Incarnation(1),
     };
-    let identity = Identity::open(&config, DirId(8)).unwrap();
+    let identity = IdentityFile::open(&config, DirId(8)).unwrap();
     assert!(identity.joined() && identity.dir() != DirId(8));
     let cluster = identity.cluster_id().unwrap();
     assert_eq!(cluster.to_string(), "f63bf6548fa91ae327eeada8067644df");

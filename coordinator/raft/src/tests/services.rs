@@ -1,7 +1,7 @@
 //! The gRPC port: the key-value service, and the rejection of foreign callers.
 #![allow(clippy::unwrap_used)]
 
-use crate::Missed;
+use crate::LeaderLoss;
 use crate::tests::harness::{Cluster, put, wait_until};
 use holdfast_common::NodeId;
 use holdfast_proto::client::client_client::ClientClient;
@@ -264,8 +264,8 @@ async fn a_dead_leader_is_noticed_by_its_refused_port() {
         .await;
         times.push(killed.elapsed());
         let next = cluster.leader().await;
-        let missed = cluster.node(next).succession().missed_ago;
-        hinted += usize::from(matches!(missed, Some((_, Missed::Gone))));
+        let missed = cluster.node(next).succession().detected_ago;
+        hinted += usize::from(matches!(missed, Some((_, LeaderLoss::Gone))));
         cluster.node(next).propose(put("b", 2)).await.unwrap();
         cluster.stop().await;
     }

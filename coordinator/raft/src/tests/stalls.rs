@@ -4,9 +4,9 @@
 use crate::api::{LogStoreKind, MemberAddr, RaftConfig, TimingProfile};
 use crate::handle::RaftHandle;
 use crate::start::RaftNode;
-use crate::store::{Bounds, Flushed, LogBackend, LogStore};
+use crate::store::{Flushed, LogBackend, LogBounds, LogStore};
 use crate::tests::harness::{put, random, wait_until};
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{LogId, RaftEntry, Vote};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::{Incarnation, NodeId};
 use parking_lot::Mutex;
@@ -65,7 +65,7 @@ struct StallingDisk {
 }
 
 impl LogBackend for StallingDisk {
-    fn bounds(&self) -> io::Result<Bounds> {
+    fn bounds(&self) -> io::Result<LogBounds> {
         self.below.bounds()
     }
 
@@ -77,11 +77,11 @@ impl LogBackend for StallingDisk {
         self.below.committed()
     }
 
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         self.below.read(range, bytes_max)
     }
 
-    fn append(&self, entries: Vec<Entry>, flushed: Flushed) -> io::Result<()> {
+    fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
         self.below.append(entries, self.stall.behind(flushed))
     }
 
@@ -147,7 +147,7 @@ async fn start(count: u64, dir: &std::path::Path) -> Vec<(RaftHandle, Stall)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_keeps_its_quorum_while_every_disk_is_held_up() {
+async fn a_leader_keeps_its_quorum_while_every_disk_stalls() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(3, dir.path()).await;
     let leads = || nodes.iter().find(|(h, _)| h.metrics().leadership.quorum_ok);
@@ -161,7 +161,7 @@ async fn a_leader_keeps_its_quorum_while_every_disk_is_held_up() {
     let writing = tokio::spawn(async move { writer.propose(put("b", 2)).await });
     let start = Instant::now();
     // Longer than the lease and the followers' timeout together.
-    while start.elapsed() < TimingProfile::Standard.patience() * 2 {
+    while start.elapsed() < TimingProfile::Standard.leader_timeout() * 2 {
         let now = leader.metrics().leadership;
         assert!(
             now.quorum_ok && now.term == term,
@@ -181,7 +181,7 @@ async fn a_leader_keeps_its_quorum_while_every_disk_is_held_up() {
 
 /// One whose disk hangs answers heartbeats all the same: a membership that needs it would never commit, nor anything after.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_is_removed_while_the_rest_would_need_a_disk_that_hangs() {
+async fn no_member_is_removed_if_the_quorum_would_need_a_hanging_disk() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(3, dir.path()).await;
     let leads = || nodes.iter().position(|(h, _)| h.metrics().leadership.quorum_ok);

@@ -33,7 +33,7 @@ pub(super) async fn overview(State(api): ApiState) -> Json<Value> {
         .state
         .jobs
         .values()
-        .map(|job| jobs::summary(moment.scene(), job, None));
+        .map(|job| jobs::summary(moment.cluster_snapshot(), job, None));
     let all: Vec<Value> = summaries
         .map(|job| application(&job, json!({ &job.state: 1 })))
         .collect();
@@ -43,7 +43,7 @@ pub(super) async fn overview(State(api): ApiState) -> Json<Value> {
 pub(super) async fn details(State(api): ApiState, Path(id): Path<String>) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
-    let summary = jobs::summary(moment.scene(), job, api.graph(job).await.as_deref());
+    let summary = jobs::summary(moment.cluster_snapshot(), job, api.graph(job).await.as_deref());
     Ok(Json(application(&summary, json!([summary]))))
 }
 

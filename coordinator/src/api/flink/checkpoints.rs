@@ -3,9 +3,9 @@
 
 use super::super::jobs::{find_job, find_vertex, graph_of};
 use super::super::view::checkpoints::{self, spread};
-use super::super::{Api, Moment};
+use super::super::{Api, ApiSnapshot};
 use super::{ApiError, ApiState, FlinkResult};
-use crate::timeline::Acked;
+use crate::timeline::AckStats;
 use axum::Json;
 use axum::extract::{Path, State};
 use holdfast_common::CheckpointId;
@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// A checkpoint with its tasks' parts.
-struct Parts {
+struct CheckpointAcks {
     info: CheckpointInfo,
-    acks: BTreeMap<(u32, u32), Acked>,
+    acks: BTreeMap<(u32, u32), AckStats>,
 }
 
-impl Parts {
-    fn find(api: &Api, moment: &Moment, job: &Job, graph: &JobGraph, id: u64) -> Result<Self, ApiError> {
-        let all = checkpoints::checkpoints(moment.scene(), job)
+impl CheckpointAcks {
+    fn find(api: &Api, moment: &ApiSnapshot, job: &Job, graph: &JobGraph, id: u64) -> Result<Self, ApiError> {
+        let all = checkpoints::checkpoints(moment.cluster_snapshot(), job)
             .in_storage(&api.storage_url())
             .of_subtasks(graph.vertices.iter().map(|v| v.parallelism).sum());
         let info = all
@@ -37,22 +37,22 @@ impl Parts {
                 job.id
             ))
         })?;
-        let acks = api.deps.witness.lock().acks(job.id, CheckpointId(id));
+        let acks = api.deps.collector.lock().acks(job.id, CheckpointId(id));
         Ok(Self { info, acks })
     }
 
-    fn of(&self, vertex: &Vertex) -> impl Iterator<Item = &Acked> {
+    fn of(&self, vertex: &Vertex) -> impl Iterator<Item = &AckStats> {
         self.acks
             .range((vertex.id.0, 0)..=(vertex.id.0, u32::MAX))
             .map(|(_, acked)| acked)
     }
 
-    fn duration(&self, acked: &Acked) -> u64 {
+    fn duration(&self, acked: &AckStats) -> u64 {
         acked.at_ms.saturating_sub(self.info.trigger_timestamp)
     }
 
     /// Until the barrier came: what the rest leaves of the duration.
-    fn start_delay(&self, acked: &Acked) -> u64 {
+    fn start_delay(&self, acked: &AckStats) -> u64 {
         let known =
             u64::from(acked.alignment_ms) + u64::from(acked.sync_us / 1000) + u64::from(acked.async_ms);
         self.duration(acked).saturating_sub(known)
@@ -77,7 +77,7 @@ impl Parts {
     }
 
     /// The metrics of a subtask, or their statistics, as `figure` computes them.
-    fn figures(&self, figure: impl Fn(&dyn Fn(&Acked) -> u64) -> Value) -> Value {
+    fn figures(&self, figure: impl Fn(&dyn Fn(&AckStats) -> u64) -> Value) -> Value {
         let (bytes, none) = (figure(&|acked| acked.state_bytes), figure(&|_| 0));
         json!({
             "checkpointed_size": bytes,
@@ -119,7 +119,7 @@ pub(super) async fn details(State(api): ApiState, Path((job, id)): Path<(String,
     let moment = api.moment();
     let job = find_job(&moment, &job)?;
     let graph = graph_of(&api, job).await?;
-    let parts = Parts::find(&api, &moment, job, &graph, id)?;
+    let parts = CheckpointAcks::find(&api, &moment, job, &graph, id)?;
     let mut answer = json!(parts.info);
     answer["tasks"] = graph
         .vertices
@@ -138,7 +138,7 @@ pub(super) async fn subtasks(
     let graph = graph_of(&api, job).await?;
     let vertex = find_vertex(job, &graph, &vertex)?;
     Ok(Json(
-        Parts::find(&api, &moment, job, &graph, id)?.subtasks(vertex),
+        CheckpointAcks::find(&api, &moment, job, &graph, id)?.subtasks(vertex),
     ))
 }
 
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_in_flight_shows_who_has_acknowledged_and_where_the_time_went() {
-        let acked = Acked {
+        let acked = AckStats {
             at_ms: 1050,
             state_bytes: 700,
             sync_us: 2000,
@@ -161,8 +161,8 @@ mod tests {
             trigger_timestamp: 1000,
             ..CheckpointInfo::default()
         };
-        let acks = [((0, 0), Acked::default()), ((1, 1), acked)].into();
-        let answer = Parts { info, acks }.subtasks(&fixture::graph().vertices[1]);
+        let acks = [((0, 0), AckStats::default()), ((1, 1), acked)].into();
+        let answer = CheckpointAcks { info, acks }.subtasks(&fixture::graph().vertices[1]);
         assert_eq!(
             (&answer["num_acknowledged_subtasks"], &answer["state_size"]),
             (&json!(1), &json!(700))

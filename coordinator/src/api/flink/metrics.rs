@@ -1,22 +1,24 @@
 //! Flink's routes of metrics, with Flink's names. Without `get` each lists the names; with `get=a,b` it gives the values.
 
 use super::super::jobs::find_job;
-use super::super::view::{Scene, checkpoints, cluster, jobs as job_views, precise, workers as worker_views};
-use super::{ApiError, ApiState, FlinkResult, Named};
+use super::super::view::{
+    ClusterSnapshot, checkpoints, cluster, jobs as job_views, precise, workers as worker_views,
+};
+use super::{ApiError, ApiState, FlinkResult, ResolvedPath};
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use holdfast_machine::state::{Job, JobStatus, Worker};
+use holdfast_machine::state::{Job, JobStatus, RegisteredWorker};
 use holdfast_rest::model::{OperatorInfo, SubtaskInfo, VertexInfo};
 use holdfast_runtime::host;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Metrics = BTreeMap<String, Value>;
+type MetricValues = BTreeMap<String, Value>;
 
 /// Lists separated by commas.
 #[derive(Default, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct MetricsQuery {
     get: Option<String>,
     agg: Option<String>,
     /// Of which to aggregate; all by default.
@@ -24,8 +26,8 @@ pub(super) struct Wanted {
     subtasks: Option<String>,
 }
 
-impl Wanted {
-    fn values(&self, metrics: &Metrics) -> Json<Value> {
+impl MetricsQuery {
+    fn values(&self, metrics: &MetricValues) -> Json<Value> {
         let value = |id: &str| Some(json!({ "id": id, "value": metrics.get(id)?.to_string() }));
         Json(match &self.get {
             None => metrics.keys().map(|id| json!({ "id": id })).collect(),
@@ -33,12 +35,12 @@ impl Wanted {
         })
     }
 
-    fn aggregates(&self, all: impl Iterator<Item = (String, Metrics)>) -> Json<Value> {
+    fn aggregates(&self, all: impl Iterator<Item = (String, MetricValues)>) -> Json<Value> {
         let listed = |list: &Option<String>, name: &str| {
             list.as_ref()
                 .is_none_or(|list| list.split(',').any(|item| is_named(item, name)))
         };
-        let all: Vec<Metrics> = all
+        let all: Vec<MetricValues> = all
             .filter(|(name, _)| listed(&self.subtasks, name))
             .map(|(_, metrics)| metrics)
             .collect();
@@ -90,9 +92,9 @@ fn is_named(item: &str, name: &str) -> bool {
     item == name || in_range() == Some(true)
 }
 
-fn named(object: Value) -> Metrics {
+fn named(object: Value) -> MetricValues {
     let Value::Object(metrics) = object else {
-        return Metrics::new();
+        return MetricValues::new();
     };
     metrics
         .into_iter()
@@ -100,7 +102,7 @@ fn named(object: Value) -> Metrics {
         .collect()
 }
 
-fn of_subtask(subtask: &SubtaskInfo) -> Metrics {
+fn of_subtask(subtask: &SubtaskInfo) -> MetricValues {
     let (counters, rates) = (&subtask.metrics, subtask.rates);
     let mut metrics = named(json!({
         "numRecordsIn": counters.read_records,
@@ -135,7 +137,7 @@ fn scope(operator: &OperatorInfo, place: usize) -> String {
     format!("{}[{}]", name.replace([' ', '.', ':', ','], "_"), place + 1)
 }
 
-fn of_operator(operator: &OperatorInfo) -> Metrics {
+fn of_operator(operator: &OperatorInfo) -> MetricValues {
     named(json!({
         "numRecordsIn": operator.read_records,
         "numRecordsOut": operator.write_records,
@@ -150,12 +152,12 @@ fn of_operator(operator: &OperatorInfo) -> Metrics {
     }))
 }
 
-fn of_job(scene: Scene<'_>, job: &Job) -> Metrics {
-    let checkpoints = checkpoints::checkpoints(scene, job);
+fn of_job(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> MetricValues {
+    let checkpoints = checkpoints::checkpoints(cluster_snapshot, job);
     let (counts, last) = (checkpoints.counts, checkpoints.latest.completed.as_ref());
     let since = |status: JobStatus| {
         if job.status == status {
-            scene.now_ms.saturating_sub(job.status_ms)
+            cluster_snapshot.now_ms.saturating_sub(job.status_ms)
         } else {
             0
         }
@@ -176,8 +178,8 @@ fn of_job(scene: Scene<'_>, job: &Job) -> Metrics {
 }
 
 /// The process's memory is reported as the heap; the JVM's other areas are 0.
-fn of_worker(scene: Scene<'_>, worker: &Worker) -> Metrics {
-    let memory = worker_views::task_manager(scene, worker).metrics;
+fn of_worker(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -> MetricValues {
+    let memory = worker_views::task_manager(cluster_snapshot, worker).metrics;
     named(json!({
         "Status.JVM.Memory.Heap.Used": memory.heap_used,
         "Status.JVM.Memory.Heap.Committed": memory.heap_committed,
@@ -185,13 +187,16 @@ fn of_worker(scene: Scene<'_>, worker: &Worker) -> Metrics {
     }))
 }
 
-pub(super) async fn watermarks(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn watermarks(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     let watermark = |s: &SubtaskInfo| json!({ "id": format!("{}.currentInputWatermark", s.subtask), "value": s.current_watermark.unwrap_or(i64::MIN).to_string() });
     Json(vertex.subtasks.iter().map(watermark).collect())
 }
 
-pub(super) async fn vertex(Named(vertex): Named, Query(wanted): Query<Wanted>) -> Json<Value> {
-    let numbered = |(index, metrics): (String, Metrics)| {
+pub(super) async fn vertex(
+    ResolvedPath(vertex): ResolvedPath,
+    Query(wanted): Query<MetricsQuery>,
+) -> Json<Value> {
+    let numbered = |(index, metrics): (String, MetricValues)| {
         metrics
             .into_iter()
             .map(move |(id, value)| (format!("{index}.{id}"), value))
@@ -199,55 +204,61 @@ pub(super) async fn vertex(Named(vertex): Named, Query(wanted): Query<Wanted>) -
     wanted.values(&by_subtask(&vertex).flat_map(numbered).collect())
 }
 
-fn by_subtask(vertex: &VertexInfo) -> impl Iterator<Item = (String, Metrics)> {
+fn by_subtask(vertex: &VertexInfo) -> impl Iterator<Item = (String, MetricValues)> {
     vertex
         .subtasks
         .iter()
         .map(|s| (s.subtask.to_string(), of_subtask(s)))
 }
 
-pub(super) async fn subtask(Named(vertex): Named, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn subtask(
+    ResolvedPath(vertex): ResolvedPath,
+    Query(wanted): Query<MetricsQuery>,
+) -> Json<Value> {
     wanted.values(&vertex.subtasks.iter().flat_map(of_subtask).collect())
 }
 
-pub(super) async fn subtasks(Named(vertex): Named, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn subtasks(
+    ResolvedPath(vertex): ResolvedPath,
+    Query(wanted): Query<MetricsQuery>,
+) -> Json<Value> {
     wanted.aggregates(by_subtask(&vertex))
 }
 
 pub(super) async fn job(
     State(api): ApiState,
     Path(id): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<MetricsQuery>,
 ) -> FlinkResult {
     let moment = api.moment();
-    Ok(wanted.values(&of_job(moment.scene(), find_job(&moment, &id)?)))
+    Ok(wanted.values(&of_job(moment.cluster_snapshot(), find_job(&moment, &id)?)))
 }
 
-pub(super) async fn jobs(State(api): ApiState, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn jobs(State(api): ApiState, Query(wanted): Query<MetricsQuery>) -> Json<Value> {
     let moment = api.moment();
     let active = moment.state.jobs.values().filter(|job| !job.status.is_terminal());
-    wanted.aggregates(active.map(|job| (job.id.to_string(), of_job(moment.scene(), job))))
+    wanted.aggregates(active.map(|job| (job.id.to_string(), of_job(moment.cluster_snapshot(), job))))
 }
 
 pub(super) async fn worker(
     State(api): ApiState,
     Path(id): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<MetricsQuery>,
 ) -> FlinkResult {
     let moment = api.moment();
     let worker = moment.state.workers.get(&id);
     let worker = worker.ok_or_else(|| ApiError::not_found(format!("no worker '{id}' is registered")))?;
-    Ok(wanted.values(&of_worker(moment.scene(), worker)))
+    Ok(wanted.values(&of_worker(moment.cluster_snapshot(), worker)))
 }
 
-pub(super) async fn workers(State(api): ApiState, Query(wanted): Query<Wanted>) -> Json<Value> {
+pub(super) async fn workers(State(api): ApiState, Query(wanted): Query<MetricsQuery>) -> Json<Value> {
     let moment = api.moment();
     let workers = moment.state.workers.iter();
-    wanted.aggregates(workers.map(|(id, worker)| (id.clone(), of_worker(moment.scene(), worker))))
+    wanted.aggregates(workers.map(|(id, worker)| (id.clone(), of_worker(moment.cluster_snapshot(), worker))))
 }
 
-pub(super) async fn coordinator(State(api): ApiState, Query(wanted): Query<Wanted>) -> Json<Value> {
-    let overview = cluster::overview(api.moment().scene(), api.deps.version);
+pub(super) async fn coordinator(State(api): ApiState, Query(wanted): Query<MetricsQuery>) -> Json<Value> {
+    let overview = cluster::overview(api.moment().cluster_snapshot(), api.deps.version);
     let used = host::memory_used_bytes();
     wanted.values(&named(json!({
         "numRegisteredTaskManagers": overview.taskmanagers,
@@ -268,14 +279,14 @@ mod tests {
     #[test]
     fn metrics_are_listed_chosen_and_aggregated_as_in_flink() {
         let vertex = fixture::vertex();
-        let wanted = |get: &str, agg: Option<&str>, subtasks: Option<&str>| Wanted {
+        let wanted = |get: &str, agg: Option<&str>, subtasks: Option<&str>| MetricsQuery {
             get: Some(get.into()),
             agg: agg.map(Into::into),
             subtasks: subtasks.map(Into::into),
         };
         let second = of_subtask(&vertex.subtasks[1]);
         assert_eq!(
-            Wanted::default().values(&second).0[0],
+            MetricsQuery::default().values(&second).0[0],
             json!({ "id": "Source__flights[1].backPressuredTimeMsPerSecond" })
         );
         let values = wanted("numRecordsIn,unknown", None, None).values(&second);

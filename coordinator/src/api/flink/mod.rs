@@ -82,24 +82,28 @@ pub(super) fn needs_leader() -> Router<Arc<Api>> {
 }
 
 /// The vertex that a path names. If the path names a subtask too, the vertex has only that one.
-struct Named(VertexInfo);
+struct ResolvedPath(VertexInfo);
 
-impl FromRequestParts<Arc<Api>> for Named {
+impl FromRequestParts<Arc<Api>> for ResolvedPath {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, ApiError> {
         #[derive(Deserialize)]
-        struct Names {
+        struct PathIds {
             job: String,
             vertex: String,
             subtask: Option<u32>,
         }
-        let names = Path::<Names>::from_request_parts(parts, api).await;
+        let names = Path::<PathIds>::from_request_parts(parts, api).await;
         let Path(names) = names.map_err(|error| ApiError::bad_request(error.body_text()))?;
         let moment = api.moment();
         let job = find_job(&moment, &names.job)?;
         let graph = graph_of(api, job).await?;
-        let mut vertex = tasks::vertex(moment.scene(), job, find_vertex(job, &graph, &names.vertex)?);
+        let mut vertex = tasks::vertex(
+            moment.cluster_snapshot(),
+            job,
+            find_vertex(job, &graph, &names.vertex)?,
+        );
         if let Some(index) = names.subtask {
             vertex.subtasks.retain(|subtask| subtask.subtask == index);
             if vertex.subtasks.is_empty() {

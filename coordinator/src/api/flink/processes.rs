@@ -24,7 +24,7 @@ pub(super) async fn own_logs(State(api): ApiState) -> Json<Value> {
 
 /// Also works for a worker that this leader has lost, whose last lines may show why.
 pub(super) async fn worker_log(State(api): ApiState, Path(worker): Path<String>) -> Result<String, ApiError> {
-    let log = api.deps.witness.lock().log(&worker);
+    let log = api.deps.collector.lock().log(&worker);
     match log {
         Some(log) => Ok(text(&log)),
         None if api.deps.handle.state().workers.contains_key(&worker) => Ok(String::new()),

@@ -2,7 +2,7 @@
 
 use super::super::jobs::find_job;
 use super::super::view::tasks::{STATES, aggregate_status, count_states, entered};
-use super::{ApiState, FlinkResult, Named};
+use super::{ApiState, FlinkResult, ResolvedPath};
 use axum::Json;
 use axum::extract::{Path, State};
 use holdfast_rest::model::{IoMetrics, SubtaskInfo, VertexInfo};
@@ -24,9 +24,9 @@ fn statistics(values: impl Iterator<Item = i64>) -> Value {
     json!({ "min": at(0), "max": at(100), "avg": avg, "sum": sum, "median": at(50), "p25": at(25), "p75": at(75), "p95": at(95) })
 }
 
-type Counter = fn(&IoMetrics) -> u64;
+type MetricGetter = fn(&IoMetrics) -> u64;
 
-const COUNTERS: [(&str, Counter); 7] = [
+const COUNTERS: [(&str, MetricGetter); 7] = [
     ("read-bytes", |m| m.read_bytes),
     ("write-bytes", |m| m.write_bytes),
     ("read-records", |m| m.read_records),
@@ -39,7 +39,7 @@ const COUNTERS: [(&str, Counter); 7] = [
 ];
 
 fn aggregated(subtasks: &[SubtaskInfo]) -> Value {
-    let counter = |(name, of): (&str, Counter)| {
+    let counter = |(name, of): (&str, MetricGetter)| {
         let values = subtasks
             .iter()
             .map(|s| i64::try_from(of(&s.metrics)).unwrap_or(i64::MAX));
@@ -54,17 +54,17 @@ fn aggregated(subtasks: &[SubtaskInfo]) -> Value {
     json!({ "metrics": Map::from_iter(COUNTERS.map(counter)), "status-duration": Map::from_iter(STATES.map(state)) })
 }
 
-pub(super) async fn details(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn details(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     let mut answer = json!(vertex);
     answer["aggregated"] = aggregated(&vertex.subtasks);
     Json(answer)
 }
 
-pub(super) async fn subtask(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn subtask(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     Json(json!(vertex.subtasks.first()))
 }
 
-pub(super) async fn by_worker(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn by_worker(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     Json(workers_of(vertex))
 }
 
@@ -95,7 +95,7 @@ fn workers_of(vertex: VertexInfo) -> Value {
 pub(super) async fn times(
     State(api): ApiState,
     Path((job, _)): Path<(String, String)>,
-    Named(vertex): Named,
+    ResolvedPath(vertex): ResolvedPath,
 ) -> FlinkResult {
     let moment = api.moment();
     let job = find_job(&moment, &job)?;
@@ -115,7 +115,7 @@ pub(super) async fn times(
     ))
 }
 
-pub(super) async fn back_pressure(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn back_pressure(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     Json(back_pressure_of(&vertex))
 }
 
@@ -150,16 +150,16 @@ fn back_pressure_of(vertex: &VertexInfo) -> Value {
 }
 
 /// Flink's answer while `rest.flamegraph.enabled` is off.
-pub(super) async fn flame_graph(_: Named) -> Json<Value> {
+pub(super) async fn flame_graph(_: ResolvedPath) -> Json<Value> {
     Json(json!({ "endTimestamp": -2, "data": null }))
 }
 
 /// SQL has no accumulators, in Flink either.
-pub(super) async fn accumulators(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn accumulators(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     Json(json!({ "id": vertex.id, "user-accumulators": [] }))
 }
 
-pub(super) async fn subtask_accumulators(Named(vertex): Named) -> Json<Value> {
+pub(super) async fn subtask_accumulators(ResolvedPath(vertex): ResolvedPath) -> Json<Value> {
     let subtask = |s: &SubtaskInfo| json!({ "subtask": s.subtask, "attempt": s.attempt, "endpoint": s.endpoint, "user-accumulators": [] });
     let subtasks: Vec<Value> = vertex.subtasks.iter().map(subtask).collect();
     Json(json!({ "id": vertex.id, "parallelism": vertex.parallelism, "subtasks": subtasks }))

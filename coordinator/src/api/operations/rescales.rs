@@ -24,13 +24,13 @@ struct RescaleBody {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Requirement {
-    parallelism: Bounds,
+    parallelism: BoundsBody,
 }
 
 /// -1 means 1 for the lower bound and the job's number of key groups for the upper, as in Flink.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Bounds {
+struct BoundsBody {
     lower_bound: i64,
     upper_bound: i64,
 }
@@ -91,7 +91,7 @@ pub(super) async fn requirements(
     let job = job_of(&api, &job)?;
     let of_vertex = |vertex: &Vertex| {
         let bounds = job.parallelism_bounds().filter(|_| scales(&job, vertex));
-        let parallelism = Bounds {
+        let parallelism = BoundsBody {
             lower_bound: bounds.map_or(vertex.parallelism, |bounds| bounds.lower).into(),
             upper_bound: bounds.map_or(vertex.parallelism, |bounds| bounds.upper).into(),
         };

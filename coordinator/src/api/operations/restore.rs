@@ -9,7 +9,9 @@ use holdfast_common::config::{Configuration, options};
 use holdfast_common::{CheckpointId, JobId, features};
 use holdfast_dataflow::compatibility::{StateEntry, StateOutcome, StateReport, compare};
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_machine::operations::{InitialState, Operation, OperationKind, OperationRequest, StateMapping};
+use holdfast_machine::operations::{
+    EncodedStateMapping, InitialState, Operation, OperationKind, OperationRequest,
+};
 use holdfast_machine::state::JobStatus;
 use holdfast_planner::PlannedJob;
 use holdfast_proto::snapshot::SinkCommittables;
@@ -110,7 +112,7 @@ pub(crate) async fn with_restore(
                 kind,
                 report: report_for_log(&report),
             },
-            mapping: StateMapping {
+            mapping: EncodedStateMapping {
                 through: CheckpointId(manifest.checkpoint),
                 encoded: comparison.mapping.encode().into(),
             },

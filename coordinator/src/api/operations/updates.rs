@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 type SettingsMap = BTreeMap<String, String>;
 
 /// A new script, compared with its job.
-struct Draft {
+struct UpdateDraft {
     sql: String,
     planned: PlannedJob,
     report: StateReport,
@@ -78,7 +78,12 @@ async fn sizes(api: &Api, job: &Job) -> Option<BTreeMap<String, u64>> {
         .ok()
 }
 
-async fn draft(api: &Api, job: &Job, settings: &SettingsMap, script: String) -> Result<Draft, ApiError> {
+async fn draft(
+    api: &Api,
+    job: &Job,
+    settings: &SettingsMap,
+    script: String,
+) -> Result<UpdateDraft, ApiError> {
     require_level(api)?;
     let agenda = agenda(api, script).await?;
     let sql = match agenda.jobs().collect::<Vec<_>>()[..] {
@@ -117,7 +122,7 @@ async fn draft(api: &Api, job: &Job, settings: &SettingsMap, script: String) -> 
     report.set_sizes(&sizes(api, job).await.unwrap_or_default());
     report.settings = changed_settings(&job.settings, &graph.settings);
     let is_same_script = lines_of(&sql).eq(lines_of(&job.sql));
-    Ok(Draft {
+    Ok(UpdateDraft {
         is_unchanged: is_same_script && report.settings.is_empty(),
         sql,
         planned,

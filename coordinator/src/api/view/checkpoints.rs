@@ -2,7 +2,7 @@
 //!
 //! All of it comes from the log, so it survives every change of the leader; only the checkpoint in flight is live.
 
-use super::{Scene, precise};
+use super::{ClusterSnapshot, precise};
 use crate::leader::independent::independent;
 use crate::live::PendingCheckpoint;
 use holdfast_common::config::{ConfigValue, OptionInfo, options};
@@ -17,12 +17,19 @@ use std::time::Duration;
 
 /// The answer for one job.
 #[must_use]
-pub fn checkpoints(scene: Scene<'_>, job: &Job) -> CheckpointStatistics {
+pub fn checkpoints(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> CheckpointStatistics {
     let stats = &job.checkpoint_stats;
-    let pending = scene.live.jobs.get(&job.id).and_then(|l| l.pending.as_ref());
+    let pending = cluster_snapshot
+        .live
+        .jobs
+        .get(&job.id)
+        .and_then(|l| l.pending.as_ref());
     let pending = pending.filter(|p| !job.checkpoints.contains_key(&p.id) && !job.status.is_terminal());
     let in_progress = u64::from(pending.is_some());
-    let mut history: Vec<CheckpointInfo> = pending.map(|p| in_flight(scene, p)).into_iter().collect();
+    let mut history: Vec<CheckpointInfo> = pending
+        .map(|p| in_flight(cluster_snapshot, p))
+        .into_iter()
+        .collect();
     history.extend(stats.history.iter().rev().map(|outcome| info(job, outcome)));
     let newest = |status: &str| history.iter().find(|c| c.status == status).cloned();
     CheckpointStatistics {
@@ -111,7 +118,7 @@ fn restored(job: &Job) -> Option<RestoredCheckpoint> {
     })
 }
 
-fn in_flight(scene: Scene<'_>, pending: &PendingCheckpoint) -> CheckpointInfo {
+fn in_flight(cluster_snapshot: ClusterSnapshot<'_>, pending: &PendingCheckpoint) -> CheckpointInfo {
     CheckpointInfo {
         class_name: "in_progress".to_owned(),
         id: pending.id.0,
@@ -119,7 +126,7 @@ fn in_flight(scene: Scene<'_>, pending: &PendingCheckpoint) -> CheckpointInfo {
         checkpoint_type: "CHECKPOINT".to_owned(),
         trigger_timestamp: pending.triggered_ms,
         latest_ack_timestamp: -1,
-        end_to_end_duration: scene.now_ms.saturating_sub(pending.triggered_ms),
+        end_to_end_duration: cluster_snapshot.now_ms.saturating_sub(pending.triggered_ms),
         num_subtasks: pending.expected,
         num_acknowledged_subtasks: pending.acked,
         phase: Some(pending.phase.to_owned()),
@@ -261,12 +268,12 @@ mod tests {
             expected: 4,
             phase: "Writing",
         });
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
-        let answer = checkpoints(scene, &state.jobs[&fixture::JOB]).of_subtasks(4);
+        let answer = checkpoints(cluster_snapshot, &state.jobs[&fixture::JOB]).of_subtasks(4);
         let json = serde_json::to_value(&answer).unwrap();
         let acked =
             |c: &serde_json::Value| (c["num_acknowledged_subtasks"].clone(), c["num_subtasks"].clone());
@@ -300,12 +307,12 @@ mod tests {
         let (mut state, live) = fixture::running();
         let job = Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap());
         job.checkpoint_stats.history.retain(|c| c.failure.is_some());
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
-        let answer = checkpoints(scene, &state.jobs[&fixture::JOB]);
+        let answer = checkpoints(cluster_snapshot, &state.jobs[&fixture::JOB]);
         assert_eq!(answer.latest.completed.unwrap().id, 2);
     }
 

@@ -2,7 +2,7 @@
 //!
 //! It does not use Raft's types; the caller passes the members in.
 
-use super::Scene;
+use super::ClusterSnapshot;
 use super::workers::free_slots;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_machine::state::JobStatus;
@@ -23,8 +23,8 @@ pub struct RaftView {
 
 /// The whole cluster as this coordinator knows it.
 #[must_use]
-pub fn cluster(scene: Scene<'_>, raft: RaftView, version: &str) -> ClusterInfo {
-    let state = scene.state;
+pub fn cluster(cluster_snapshot: ClusterSnapshot<'_>, raft: RaftView, version: &str) -> ClusterInfo {
+    let state = cluster_snapshot.state;
     ClusterInfo {
         leader: raft.leader,
         term: raft.term,
@@ -45,16 +45,16 @@ pub fn cluster(scene: Scene<'_>, raft: RaftView, version: &str) -> ClusterInfo {
                 resource_id: worker.resource_id.clone(),
                 data_addr: worker.data_addr.clone(),
                 slots: worker.slots,
-                free_slots: free_slots(scene, worker),
+                free_slots: free_slots(cluster_snapshot, worker),
                 pid: worker.pid,
                 incarnation: worker.incarnation.to_string(),
                 version: worker.version.clone(),
-                attached: scene
+                attached: cluster_snapshot
                     .live
                     .epoch
-                    .map(|_| super::workers::heartbeat_ms(scene, worker).is_some()),
-                heartbeat_age_ms: super::workers::heartbeat_ms(scene, worker)
-                    .map(|at| scene.now_ms.saturating_sub(at)),
+                    .map(|_| super::workers::heartbeat_ms(cluster_snapshot, worker).is_some()),
+                heartbeat_age_ms: super::workers::heartbeat_ms(cluster_snapshot, worker)
+                    .map(|at| cluster_snapshot.now_ms.saturating_sub(at)),
             })
             .collect(),
     }
@@ -62,15 +62,23 @@ pub fn cluster(scene: Scene<'_>, raft: RaftView, version: &str) -> ClusterInfo {
 
 /// The counts.
 #[must_use]
-pub fn overview(scene: Scene<'_>, version: &str) -> ClusterOverview {
+pub fn overview(cluster_snapshot: ClusterSnapshot<'_>, version: &str) -> ClusterOverview {
     let count = |wanted: fn(JobStatus) -> bool| {
-        u32::try_from(scene.state.jobs.values().filter(|j| wanted(j.status)).count()).unwrap_or(u32::MAX)
+        u32::try_from(
+            cluster_snapshot
+                .state
+                .jobs
+                .values()
+                .filter(|j| wanted(j.status))
+                .count(),
+        )
+        .unwrap_or(u32::MAX)
     };
-    let workers = scene.state.workers.values();
+    let workers = cluster_snapshot.state.workers.values();
     ClusterOverview {
         taskmanagers: u32::try_from(workers.clone().count()).unwrap_or(u32::MAX),
         slots_total: workers.clone().map(|w| w.slots).sum(),
-        slots_available: workers.map(|w| free_slots(scene, w)).sum(),
+        slots_available: workers.map(|w| free_slots(cluster_snapshot, w)).sum(),
         jobs_running: count(|s| !s.is_terminal()),
         jobs_finished: count(|s| s == JobStatus::Finished),
         jobs_cancelled: count(|s| s == JobStatus::Canceled),
@@ -102,7 +110,7 @@ mod tests {
     #[test]
     fn the_cluster_answer_has_the_contracts_shape() {
         let (state, live) = fixture::running();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
@@ -120,7 +128,7 @@ mod tests {
                 applied: None,
             }],
         };
-        let json = serde_json::to_value(cluster(scene, raft, "0.1.0")).unwrap();
+        let json = serde_json::to_value(cluster(cluster_snapshot, raft, "0.1.0")).unwrap();
         assert_eq!(json["leader"], serde_json::Value::Null);
         assert_eq!(json["term"], 7);
         assert_eq!(json["cluster_id"], "00000000000000000000000000000009");
@@ -137,12 +145,12 @@ mod tests {
     #[test]
     fn the_overview_counts_slots_and_jobs() {
         let (state, live) = fixture::running();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
-        let json = serde_json::to_value(overview(scene, "0.1.0")).unwrap();
+        let json = serde_json::to_value(overview(cluster_snapshot, "0.1.0")).unwrap();
         assert_eq!(json["taskmanagers"], 1);
         assert_eq!(json["slots-total"], 2);
         assert_eq!(json["slots-available"], 0);

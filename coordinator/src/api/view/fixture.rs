@@ -1,6 +1,6 @@
 //! A small running job for the tests of the responses.
 
-use crate::live::{LiveJob, LiveTask, LiveView, LiveWorker, Machine};
+use crate::live::{LiveJob, LiveTask, LiveView, LiveWorker, WorkerHardware};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use holdfast_common::{
     AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId,
@@ -8,8 +8,8 @@ use holdfast_common::{
 use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, Partitioning, TableSpec, Vertex};
 use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 use holdfast_machine::state::{
-    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, JobStatus, LeaderClaim,
-    SlotAssignment, State, Worker,
+    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, ClusterIdentity, Job, JobFailure, JobStatus,
+    LeaderClaim, RegisteredWorker, SlotAssignment, State,
 };
 use holdfast_proto::control::{OperatorReport, RecentMetrics, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::TaskWarning;
@@ -126,14 +126,14 @@ fn job() -> Job {
         attempts: 2,
         restart_at_ms: 0,
         failure_times_ms: VecDeque::from([9_500]),
-        failures_forgotten: 0,
+        failures_evicted: 0,
         standstill: None,
         out_of_memory: None,
         worker_deaths_ms: Default::default(),
         full_worker_deaths: 0,
         damage: None,
         output_kept_through: CheckpointId(0),
-        exceptions: VecDeque::from([Failure {
+        exceptions: VecDeque::from([JobFailure {
             at_ms: 9_500,
             attempt_number: 1,
             task: "Source: flights (1/2)".into(),
@@ -145,7 +145,7 @@ fn job() -> Job {
         checkpoint_stats: CheckpointStats {
             completed: 2,
             failed: 1,
-            failed_in_a_row: 1,
+            consecutive_failures: 1,
             restored: 1,
             newest_completed: CheckpointId(2),
             history: VecDeque::from([
@@ -166,7 +166,7 @@ fn job() -> Job {
 
 /// The state of a cluster with one worker and one job, and its leader's live view.
 pub(crate) fn running() -> (State, LiveView) {
-    let worker = Worker {
+    let worker = RegisteredWorker {
         resource_id: "worker-1".into(),
         incarnation: Incarnation(5),
         data_addr: "127.0.0.1:9001".into(),
@@ -178,7 +178,7 @@ pub(crate) fn running() -> (State, LiveView) {
     let state = State {
         applied: 90,
         now_ms: 10_400,
-        cluster: Some(Cluster {
+        cluster: Some(ClusterIdentity {
             id: ClusterId(9),
             name: "test".into(),
             created_ms: 1,
@@ -252,7 +252,7 @@ pub(crate) fn running() -> (State, LiveView) {
                 heartbeat_ms: 10_000,
                 free_slots: 0,
                 memory: None,
-                machine: Machine {
+                machine: WorkerHardware {
                     cpu_cores: 4,
                     memory_bytes: 8 << 30,
                     memory_used_bytes: 1 << 30,
@@ -275,12 +275,12 @@ pub(crate) fn running() -> (State, LiveView) {
 }
 
 /// The job's first vertex at 10,500.
-pub(crate) fn vertex() -> super::tasks::VertexInfo {
+pub(crate) fn vertex() -> holdfast_rest::model::VertexInfo {
     let (state, live) = running();
-    let scene = super::Scene {
+    let cluster_snapshot = super::ClusterSnapshot {
         state: &state,
         live: &live,
         now_ms: 10_500,
     };
-    super::tasks::vertex(scene, &state.jobs[&JOB], &graph().vertices[0])
+    super::tasks::vertex(cluster_snapshot, &state.jobs[&JOB], &graph().vertices[0])
 }

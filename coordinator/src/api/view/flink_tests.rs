@@ -2,11 +2,11 @@
 //! class requires. `flink_fields.txt` lists the classes.
 #![allow(clippy::unwrap_used)]
 
-use super::{Scene, checkpoints, cluster, fixture, jobs, tasks, workers};
+use super::{ClusterSnapshot, checkpoints, cluster, fixture, jobs, tasks, workers};
 use crate::live::{LiveView, PendingCheckpoint};
 use holdfast_common::CheckpointId;
 use holdfast_machine::state::{JobStatus, State};
-use holdfast_rest::model::{JobPlanInfo, job_plan};
+use holdfast_rest::model::{JobPlanInfo, JobStatusInfo, JobsOverview, job_plan};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -107,19 +107,19 @@ fn answer(route: &str, state: &State, live: &LiveView) -> Value {
     fn json(answer: impl Serialize) -> Value {
         serde_json::to_value(answer).unwrap()
     }
-    let scene = Scene {
+    let cluster_snapshot = ClusterSnapshot {
         state,
         live,
         now_ms: 10_500,
     };
     let (job, graph) = (&state.jobs[&fixture::JOB], fixture::graph());
     match route {
-        "/jobs" => json(jobs::ids(scene)),
-        "/jobs/overview" => json(jobs::JobsOverview {
-            jobs: vec![jobs::summary(scene, job, Some(&graph))],
+        "/jobs" => json(jobs::ids(cluster_snapshot)),
+        "/jobs/overview" => json(JobsOverview {
+            jobs: vec![jobs::summary(cluster_snapshot, job, Some(&graph))],
         }),
-        "/jobs/:jobid" => json(jobs::details(scene, job, Some(&graph))),
-        "/jobs/:jobid/status" => json(jobs::StatusAnswer {
+        "/jobs/:jobid" => json(jobs::details(cluster_snapshot, job, Some(&graph))),
+        "/jobs/:jobid/status" => json(JobStatusInfo {
             status: job.status.as_str().to_owned(),
         }),
         "/jobs/:jobid/plan" => json(JobPlanInfo {
@@ -127,12 +127,15 @@ fn answer(route: &str, state: &State, live: &LiveView) -> Value {
         }),
         "/jobs/:jobid/config" => json(jobs::config(job)),
         "/jobs/:jobid/exceptions" => json(jobs::exceptions(job, 10)),
-        "/jobs/:jobid/checkpoints" => json(checkpoints::checkpoints(scene, job)),
+        "/jobs/:jobid/checkpoints" => json(checkpoints::checkpoints(cluster_snapshot, job)),
         "/jobs/:jobid/checkpoints/config" => json(checkpoints::config(job)),
-        "/jobs/:jobid/vertices/:vertexid" => json(tasks::vertex(scene, job, &graph.vertices[0])),
-        "/taskmanagers" => json(workers::task_managers(scene)),
-        "/taskmanagers/:taskmanagerid" => json(workers::task_manager(scene, &state.workers["worker-1"])),
-        "/overview" => json(cluster::overview(scene, "0.1.0")),
+        "/jobs/:jobid/vertices/:vertexid" => json(tasks::vertex(cluster_snapshot, job, &graph.vertices[0])),
+        "/taskmanagers" => json(workers::task_managers(cluster_snapshot)),
+        "/taskmanagers/:taskmanagerid" => json(workers::task_manager(
+            cluster_snapshot,
+            &state.workers["worker-1"],
+        )),
+        "/overview" => json(cluster::overview(cluster_snapshot, "0.1.0")),
         "/config" => json(cluster::dashboard("0.1.0")),
         _ => panic!("no answer to {route}"),
     }

@@ -6,10 +6,10 @@ use super::stalls::{self};
 use super::standbys::standbys;
 use super::standstill::standstill;
 use super::tasks::{self};
-use super::warnings::{self};
-use super::{Scene, time_or_minus_one};
+use super::warnings;
+use super::{ClusterSnapshot, time_or_minus_one};
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_machine::state::{Failure, Job, JobStatus};
+use holdfast_machine::state::{Job, JobFailure, JobStatus};
 use holdfast_rest::model::{
     ExceptionEntry, ExceptionHistory, ExecutionConfig, JobConfigInfo, JobDetails, JobExceptions, JobIdStatus,
     JobIds, JobSummary, VertexInfo, job_plan,
@@ -24,8 +24,8 @@ pub fn restarts(job: &Job) -> u32 {
 
 /// All jobs with their status.
 #[must_use]
-pub fn ids(scene: Scene<'_>) -> JobIds {
-    let jobs = scene.state.jobs.values();
+pub fn ids(cluster_snapshot: ClusterSnapshot<'_>) -> JobIds {
+    let jobs = cluster_snapshot.state.jobs.values();
     JobIds {
         jobs: jobs
             .map(|j| JobIdStatus {
@@ -38,8 +38,10 @@ pub fn ids(scene: Scene<'_>) -> JobIds {
 
 /// One job in a list; `graph` is missing only if its script cannot be planned here.
 #[must_use]
-pub fn summary(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobSummary {
-    let vertices = graph.map(|g| tasks::vertices(scene, job, g)).unwrap_or_default();
+pub fn summary(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&JobGraph>) -> JobSummary {
+    let vertices = graph
+        .map(|g| tasks::vertices(cluster_snapshot, job, g))
+        .unwrap_or_default();
     let words = vertices
         .iter()
         .flat_map(|v| &v.subtasks)
@@ -56,7 +58,7 @@ pub fn summary(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobSumm
         state: job.status.as_str().to_owned(),
         start_time: time_or_minus_one(Some(job.submitted_ms)),
         end_time: time_or_minus_one(job.ended_ms),
-        duration: duration(scene, job),
+        duration: duration(cluster_snapshot, job),
         last_modification: time_or_minus_one(Some(job.status_ms)),
         tasks: counts,
         pending_operators: 0,
@@ -65,8 +67,8 @@ pub fn summary(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobSumm
     }
 }
 
-fn duration(scene: Scene<'_>, job: &Job) -> i64 {
-    let until = job.ended_ms.unwrap_or(scene.now_ms);
+fn duration(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> i64 {
+    let until = job.ended_ms.unwrap_or(cluster_snapshot.now_ms);
     time_or_minus_one(Some(until.saturating_sub(job.submitted_ms)))
 }
 
@@ -101,9 +103,11 @@ fn timestamps(job: &Job) -> BTreeMap<String, i64> {
 
 /// Everything about one job.
 #[must_use]
-pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDetails {
+pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDetails {
     let jid = job.id.to_string();
-    let vertices = graph.map(|g| tasks::vertices(scene, job, g)).unwrap_or_default();
+    let vertices = graph
+        .map(|g| tasks::vertices(cluster_snapshot, job, g))
+        .unwrap_or_default();
     let plan = graph.map(|g| job_plan(&jid, &job.name, g)).unwrap_or_default();
     let totals = graph.map(|g| totals(g, &vertices)).unwrap_or_default();
     JobDetails {
@@ -115,21 +119,23 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         job_type: "STREAMING".to_owned(),
         start_time: time_or_minus_one(Some(job.submitted_ms)),
         end_time: time_or_minus_one(job.ended_ms),
-        duration: duration(scene, job),
+        duration: duration(cluster_snapshot, job),
         max_parallelism: job.max_parallelism,
-        now: time_or_minus_one(Some(scene.now_ms)),
+        now: time_or_minus_one(Some(cluster_snapshot.now_ms)),
         timestamps: timestamps(job),
         status_counts: tasks::count_states(vertices.iter().map(|v| v.status.as_str())),
         late_records_dropped: vertices.iter().map(|v| v.metrics.late_records_dropped).sum(),
         bad_records_skipped: vertices.iter().map(|v| v.metrics.bad_records_skipped).sum(),
         row_warnings: graph
-            .map(|g| warnings::warnings(scene, job, g, &vertices))
+            .map(|g| warnings::warnings(cluster_snapshot, job, g, &vertices))
             .unwrap_or_default(),
-        blocked: standstill(scene, job),
-        warnings: memory::of_job(scene, job),
-        standbys: standbys(scene, job),
+        blocked: standstill(cluster_snapshot, job),
+        warnings: memory::of_job(cluster_snapshot, job),
+        standbys: standbys(cluster_snapshot, job),
         damage: damage(job),
-        event_time_stalls: graph.map(|g| stalls::stalls(scene, job, g)).unwrap_or_default(),
+        event_time_stalls: graph
+            .map(|g| stalls::stalls(cluster_snapshot, job, g))
+            .unwrap_or_default(),
         vertices,
         plan,
         pending_operators: 0,
@@ -215,7 +221,7 @@ pub fn exceptions(job: &Job, limit: usize) -> JobExceptions {
     }
 }
 
-fn exception(failure: &Failure) -> ExceptionEntry {
+fn exception(failure: &JobFailure) -> ExceptionEntry {
     let named = |text: &String| Some(text.clone()).filter(|t| !t.is_empty());
     ExceptionEntry {
         exception_name: failure.message.split(':').next().unwrap_or_default().to_owned(),
@@ -240,13 +246,18 @@ mod tests {
     #[test]
     fn details_carry_flinks_fields_and_ours() {
         let (state, live) = fixture::running();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
         let graph = fixture::graph();
-        let json = serde_json::to_value(details(scene, &state.jobs[&fixture::JOB], Some(&graph))).unwrap();
+        let json = serde_json::to_value(details(
+            cluster_snapshot,
+            &state.jobs[&fixture::JOB],
+            Some(&graph),
+        ))
+        .unwrap();
         assert_eq!(json["jid"], "00000000000000000000000000000abc");
         assert_eq!(json["state"], "RUNNING");
         assert_eq!(json["start-time"], 9_000);
@@ -277,24 +288,29 @@ mod tests {
     #[test]
     fn the_list_counts_tasks() {
         let (state, live) = fixture::running();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
         let graph = fixture::graph();
-        let json = serde_json::to_value(summary(scene, &state.jobs[&fixture::JOB], Some(&graph))).unwrap();
+        let json = serde_json::to_value(summary(
+            cluster_snapshot,
+            &state.jobs[&fixture::JOB],
+            Some(&graph),
+        ))
+        .unwrap();
         assert_eq!(json["tasks"]["running"], 4);
         assert_eq!(json["tasks"]["total"], 4);
         assert_eq!(json["last-modification"], 10_100);
         assert_eq!(
-            serde_json::to_value(ids(scene)).unwrap(),
+            serde_json::to_value(ids(cluster_snapshot)).unwrap(),
             serde_json::json!({"jobs":[{"id":"00000000000000000000000000000abc","status":"RUNNING"}]})
         );
     }
 
     #[test]
-    fn exceptions_come_newest_first_and_say_when_some_are_missing() {
+    fn exceptions_come_newest_first_and_report_truncation() {
         let (mut state, _) = fixture::running();
         let job = Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap());
         let mut second = job.exceptions[0].clone();

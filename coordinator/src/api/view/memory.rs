@@ -1,6 +1,6 @@
 //! Warnings about workers that are low on memory, and about isolated jobs.
 
-use super::Scene;
+use super::ClusterSnapshot;
 use crate::isolation::Isolation;
 use holdfast_common::JobId;
 use holdfast_common::memory::{REMEDY, format_bytes, format_usage, warning_bytes};
@@ -14,14 +14,17 @@ pub const ISOLATED: &str = "job-isolated";
 
 /// `None` unless the worker is above 80 % of its limit. With the warning comes the job that it would stop.
 #[must_use]
-pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(JobWarning, Option<JobId>)> {
-    let memory = scene.live.workers.get(name)?.memory.as_ref()?;
+pub fn of_worker(cluster_snapshot: ClusterSnapshot<'_>, name: &str) -> Option<(JobWarning, Option<JobId>)> {
+    let memory = cluster_snapshot.live.workers.get(name)?.memory.as_ref()?;
     if memory.used_bytes < warning_bytes(memory.limit_bytes) {
         return None;
     }
     let usage = format_usage(memory.used_bytes, memory.limit_bytes, &memory.limit_source);
     let largest = memory.largest.as_ref().and_then(|largest| {
-        let job = scene.state.jobs.get(&JobId::from_bytes(&largest.job_id).ok()?)?;
+        let job = cluster_snapshot
+            .state
+            .jobs
+            .get(&JobId::from_bytes(&largest.job_id).ok()?)?;
         Some((largest, job))
     });
     let (state, advice) = match largest {
@@ -49,9 +52,9 @@ pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(JobWarning, Option<Job
 
 /// `None` unless the job is isolated and there is another job. `is_waiting` means that it has no attempt now.
 #[must_use]
-pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<JobWarning> {
-    let isolation = Isolation::of(job, scene.now_ms).filter(|_| !job.status.is_terminal())?;
-    let mut others = scene.state.jobs.values();
+pub fn isolation(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, is_waiting: bool) -> Option<JobWarning> {
+    let isolation = Isolation::of(job, cluster_snapshot.now_ms).filter(|_| !job.status.is_terminal())?;
+    let mut others = cluster_snapshot.state.jobs.values();
     others.find(|other| other.id != job.id && !other.status.is_terminal())?;
     let (why, next) = match isolation {
         Isolation::Required { deaths } => (
@@ -83,15 +86,19 @@ pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<JobWar
 
 /// The warnings about a job and its workers.
 #[must_use]
-pub fn of_job(scene: Scene<'_>, job: &Job) -> Vec<JobWarning> {
-    let live = scene.live.jobs.get(&job.id);
+pub fn of_job(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Vec<JobWarning> {
+    let live = cluster_snapshot.live.jobs.get(&job.id);
     let has_task_on =
         |name: &&String| live.is_some_and(|live| live.tasks.values().any(|task| task.worker == **name));
-    let short = scene.live.workers.keys().filter_map(|name| {
-        let (warning, _) = of_worker(scene, name)?;
+    let short = cluster_snapshot.live.workers.keys().filter_map(|name| {
+        let (warning, _) = of_worker(cluster_snapshot, name)?;
         has_task_on(&name).then_some(warning)
     });
     short
-        .chain(isolation(scene, job, super::problems::waits(scene, job)))
+        .chain(isolation(
+            cluster_snapshot,
+            job,
+            super::problems::waits(cluster_snapshot, job),
+        ))
         .collect()
 }

@@ -29,7 +29,7 @@ use holdfast_machine::state::State;
 
 /// What every answer is computed from.
 #[derive(Debug, Clone, Copy)]
-pub struct Scene<'a> {
+pub struct ClusterSnapshot<'a> {
     /// What the log has decided.
     pub state: &'a State,
     /// The leader's live view of its workers; empty on a follower.

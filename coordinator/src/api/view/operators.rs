@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vertex_sums_its_operators_once_all_subtasks_have_told() {
+    fn a_vertex_sums_its_operators_once_all_subtasks_have_reported() {
         let (graph, mut vertex) = (fixture::graph(), fixture::vertex());
         let [operator] = &vertex.chain[..] else { panic!() };
         assert_eq!(

@@ -1,6 +1,6 @@
 //! `/v1/problems`: what is wrong now, and what to do about it.
 
-use super::Scene;
+use super::ClusterSnapshot;
 use super::memory;
 use super::stalls::stalls;
 use holdfast_dataflow::graph::JobGraph;
@@ -36,7 +36,7 @@ fn error(kind: &'static str, message: String, advice: impl Into<String>) -> Prob
 
 /// What the answering coordinator knows beside the cluster's answer.
 #[derive(Debug, Clone, Default)]
-pub struct Consensus {
+pub struct ConsensusHealth {
     /// Members that do not answer the leader.
     pub silent: Vec<u64>,
     /// Why two coordinators are known to have different states.
@@ -47,7 +47,11 @@ pub struct Consensus {
 
 /// All problems, errors first.
 #[must_use]
-pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemInfo> {
+pub fn problems(
+    cluster_snapshot: ClusterSnapshot<'_>,
+    cluster: &ClusterInfo,
+    consensus: &ConsensusHealth,
+) -> Vec<ProblemInfo> {
     let mut found = of_coordinators(cluster, consensus);
     let silent_ms = WORKER_SILENT_MS.max(4 * consensus.heartbeat_interval_ms);
     for worker in &cluster.workers {
@@ -56,17 +60,17 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
             let advice = "check its process and its network; after heartbeat.timeout its jobs restart on other workers";
             found.push(warning("worker-silent", message, advice));
         }
-        if let Some((short, job)) = memory::of_worker(scene, &worker.resource_id) {
+        if let Some((short, job)) = memory::of_worker(cluster_snapshot, &worker.resource_id) {
             found.push(ProblemInfo {
                 jid: job.map(|job| job.to_string()),
                 ..warning(memory::MEMORY_SHORT, short.message, short.advice)
             });
         }
     }
-    for job in scene.state.jobs.values() {
-        let of_job = of_job(scene, cluster, job)
+    for job in cluster_snapshot.state.jobs.values() {
+        let of_job = of_job(cluster_snapshot, cluster, job)
             .into_iter()
-            .chain(damaged_object(scene, job));
+            .chain(damaged_object(cluster_snapshot, job));
         found.extend(of_job.map(|problem| ProblemInfo {
             jid: Some(job.id.to_string()),
             ..problem
@@ -78,7 +82,7 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
 
 /// A warning for each table that holds the event time of a job back.
 #[must_use]
-pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<ProblemInfo> {
+pub fn of_event_time(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: &JobGraph) -> Vec<ProblemInfo> {
     let problem = |stall: EventTimeStall| ProblemInfo {
         jid: Some(job.id.to_string()),
         ..warning(
@@ -87,12 +91,15 @@ pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Probl
             stall.advice,
         )
     };
-    stalls(scene, job, graph).into_iter().map(problem).collect()
+    stalls(cluster_snapshot, job, graph)
+        .into_iter()
+        .map(problem)
+        .collect()
 }
 
 /// A task or the leader has recently found an object of its checkpoints missing or damaged.
-fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<ProblemInfo> {
-    let live = scene.live.jobs.get(&job.id)?;
+fn damaged_object(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<ProblemInfo> {
+    let live = cluster_snapshot.live.jobs.get(&job.id)?;
     let repaired = live
         .tasks
         .values()
@@ -105,10 +112,11 @@ fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<ProblemInfo> {
     );
     let advice = "newer checkpoints are intact, older ones may not be; find out what deletes or changes objects in \
          snapshot storage";
-    (scene.now_ms < repaired.at_ms + FAILED_MS).then(|| warning("checkpoint-object-damaged", message, advice))
+    (cluster_snapshot.now_ms < repaired.at_ms + FAILED_MS)
+        .then(|| warning("checkpoint-object-damaged", message, advice))
 }
 
-fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemInfo> {
+fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<ProblemInfo> {
     let mut found = Vec::new();
     if cluster.leader.is_none() {
         let advice = "start coordinators until a majority is up and they reach each other; running jobs continue \
@@ -178,13 +186,13 @@ fn is_switching(job: &Job) -> bool {
     switched.any(|operation| operation.is_started() && operation.started_ms > failed_ms)
 }
 
-fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemInfo> {
+fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemInfo> {
     let name = &job.name;
     if let Some(damage) = super::damage::damage(job) {
         let message = format!("job '{name}' {}", damage.summary(OBJECTS_SHOWN));
         return Some(error("checkpoints-damaged", message, damage.advice));
     }
-    if let Some(standstill) = super::standstill::standstill(scene, job) {
+    if let Some(standstill) = super::standstill::standstill(cluster_snapshot, job) {
         let message = format!(
             "job '{name}' is blocked {}: {}",
             standstill.cause(),
@@ -201,11 +209,13 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
         .back()
         .map_or("", |failure| first_line(&failure.message));
     let free: u32 = cluster.workers.iter().map(|worker| worker.free_slots).sum();
-    let waits = waits(scene, job);
-    if let Some(isolated) = memory::isolation(scene, job, true).filter(|_| waits && free >= job.parallelism) {
+    let waits = waits(cluster_snapshot, job);
+    if let Some(isolated) =
+        memory::isolation(cluster_snapshot, job, true).filter(|_| waits && free >= job.parallelism)
+    {
         return Some(error(memory::ISOLATED, isolated.message, isolated.advice));
     }
-    let failed = job.checkpoint_stats.failed_in_a_row;
+    let failed = job.checkpoint_stats.consecutive_failures;
     Some(match job.status {
         JobStatus::Created | JobStatus::Restarting if waits && free < job.parallelism => {
             let message = format!(
@@ -226,7 +236,7 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
                 advice,
             )
         }
-        JobStatus::Failed if scene.now_ms < job.status_ms + FAILED_MS => {
+        JobStatus::Failed if cluster_snapshot.now_ms < job.status_ms + FAILED_MS => {
             let advice = "fix the cause that its exceptions show, and submit it again";
             error(
                 "job-failed",
@@ -249,7 +259,7 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
                  checkpoint completes";
             error("checkpoints-fail", message, advice)
         }
-        JobStatus::Running if is_held_back(scene, job) => {
+        JobStatus::Running if is_held_back(cluster_snapshot, job) => {
             let advice = "the first vertex downstream of the backpressured ones is the bottleneck: give it more \
                  parallelism, or a faster sink";
             warning("back-pressure", format!("job '{name}' is backpressured"), advice)
@@ -259,23 +269,23 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemI
 }
 
 /// Its next attempt is overdue.
-pub(super) fn waits(scene: Scene<'_>, job: &Job) -> bool {
+pub(super) fn waits(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> bool {
     let is_placed = job
         .attempt
         .as_ref()
         .is_some_and(|attempt| attempt.running_ms.is_none());
     let needs_attempt = matches!(job.status, JobStatus::Created | JobStatus::Restarting) && !is_placed;
-    needs_attempt && scene.now_ms > job.restart_at_ms.max(job.status_ms) + 1000
+    needs_attempt && cluster_snapshot.now_ms > job.restart_at_ms.max(job.status_ms) + 1000
 }
 
 /// Flink calls back pressure high from a half on. A job over files is always as fast as its slowest task, so this asks for more.
-fn is_held_back(scene: Scene<'_>, job: &Job) -> bool {
+fn is_held_back(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> bool {
     let mostly = |report: &TaskReport| {
         report
             .recent
             .is_some_and(|p| p.span_ms >= 5000 && p.backpressured_ms * 10 > p.span_ms * 9)
     };
-    let live = scene.live.jobs.get(&job.id);
+    let live = cluster_snapshot.live.jobs.get(&job.id);
     live.is_some_and(|live| live.tasks.values().any(|task| mostly(&task.report)))
 }
 
@@ -296,7 +306,7 @@ mod tests {
         let (mut state, mut live) = fixture::running();
         change(Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap()));
         live.workers.get_mut("worker-1").unwrap().heartbeat_ms = now_ms;
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms,
@@ -305,16 +315,21 @@ mod tests {
             leader,
             ..RaftView::default()
         };
-        let found = problems(scene, &cluster(scene, raft, ""), &Consensus::default());
+        let found = problems(
+            cluster_snapshot,
+            &cluster(cluster_snapshot, raft, ""),
+            &ConsensusHealth::default(),
+        );
         found.iter().map(|problem| problem.kind).collect()
     }
 
     #[test]
-    fn a_problem_is_told_while_it_lasts() {
+    fn a_problem_is_reported_while_it_lasts() {
         assert_eq!(kinds(Some(1), 10_500, |_| {}), [""; 0]);
         assert_eq!(kinds(None, 10_500, |_| {}), ["no-leader"]);
         assert_eq!(
-            kinds(Some(1), 10_500, |job| job.checkpoint_stats.failed_in_a_row = 2),
+            kinds(Some(1), 10_500, |job| job.checkpoint_stats.consecutive_failures =
+                2),
             ["checkpoints-fail"]
         );
         assert_eq!(

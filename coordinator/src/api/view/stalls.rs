@@ -4,7 +4,7 @@
 //! while. That is a stall only if a downstream operator waits for event time and other input of that operator is ahead. Input
 //! that is quiet everywhere is not a stall.
 
-use super::Scene;
+use super::ClusterSnapshot;
 use crate::live::LiveTasks;
 use chrono::DateTime;
 use holdfast_common::VertexId;
@@ -32,24 +32,24 @@ const MINUTE_MS: u64 = 60_000;
 
 /// Whether a source of the job has a holder. Without one it has no stall, and its graph is not needed.
 #[must_use]
-pub fn has_holder(scene: Scene<'_>, job: &Job) -> bool {
-    running_tasks(scene, job).is_some_and(|tasks| {
+pub fn has_holder(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> bool {
+    running_tasks(cluster_snapshot, job).is_some_and(|tasks| {
         let mut reports = tasks.values().filter_map(|task| task.report.event_time.as_ref());
         reports.any(|report| report.slowest_split.is_some())
     })
 }
 
-fn running_tasks<'a>(scene: Scene<'a>, job: &Job) -> Option<&'a LiveTasks> {
-    let live = scene.live.jobs.get(&job.id)?;
+fn running_tasks<'a>(cluster_snapshot: ClusterSnapshot<'a>, job: &Job) -> Option<&'a LiveTasks> {
+    let live = cluster_snapshot.live.jobs.get(&job.id)?;
     let is_current = Some(live.attempt) == job.attempt.as_ref().map(|attempt| attempt.id);
     (is_current && job.status == JobStatus::Running).then_some(&live.tasks)
 }
 
 /// The stalls of a job: one for each table, the one that is furthest behind first.
 #[must_use]
-pub fn stalls(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<EventTimeStall> {
-    match running_tasks(scene, job) {
-        Some(tasks) if has_holder(scene, job) => find(graph, tasks),
+pub fn stalls(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: &JobGraph) -> Vec<EventTimeStall> {
+    match running_tasks(cluster_snapshot, job) {
+        Some(tasks) if has_holder(cluster_snapshot, job) => find(graph, tasks),
         _ => Vec::new(),
     }
 }
@@ -74,7 +74,11 @@ struct Lagging<'a> {
 fn find(graph: &JobGraph, tasks: &LiveTasks) -> Vec<EventTimeStall> {
     let mut by_source: BTreeMap<VertexId, BTreeMap<u32, Lagging<'_>>> = BTreeMap::new();
     for vertex in &graph.vertices {
-        for firing in vertex.chain.iter().filter_map(|node| Firing::of(&node.spec)) {
+        for firing in vertex
+            .chain
+            .iter()
+            .filter_map(|node| WindowSchedule::of(&node.spec))
+        {
             let sources = source_reports(graph, vertex.id, tasks);
             for lagging in sources
                 .iter()
@@ -117,7 +121,11 @@ fn source_reports<'a>(graph: &'a JobGraph, to: VertexId, tasks: &'a LiveTasks) -
 }
 
 /// The holder of a subtask, if it keeps an operator from emitting.
-fn lagging<'a>(source: SourceReport<'a>, all: &[SourceReport<'a>], firing: Firing) -> Option<Lagging<'a>> {
+fn lagging<'a>(
+    source: SourceReport<'a>,
+    all: &[SourceReport<'a>],
+    firing: WindowSchedule,
+) -> Option<Lagging<'a>> {
     let slowest_split = source.event_time.slowest_split.as_ref()?;
     let reports = || all.iter().map(|other| other.event_time);
     let max_watermark_ms = reports().map(|other| other.max_watermark_ms).max()?;
@@ -145,7 +153,7 @@ fn lagging<'a>(source: SourceReport<'a>, all: &[SourceReport<'a>], firing: Firin
 
 /// The watermarks at which an operator emits.
 #[derive(Debug, Clone, Copy)]
-enum Firing {
+enum WindowSchedule {
     /// Windows end every `step_ms`.
     Regular {
         step_ms: i64,
@@ -156,7 +164,7 @@ enum Firing {
     Anytime,
 }
 
-impl Firing {
+impl WindowSchedule {
     /// `None` if the operator does not wait for event time.
     fn of(spec: &OperatorSpec) -> Option<Self> {
         let waits = match spec {

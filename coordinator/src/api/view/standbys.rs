@@ -1,13 +1,13 @@
 //! The standbys of a job's slots, and how far they lag behind its checkpoints.
 
-use super::Scene;
+use super::ClusterSnapshot;
 use crate::live::LiveStandby;
 use holdfast_machine::state::Job;
 use holdfast_rest::model::StandbyInfo;
 
 /// Empty if the job asks for none, or does not run.
 #[must_use]
-pub fn standbys(scene: Scene<'_>, job: &Job) -> Vec<StandbyInfo> {
+pub fn standbys(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Vec<StandbyInfo> {
     let newest_ms = job.latest_restorable().map_or(0, |c| c.triggered_ms);
     let standby = |(slot, live): (u32, &Option<LiveStandby>)| {
         let Some(LiveStandby { worker, local }) = live else {
@@ -26,7 +26,7 @@ pub fn standbys(scene: Scene<'_>, job: &Job) -> Vec<StandbyInfo> {
             error: Some(local.error.clone()).filter(|error| !error.is_empty()),
         }
     };
-    let live = scene.live.jobs.get(&job.id);
+    let live = cluster_snapshot.live.jobs.get(&job.id);
     (0..)
         .zip(live.iter().flat_map(|live| &live.standbys))
         .map(standby)

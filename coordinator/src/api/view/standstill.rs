@@ -1,7 +1,7 @@
 //! The standstill of a job that is blocked by a permanent error or a lack of memory. The log records it, or a sink reports a
 //! blocked row.
 
-use super::Scene;
+use super::ClusterSnapshot;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_rest::model::BlockedInfo;
@@ -14,7 +14,7 @@ const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no
 
 /// `None` if the job is not blocked.
 #[must_use]
-pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<BlockedInfo> {
+pub fn standstill(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<BlockedInfo> {
     if !matches!(job.status, JobStatus::Running | JobStatus::Restarting) {
         return None;
     }
@@ -42,7 +42,7 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<BlockedInfo> {
         });
     }
     let attempt = job.attempt.as_ref()?.id;
-    let live = scene
+    let live = cluster_snapshot
         .live
         .jobs
         .get(&job.id)

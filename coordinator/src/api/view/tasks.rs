@@ -1,7 +1,7 @@
 //! Vertices and subtasks of a job: their placement from the log, and their metrics from the workers' reports.
 
 use super::operators;
-use super::{Scene, precise};
+use super::{ClusterSnapshot, precise};
 use crate::live::{LiveTask, LiveTasks, tasks_from_log};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::{Job, JobStatus};
@@ -116,11 +116,11 @@ fn shown_status(job: &Job, reported: Option<TaskStatus>) -> &'static str {
 }
 
 /// What is known of the job's subtasks: of one that has ended what the log has kept, or else what workers report.
-fn reports<'a>(scene: Scene<'a>, job: &Job) -> Cow<'a, LiveTasks> {
+fn reports<'a>(cluster_snapshot: ClusterSnapshot<'a>, job: &Job) -> Cow<'a, LiveTasks> {
     if job.status.is_terminal() {
         return Cow::Owned(tasks_from_log(&job.last_reports));
     }
-    let live = scene.live.jobs.get(&job.id);
+    let live = cluster_snapshot.live.jobs.get(&job.id);
     let live = live.filter(|l| Some(l.attempt) == job.attempt.as_ref().map(|a| a.id));
     live.map_or_else(|| Cow::Owned(LiveTasks::new()), |l| Cow::Borrowed(&l.tasks))
 }
@@ -132,26 +132,32 @@ pub(crate) fn entered(
     ended_ms: Option<u64>,
 ) -> [(&'static str, Option<u64>); 6] {
     let attempt = job.attempt.as_ref();
-    let placed_ms = attempt.map(|attempt| attempt.started_ms);
+    let scheduled_ms = attempt.map(|attempt| attempt.started_ms);
     // A later attempt is created by the failure of the one before, or by a move.
     let created_ms = match attempt.map_or(0, |attempt| attempt.number.saturating_sub(1)) {
         0 => Some(job.submitted_ms),
         before => {
             let failure = job.exceptions.iter().rfind(|f| f.attempt_number == before);
-            failure.map(|failure| failure.at_ms).or(placed_ms)
+            failure.map(|failure| failure.at_ms).or(scheduled_ms)
         }
     };
     [
         ("CREATED", created_ms),
         ("SCHEDULED", created_ms),
-        ("DEPLOYING", placed_ms),
+        ("DEPLOYING", scheduled_ms),
         ("INITIALIZING", started_ms),
         ("RUNNING", attempt.and_then(|attempt| attempt.running_ms)),
         (implied_status(job), ended_ms),
     ]
 }
 
-fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>, index: u32) -> SubtaskInfo {
+fn subtask(
+    cluster_snapshot: ClusterSnapshot<'_>,
+    job: &Job,
+    vertex: &Vertex,
+    live: Option<&LiveTask>,
+    index: u32,
+) -> SubtaskInfo {
     let attempt = job.attempt.as_ref();
     let place = attempt.and_then(|a| a.assignment.get(index as usize));
     let report = live.map(|l| &l.report);
@@ -161,7 +167,7 @@ fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>
         .or_else(|| attempt.and_then(|a| a.running_ms));
     let status = shown_status(job, report.map(TaskReport::status));
     let ended = job.ended_ms.filter(|_| job.status.is_terminal());
-    let until = ended.unwrap_or(scene.now_ms);
+    let until = ended.unwrap_or(cluster_snapshot.now_ms);
     let duration = started.map(|s| until.saturating_sub(s));
     let metrics = report
         .map(|r| io_metrics(r, duration.unwrap_or(0)))
@@ -227,13 +233,26 @@ pub(crate) fn aggregate_status(subtasks: &[SubtaskInfo]) -> &'static str {
 
 /// One vertex with its subtasks.
 #[must_use]
-pub fn vertex(scene: Scene<'_>, job: &Job, vertex: &Vertex) -> VertexInfo {
-    summed(scene, job, vertex, &reports(scene, job))
+pub fn vertex(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, vertex: &Vertex) -> VertexInfo {
+    summed(cluster_snapshot, job, vertex, &reports(cluster_snapshot, job))
 }
 
-fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> VertexInfo {
+fn summed(
+    cluster_snapshot: ClusterSnapshot<'_>,
+    job: &Job,
+    vertex: &Vertex,
+    reports: &LiveTasks,
+) -> VertexInfo {
     let subtasks: Vec<SubtaskInfo> = (0..vertex.parallelism)
-        .map(|index| subtask(scene, job, vertex, reports.get(&(vertex.id, index)), index))
+        .map(|index| {
+            subtask(
+                cluster_snapshot,
+                job,
+                vertex,
+                reports.get(&(vertex.id, index)),
+                index,
+            )
+        })
         .collect();
     let start = subtasks
         .iter()
@@ -250,7 +269,7 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
     let until = if end >= 0 {
         end
     } else {
-        i64::try_from(scene.now_ms).unwrap_or(i64::MAX)
+        i64::try_from(cluster_snapshot.now_ms).unwrap_or(i64::MAX)
     };
     let watermarks: Option<Vec<i64>> = subtasks.iter().map(|s| s.current_watermark).collect();
     VertexInfo {
@@ -263,7 +282,7 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
         start_time: start,
         end_time: end,
         duration: if start >= 0 { (until - start).max(0) } else { -1 },
-        now: super::time_or_minus_one(Some(scene.now_ms)),
+        now: super::time_or_minus_one(Some(cluster_snapshot.now_ms)),
         tasks: count_states(subtasks.iter().map(|s| s.status.as_str())),
         metrics: IoMetrics::sum(subtasks.iter().map(|s| &s.metrics)),
         rates: vertex_rates(&subtasks),
@@ -275,10 +294,10 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
 
 /// All vertices of a job.
 #[must_use]
-pub fn vertices(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<VertexInfo> {
-    let reports = reports(scene, job);
+pub fn vertices(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: &JobGraph) -> Vec<VertexInfo> {
+    let reports = reports(cluster_snapshot, job);
     let brief = |vertex: &Vertex| {
-        let mut info = summed(scene, job, vertex, &reports);
+        let mut info = summed(cluster_snapshot, job, vertex, &reports);
         info.subtasks.iter_mut().for_each(|subtask| subtask.chain.clear());
         info
     };
@@ -308,13 +327,13 @@ mod tests {
     fn a_running_vertex_sums_its_subtasks() {
         let (state, live) = fixture::running();
         let graph = fixture::graph();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &live,
             now_ms: 10_500,
         };
         let job = state.jobs.values().next().unwrap();
-        let vertices = vertices(scene, job, &graph);
+        let vertices = vertices(cluster_snapshot, job, &graph);
         assert_eq!(vertices.len(), 2);
         let source = &vertices[0];
         assert_eq!(source.status, "RUNNING");
@@ -345,12 +364,12 @@ mod tests {
         let graph = fixture::graph();
         let nothing = LiveView::default();
         let shown = |state: &holdfast_machine::state::State| {
-            let scene = Scene {
+            let cluster_snapshot = ClusterSnapshot {
                 state,
                 live: &nothing,
                 now_ms: 20_000,
             };
-            vertices(scene, state.jobs.values().next().unwrap(), &graph)[0].clone()
+            vertices(cluster_snapshot, state.jobs.values().next().unwrap(), &graph)[0].clone()
         };
         let vertex = shown(&state);
         assert_eq!((vertex.status.as_str(), vertex.start_time), ("RUNNING", 10_100));
@@ -372,12 +391,12 @@ mod tests {
         let last = crate::live::tasks_to_log(&live.jobs[&fixture::JOB].tasks);
         let job = Arc::make_mut(state.jobs.values_mut().next().unwrap());
         (job.status, job.ended_ms, job.last_reports) = (JobStatus::Finished, Some(15_000), last);
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &LiveView::default(),
             now_ms: 20_000,
         };
-        let shown = vertices(scene, &state.jobs[&fixture::JOB], &graph);
+        let shown = vertices(cluster_snapshot, &state.jobs[&fixture::JOB], &graph);
         assert_eq!(
             (shown[0].status.as_str(), shown[0].metrics.read_records),
             ("FINISHED", 300)
@@ -394,12 +413,12 @@ mod tests {
         let tasks = &mut live.jobs.get_mut(&job.id).unwrap().tasks;
         tasks.get_mut(&(VertexId(0), 0)).unwrap().report.status = TaskStatus::Finished as i32;
         let status = |live: &LiveView| {
-            let scene = Scene {
+            let cluster_snapshot = ClusterSnapshot {
                 state: &state,
                 live,
                 now_ms: 10_500,
             };
-            vertex(scene, job, &graph.vertices[0]).status
+            vertex(cluster_snapshot, job, &graph.vertices[0]).status
         };
         assert_eq!(status(&live), "RUNNING");
         let tasks = &mut live.jobs.get_mut(&job.id).unwrap().tasks;

@@ -1,7 +1,7 @@
 //! A job's warnings: those that its tasks report, and those that follow from their counters.
 
-use super::Scene;
-use crate::live::{notes_from_log, notes_of};
+use super::ClusterSnapshot;
+use crate::live::{warnings_from_log, warnings_of};
 use holdfast_common::VertexId;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
@@ -12,10 +12,15 @@ use std::collections::BTreeSet;
 
 /// All kinds, in the order of the job's vertices; rows that came too late are last.
 #[must_use]
-pub fn warnings(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexInfo]) -> Vec<RowWarning> {
-    let told = match scene.live.jobs.get(&job.id) {
-        _ if job.status.is_terminal() => notes_from_log(&job.last_reports),
-        Some(live) if Some(live.attempt) == job.attempt.as_ref().map(|a| a.id) => notes_of(&live.tasks),
+pub fn warnings(
+    cluster_snapshot: ClusterSnapshot<'_>,
+    job: &Job,
+    graph: &JobGraph,
+    vertices: &[VertexInfo],
+) -> Vec<RowWarning> {
+    let told = match cluster_snapshot.live.jobs.get(&job.id) {
+        _ if job.status.is_terminal() => warnings_from_log(&job.last_reports),
+        Some(live) if Some(live.attempt) == job.attempt.as_ref().map(|a| a.id) => warnings_of(&live.tasks),
         _ => Vec::new(),
     };
     let bad = vertices.iter().map(|v| v.metrics.bad_records_skipped).sum();
@@ -29,7 +34,7 @@ pub fn warnings(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[Verte
     });
     told.chain(untold)
         .chain((late > 0).then(|| RowWarning {
-            message: "late rows, dropped because their window had closed".to_owned(),
+            message: "late rows, left out since their window had closed".to_owned(),
             count: late,
             first_example: String::new(),
             advice: delay_advice(graph, vertices),
@@ -41,7 +46,7 @@ pub fn warnings(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[Verte
 fn untold(told: &[TaskWarning], bad: u64) -> Option<RowWarning> {
     let told = told.iter().map(|note| note.count).sum();
     (bad > told).then(|| RowWarning {
-        message: "rows with parse errors, which were skipped or have NULL in the invalid fields".to_owned(),
+        message: "rows with errors, which were left out or have NULL for what could not be read".to_owned(),
         count: bad,
         first_example: String::new(),
         advice: "without 'ignore-parse-errors' the job stops at the first of them and reports its position"
@@ -125,13 +130,18 @@ mod tests {
             }),
             bounded: true,
         });
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live,
             now_ms: 10_500,
         };
         let job = &state.jobs[&fixture::JOB];
-        warnings(scene, job, &graph, &tasks::vertices(scene, job, &graph))
+        warnings(
+            cluster_snapshot,
+            job,
+            &graph,
+            &tasks::vertices(cluster_snapshot, job, &graph),
+        )
     }
 
     #[test]
@@ -146,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_rows_are_told_even_if_their_connector_only_counts_them() {
+    fn bad_rows_are_reported_even_if_their_connector_only_counts_them() {
         let (_, mut live) = fixture::running();
         for task in live.jobs.get_mut(&fixture::JOB).unwrap().tasks.values_mut() {
             task.report.warnings.clear();

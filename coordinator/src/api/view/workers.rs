@@ -1,16 +1,16 @@
 //! `/v1/taskmanagers`: the workers, with Flink's fields and Holdfast's.
 
-use super::Scene;
-use crate::live::Machine;
+use super::ClusterSnapshot;
+use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
-use holdfast_machine::state::Worker;
+use holdfast_machine::state::RegisteredWorker;
 use holdfast_rest::model::{
     AllocatedSlot, HardwareDescription, MemoryConfiguration, ProcessMetrics, ResourceProfile,
     TaskManagerInfo, TaskManagersInfo,
 };
 
 /// So many of a worker's slots.
-fn resource_profile(machine: Machine, slots: u32, of: u32) -> ResourceProfile {
+fn resource_profile(machine: WorkerHardware, slots: u32, of: u32) -> ResourceProfile {
     let memory = u128::from(machine.memory_bytes >> 20) * u128::from(slots) / u128::from(of.max(1));
     ResourceProfile {
         cpu_cores: f64::from(machine.cpu_cores) * f64::from(slots) / f64::from(of.max(1)),
@@ -22,8 +22,8 @@ fn resource_profile(machine: Machine, slots: u32, of: u32) -> ResourceProfile {
 
 /// When the last heartbeat of exactly this process arrived, if this coordinator is the leader and has received one.
 #[must_use]
-pub fn heartbeat_ms(scene: Scene<'_>, worker: &Worker) -> Option<UnixMillis> {
-    scene
+pub fn heartbeat_ms(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -> Option<UnixMillis> {
+    cluster_snapshot
         .live
         .workers
         .get(&worker.resource_id)
@@ -33,31 +33,36 @@ pub fn heartbeat_ms(scene: Scene<'_>, worker: &Worker) -> Option<UnixMillis> {
 
 /// Slots that no unfinished attempt uses: from the live view, or else derived from the log.
 #[must_use]
-pub fn free_slots(scene: Scene<'_>, worker: &Worker) -> u32 {
-    let live = scene.live.workers.get(&worker.resource_id);
+pub fn free_slots(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -> u32 {
+    let live = cluster_snapshot.live.workers.get(&worker.resource_id);
     if let Some(live) = live.filter(|live| live.incarnation == worker.incarnation) {
         return live.free_slots;
     }
-    let taken = allocated(scene, worker).len();
+    let taken = allocated(cluster_snapshot, worker).len();
     worker
         .slots
         .saturating_sub(u32::try_from(taken).unwrap_or(u32::MAX))
 }
 
 /// The worker's reported hardware; empty on a follower.
-fn machine(scene: Scene<'_>, worker: &Worker) -> Machine {
-    let live = scene.live.workers.get(&worker.resource_id);
+fn machine(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -> WorkerHardware {
+    let live = cluster_snapshot.live.workers.get(&worker.resource_id);
     live.filter(|live| live.incarnation == worker.incarnation)
         .map(|live| live.machine)
         .unwrap_or_default()
 }
 
-fn allocated(scene: Scene<'_>, worker: &Worker) -> Vec<AllocatedSlot> {
+fn allocated(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -> Vec<AllocatedSlot> {
     let mut slots = Vec::new();
-    let resource = resource_profile(machine(scene, worker), 1, worker.slots);
-    for job in scene.state.jobs.values().filter(|j| !j.status.is_terminal()) {
+    let resource = resource_profile(machine(cluster_snapshot, worker), 1, worker.slots);
+    for job in cluster_snapshot
+        .state
+        .jobs
+        .values()
+        .filter(|j| !j.status.is_terminal())
+    {
         let Some(attempt) = &job.attempt else { continue };
-        let live = scene.live.jobs.get(&job.id);
+        let live = cluster_snapshot.live.jobs.get(&job.id);
         let live = live.filter(|live| live.attempt == attempt.id);
         for (subtask, place) in attempt.assignment.iter().enumerate() {
             if place.incarnation == worker.incarnation {
@@ -78,10 +83,13 @@ fn allocated(scene: Scene<'_>, worker: &Worker) -> Vec<AllocatedSlot> {
 
 /// One worker in full.
 #[must_use]
-pub fn task_manager(scene: Scene<'_>, worker: &Worker) -> TaskManagerInfo {
-    let heartbeat = heartbeat_ms(scene, worker);
-    let (machine, slots) = (machine(scene, worker), allocated(scene, worker));
-    let free_slots = free_slots(scene, worker);
+pub fn task_manager(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -> TaskManagerInfo {
+    let heartbeat = heartbeat_ms(cluster_snapshot, worker);
+    let (machine, slots) = (
+        machine(cluster_snapshot, worker),
+        allocated(cluster_snapshot, worker),
+    );
+    let free_slots = free_slots(cluster_snapshot, worker);
     let port = worker.data_addr.rsplit(':').next().and_then(|p| p.parse().ok());
     TaskManagerInfo {
         id: worker.resource_id.clone(),
@@ -122,13 +130,13 @@ pub fn task_manager(scene: Scene<'_>, worker: &Worker) -> TaskManagerInfo {
 
 /// All workers.
 #[must_use]
-pub fn task_managers(scene: Scene<'_>) -> TaskManagersInfo {
+pub fn task_managers(cluster_snapshot: ClusterSnapshot<'_>) -> TaskManagersInfo {
     TaskManagersInfo {
-        taskmanagers: scene
+        taskmanagers: cluster_snapshot
             .state
             .workers
             .values()
-            .map(|w| task_manager(scene, w))
+            .map(|w| task_manager(cluster_snapshot, w))
             .collect(),
     }
 }
@@ -144,12 +152,12 @@ mod tests {
     fn a_follower_counts_free_slots_from_the_log() {
         let (state, _) = fixture::running();
         let nothing = LiveView::default();
-        let scene = Scene {
+        let cluster_snapshot = ClusterSnapshot {
             state: &state,
             live: &nothing,
             now_ms: 10_500,
         };
-        let json = serde_json::to_value(task_managers(scene)).unwrap();
+        let json = serde_json::to_value(task_managers(cluster_snapshot)).unwrap();
         let worker = &json["taskmanagers"][0];
         assert_eq!(worker["id"], "worker-1");
         assert_eq!(worker["freeSlots"], 0);

@@ -7,31 +7,31 @@ use holdfast_proto::control::TaskReport;
 use holdfast_proto::snapshot::TaskWarning;
 use proptest::prelude::*;
 
-fn hello(name: &str, incarnation: u128, session: SessionId) -> Hello {
-    Hello {
+fn hello(name: &str, incarnation: u128, session: SessionId) -> Registration {
+    Registration {
         session,
         resource_id: name.to_owned(),
         incarnation: Incarnation(incarnation),
         data_addr: "127.0.0.1:1".to_owned(),
         slots: 2,
-        ..Hello::default()
+        ..Registration::default()
     }
 }
 
-fn is_lost(changes: &[Change], incarnation: u128) -> bool {
+fn is_lost(changes: &[RegistryChange], incarnation: u128) -> bool {
     changes
         .iter()
-        .any(|c| matches!(c, Change::Lost(w) if w.incarnation == Incarnation(incarnation)))
+        .any(|c| matches!(c, RegistryChange::Lost(w) if w.incarnation == Incarnation(incarnation)))
 }
 
 #[test]
 fn a_killed_worker_is_lost_when_the_redial_is_refused() {
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
     let changes = registry.closed(10);
     assert_eq!(
         changes,
-        vec![Change::Redial(Incarnation(1), "127.0.0.1:1".to_owned())]
+        vec![RegistryChange::Redial(Incarnation(1), "127.0.0.1:1".to_owned())]
     );
     assert!(registry.session(Incarnation(1)).is_none());
     assert!(is_lost(&registry.redialed(Incarnation(1), true), 1));
@@ -39,39 +39,39 @@ fn a_killed_worker_is_lost_when_the_redial_is_refused() {
 }
 
 #[test]
-fn notes_that_a_heartbeat_leaves_out_stay() {
-    let note = |count, example: &str| TaskWarning {
+fn warnings_that_a_heartbeat_omits_are_kept() {
+    let warning = |count, example: &str| TaskWarning {
         message: "rows left out".to_owned(),
         count,
         example: example.to_owned(),
     };
-    let report = |attempt, notes: &[TaskWarning]| {
+    let report = |attempt, warnings: &[TaskWarning]| {
         let task = TaskReport {
-            warnings: notes.to_vec(),
+            warnings: warnings.to_vec(),
             ..TaskReport::default()
         };
-        Report {
+        ReportedAttempt {
             attempt: AttemptId(attempt),
             tasks: [((VertexId(0), 0), task)].into(),
-            ..Report::default()
+            ..ReportedAttempt::default()
         }
     };
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
-    let mut known = |attempt, notes: &[TaskWarning]| {
-        registry.reported(Incarnation(1), vec![report(attempt, notes)], 7);
+    let mut known = |attempt, warnings: &[TaskWarning]| {
+        registry.reported(Incarnation(1), vec![report(attempt, warnings)], 7);
         let report = registry.report(Incarnation(1), JobId::default(), AttemptId(attempt));
         report.unwrap().tasks[&(VertexId(0), 0)].warnings.clone()
     };
-    known(1, &[note(1, "a.csv")]);
-    assert_eq!(known(1, &[]), [note(1, "a.csv")]);
-    assert_eq!(known(1, &[note(5, "")]), [note(5, "a.csv")]);
+    known(1, &[warning(1, "a.csv")]);
+    assert_eq!(known(1, &[]), [warning(1, "a.csv")]);
+    assert_eq!(known(1, &[warning(5, "")]), [warning(5, "a.csv")]);
     assert!(known(2, &[]).is_empty(), "another attempt tells its own");
 }
 
 #[test]
 fn a_broken_connection_alone_waits_for_the_timeout() {
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
     registry.closed(10);
     assert!(registry.redialed(Incarnation(1), false).is_empty());
@@ -79,7 +79,7 @@ fn a_broken_connection_alone_waits_for_the_timeout() {
     let mut back = registry.clone();
     assert!(
         back.attach(hello("w1", 1, 11), 1999, 0)
-            .contains(&Change::Attached(Incarnation(1), 11))
+            .contains(&RegistryChange::Attached(Incarnation(1), 11))
     );
     assert!(back.tick(3000).is_empty());
     assert!(is_lost(&registry.tick(2000), 1));
@@ -87,7 +87,7 @@ fn a_broken_connection_alone_waits_for_the_timeout() {
 
 #[test]
 fn a_late_refusal_does_not_lose_a_worker_that_came_back() {
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
     registry.closed(10);
     registry.attach(hello("w1", 1, 11), 5, 0);
@@ -96,31 +96,31 @@ fn a_late_refusal_does_not_lose_a_worker_that_came_back() {
 
 #[test]
 fn a_restarted_process_replaces_the_old_one_which_may_not_return() {
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
     let changes = registry.attach(hello("w1", 2, 11), 1, 0);
     assert!(is_lost(&changes, 1));
-    assert!(matches!(&changes[0], Change::Refuse(10, _)));
+    assert!(matches!(&changes[0], RegistryChange::Refuse(10, _)));
     let changes = registry.attach(hello("w1", 1, 12), 2, 0);
-    assert!(matches!(&changes[..], [Change::Refuse(12, _)]));
+    assert!(matches!(&changes[..], [RegistryChange::Refuse(12, _)]));
     assert!(registry.session(Incarnation(2)).is_some());
 }
 
 #[test]
-fn a_leader_that_stood_still_blames_nobody() {
-    let mut registry = Registry::new(200, 2000);
+fn a_stalled_leader_times_out_no_worker() {
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 1000, 0);
     registry.attach(hello("w2", 2, 11), 1000, 0);
     for now in (1000..2000).step_by(200) {
         registry.wake(now);
-        registry.heard(11, now, 0);
+        registry.on_message(11, now, 0);
     }
     // Five seconds pass without a tick; then both have the same time left as before.
     registry.wake(6800);
     assert!(registry.tick(6800).is_empty());
     for now in (6800..9000).step_by(200) {
         registry.wake(now);
-        registry.heard(11, now, 0);
+        registry.on_message(11, now, 0);
         let changes = registry.tick(now);
         assert!(!is_lost(&changes, 2));
         if now < 7800 {
@@ -131,10 +131,10 @@ fn a_leader_that_stood_still_blames_nobody() {
 }
 
 /// A new leader that expects a worker whose address refuses it.
-fn refused() -> Registry {
-    let mut registry = Registry::new(200, 2000);
+fn refused() -> WorkerRegistry {
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.wake(0);
-    let worker = Worker {
+    let worker = RegisteredWorker {
         resource_id: "w1".into(),
         incarnation: Incarnation(1),
         data_addr: "127.0.0.1:1".into(),
@@ -151,8 +151,8 @@ fn refused() -> Registry {
 
 /// With several workers the tick must still come, or a job that no worker reports would wait forever.
 #[test]
-fn heartbeats_do_not_put_the_next_look_off() {
-    let mut registry = Registry::new(200, 2000);
+fn heartbeats_do_not_postpone_the_next_tick() {
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
     registry.tick(100);
     for now_ms in [150, 220, 290] {
@@ -162,7 +162,7 @@ fn heartbeats_do_not_put_the_next_look_off() {
 }
 
 #[test]
-fn work_is_held_back_for_workers_that_are_started_again() {
+fn scheduling_waits_for_restarting_workers() {
     let mut registry = refused();
     assert!(registry.awaits_any());
     let mut late = registry.clone();
@@ -179,8 +179,8 @@ fn work_is_held_back_for_workers_that_are_started_again() {
 fn a_worker_that_refuses_a_new_leader_and_comes_to_it_is_not_lost() {
     let mut registry = refused();
     let changes = registry.attach(hello("w1", 1, 10), 30, 0);
-    assert!(changes.contains(&Change::Attached(Incarnation(1), 10)) && !is_lost(&changes, 1));
-    registry.heard(10, RETURN_WAIT_MS, 0);
+    assert!(changes.contains(&RegistryChange::Attached(Incarnation(1), 10)) && !is_lost(&changes, 1));
+    registry.on_message(10, RETURN_WAIT_MS, 0);
     assert!(registry.tick(RETURN_WAIT_MS).is_empty());
 }
 
@@ -211,7 +211,7 @@ proptest! {
     /// registration; and no silent worker outlives the timeout.
     #[test]
     fn invariants_hold(events in events()) {
-        let mut registry = Registry::new(200, 2000);
+        let mut registry = WorkerRegistry::new(200, 2000);
         let mut now = 0;
         let mut next_session = 0;
         let mut present: BTreeSet<Incarnation> = BTreeSet::new();
@@ -224,14 +224,14 @@ proptest! {
                 }
                 Event::Closed(s) => registry.closed(s),
                 Event::Redialed(n, refused) => registry.redialed(Incarnation(u128::from(n)), refused),
-                Event::Heard(s) => { registry.heard(s, now, 0); Vec::new() }
+                Event::Heard(s) => { registry.on_message(s, now, 0); Vec::new() }
                 Event::Leaving(s) => registry.leaving(s, "test"),
                 Event::Tick(ms) => { now += u64::from(ms); registry.tick(now) }
             };
             for change in changes {
                 match change {
-                    Change::Attached(i, _) => { present.insert(i); }
-                    Change::Lost(w) => prop_assert!(present.remove(&w.incarnation)),
+                    RegistryChange::Attached(i, _) => { present.insert(i); }
+                    RegistryChange::Lost(w) => prop_assert!(present.remove(&w.incarnation)),
                     _ => {}
                 }
             }
@@ -239,7 +239,7 @@ proptest! {
             for entry in registry.iter() {
                 prop_assert!(names.insert(entry.resource_id.clone()));
                 prop_assert!(present.contains(&entry.incarnation));
-                if let Link::Attached(session) = entry.link {
+                if let WorkerConnection::Attached(session) = entry.link {
                     prop_assert_eq!(registry.sessions.get(&session), Some(&entry.incarnation));
                 }
             }
@@ -255,7 +255,7 @@ proptest! {
 /// It must not evict its replacement, whose supervisor would not restart it.
 #[test]
 fn a_worker_that_was_given_up_and_replaced_may_not_come_back() {
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.wake(0);
     registry.attach(hello("w1", 1, 10), 0, 0);
     let mut alone = registry.clone();
@@ -266,21 +266,24 @@ fn a_worker_that_was_given_up_and_replaced_may_not_come_back() {
     assert!(is_lost(&registry.tick(2200), 1) && is_lost(&alone.tick(2200), 1));
     registry.attach(hello("w1", 2, 20), 2300, 0);
     let changes = registry.attach(hello("w1", 1, 30), 2400, 0);
-    assert!(matches!(&changes[..], [Change::Refuse(30, _)]), "{changes:?}");
+    assert!(
+        matches!(&changes[..], [RegistryChange::Refuse(30, _)]),
+        "{changes:?}"
+    );
     assert!(registry.get(Incarnation(2)).is_some());
     // It has not been replaced, so it is admitted, and so is the next process after it.
     assert!(
         alone
             .attach(hello("w1", 1, 30), 2400, 0)
-            .contains(&Change::Attached(Incarnation(1), 30))
+            .contains(&RegistryChange::Attached(Incarnation(1), 30))
     );
     assert!(is_lost(&alone.attach(hello("w1", 3, 40), 2500, 0), 1));
 }
 
 #[test]
 fn a_new_worker_at_the_address_of_an_expected_one_has_replaced_it() {
-    let mut registry = Registry::new(200, 2000);
-    let old = Worker {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    let old = RegisteredWorker {
         resource_id: "old".to_owned(),
         incarnation: Incarnation(1),
         data_addr: "127.0.0.1:1".to_owned(),
@@ -299,17 +302,17 @@ fn a_new_worker_at_the_address_of_an_expected_one_has_replaced_it() {
 /// A stalled leader may read the registrations of a killed worker and of its successor in the wrong order.
 #[test]
 fn a_late_registration_of_a_dead_process_does_not_end_its_successor() {
-    let aged = |incarnation, session| Hello {
+    let aged = |incarnation, session| Registration {
         age_ms: 400,
         ..hello("w1", incarnation, session)
     };
-    let mut registry = Registry::new(200, 2000);
+    let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(aged(2, 10), 0, 50_000);
     let changes = registry.attach(aged(1, 11), 0, 50_000);
-    assert!(matches!(&changes[0], Change::Close(10)), "{changes:?}");
+    assert!(matches!(&changes[0], RegistryChange::Close(10)), "{changes:?}");
     let changes = registry.attach(aged(2, 12), 20, 50_020);
     assert!(
-        changes.contains(&Change::Attached(Incarnation(2), 12)) && is_lost(&changes, 1),
+        changes.contains(&RegistryChange::Attached(Incarnation(2), 12)) && is_lost(&changes, 1),
         "{changes:?}"
     );
 }

@@ -1,12 +1,12 @@
 //! Audits a running job's checkpoints against a listing of snapshot storage. If the newest lacks an object, a checkpoint is
 //! triggered at once and rewrites that state. Older checkpoints with missing objects are then retired.
 
-use super::phase::Phase;
-use super::{Ctx, Supervisor};
+use super::phase::JobPhase;
+use super::{Ctx, JobSupervisor};
 use crate::leader::cleaner::stored;
 use crate::leader::independent::{independent, rewrite_before};
-use crate::leader::input::{Effect, Level};
-use crate::leader::inspect::{Audit, Inspected, Inspection};
+use crate::leader::input::{Effect, LogLevel};
+use crate::leader::inspect::{Audit, Inspection, InspectionResult};
 use holdfast_common::CheckpointId;
 use holdfast_common::features::DAMAGE_RECOVERY;
 use holdfast_machine::operations::OperationKind;
@@ -53,11 +53,11 @@ impl Audits {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn audit_deadline(&self) -> Option<u64> {
         self.audits
             .next_at_ms
-            .filter(|_| matches!(self.phase, Phase::Running(_)))
+            .filter(|_| matches!(self.phase, JobPhase::Running(_)))
     }
 
     pub(super) fn drive_audit(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
@@ -79,17 +79,17 @@ impl Supervisor {
     }
 
     /// An inspection has ended.
-    pub fn inspected(&mut self, ctx: &mut Ctx<'_>, result: Inspected) {
+    pub fn inspected(&mut self, ctx: &mut Ctx<'_>, result: InspectionResult) {
         let Some(job) = ctx.state.jobs.get(&self.job) else {
             return;
         };
         match result {
-            Inspected::Search(result) => self.searched(ctx, result),
-            Inspected::Audit(result) => {
+            InspectionResult::Search(result) => self.searched(ctx, result),
+            InspectionResult::Audit(result) => {
                 self.audits.next_at_ms = Some(ctx.now.mono_ms.saturating_add(AUDIT_EVERY_MS));
                 // Storage that does not answer shows in failed checkpoints.
                 if let Ok(audit) = result
-                    && matches!(self.phase, Phase::Running(_))
+                    && matches!(self.phase, JobPhase::Running(_))
                 {
                     self.audited(ctx, job, audit);
                 }
@@ -109,7 +109,7 @@ impl Supervisor {
         let fault = audit.faults.values().flatten().next_back();
         if let Some(fault) = fault {
             let text = format!("a retained checkpoint is damaged and is being replaced: {fault}");
-            ctx.note(Level::Error, job.id, text);
+            ctx.log(LogLevel::Error, job.id, text);
             self.audits.last_fault = Some(RepairedObject {
                 error: fault.to_string(),
                 at_ms: ctx.now.wall_ms,

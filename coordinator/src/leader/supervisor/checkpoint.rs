@@ -1,11 +1,11 @@
 //! A job's checkpoints: executes the tracker's steps, and keeps the tracker and the workers consistent with the log.
 
-use super::trouble::FailureNote;
-use super::{Ctx, Purpose, Supervisor};
+use super::failures::DetectedFailure;
+use super::{Ctx, JobSupervisor, Purpose};
 use crate::leader::error::ManifestWriteError;
 use crate::leader::independent;
-use crate::leader::input::{Effect, Level};
-use crate::leader::tracker::{Decided, InFlight, Phase as CheckpointPhase, Step};
+use crate::leader::input::{Effect, LogLevel};
+use crate::leader::tracker::{CheckpointPhase, Decided, InFlight, TrackerStep};
 use holdfast_common::features::{DAMAGE_RECOVERY, OPERATIONS};
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{CHECKPOINT_ID_BLOCK, COMMITTABLES_JOB_BYTES_MAX};
@@ -19,7 +19,7 @@ use holdfast_storage::StorageError;
 use prost::Message;
 use std::collections::BTreeMap;
 
-impl Supervisor {
+impl JobSupervisor {
     /// The log's record of the checkpoint in flight, if it waits for its commit.
     pub(super) fn sync_tracker(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let waiting = self
@@ -42,18 +42,18 @@ impl Supervisor {
         attempt: &Attempt,
         all_finished: bool,
     ) {
-        if self.tracker.failures_in_a_row() > self.settings.tolerable {
-            self.fail(FailureNote {
+        if self.tracker.consecutive_failures() > self.settings.tolerable {
+            self.fail(DetectedFailure {
                 task: String::new(),
                 worker: String::new(),
                 message: format!(
                     "{} checkpoints in a row have failed; execution.checkpointing.tolerable-failed-checkpoints is {}",
-                    self.tracker.failures_in_a_row(),
+                    self.tracker.consecutive_failures(),
                     self.settings.tolerable
                 ),
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
-            self.record_trouble(ctx, job);
+            self.propose_pending_failures(ctx, job);
             return;
         }
         let tasks = match self.plans.shape() {
@@ -66,15 +66,15 @@ impl Supervisor {
         self.apply_steps(ctx, job, steps);
     }
 
-    pub(super) fn apply_steps(&mut self, ctx: &mut Ctx<'_>, job: &Job, steps: Vec<Step>) {
+    pub(super) fn apply_steps(&mut self, ctx: &mut Ctx<'_>, job: &Job, steps: Vec<TrackerStep>) {
         for step in steps {
             self.apply_step(ctx, job, step);
         }
     }
 
-    fn apply_step(&mut self, ctx: &mut Ctx<'_>, job: &Job, step: Step) {
+    fn apply_step(&mut self, ctx: &mut Ctx<'_>, job: &Job, step: TrackerStep) {
         match step {
-            Step::Reserve => {
+            TrackerStep::Reserve => {
                 let command = Command::ReserveCheckpoints {
                     epoch: ctx.epoch,
                     job: job.id,
@@ -82,7 +82,7 @@ impl Supervisor {
                 };
                 self.propose(ctx, Purpose::Reserve, command);
             }
-            Step::Trigger { checkpoint, is_final } => {
+            TrackerStep::Trigger { checkpoint, is_final } => {
                 self.checkpoint_triggered(job);
                 let body = Body::Trigger(Trigger {
                     leader_epoch: ctx.epoch.0,
@@ -90,20 +90,20 @@ impl Supervisor {
                     attempt: job.attempt.as_ref().map_or(0, |a| a.id.0),
                     checkpoint: checkpoint.0,
                     r#final: is_final,
-                    pause_sources: self.tracker.in_flight().is_some_and(|c| c.holds_sources),
+                    pause_sources: self.tracker.in_flight().is_some_and(|c| c.pauses_sources),
                     ..self.exclusions(ctx, job, checkpoint)
                 });
                 ctx.broadcast(job, &body);
             }
-            Step::Write => self.write_manifest(ctx, job),
-            Step::Propose(sha256) => self.propose_complete(ctx, job, sha256),
-            Step::Fail {
+            TrackerStep::Write => self.write_manifest(ctx, job),
+            TrackerStep::Propose(sha256) => self.propose_complete(ctx, job, sha256),
+            TrackerStep::Fail {
                 checkpoint,
                 triggered_ms,
                 reason,
             } => {
-                ctx.note(
-                    Level::Warn,
+                ctx.log(
+                    LogLevel::Warn,
                     job.id,
                     format!("checkpoint {checkpoint} failed: {reason}"),
                 );
@@ -119,13 +119,13 @@ impl Supervisor {
                 };
                 self.propose(ctx, Purpose::CheckpointFailed, command);
             }
-            Step::Settled { checkpoint } => {
-                ctx.note(
-                    Level::Debug,
+            TrackerStep::NotifyComplete { checkpoint } => {
+                ctx.log(
+                    LogLevel::Debug,
                     job.id,
                     format!("checkpoint {checkpoint} is committed"),
                 );
-                self.settle(ctx, job, checkpoint);
+                self.notify_checkpoint_complete(ctx, job, checkpoint);
             }
         }
     }
@@ -195,9 +195,9 @@ impl Supervisor {
         let reason = error.to_string();
         let steps = self.tracker.written(ctx.now.mono_ms, id, Err(error));
         self.apply_steps(ctx, job, steps);
-        self.fail(FailureNote {
+        self.fail(DetectedFailure {
             message: format!("checkpoint {id} cannot be taken: {reason}"),
-            ..FailureNote::default()
+            ..DetectedFailure::default()
         });
     }
 
@@ -290,7 +290,7 @@ impl Supervisor {
             )),
         };
         if matches!(decided, Decided::Complete { .. }) {
-            ctx.note(Level::Debug, job.id, format!("checkpoint {id} is complete"));
+            ctx.log(LogLevel::Debug, job.id, format!("checkpoint {id} is complete"));
             self.dry_runs.checkpoint_completed();
         }
         let steps = self.tracker.decided(ctx.now.mono_ms, id, decided);
@@ -310,7 +310,7 @@ impl Supervisor {
         };
         let newest = job.checkpoints.values().rev().find(|c| c.attempt == attempt.id);
         if let Some(c) = newest.filter(|c| c.committed) {
-            let body = settled_body(ctx, job, c.id);
+            let body = checkpoint_complete_body(ctx, job, c.id);
             ctx.send(worker, body);
         }
         let in_flight = self.tracker.in_flight();
@@ -336,7 +336,7 @@ impl Supervisor {
                 attempt: c.attempt.0,
                 checkpoint: c.id.0,
                 r#final: c.is_final,
-                pause_sources: c.holds_sources,
+                pause_sources: c.pauses_sources,
                 ..self.exclusions(ctx, job, c.id)
             });
             ctx.send(worker, body);
@@ -348,8 +348,8 @@ impl Supervisor {
         ctx.broadcast(job, &body);
     }
 
-    pub(super) fn settle(&self, ctx: &mut Ctx<'_>, job: &Job, checkpoint: CheckpointId) {
-        let body = settled_body(ctx, job, checkpoint);
+    pub(super) fn notify_checkpoint_complete(&self, ctx: &mut Ctx<'_>, job: &Job, checkpoint: CheckpointId) {
+        let body = checkpoint_complete_body(ctx, job, checkpoint);
         ctx.broadcast(job, &body);
     }
 }
@@ -364,7 +364,7 @@ fn abort_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId, reason: &str) 
     })
 }
 
-fn settled_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId) -> Body {
+fn checkpoint_complete_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId) -> Body {
     Body::CheckpointComplete(CheckpointComplete {
         leader_epoch: ctx.epoch.0,
         job_id: job.id.to_bytes().to_vec().into(),

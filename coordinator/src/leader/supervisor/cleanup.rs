@@ -1,10 +1,10 @@
 //! Retention and garbage collection for one job: retires old checkpoints, deletes their objects, and sweeps the objects of
 //! incomplete checkpoints.
 
-use super::phase::{Ended, Phase};
-use super::{Ctx, Purpose, Supervisor, millis};
+use super::phase::{EndedPhase, JobPhase};
+use super::{Ctx, JobSupervisor, Purpose, millis};
 use crate::leader::cleaner::{to_collect, to_retire};
-use crate::leader::input::{EVERYTHING, Effect, Level};
+use crate::leader::input::{EVERYTHING, Effect, LogLevel};
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::limits::LATE_SWEEP_AFTER;
@@ -63,7 +63,7 @@ impl Cleanup {
     }
 
     /// A task may have written objects since the last or current sweep after the job's end listed them.
-    fn sweep_anew(&mut self) {
+    fn restart_sweep(&mut self) {
         self.end_swept_at_ms = None;
         self.sweeping = None;
     }
@@ -83,7 +83,7 @@ impl Cleanup {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Keeps retention and collection going.
     pub(super) fn drive_cleanup(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         if !self.cleanup.is_idle() || ctx.now.mono_ms < self.cleanup.retry_at_ms {
@@ -97,7 +97,7 @@ impl Supervisor {
             return;
         }
         let mut retire = to_retire(job, self.settings.retention);
-        if retire.is_empty() && matches!(self.phase, Phase::Running(_)) {
+        if retire.is_empty() && matches!(self.phase, JobPhase::Running(_)) {
             retire = self.audits.to_retire(job);
         }
         if !retire.is_empty() {
@@ -127,8 +127,8 @@ impl Supervisor {
 
     /// Below which number orphans may be collected, if it is time.
     fn sweep_floor(&self, ctx: &Ctx<'_>, job: &Job) -> Option<CheckpointId> {
-        if let Phase::Ended(Ended { swept, .. }) = self.phase {
-            let quiet = self.leftovers.is_empty() && self.cleanup.writing == 0 && self.operations.is_idle();
+        if let JobPhase::Ended(EndedPhase { swept, .. }) = self.phase {
+            let quiet = self.stale_tasks.is_empty() && self.cleanup.writing == 0 && self.operations.is_idle();
             let due = self
                 .cleanup
                 .late_sweep_at_ms()
@@ -168,8 +168,8 @@ impl Supervisor {
                 let wait = COLLECT_BACKOFF.delay_ms(self.cleanup.tries);
                 self.cleanup.tries += 1;
                 self.cleanup.retry_at_ms = ctx.now.mono_ms.saturating_add(wait);
-                ctx.note(
-                    Level::Warn,
+                ctx.log(
+                    LogLevel::Warn,
                     self.job,
                     format!(
                         "failed to delete objects of retired checkpoints; retrying in {wait} ms: {reason}"
@@ -187,7 +187,7 @@ impl Supervisor {
             return;
         };
         self.cleanup.swept_at_ms = Some(ctx.now.mono_ms);
-        let Phase::Ended(Ended { swept, .. }) = &mut self.phase else {
+        let JobPhase::Ended(EndedPhase { swept, .. }) = &mut self.phase else {
             return;
         };
         if floor != EVERYTHING {
@@ -201,9 +201,9 @@ impl Supervisor {
     /// after the last search for orphans, and ends within the storage's deadline.
     pub(super) fn writer_stopped(&mut self) {
         self.cleanup.request_sweep();
-        if let Phase::Ended(Ended { swept, .. }) = &mut self.phase {
+        if let JobPhase::Ended(EndedPhase { swept, .. }) = &mut self.phase {
             *swept = false;
-            self.cleanup.sweep_anew();
+            self.cleanup.restart_sweep();
         }
     }
 

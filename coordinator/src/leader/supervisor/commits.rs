@@ -1,13 +1,13 @@
 //! Decides what a job's sinks commit or roll back in each phase, and handles the workers' responses.
 
-use super::phase::Phase;
-use super::plans::Plan;
-use super::trouble::FailureNote;
-use super::{Ctx, Purpose, Supervisor, final_checkpoint, millis};
+use super::failures::DetectedFailure;
+use super::phase::JobPhase;
+use super::plans::PlanStatus;
+use super::{Ctx, JobSupervisor, Purpose, final_checkpoint, millis};
 use crate::leader::commit::is_damage;
-use crate::leader::commit::{CommitStep, CommitTask, Deaths, Want};
-use crate::leader::input::{CommitPart, Effect, Level};
-use crate::leader::shape::Shape;
+use crate::leader::commit::{CommitCrashes, CommitStep, CommitTarget, CommitTask};
+use crate::leader::input::{CommitPart, Effect, LogLevel};
+use crate::leader::topology::JobTopology;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CANCEL_COMMIT_WAIT;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
@@ -28,18 +28,18 @@ const DEATHS_AFTER_END: u32 = 3;
 const UPDATE_RECOVERY_TRIES: u32 = 3;
 
 /// Which commit a worker speaks of.
-type CommitKey = (AttemptId, CheckpointId, CommitPart);
+type CommitId = (AttemptId, CheckpointId, CommitPart);
 
 /// The commits of one job.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     /// The one under way.
     pub(super) task: Option<CommitTask>,
-    deaths: Deaths,
+    deaths: CommitCrashes,
     /// Workers that have refused to commit by this version's plan: they are asked by the former one.
     of_former: BTreeSet<Incarnation>,
     /// The newest commit that is done, and whose entry may still be on its way.
-    pub(super) done: Option<Want>,
+    pub(super) done: Option<CommitTarget>,
     /// Whose `CommitDone` is proposed.
     recording: Option<CheckpointId>,
     /// An ended job's last commit cannot be done.
@@ -74,7 +74,7 @@ impl Commits {
     /// A worker is lost, perhaps of being asked. `is_over`: the job has ended.
     pub(super) fn lost(&mut self, now_ms: u64, worker: Incarnation, is_over: bool) {
         if self.task.as_mut().is_some_and(|task| task.lost(now_ms, worker)) {
-            self.deaths.note(now_ms);
+            self.deaths.record(now_ms);
             self.given_up |= is_over && self.deaths.count() >= DEATHS_AFTER_END;
         }
     }
@@ -85,37 +85,37 @@ impl Commits {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// What has to be committed now, if anything.
-    fn commit_wanted(&self, job: &Job) -> Option<Want> {
+    fn commit_wanted(&self, job: &Job) -> Option<CommitTarget> {
         let attempt = job.attempt.as_ref().filter(|_| !self.commits.given_up)?;
         if job.damage.is_some() {
             // Sinks would retract output that no attempt may ever replay.
             return None;
         }
         let newest = job.latest_restorable();
-        let uncommitted = newest.filter(|c| !c.committed).map(|c| Want {
+        let uncommitted = newest.filter(|c| !c.committed).map(|c| CommitTarget {
             checkpoint: Some(c.id),
             attempt: attempt.id,
             recover: false,
         });
         match &self.phase {
-            Phase::Recovering => Some(Want {
+            JobPhase::Recovering => Some(CommitTarget {
                 checkpoint: attempt.restored,
                 attempt: attempt.id,
                 recover: true,
             }),
-            Phase::Cancelling(_) if self.leftovers.is_empty() => Some(cancelled_want(job, attempt)),
-            Phase::Running(_) if inject::bug(bugs::COMMIT_AFTER_START) => {
+            JobPhase::Cancelling(_) if self.stale_tasks.is_empty() => Some(cancelled_want(job, attempt)),
+            JobPhase::Running(_) if inject::bug(bugs::COMMIT_AFTER_START) => {
                 uncommitted.filter(|_| newest.is_some_and(|c| c.attempt == attempt.id))
             }
-            Phase::Running(_) => uncommitted,
+            JobPhase::Running(_) => uncommitted,
             // The checkpoint is in the log, so its output belongs to the result whatever became of the job.
-            Phase::Ended(ended) if job.status == JobStatus::Failed => {
-                let tidies = ended.tidies() && self.leftovers.is_empty();
+            JobPhase::Ended(ended) if job.status == JobStatus::Failed => {
+                let tidies = ended.tidies() && self.stale_tasks.is_empty();
                 uncommitted.or_else(|| tidies.then(|| cancelled_want(job, attempt)))
             }
-            Phase::Ended(_) => None,
+            JobPhase::Ended(_) => None,
             _ if final_checkpoint(job).is_some() => uncommitted,
             _ => None,
         }
@@ -124,7 +124,7 @@ impl Supervisor {
     pub(super) fn drive_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let wanted = self
             .commit_wanted(job)
-            .filter(|want| self.trouble.damage.is_none() && self.records.allow(ctx, job, *want));
+            .filter(|want| self.pending_failures.damage.is_none() && self.records.allow(ctx, job, *want));
         let Some(want) = wanted else {
             self.commits.task = None;
             return;
@@ -134,7 +134,7 @@ impl Supervisor {
         }
         // Only the plan maps the output to its sinks, and an ended job has not been planned yet.
         self.ensure_plan(ctx, job);
-        if matches!(self.plans.own, Plan::Asked) && self.plans.running.is_none() {
+        if matches!(self.plans.own, PlanStatus::Asked) && self.plans.running.is_none() {
             return;
         }
         if self.commits.task.as_ref().is_none_or(|task| task.want != want) {
@@ -151,7 +151,7 @@ impl Supervisor {
             let task = CommitTask::new(want, sinks);
             self.commits.task = Some(match self.phase {
                 // Several have to have their turn.
-                Phase::Cancelling(_) => task.with_deadline(millis(CANCEL_COMMIT_WAIT) / 3),
+                JobPhase::Cancelling(_) => task.with_deadline(millis(CANCEL_COMMIT_WAIT) / 3),
                 _ => task,
             });
         }
@@ -193,7 +193,7 @@ impl Supervisor {
         let shape = former.filter(|_| self.commits.of_former.contains(&worker));
         let shape = shape.or_else(|| self.plans.shape()).or(former);
         let (part, mut sinks) = task.slice();
-        if matches!(self.phase, Phase::Recovering) && inject::bug(bugs::NO_COMMIT_REPLAY) {
+        if matches!(self.phase, JobPhase::Recovering) && inject::bug(bugs::NO_COMMIT_REPLAY) {
             sinks = &[];
         }
         let replaced = job.replaced.as_ref().filter(|_| part.recover);
@@ -209,7 +209,7 @@ impl Supervisor {
             sql: job.sql.clone(),
             config: job.settings.clone(),
             plan_fingerprint: shape.map_or_else(|| job.fingerprint.clone(), |s| s.fingerprint.clone()),
-            operator_uids: shape.map(Shape::uids).unwrap_or_default(),
+            operator_uids: shape.map(JobTopology::uids).unwrap_or_default(),
             sinks: with_own_uids(job, task.want.checkpoint, sinks.to_vec()),
             recover: part.recover,
             slice: part.slice,
@@ -220,7 +220,7 @@ impl Supervisor {
     }
 
     /// Handles a finished commit, and proposes `CommitDone` if the log does not have it yet.
-    fn record_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job, want: Want) {
+    fn record_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job, want: CommitTarget) {
         self.commits.task = None;
         let open = want
             .checkpoint
@@ -240,9 +240,9 @@ impl Supervisor {
         self.propose(ctx, Purpose::CommitDone(checkpoint), command);
     }
 
-    pub(super) fn commit_done(&mut self, ctx: &mut Ctx<'_>, job: &Job, of: CommitKey) {
+    pub(super) fn commit_done(&mut self, ctx: &mut Ctx<'_>, job: &Job, of: CommitId) {
         let task = self.commits.task.as_mut().filter(|task| is_about(task, of));
-        if let Phase::Cancelling(cancelling) = &mut self.phase
+        if let JobPhase::Cancelling(cancelling) = &mut self.phase
             && task.as_ref().is_some_and(|task| task.slice().0 == of.2)
         {
             // The commit makes progress, so the timeout restarts.
@@ -252,7 +252,7 @@ impl Supervisor {
             && task.committed(of.2)
         {
             let (want, is_partial) = (task.want, task.is_partial());
-            self.commits.deaths = Deaths::default();
+            self.commits.deaths = CommitCrashes::default();
             if is_partial {
                 self.commits.given_up = true;
                 return;
@@ -267,7 +267,7 @@ impl Supervisor {
         &mut self,
         ctx: &mut Ctx<'_>,
         job: &Job,
-        of: CommitKey,
+        of: CommitId,
         reason: String,
         refused_by: Option<Incarnation>,
     ) {
@@ -280,13 +280,13 @@ impl Supervisor {
             return;
         };
         task.failed(ctx.now.mono_ms, reason.clone());
-        let tries = task.trouble().map_or(0, |(tries, _)| tries);
+        let tries = task.last_error().map_or(0, |(tries, _)| tries);
         let again = match refused_by {
             None => "retrying",
             Some(_) => "not retriable",
         };
-        ctx.note(
-            Level::Error,
+        ctx.log(
+            LogLevel::Error,
             job.id,
             format!(
                 "commit of checkpoint {} failed {tries} times, {again}: {reason}",
@@ -295,31 +295,31 @@ impl Supervisor {
         );
         if refused_by.is_none()
             && tries >= UPDATE_RECOVERY_TRIES
-            && matches!(self.phase, Phase::Recovering)
+            && matches!(self.phase, JobPhase::Recovering)
             && job.unconfirmed_update().is_some()
         {
             // No task of the new script would ever start and fail.
-            return self.fail(FailureNote {
+            return self.fail(DetectedFailure {
                 message: reason,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
         let Some(worker) = refused_by else {
             return;
         };
-        if job.status.is_terminal() || matches!(self.phase, Phase::Cancelling(_)) {
+        if job.status.is_terminal() || matches!(self.phase, JobPhase::Cancelling(_)) {
             // No attempt follows, so commit as much as possible.
             let workers = commit_workers(ctx, job);
             let task = self.commits.task.as_mut();
             self.commits.given_up = task.is_some_and(|task| task.refused(worker, &workers));
         }
         if self.active_attempt(job).is_some() || final_checkpoint(job).is_some() {
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 task: String::new(),
                 worker: String::new(),
                 message: format!("a sink cannot commit checkpoint {}: {reason}", of.1),
                 terminal: true,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
     }
@@ -344,19 +344,19 @@ impl Supervisor {
         {
             let message =
                 format!("failed to read the manifest of checkpoint {checkpoint}; retrying: {reason}");
-            ctx.note(Level::Warn, self.job, message);
+            ctx.log(LogLevel::Warn, self.job, message);
         }
         if let Err(reason) = task.read(ctx.now.mono_ms, result) {
             self.commits.task = None;
-            self.trouble
+            self.pending_failures
                 .damage
                 .get_or_insert((checkpoint, reason.to_string()));
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 task: String::new(),
                 worker: String::new(),
                 message: format!("checkpoint {checkpoint} is damaged: {reason}"),
                 immediate: true,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
     }
@@ -365,7 +365,7 @@ impl Supervisor {
     pub(super) fn commit_early(&self, ctx: &mut Ctx<'_>, job: &Job, id: CheckpointId) {
         let sinks = self.commits.committables.as_ref().map(|(_, sinks)| sinks.clone());
         let attempt = job.attempt.as_ref().map(|a| a.id).unwrap_or_default();
-        let want = Want {
+        let want = CommitTarget {
             checkpoint: Some(id),
             attempt,
             recover: false,
@@ -397,8 +397,8 @@ fn with_own_uids(
 
 /// What the sinks of a cancelled or failed job still have to do. On behalf of an attempt that will never be, so that they
 /// remove what the last one left unfinished.
-pub(super) fn cancelled_want(job: &Job, attempt: &Attempt) -> Want {
-    Want {
+pub(super) fn cancelled_want(job: &Job, attempt: &Attempt) -> CommitTarget {
+    CommitTarget {
         checkpoint: job.latest_restorable().map(|c| c.id),
         attempt: AttemptId(attempt.id.0 + 1),
         recover: true,
@@ -440,6 +440,6 @@ fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
     first
 }
 
-fn is_about(task: &CommitTask, of: CommitKey) -> bool {
+fn is_about(task: &CommitTask, of: CommitId) -> bool {
     task.want.attempt == of.0 && task.want.checkpoint.unwrap_or_default() == of.1
 }

@@ -1,8 +1,8 @@
 //! The context of one supervisor step, and the tickets that route responses of the log back to the supervisor.
 
 use super::Slots;
-use crate::leader::input::{Effect, Level, Now};
-use crate::leader::registry::Registry;
+use crate::leader::input::{Effect, LogLevel, Now};
+use crate::leader::registry::WorkerRegistry;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
 use holdfast_machine::state::{Job, State};
 use holdfast_proto::control::coordinator_message::Body;
@@ -86,7 +86,7 @@ pub struct Ctx<'a> {
     /// The log's state.
     pub state: &'a State,
     /// The workers.
-    pub registry: &'a mut Registry,
+    pub registry: &'a mut WorkerRegistry,
     /// Slots of every job.
     pub slots: &'a Slots,
     /// What is to be done.
@@ -117,8 +117,8 @@ impl Ctx<'_> {
         }
     }
 
-    pub(super) fn note(&mut self, level: Level, job: JobId, message: String) {
-        self.out.push(Effect::Note {
+    pub(super) fn log(&mut self, level: LogLevel, job: JobId, message: String) {
+        self.out.push(Effect::Log {
             level,
             job: Some(job),
             message,

@@ -2,14 +2,14 @@
 //! empty state, only if its results stay exactly-once. Otherwise it waits and searches again, until its objects or its input
 //! are available again or a user accepts the consequences. docs/internals/adr/0020 has the reasons.
 
-use super::phase::Phase;
-use super::{Ctx, Purpose, Supervisor};
+use super::phase::JobPhase;
+use super::{Ctx, JobSupervisor, Purpose};
 use crate::leader::cleaner::stored;
-use crate::leader::input::{Effect, Level};
-use crate::leader::inspect::{Finding, Inspection, Search};
+use crate::leader::input::{Effect, LogLevel};
+use crate::leader::inspect::{Inspection, Search, SearchResult};
 use holdfast_common::CheckpointId;
 use holdfast_machine::command::Command;
-use holdfast_machine::state::{Damage, Job};
+use holdfast_machine::state::{CheckpointDamage, Job};
 use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ enum Stage {
 #[derive(Debug)]
 pub(super) struct Searches {
     stage: Stage,
-    finding: Option<Finding>,
+    finding: Option<SearchResult>,
     found_ms: u64,
     /// Checkpoints that were tried again although no search had found a fault. If a worker fails on one again, it sees what the
     /// leader does not, and further tries would go in circles.
@@ -61,11 +61,11 @@ impl Searches {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn search_deadline(&self, job: &Job) -> Option<u64> {
         let searches = job.damage.as_ref().is_some_and(|damage| !damage.is_accepted);
         match self.searches.stage {
-            Stage::Due(at_ms) if searches && matches!(self.phase, Phase::Waiting(_)) => Some(at_ms),
+            Stage::Due(at_ms) if searches && matches!(self.phase, JobPhase::Waiting(_)) => Some(at_ms),
             _ => None,
         }
     }
@@ -103,7 +103,7 @@ impl Supervisor {
         false
     }
 
-    fn search(&mut self, ctx: &mut Ctx<'_>, job: &Job, damage: &Damage) {
+    fn search(&mut self, ctx: &mut Ctx<'_>, job: &Job, damage: &CheckpointDamage) {
         let retained = job.checkpoints.values().filter(|c| !c.retired);
         let checkpoints = retained.filter(|c| !c.damaged || damage.checkpoints.contains(&c.id));
         // A worker's damage report is trusted while the job can fall back safely.
@@ -122,7 +122,7 @@ impl Supervisor {
         });
     }
 
-    pub(super) fn searched(&mut self, ctx: &mut Ctx<'_>, result: Result<Finding, StorageError>) {
+    pub(super) fn searched(&mut self, ctx: &mut Ctx<'_>, result: Result<SearchResult, StorageError>) {
         if self.searches.stage != Stage::Searching {
             return;
         }
@@ -137,14 +137,20 @@ impl Supervisor {
             }
             Err(reason) => {
                 let text = format!("failed to check the job's checkpoints; retrying: {reason}");
-                ctx.note(Level::Warn, self.job, text);
+                ctx.log(LogLevel::Warn, self.job, text);
                 self.searches.stage = Stage::Due(ctx.now.mono_ms.saturating_add(SEARCH_RETRY_MS));
             }
         }
     }
 
     /// Proposes the findings that the log does not have yet. False if there are none.
-    fn record_finding(&mut self, ctx: &mut Ctx<'_>, job: &Job, damage: &Damage, finding: Finding) -> bool {
+    fn record_finding(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        damage: &CheckpointDamage,
+        finding: SearchResult,
+    ) -> bool {
         let is_marked = |id: &CheckpointId| damage.checkpoints.contains(id);
         let damaged: Vec<CheckpointId> = finding
             .faults
@@ -156,11 +162,11 @@ impl Supervisor {
         let mut seen = BTreeSet::new();
         let newest_first = finding.faults.values().rev().flatten();
         let faults = newest_first.filter(|fault| seen.insert(&fault.path));
-        let mut objects = Damage::lines(faults.map(ToString::to_string));
+        let mut objects = CheckpointDamage::lines(faults.map(ToString::to_string));
         if objects.is_empty() {
             objects.clone_from(&damage.objects);
         }
-        let obstacles = Damage::lines(finding.obstacles.iter().cloned());
+        let obstacles = CheckpointDamage::lines(finding.obstacles.iter().cloned());
         if damaged.is_empty()
             && restorable.is_empty()
             && objects == damage.objects
@@ -174,7 +180,7 @@ impl Supervisor {
                 "the job is waiting because its checkpoints are damaged: {objects}. It cannot fall back to an \
                      earlier state: {obstacles}"
             );
-            ctx.note(Level::Error, job.id, text);
+            ctx.log(LogLevel::Error, job.id, text);
         }
         self.searches.retried.extend(&restorable);
         let command = Command::RecordDamage {

@@ -1,10 +1,10 @@
 //! Events of one job: worker messages, registrations and losses, and responses of the log. Handlers only record the change;
 //! the reconciliation that follows makes the decisions.
 
-use super::phase::Phase;
-use super::trouble::FailureNote;
-use super::{Ctx, Purpose, RETRY_MS, Supervisor, name_in};
-use crate::leader::input::{FromWorker, Level};
+use super::failures::DetectedFailure;
+use super::phase::JobPhase;
+use super::{Ctx, JobSupervisor, Purpose, RETRY_MS, name_in};
+use crate::leader::input::{FromWorker, LogLevel};
 use crate::leader::registry::LostWorker;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::{AttemptId, Incarnation};
@@ -15,9 +15,9 @@ use holdfast_proto::control::TaskStatus;
 /// How long a task's failure waits for a better explanation.
 const EXPLANATION_WAIT_MS: u64 = 10;
 
-impl Supervisor {
+impl JobSupervisor {
     /// Handles a worker's message about this job.
-    pub fn heard(&mut self, ctx: &mut Ctx<'_>, worker: Incarnation, message: FromWorker) {
+    pub fn on_message(&mut self, ctx: &mut Ctx<'_>, worker: Incarnation, message: FromWorker) {
         let Some(job) = ctx.state.jobs.get(&self.job) else {
             return;
         };
@@ -43,7 +43,7 @@ impl Supervisor {
                 permanent,
                 ..
             } if self.is_active(job, attempt) => {
-                let note = FailureNote {
+                let detected = DetectedFailure {
                     task: self.plans.task_name(task),
                     worker: name_in(job, worker),
                     message: error,
@@ -53,9 +53,9 @@ impl Supervisor {
                         FailureCause::Other
                     },
                     not_before_ms: now_ms.saturating_add(EXPLANATION_WAIT_MS),
-                    ..FailureNote::default()
+                    ..DetectedFailure::default()
                 };
-                self.fail(note);
+                self.fail(detected);
             }
             FromWorker::Ack {
                 attempt,
@@ -103,7 +103,7 @@ impl Supervisor {
                 self.commit_failed(ctx, job, (attempt, checkpoint, part), reason, refused_by);
             }
             FromWorker::Cancelled { attempt, .. } => {
-                self.leftovers.stopped(worker, attempt);
+                self.stale_tasks.stopped(worker, attempt);
                 self.writer_stopped();
             }
             _ => {}
@@ -111,7 +111,7 @@ impl Supervisor {
     }
 
     fn is_being_adopted(&self, job: &Job, attempt: AttemptId) -> bool {
-        matches!(self.phase, Phase::Adopting) && job.attempt.as_ref().is_some_and(|a| a.id == attempt)
+        matches!(self.phase, JobPhase::Adopting) && job.attempt.as_ref().is_some_and(|a| a.id == attempt)
     }
 
     fn is_active(&self, job: &Job, attempt: AttemptId) -> bool {
@@ -136,10 +136,10 @@ impl Supervisor {
         }
         let report = ctx.registry.report(worker, job.id, attempt.id).cloned();
         match (&self.phase, report) {
-            (Phase::Deploying(deploying), None) if deploying.awaits(worker) => {
+            (JobPhase::Deploying(deploying), None) if deploying.awaits(worker) => {
                 self.send_deploy(ctx, job, attempt, worker);
             }
-            (Phase::Running(_), Some(report)) => {
+            (JobPhase::Running(_), Some(report)) => {
                 if !report.started {
                     self.send_start(ctx, attempt.id, worker);
                 }
@@ -152,7 +152,7 @@ impl Supervisor {
     /// A worker is lost.
     pub fn lost(&mut self, ctx: &mut Ctx<'_>, lost: &LostWorker) {
         let worker = lost.incarnation;
-        self.leftovers.lost(worker);
+        self.stale_tasks.lost(worker);
         let job = ctx.state.jobs.get(&self.job);
         let is_over = job.is_some_and(|job| job.status.is_terminal());
         self.commits.lost(ctx.now.mono_ms, worker, is_over);
@@ -163,14 +163,14 @@ impl Supervisor {
             .active_attempt(job)
             .is_some_and(|a| a.assignment.iter().any(|slot| slot.incarnation == worker));
         if concerned {
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 task: String::new(),
                 worker: lost.resource_id.clone(),
                 message: format!("worker '{}' is lost: {}", lost.resource_id, lost.reason),
-                immediate: lost.excused || self.has_not_run(),
+                immediate: lost.is_exempt || self.has_not_run(),
                 worker_lost: true,
                 worker_was_full: super::memory::has_filled(ctx, job, lost),
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
     }
@@ -188,8 +188,8 @@ impl Supervisor {
             }
         }
         if let Some(rejection) = refused {
-            ctx.note(
-                Level::Warn,
+            ctx.log(
+                LogLevel::Warn,
                 self.job,
                 format!("the log rejected {purpose:?}: {rejection}"),
             );

@@ -1,9 +1,9 @@
 //! A job that a worker has stopped for lack of memory keeps its checkpoint and waits until workers have enough memory for it.
 //! No trial attempt is needed: workers report their available memory, and the log records what each slot needs.
 
-use super::trouble::FailureNote;
-use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
-use crate::leader::registry::{Entry, LostWorker};
+use super::failures::DetectedFailure;
+use super::{Ctx, JobPhase, JobSupervisor, worker_name, workers_of};
+use crate::leader::registry::{LostWorker, WorkerEntry};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::MEMORY_FAILURES;
 use holdfast_common::memory::stop_bytes;
@@ -36,7 +36,7 @@ pub(super) fn has_filled(ctx: &Ctx<'_>, job: &Job, lost: &LostWorker) -> bool {
 }
 
 /// Limits workers' free slots to those with enough memory for a job that waits for memory.
-pub(super) fn limit_to_room(job: &Job, workers: &mut [(&Entry, u32)]) {
+pub(super) fn limit_to_available_memory(job: &Job, workers: &mut [(&WorkerEntry, u32)]) {
     let Some(slot_bytes) = job.out_of_memory.as_ref().map(|stop| stop.slot_bytes.max(1)) else {
         return;
     };
@@ -59,18 +59,24 @@ pub(super) fn limit_to_room(job: &Job, workers: &mut [(&Entry, u32)]) {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Applies what workers report of their memory to a failure that is about to be recorded. Whatever failed first, an attempt
     /// that a worker has stopped has failed for that reason.
-    pub(super) fn with_memory(&mut self, ctx: &Ctx<'_>, job: &Job, mut note: FailureNote) -> FailureNote {
+    pub(super) fn with_memory(
+        &mut self,
+        ctx: &Ctx<'_>,
+        job: &Job,
+        mut detected: DetectedFailure,
+    ) -> DetectedFailure {
         let is_logged = ctx.state.feature_level >= MEMORY_FAILURES;
-        if is_logged && note.worker_lost && !note.immediate {
-            let was_full = note.worker_was_full;
-            note.cause = FailureCause::WorkerDied { was_full };
+        if is_logged && detected.worker_lost && !detected.immediate {
+            let was_full = detected.worker_was_full;
+            detected.cause = FailureCause::WorkerDied { was_full };
         }
-        let is_open = !note.terminal && !note.worker_lost && !matches!(self.phase, Phase::Waiting(_));
+        let is_open =
+            !detected.terminal && !detected.worker_lost && !matches!(self.phase, JobPhase::Waiting(_));
         let Some(attempt) = job.attempt.as_ref().filter(|_| is_open) else {
-            return note;
+            return detected;
         };
         let stop_on = |worker| {
             let stop = stop_of(ctx.registry.get(worker)?.memory.as_ref()?, job, attempt)?;
@@ -82,14 +88,14 @@ impl Supervisor {
         };
         let stops = workers_of(&attempt.assignment).into_iter().filter_map(stop_on);
         let Some((slot_bytes, worker, stop)) = stops.max_by_key(|(slot_bytes, ..)| *slot_bytes) else {
-            return note;
+            return detected;
         };
         if ctx.now.wall_ms.saturating_sub(attempt.started_ms) > RESTART_BACKOFF.max_ms() {
             self.memory_stops = 0;
         }
         let pause_ms = RESTART_BACKOFF.delay_ms(self.memory_stops);
         self.memory_stops += 1;
-        FailureNote {
+        DetectedFailure {
             worker: worker_name(&attempt.assignment, worker),
             message: stop.error.clone(),
             cause: match is_logged {
@@ -98,7 +104,7 @@ impl Supervisor {
             },
             immediate: self.settings.has_default_restarts,
             restart_after_ms: pause_ms,
-            ..FailureNote::default()
+            ..DetectedFailure::default()
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The supervisor of one job: compares what the log says with what workers report and decides what to do next.
 //!
-//! Level-triggered: [`Supervisor::reconcile`] may be called at any time and does whatever is missing. Events only record what
+//! Level-triggered: [`JobSupervisor::reconcile`] may be called at any time and does whatever is missing. Events only record what
 //! has changed. Nothing here does IO or reads a clock, and all state that must survive a leader change is in the log.
 //!
 //! `phase/` has the logic of single phases. The files beside it have the logic and data that span phases.
@@ -10,96 +10,96 @@ mod checkpoint;
 mod cleanup;
 mod commits;
 mod context;
-mod copies;
 mod damage;
 mod events;
-mod leftovers;
+mod failures;
+mod isolation;
+mod local_recovery;
 mod memory;
 mod operations;
 mod phase;
 mod plans;
 mod records;
-mod separation;
 mod settings;
 mod slots;
+mod stale_tasks;
 mod standstill;
-mod trouble;
 mod view;
 
 use super::input::{Effect, Now};
-use super::tracker::Tracker;
+use super::tracker::CheckpointTracker;
 use audit::Audits;
 use cleanup::Cleanup;
 use commits::Commits;
 pub use context::{Ctx, Purpose, Tickets};
-use copies::Copies;
 use damage::Searches;
+use failures::PendingFailures;
 use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
-use leftovers::Leftovers;
-use operations::Operations;
-use phase::Phase;
+use local_recovery::LocalRecovery;
+use operations::OperationQueue;
+use phase::JobPhase;
 use plans::Plans;
-use records::Records;
+use records::JobRecordWriter;
 use settings::{JobSettings, job_settings};
-pub use slots::{Held, Slots};
+pub use slots::{JobSlots, Slots};
+use stale_tasks::StaleTasks;
 use standstill::DryRuns;
 use std::collections::{BTreeMap, BTreeSet};
-use trouble::Trouble;
 
 /// Wait before something that the log refused is tried again.
 const RETRY_MS: u64 = 100;
 
 /// The supervisor of one job under one leader.
-pub struct Supervisor {
+pub struct JobSupervisor {
     job: JobId,
     settings: JobSettings,
-    phase: Phase,
+    phase: JobPhase,
     /// A proposal that moves the job to another phase has no answer yet.
     pending: bool,
     /// The log has refused one: none is made before this.
     backoff_until_ms: u64,
     plans: Plans,
-    tracker: Tracker,
+    tracker: CheckpointTracker,
     commits: Commits,
-    trouble: Trouble,
+    pending_failures: PendingFailures,
     dry_runs: DryRuns,
-    leftovers: Leftovers,
+    stale_tasks: StaleTasks,
     cleanup: Cleanup,
-    copies: Copies,
+    copies: LocalRecovery,
     audits: Audits,
     searches: Searches,
-    records: Records,
-    operations: Operations,
+    records: JobRecordWriter,
+    operations: OperationQueue,
     /// How often workers could not build their share of an attempt since one ran.
     unfit: BTreeMap<Incarnation, u32>,
     /// How often in a row workers have stopped the job for lack of memory.
     memory_stops: u32,
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// For a job that this leader sees for the first time.
     #[must_use]
     pub fn new(job: &Job, now: Now) -> Self {
         let settings = job_settings(job);
         Self {
             job: job.id,
-            phase: Phase::first(job, now),
+            phase: JobPhase::first(job, now),
             pending: false,
             backoff_until_ms: 0,
             plans: Plans::new(),
-            tracker: Tracker::new(settings.tracker, now.mono_ms),
+            tracker: CheckpointTracker::new(settings.tracker, now.mono_ms),
             commits: Commits::default(),
-            trouble: Trouble::default(),
+            pending_failures: PendingFailures::default(),
             dry_runs: DryRuns::default(),
-            leftovers: Leftovers::default(),
+            stale_tasks: StaleTasks::default(),
             cleanup: Cleanup::default(),
-            copies: Copies::default(),
+            copies: LocalRecovery::default(),
             audits: Audits::new(now.mono_ms),
             searches: Searches::default(),
-            records: Records::new(job),
-            operations: Operations::new(job),
+            records: JobRecordWriter::new(job),
+            operations: OperationQueue::new(job),
             unfit: BTreeMap::new(),
             memory_stops: 0,
             settings,
@@ -121,7 +121,7 @@ impl Supervisor {
             if may_propose {
                 self.record_operations(ctx, job);
             }
-            return self.wind_up(ctx, job);
+            return self.clean_up_ended(ctx, job);
         }
         self.ensure_plan(ctx, job);
         self.drive_commit(ctx, job);
@@ -136,17 +136,20 @@ impl Supervisor {
         }
         if let Some(last) = final_checkpoint(job) {
             // Whatever fails now, the result is complete; unless its output can never become visible.
-            self.trouble
+            self.pending_failures
                 .failure
-                .take_if(|note| last.committed || !note.terminal);
+                .take_if(|detected| last.committed || !detected.terminal);
             if last.committed {
                 self.propose_end(ctx, JobStatus::Finished);
             } else {
-                self.record_trouble(ctx, job);
+                self.propose_pending_failures(ctx, job);
             }
             return;
         }
-        if self.record_trouble(ctx, job) || job.pending_restore().is_some() || self.drive_change(ctx, job) {
+        if self.propose_pending_failures(ctx, job)
+            || job.pending_restore().is_some()
+            || self.drive_change(ctx, job)
+        {
             return;
         }
         self.drive_phase(ctx, job);
@@ -155,8 +158,8 @@ impl Supervisor {
     /// The job is over and everything about it is done.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        matches!(&self.phase, Phase::Ended(ended) if ended.swept)
-            && self.leftovers.is_empty()
+        matches!(&self.phase, JobPhase::Ended(ended) if ended.swept)
+            && self.stale_tasks.is_empty()
             && self.commits.is_idle()
             && self.cleanup.is_done()
             && self.records.is_idle()
@@ -168,10 +171,13 @@ impl Supervisor {
     pub fn next_deadline(&self, job: &Job, now: Now) -> Option<u64> {
         let deadlines = [
             Some(self.backoff_until_ms).filter(|until_ms| *until_ms > now.mono_ms),
-            self.trouble.failure.as_ref().map(|note| note.not_before_ms),
+            self.pending_failures
+                .failure
+                .as_ref()
+                .map(|detected| detected.not_before_ms),
             self.plans.next_deadline(),
             self.commits.next_deadline(),
-            self.leftovers.next_deadline(),
+            self.stale_tasks.next_deadline(),
             self.cleanup.next_deadline(),
             self.records.next_deadline(),
             self.audit_deadline(),
@@ -184,25 +190,25 @@ impl Supervisor {
 
     /// Slots of this job.
     #[must_use]
-    pub fn held(&self, job: &Job) -> Held {
+    pub fn held(&self, job: &Job) -> JobSlots {
         let assigned = job
             .attempt
             .iter()
             .flat_map(|a| &a.assignment)
             .map(|slot| slot.incarnation);
         let (workers, owed) = match &self.phase {
-            Phase::Waiting(waiting) => (Vec::new(), self.slots_owed(waiting, job)),
-            Phase::Starting(starting) => (
+            JobPhase::Waiting(waiting) => (Vec::new(), self.slots_owed(waiting, job)),
+            JobPhase::Starting(starting) => (
                 starting.assignment.iter().map(|slot| slot.incarnation).collect(),
                 0,
             ),
             // A cancelled job needs only the slots of tasks that have not stopped yet.
-            Phase::Ended(_) | Phase::Cancelling(_) => {
-                (assigned.filter(|w| self.leftovers.are_on(*w)).collect(), 0)
+            JobPhase::Ended(_) | JobPhase::Cancelling(_) => {
+                (assigned.filter(|w| self.stale_tasks.are_on(*w)).collect(), 0)
             }
             _ => (assigned.collect(), 0),
         };
-        Held { workers, owed }
+        JobSlots { workers, owed }
     }
 
     fn propose(&mut self, ctx: &mut Ctx<'_>, purpose: Purpose, command: Command) {

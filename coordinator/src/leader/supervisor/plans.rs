@@ -1,10 +1,10 @@
 //! The plans of a job: this version's, and that of another version that still runs its tasks or took its checkpoints.
 
-use super::phase::Phase;
-use super::trouble::FailureNote;
-use super::{Ctx, Supervisor, workers_of};
-use crate::leader::input::{Effect, Level, TaskKey};
-use crate::leader::shape::{Planned, Shape};
+use super::failures::DetectedFailure;
+use super::phase::JobPhase;
+use super::{Ctx, JobSupervisor, workers_of};
+use crate::leader::input::{Effect, LogLevel, TaskKey};
+use crate::leader::topology::{JobTopology, PlannedTopology};
 use holdfast_machine::state::Job;
 
 /// Wait before a script that could not be planned is planned again.
@@ -16,59 +16,59 @@ pub(super) const UNKNOWN_PLAN: &str =
 
 /// What is known of the job's plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Plan {
+pub(super) enum PlanStatus {
     Unknown {
         retry_at_ms: u64,
-        trouble: Option<String>,
+        last_error: Option<String>,
     },
     Asked,
-    Known(Shape),
+    Known(JobTopology),
 }
 
 /// This version's plan of a job, and the plan of an earlier version if that is still needed.
 #[derive(Debug)]
 pub(super) struct Plans {
     /// This version's.
-    pub(super) own: Plan,
+    pub(super) own: PlanStatus,
     /// Why there was none the last time, and whether the job waited for it.
-    told: Option<(bool, String)>,
+    reported_error: Option<(bool, String)>,
     /// The plan of the newest checkpoint, if another version made it.
-    pub(super) former: Option<Shape>,
+    pub(super) former: Option<JobTopology>,
     /// The same, while the attempt of that version runs.
-    pub(super) running: Option<Shape>,
+    pub(super) running: Option<JobTopology>,
 }
 
 impl Plans {
     pub(super) fn new() -> Self {
         Self {
-            own: Plan::Unknown {
+            own: PlanStatus::Unknown {
                 retry_at_ms: 0,
-                trouble: None,
+                last_error: None,
             },
-            told: None,
+            reported_error: None,
             former: None,
             running: None,
         }
     }
 
     /// The job has another script or parallelism, whose plan is this one, or is not known yet.
-    pub(super) fn replace(&mut self, planned: Option<Planned>) {
+    pub(super) fn replace(&mut self, planned: Option<PlannedTopology>) {
         *self = Self::new();
-        if let Some(Planned {
+        if let Some(PlannedTopology {
             shape: Ok(shape),
             former,
         }) = planned
         {
-            (self.own, self.former) = (Plan::Known(shape), former);
+            (self.own, self.former) = (PlanStatus::Known(shape), former);
         }
     }
 
     /// The plan that runs, or the one that will.
-    pub(super) fn shape(&self) -> Option<&Shape> {
+    pub(super) fn shape(&self) -> Option<&JobTopology> {
         match &self.own {
             _ if self.running.is_some() => self.running.as_ref(),
-            Plan::Known(shape) => Some(shape),
-            Plan::Unknown { .. } | Plan::Asked => None,
+            PlanStatus::Known(shape) => Some(shape),
+            PlanStatus::Unknown { .. } | PlanStatus::Asked => None,
         }
     }
 
@@ -80,11 +80,11 @@ impl Plans {
     }
 
     /// The plan that a worker reports to run.
-    pub(super) fn reported(&self, plan: &str, job: &Job) -> Option<&Shape> {
+    pub(super) fn reported(&self, plan: &str, job: &Job) -> Option<&JobTopology> {
         let fingerprint = if plan.is_empty() { &job.fingerprint } else { plan };
         let known = match &self.own {
-            Plan::Known(shape) => Some(shape),
-            Plan::Unknown { .. } | Plan::Asked => None,
+            PlanStatus::Known(shape) => Some(shape),
+            PlanStatus::Unknown { .. } | PlanStatus::Asked => None,
         };
         let mut shapes = known.into_iter().chain(&self.former);
         shapes.find(|shape| shape.fingerprint == fingerprint)
@@ -92,47 +92,48 @@ impl Plans {
 
     pub(super) fn next_deadline(&self) -> Option<u64> {
         match self.own {
-            Plan::Unknown { retry_at_ms, .. } => Some(retry_at_ms),
-            Plan::Asked | Plan::Known(_) => None,
+            PlanStatus::Unknown { retry_at_ms, .. } => Some(retry_at_ms),
+            PlanStatus::Asked | PlanStatus::Known(_) => None,
         }
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn ensure_plan(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if matches!(self.plans.own, Plan::Unknown { retry_at_ms, .. } if ctx.now.mono_ms >= retry_at_ms) {
-            self.plans.own = Plan::Asked;
+        if matches!(self.plans.own, PlanStatus::Unknown { retry_at_ms, .. } if ctx.now.mono_ms >= retry_at_ms)
+        {
+            self.plans.own = PlanStatus::Asked;
             ctx.out.push(Effect::Plan { job: job.id });
         }
     }
 
     /// Handles the result of planning. Without a plan a running job keeps running and any other waits. The version that
     /// accepted the job could plan it, so its restart strategy does not apply.
-    pub fn planned(&mut self, ctx: &mut Ctx<'_>, planned: Planned) {
+    pub fn planned(&mut self, ctx: &mut Ctx<'_>, planned: PlannedTopology) {
         self.plans.former = planned.former;
-        let trouble = match planned.shape {
+        let last_error = match planned.shape {
             Ok(shape) => {
-                self.plans.own = Plan::Known(shape);
+                self.plans.own = PlanStatus::Known(shape);
                 return self.compare_running(ctx);
             }
             Err(error) => error.to_string(),
         };
         // It is reported once, and once more when the job starts to wait for it.
-        let told = (matches!(self.phase, Phase::Waiting(_)), trouble.clone());
-        if self.plans.told.as_ref() != Some(&told) {
-            ctx.note(Level::Error, self.job, trouble.clone());
-            if told.0 {
-                self.fail(FailureNote {
-                    message: trouble.clone(),
+        let reported_error = (matches!(self.phase, JobPhase::Waiting(_)), last_error.clone());
+        if self.plans.reported_error.as_ref() != Some(&reported_error) {
+            ctx.log(LogLevel::Error, self.job, last_error.clone());
+            if reported_error.0 {
+                self.fail(DetectedFailure {
+                    message: last_error.clone(),
                     immediate: true,
-                    ..FailureNote::default()
+                    ..DetectedFailure::default()
                 });
             }
-            self.plans.told = Some(told);
+            self.plans.reported_error = Some(reported_error);
         }
-        self.plans.own = Plan::Unknown {
+        self.plans.own = PlanStatus::Unknown {
             retry_at_ms: ctx.now.mono_ms.saturating_add(PLAN_RETRY_MS),
-            trouble: Some(trouble),
+            last_error: Some(last_error),
         };
     }
 
@@ -143,7 +144,7 @@ impl Supervisor {
             .state
             .jobs
             .get(&self.job)
-            .filter(|_| matches!(self.phase, Phase::Running(_)));
+            .filter(|_| matches!(self.phase, JobPhase::Running(_)));
         let Some((job, attempt)) = job.and_then(|job| Some((job, job.attempt.as_ref()?))) else {
             return;
         };
@@ -153,11 +154,11 @@ impl Supervisor {
             return;
         };
         let shape = self.plans.reported(&report.plan, job);
-        if shape.is_none() && matches!(self.plans.own, Plan::Known(_)) {
-            self.fail(FailureNote {
+        if shape.is_none() && matches!(self.plans.own, PlanStatus::Known(_)) {
+            self.fail(DetectedFailure {
                 message: UNKNOWN_PLAN.to_owned(),
                 immediate: true,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
             return;
         }

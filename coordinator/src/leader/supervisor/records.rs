@@ -11,10 +11,10 @@
 //!
 //! Usually no manifest is newer, so a restart waits neither for the record nor for the storage.
 
-use super::trouble::FailureNote;
-use super::{Ctx, Phase, Supervisor};
-use crate::leader::commit::Want;
-use crate::leader::input::{Effect, Level};
+use super::failures::DetectedFailure;
+use super::{Ctx, JobPhase, JobSupervisor};
+use crate::leader::commit::CommitTarget;
+use crate::leader::input::{Effect, LogLevel};
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::JOB_RECORDS;
@@ -27,7 +27,7 @@ const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
 
 /// Which record of the job is stored, and which is being written.
 #[derive(Debug)]
-pub(super) struct Records {
+pub(super) struct JobRecordWriter {
     /// Of the newest record that this leader has stored.
     stored: Option<RecordKey>,
     /// Of the one under way.
@@ -38,7 +38,7 @@ pub(super) struct Records {
     retry_at_ms: Option<u64>,
 }
 
-impl Records {
+impl JobRecordWriter {
     pub(super) fn new(job: &Job) -> Self {
         Self {
             stored: None,
@@ -56,7 +56,7 @@ impl Records {
     }
 
     /// Whether the sinks may do this now.
-    pub(super) fn allow(&self, ctx: &Ctx<'_>, job: &Job, want: Want) -> bool {
+    pub(super) fn allow(&self, ctx: &Ctx<'_>, job: &Job, want: CommitTarget) -> bool {
         let is_newest = self
             .newest_manifest
             .is_some_and(|newest| want.checkpoint.unwrap_or_default() >= newest);
@@ -83,7 +83,7 @@ impl Records {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Has the record written if it is out of date.
     pub(super) fn drive_record(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let records = &mut self.records;
@@ -111,17 +111,17 @@ impl Supervisor {
         records.failures = records.failures.saturating_add(1);
         let message = format!("failed to write the job's record to snapshot storage; retrying: {reason}");
         if records.failures == 1 {
-            ctx.note(Level::Warn, self.job, message.clone());
+            ctx.log(LogLevel::Warn, self.job, message.clone());
         }
-        let is_held_up = matches!(self.phase, Phase::Recovering)
+        let is_held_up = matches!(self.phase, JobPhase::Recovering)
             && self.commits.task.is_none()
             && self.commits.done.is_none();
         if is_held_up {
             // Users look for the reason among the job's exceptions. The restart strategy does not count it.
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 message,
                 immediate: true,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// A job's slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct JobSlots {
     /// Those it holds, by worker.
     pub workers: Vec<Incarnation>,
     /// How many it will need again: it has run, and waits for its next attempt. A job that has not run yet must leave them,
@@ -16,14 +16,14 @@ pub struct Held {
 /// The slots of all jobs, with cached sums, because thousands of waiting jobs may query them repeatedly.
 #[derive(Debug, Default)]
 pub struct Slots {
-    jobs: BTreeMap<JobId, Held>,
+    jobs: BTreeMap<JobId, JobSlots>,
     used: BTreeMap<Incarnation, u32>,
     owed: u64,
 }
 
 impl Slots {
     /// Records a job's current slots. True if they have changed.
-    pub fn note(&mut self, job: JobId, held: Held) -> bool {
+    pub fn record(&mut self, job: JobId, held: JobSlots) -> bool {
         if self.jobs.get(&job) == Some(&held) {
             return false;
         }
@@ -58,7 +58,7 @@ impl Slots {
     }
 
     /// What a job holds.
-    pub(super) fn held(&self, job: JobId) -> Option<&Held> {
+    pub(super) fn held(&self, job: JobId) -> Option<&JobSlots> {
         self.jobs.get(&job)
     }
 
@@ -103,9 +103,9 @@ mod tests {
                 match held {
                     Some((workers, owed)) => {
                         let workers = workers.into_iter().map(Incarnation).collect();
-                        let held = Held { workers, owed };
+                        let held = JobSlots { workers, owed };
                         let changed = all.insert(job, held.clone()).as_ref() != Some(&held);
-                        prop_assert_eq!(slots.note(JobId(job), held), changed);
+                        prop_assert_eq!(slots.record(JobId(job), held), changed);
                     }
                     None => {
                         all.remove(&job);

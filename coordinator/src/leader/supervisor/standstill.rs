@@ -6,8 +6,8 @@
 //! A dry run that gets past the error ends the standstill. Dry runs cannot detect a sink's errors, so from the second attempt
 //! on a sink blocks on a rejected row and retries it. docs/internals/adr/0011 has the reasons.
 
-use super::trouble::FailureNote;
-use super::{Ctx, Supervisor, workers_of};
+use super::failures::DetectedFailure;
+use super::{Ctx, JobSupervisor, workers_of};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::STANDSTILL;
 use holdfast_machine::command::FailureCause;
@@ -55,7 +55,7 @@ impl DryRuns {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Whether the sinks of an attempt hold a rejected row. The first attempt fails on it, which records the exception.
     /// So does a new script, which makes the job return to the old one.
     pub(super) fn retry_rejected_rows(&self, job: &Job, attempt: &Attempt) -> bool {
@@ -63,7 +63,7 @@ impl Supervisor {
     }
 
     /// Whether a sink of the attempt holds a rejected row. No barrier passes it, so checkpoints wait.
-    pub(super) fn holds_row(&self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+    pub(super) fn is_blocked_on_row(&self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
         let workers = workers_of(&attempt.assignment).into_iter();
         let reports = workers.filter_map(|worker| ctx.registry.report(worker, self.job, attempt.id));
         reports
@@ -78,31 +78,36 @@ impl Supervisor {
             return;
         }
         self.dry_runs.passed += 1;
-        self.fail(FailureNote {
+        self.fail(DetectedFailure {
             message: "the permanent error is resolved; the job resumes from its last checkpoint".to_owned(),
             cause: FailureCause::Resolved,
             immediate: true,
-            ..FailureNote::default()
+            ..DetectedFailure::default()
         });
-        self.record_trouble(ctx, job);
+        self.propose_pending_failures(ctx, job);
     }
 
     /// Applies the rules of a standstill to a failure that is about to be recorded.
-    pub(super) fn with_standstill(&mut self, ctx: &Ctx<'_>, job: &Job, note: FailureNote) -> FailureNote {
+    pub(super) fn with_standstill(
+        &mut self,
+        ctx: &Ctx<'_>,
+        job: &Job,
+        detected: DetectedFailure,
+    ) -> DetectedFailure {
         let running_since_ms = self.dry_runs.running_since_ms.take();
         if !self.settings.has_default_restarts || ctx.state.feature_level < STANDSTILL {
-            return FailureNote {
+            return DetectedFailure {
                 cause: FailureCause::Other,
-                ..note
+                ..detected
             };
         }
-        if note.cause != FailureCause::Permanent {
-            return note;
+        if detected.cause != FailureCause::Permanent {
+            return detected;
         }
         self.dry_runs.failed_after_ms =
             running_since_ms.map(|since_ms| ctx.now.mono_ms.saturating_sub(since_ms));
-        if !job.has_failed_with(&note.message) || job.unconfirmed_update().is_some() {
-            return note;
+        if !job.has_failed_with(&detected.message) || job.unconfirmed_update().is_some() {
+            return detected;
         }
         let started_ms = job
             .attempt
@@ -112,12 +117,12 @@ impl Supervisor {
             Some(_) => ctx.now.wall_ms.saturating_sub(started_ms),
             None => 0,
         };
-        FailureNote {
+        DetectedFailure {
             immediate: true,
             restart_after_ms: cost_ms
                 .saturating_mul(PAUSE_FACTOR)
                 .clamp(PAUSE_MIN_MS, PAUSE_MAX_MS),
-            ..note
+            ..detected
         }
     }
 }

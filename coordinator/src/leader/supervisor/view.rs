@@ -1,16 +1,16 @@
 //! A job as its workers report it: for REST while it runs, and for the log when it ends.
 
-use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
-use crate::leader::registry::Registry;
+use super::{Ctx, JobPhase, JobSupervisor, worker_name, workers_of};
+use crate::leader::registry::WorkerRegistry;
 use crate::live::{LiveJob, LiveTask, PendingCheckpoint, tasks_to_log};
 use holdfast_machine::state::Job;
 use prost::bytes::Bytes;
 use std::collections::BTreeMap;
 
-impl Supervisor {
+impl JobSupervisor {
     /// What the job's tasks have counted so far, for the log to keep.
     pub(super) fn last_reports(&self, ctx: &Ctx<'_>) -> Bytes {
-        if let Phase::Cancelling(cancelling) = &self.phase {
+        if let JobPhase::Cancelling(cancelling) = &self.phase {
             return cancelling.last_reports.clone();
         }
         let job = ctx.state.jobs.get(&self.job);
@@ -20,7 +20,7 @@ impl Supervisor {
 
     /// The job as its workers report it. The log has the last reports of an ended job.
     #[must_use]
-    pub fn live(&self, registry: &Registry, job: &Job) -> Option<LiveJob> {
+    pub fn live(&self, registry: &WorkerRegistry, job: &Job) -> Option<LiveJob> {
         if job.status.is_terminal() {
             return None;
         }

@@ -3,7 +3,7 @@
 use super::harness::{JOB, LeaderHarness};
 use holdfast_common::CheckpointId;
 use holdfast_machine::command::{Command, Response};
-use holdfast_machine::state::{Damage, JobStatus};
+use holdfast_machine::state::{CheckpointDamage, JobStatus};
 
 fn running(interval: &str) -> LeaderHarness {
     let mut harness = LeaderHarness::new(2, 2, 2, 0x5eed);
@@ -34,7 +34,7 @@ fn waiting(count: usize) -> (LeaderHarness, Vec<CheckpointId>) {
         .push("sink 'k' cannot retract output".to_owned());
     let retained = damage(&mut harness, count);
     harness.until(2_000, "it waits", |w| {
-        w.job().damage.as_ref().is_some_and(Damage::is_waiting)
+        w.job().damage.as_ref().is_some_and(CheckpointDamage::is_waiting)
     });
     (harness, retained)
 }
@@ -55,12 +55,14 @@ fn is_reported(harness: &LeaderHarness, text: &str) -> bool {
 }
 
 fn accept(harness: &mut LeaderHarness, checkpoint: Option<CheckpointId>) -> Response {
-    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness
+        .inputs
+        .push_back(crate::leader::input::LeaderInput::Applied);
     harness.apply(Command::AcceptRestore { job: JOB, checkpoint })
 }
 
 #[test]
-fn a_job_that_stays_exact_goes_back_in_one_step_and_says_so() {
+fn a_job_that_stays_exact_falls_back_in_one_step_and_reports_it() {
     for (count, text) in [(2, "goes back to checkpoint"), (3, "starts from nothing")] {
         let mut harness = running("100 ms");
         let retained = damage(&mut harness, count);
@@ -137,7 +139,9 @@ fn a_waiting_job_that_is_cancelled_keeps_its_output() {
     let (mut harness, _) = waiting(3);
     let recovered = harness.recovered.clone();
     harness.apply(Command::CancelJob { job: JOB });
-    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness
+        .inputs
+        .push_back(crate::leader::input::LeaderInput::Applied);
     harness.until(1_000, "its end", |w| w.status() == JobStatus::Canceled);
     harness.advance(1_000);
     assert_eq!(harness.recovered, recovered);

@@ -1,7 +1,7 @@
 //! What counts as a failure, and how it is reported.
 
 use super::harness::{JOB, LeaderHarness};
-use crate::leader::input::Input;
+use crate::leader::input::LeaderInput;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
 
@@ -86,7 +86,7 @@ fn a_failed_or_cancelled_job_commits_what_it_can() {
         let due = *harness.job().checkpoints.last_key_value().unwrap().0;
         if cancelled {
             harness.apply(Command::CancelJob { job: JOB });
-            harness.inputs.push_back(Input::Applied);
+            harness.inputs.push_back(LeaderInput::Applied);
         }
         (harness.hold_commits, harness.refuse_slice) = (false, Some(1));
         // So that they are asked again.

@@ -3,8 +3,8 @@
 
 use crate::leader::error::JobPlanError;
 use crate::leader::log::ReplicatedLog;
-use crate::leader::ports::{Shapes, Snapshots};
-use crate::leader::shape::{Shape, VertexShape};
+use crate::leader::ports::{Snapshots, TopologyPlanner};
+use crate::leader::topology::{JobTopology, VertexTopology};
 use async_trait::async_trait;
 use bytes::Bytes;
 use holdfast_common::{ClusterId, JobId, NodeId, VertexId};
@@ -19,7 +19,7 @@ use holdfast_proto::control::{
     TaskStatus, WorkerMessage,
 };
 use holdfast_proto::snapshot::{Committable, SinkCommittables};
-use holdfast_raft::{Applied, Leadership, ProposeError};
+use holdfast_raft::{AppliedProposal, Leadership, ProposeError};
 use holdfast_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,7 +56,7 @@ impl MemLog {
 
 #[async_trait]
 impl ReplicatedLog for MemLog {
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
+    async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, ProposeError> {
         if !self.leadership.borrow().quorum_ok {
             return Err(ProposeError::Unknown("no quorum".into()));
         }
@@ -69,7 +69,7 @@ impl ReplicatedLog for MemLog {
             (index, response)
         };
         self.applied.send_replace(index);
-        Ok(Applied { index, response })
+        Ok(AppliedProposal { index, response })
     }
 
     async fn read_index(&self) -> Result<u64, ProposeError> {
@@ -154,19 +154,19 @@ impl Snapshots for MemStore {
 pub struct FixedPlan;
 
 #[async_trait]
-impl Shapes for FixedPlan {
+impl TopologyPlanner for FixedPlan {
     async fn obstacles(&self, _: &Job, _: holdfast_dataflow::replay::Rewind) -> Vec<String> {
         Vec::new()
     }
 
-    async fn shape(&self, job: &Job) -> Result<Shape, JobPlanError> {
-        Ok(Shape {
+    async fn shape(&self, job: &Job) -> Result<JobTopology, JobPlanError> {
+        Ok(JobTopology {
             description: Default::default(),
             commits_offsets: false,
             fingerprint: job.fingerprint.clone(),
             max_parallelism: job.max_parallelism,
             vertices: (0..2)
-                .map(|v| VertexShape {
+                .map(|v| VertexTopology {
                     id: VertexId(v),
                     name: format!("v{v}"),
                     parallelism: if v == 0 { job.parallelism } else { 1 },
@@ -265,7 +265,7 @@ async fn attach(
         ..register.clone()
     };
     send(&say, Said::Register(hello)).await;
-    let mut heard = client
+    let mut incoming = client
         .attach(ReceiverStream::new(messages))
         .await
         .ok()?
@@ -273,7 +273,7 @@ async fn attach(
     let mut beat = tokio::time::interval(Duration::from_millis(50));
     loop {
         let body = tokio::select! {
-            message = heard.message() => message.ok()??.body?,
+            message = incoming.message() => message.ok()??.body?,
             _ = beat.tick() => {
                 let body = Said::Heartbeat(Heartbeat { attempts: reports(running, ends), ..Heartbeat::default() });
                 send(&say, body).await;

@@ -80,7 +80,7 @@ const OFTEN: (&str, &str) = ("execution.checkpointing.interval", "100 ms");
 const NEVER: (&str, &str) = ("execution.checkpointing.interval", "1 h");
 
 #[test]
-fn a_stopped_job_waits_under_any_leader_until_workers_have_room() {
+fn a_stopped_job_waits_under_any_leader_until_workers_have_memory() {
     let mut harness = running(2, 1, &[OFTEN]);
     (0..2).for_each(|i| harness.workers[i].memory = memory(900, ""));
     stop_for_memory(&mut harness, 1100);
@@ -163,7 +163,7 @@ fn a_job_that_makes_progress_shares_a_single_worker_at_once() {
 }
 
 #[test]
-fn a_job_without_progress_waits_longer_each_time_but_not_for_ever() {
+fn a_job_without_progress_backs_off_up_to_a_limit() {
     let mut harness = running(1, 4, &[NEVER]);
     for _ in 0..2 {
         kill_its_worker(&mut harness);

@@ -76,7 +76,9 @@ fn request(harness: &mut LeaderHarness, id: &str, kind: OperationKind) {
         harness.apply(Command::RequestOperation { job, request }),
         Response::Done
     );
-    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness
+        .inputs
+        .push_back(crate::leader::input::LeaderInput::Applied);
 }
 
 fn outcome(harness: &mut LeaderHarness, id: &str) -> OperationStatus {
@@ -144,7 +146,7 @@ fn a_rescale_without_its_checkpoint_fails_and_the_sources_go_on() {
     assert_eq!(outcome(&mut harness, "c"), OperationStatus::Completed);
     let restored = harness.job().attempt.as_ref().unwrap().restored.map(|id| id.0);
     assert_eq!(
-        (harness.job().attempts, &harness.held_at[..]),
+        (harness.job().attempts, &harness.paused_at[..]),
         (2, &[restored; 2][..])
     );
     assert!(harness.job().exceptions.is_empty());
@@ -232,7 +234,7 @@ fn operations_complete_whenever_leaders_change_and_workers_die() {
                 outcome(&mut harness, &id),
                 OperationStatus::Completed,
                 "seed {seed}, operation {id}: {:#?}",
-                harness.notes
+                harness.log_lines
             );
         }
         let (job, stop) = (harness.job(), harness.job().operation("4").unwrap());

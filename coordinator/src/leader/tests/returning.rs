@@ -1,7 +1,7 @@
 //! Lost workers that return.
 
 use super::harness::{JOB, LeaderHarness};
-use crate::leader::input::Input;
+use crate::leader::input::LeaderInput;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
 
@@ -54,7 +54,7 @@ fn a_worker_that_missed_a_cancellation_stops_before_sinks_clean_up() {
 
     harness.workers[0].frozen = true;
     harness.apply(Command::CancelJob { job: JOB });
-    harness.inputs.push_back(Input::Applied);
+    harness.inputs.push_back(LeaderInput::Applied);
     harness.advance(20);
     harness.break_stream(0);
     harness.advance(100);
@@ -90,7 +90,7 @@ fn a_worker_that_goes_before_it_is_registered_does_not_stay_in_the_log() {
 
 /// Its peers' barriers have come, so it holds their rows back, and the next checkpoint may be minutes away.
 #[test]
-fn a_worker_that_missed_a_trigger_and_its_end_is_told_to_go_on() {
+fn a_worker_that_missed_a_trigger_and_its_abort_is_sent_the_abort() {
     let mut harness = LeaderHarness::new(2, 1, 2, 0x5eed);
     harness.lead();
     harness.submit(2, &[("execution.checkpointing.interval", "400 ms")]);

@@ -1,10 +1,10 @@
 //! The services end to end in one process: log in memory, storage in memory, workers over gRPC on the loopback.
 
 use super::fakes::{FixedPlan, LAST_COUNT, MemLog, MemStore, RemoteWorker};
-use crate::control::{Event, Hub, VERSION};
+use crate::control::{ControlEvent, ControlHub, VERSION};
 use crate::leader::core::CoreConfig;
-use crate::leader::input::{FromWorker, Hello, Input};
-use crate::leader::io::Io;
+use crate::leader::input::{FromWorker, LeaderInput, Registration};
+use crate::leader::io::LeaderIo;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::log::ReplicatedLog;
 use crate::leader::ports::TcpDialer;
@@ -45,7 +45,7 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         let (log, store) = (MemLog::new(), Arc::<MemStore>::default());
-        let hub = Hub::new("test");
+        let hub = ControlHub::new("test");
         hub.set_log(log.clone());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let rpc = listener.local_addr().unwrap().to_string();
@@ -289,7 +289,7 @@ async fn a_damaged_checkpoint_falls_back_and_storage_may_fail() {
         .await;
     cluster.store.down.store(true, Ordering::SeqCst);
     let job = cluster
-        .until("some fail", |j| j.checkpoint_stats.failed_in_a_row >= 3)
+        .until("some fail", |j| j.checkpoint_stats.consecutive_failures >= 3)
         .await;
     assert_eq!((job.status, job.attempts), (JobStatus::Running, 1));
     // One that was in flight when storage went may be awaiting its commit; with it done, nothing changes any more.
@@ -404,7 +404,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
     let Response::Epoch(epoch) = log.propose(claim).await.unwrap().response else {
         panic!("a claim is never refused");
     };
-    let io = Io {
+    let io = LeaderIo {
         log: log.clone(),
         snapshots: Arc::<MemStore>::default(),
         planner: Arc::new(FixedPlan),
@@ -412,7 +412,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
         clock: Arc::new(SystemClock),
         cluster: ClusterId(1),
         manifests: Arc::default(),
-        turns: Arc::default(),
+        cleanup_permits: Arc::default(),
     };
     let config = CoreConfig {
         node: NodeId(1),
@@ -433,15 +433,18 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
     for session in 1..=3 {
         let (outgoing, mut messages) = mpsc::channel(1);
         let held = outgoing.downgrade();
-        let hello = Box::new(Hello {
+        let hello = Box::new(Registration {
             session,
             resource_id: "w1".into(),
             incarnation: Incarnation(5),
             data_addr: listener.local_addr().unwrap().to_string(),
             slots: 1,
-            ..Hello::default()
+            ..Registration::default()
         });
-        events.send(Event::Attached { hello, outgoing }).await.unwrap();
+        events
+            .send(ControlEvent::Attached { hello, outgoing })
+            .await
+            .unwrap();
         let heartbeat = FromWorker::Heartbeat {
             reports: Vec::new(),
             sequence: 1,
@@ -451,7 +454,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
         };
         // The channel is full with `Welcome`, so the response does not fit.
         let message = Box::new(heartbeat);
-        let said = Event::Input(Input::Message { session, message });
+        let said = ControlEvent::Input(LeaderInput::Message { session, message });
         events.send(said).await.unwrap();
         let begun = Instant::now();
         while held.upgrade().is_some() {

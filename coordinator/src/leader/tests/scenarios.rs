@@ -1,8 +1,8 @@
 //! What must happen in named situations.
 
 use super::harness::{FakeWorker, JOB, LeaderHarness};
-use crate::leader::core::Core;
-use crate::leader::input::{FromWorker, Input, Now};
+use crate::leader::core::LeaderCore;
+use crate::leader::input::{FromWorker, LeaderInput, Now};
 use holdfast_common::JobId;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
@@ -61,9 +61,9 @@ fn steps_without_a_pause_do_not_put_the_next_tick_off() {
         bits: 0,
     };
     let state = &harness.state;
-    let core: &mut Core = harness.core.as_mut().unwrap();
+    let core: &mut LeaderCore = harness.core.as_mut().unwrap();
     let due = (0..1000).step_by(20).find(|ms| {
-        let nobodys = Input::Closed { session: 999 };
+        let nobodys = LeaderInput::Closed { session: 999 };
         let _ = core.step(at(*ms), state, nobodys);
         core.next_tick(at(*ms), state).unwrap() <= began_ms + ms
     });
@@ -200,7 +200,7 @@ fn everything_dies_and_comes_back() {
 }
 
 #[test]
-fn a_damaged_checkpoint_is_passed_over() {
+fn a_damaged_checkpoint_is_skipped() {
     let mut harness = running(2, 2, 2);
     harness.until(1000, "three checkpoints", |w| w.job().checkpoints.len() >= 3);
     let mut kept: Vec<_> = harness.job().checkpoints.values().cloned().collect();
@@ -279,13 +279,13 @@ fn a_broken_stream_alone_costs_nothing() {
 }
 
 #[test]
-fn a_job_waits_for_slots_and_says_so() {
+fn a_job_waits_for_slots_and_reports_it() {
     let mut harness = LeaderHarness::new(1, 1, 2, 9);
     harness.lead();
     harness.submit(2, FAST);
     harness.advance(500);
     assert_eq!(harness.status(), JobStatus::Created);
-    assert!(harness.notes.iter().any(|n| n.contains("waits for slots")));
+    assert!(harness.log_lines.iter().any(|n| n.contains("waits for slots")));
     harness.workers.push(FakeWorker {
         name: "late".into(),
         slots: 1,
@@ -322,7 +322,9 @@ fn cancel_commits_what_is_owed_and_collects() {
     harness.apply(Command::CancelJob {
         job: super::harness::JOB,
     });
-    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness
+        .inputs
+        .push_back(crate::leader::input::LeaderInput::Applied);
     harness.advance(100);
     assert_eq!(harness.status(), JobStatus::Cancelling);
     assert!(
@@ -357,7 +359,9 @@ fn cancelled_with_retention_keeps_its_checkpoints() {
     harness.apply(Command::CancelJob {
         job: super::harness::JOB,
     });
-    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness
+        .inputs
+        .push_back(crate::leader::input::LeaderInput::Applied);
     harness.until(500, "it ends", |w| w.status() == JobStatus::Canceled);
     harness.advance(500);
     assert!(!harness.job().checkpoints.is_empty());
@@ -407,7 +411,7 @@ fn a_job_with_thousands_of_restarts_gives_up_all_the_same() {
     harness.submit(1, &settings);
     harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
     let job = harness.state.jobs.get_mut(&super::harness::JOB).unwrap();
-    std::sync::Arc::make_mut(job).failures_forgotten = 4_999;
+    std::sync::Arc::make_mut(job).failures_evicted = 4_999;
     let kill = |harness: &mut LeaderHarness| {
         let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
             .resource_id
@@ -464,7 +468,7 @@ fn the_final_checkpoint_survives_its_leader_and_its_workers() {
 }
 
 #[test]
-fn a_worker_that_leaves_in_order_is_no_failure_of_the_job() {
+fn a_graceful_worker_shutdown_is_not_a_job_failure() {
     let mut harness = LeaderHarness::new(3, 1, 2, 21);
     harness.lead();
     harness.submit(2, &[("restart-strategy.type", "none")]);
@@ -476,7 +480,7 @@ fn a_worker_that_leaves_in_order_is_no_failure_of_the_job() {
     harness.workers[i].outbox.push_back(FromWorker::Leaving {
         reason: "told to stop".into(),
     });
-    harness.settle();
+    harness.run_until_idle();
     harness.workers[i].alive = false;
     harness.until(500, "it runs elsewhere", |w| {
         w.job().attempts == 2 && w.status() == JobStatus::Running
@@ -524,7 +528,7 @@ fn peers_may_notice_a_silent_worker_before_the_leader_does() {
 }
 
 #[test]
-fn a_worker_that_missed_its_cancel_is_told_again() {
+fn a_missed_cancel_is_sent_again() {
     let mut harness = running(3, 1, 2);
     let assigned: Vec<String> = harness
         .job()
@@ -541,9 +545,9 @@ fn a_worker_that_missed_its_cancel_is_told_again() {
     let (cut_off, killed) = (index(&harness, &assigned[0]), index(&harness, &assigned[1]));
     harness.workers[cut_off].frozen = true;
     harness.break_stream(cut_off);
-    harness.settle();
+    harness.run_until_idle();
     harness.kill(killed);
-    harness.settle();
+    harness.run_until_idle();
     harness.workers[cut_off].frozen = false;
     harness.advance(3_000);
     let attempt = harness.attempt();
@@ -627,7 +631,7 @@ fn a_cancelled_job_commits_for_as_long_as_that_gets_on() {
     harness.until(500, "a slice is done", |w| !w.commit_parts.is_empty());
     let checkpoint = *harness.commit_parts.first_key_value().unwrap().0;
     harness.apply(Command::CancelJob { job: JOB });
-    harness.inputs.push_back(Input::Applied);
+    harness.inputs.push_back(LeaderInput::Applied);
     while harness.status() != JobStatus::Canceled {
         assert!(harness.slices_until < 20, "it never ends");
         harness.advance(20_000);
@@ -656,7 +660,7 @@ fn output_that_piles_up_beyond_the_limit_fails_the_attempt_by_name() {
         .unwrap()
         .message
         .clone();
-    assert!(message.contains("unfinished output"), "{message}");
+    assert!(message.contains("pending committables"), "{message}");
     assert!(harness.job().checkpoint_stats.failed > 0);
     harness.prepared = (1, bytes::Bytes::new());
     let before = completed(&harness);

@@ -2,7 +2,7 @@
 //! leader.
 
 use super::harness::LeaderHarness;
-use crate::leader::shape::Shape;
+use crate::leader::topology::JobTopology;
 use holdfast_machine::state::JobStatus;
 
 /// No checkpoint comes by itself, and any failure that counts ends the job.
@@ -54,11 +54,11 @@ fn a_stopped_worker_goes_after_its_job_has_moved_at_a_checkpoint_of_its_own() {
     harness.hold_commits = false;
     // The commit request is sent again.
     harness.break_stream(1);
-    harness.settle();
+    harness.run_until_idle();
     assert!(!harness.workers[0].alive && runs_attempt(&harness, 2));
     assert_eq!(places(&harness), ["w1", "w2"]);
     assert_eq!(
-        (restored(&harness), &harness.held_at[..]),
+        (restored(&harness), &harness.paused_at[..]),
         (Some(1), &[Some(1); 2][..])
     );
     assert!(last_exception(&harness).ends_with("checkpoint 1 was taken for it"));
@@ -78,7 +78,7 @@ fn a_checkpoint_that_was_in_flight_does_not_count_for_the_move() {
     harness.break_stream(0);
     harness.until(20, "it has moved", |w| runs_attempt(w, 2));
     assert_eq!(
-        (restored(&harness), &harness.held_at[..]),
+        (restored(&harness), &harness.paused_at[..]),
         (Some(2), &[Some(2); 2][..])
     );
 }
@@ -87,7 +87,7 @@ fn a_checkpoint_that_was_in_flight_does_not_count_for_the_move() {
 fn an_idle_worker_goes_at_once() {
     let mut harness = running(3);
     harness.stop(2);
-    harness.settle();
+    harness.run_until_idle();
     assert!(!harness.workers[2].alive && runs_attempt(&harness, 1));
     assert_eq!(harness.job().checkpoint_stats.completed, 0);
 }
@@ -97,7 +97,7 @@ fn without_free_slots_the_job_waits_at_its_checkpoint() {
     let mut harness = running(2);
     harness.stop(0);
     harness.stop(1);
-    harness.settle();
+    harness.run_until_idle();
     assert!(harness.workers.iter().all(|w| !w.alive));
     assert!(
         harness.committed.contains(&1),
@@ -144,7 +144,7 @@ fn a_rollout_restarts_a_job_once() {
         harness.stop(old);
         harness.advance(100);
     }
-    assert!(runs_attempt(&harness, 2), "{:?}", harness.notes);
+    assert!(runs_attempt(&harness, 2), "{:?}", harness.log_lines);
     assert_eq!(places(&harness), ["w3", "w4"]);
 }
 
@@ -196,7 +196,7 @@ fn a_deployment_by_another_versions_plan_is_not_finished() {
     let mut harness = half_deployed(|w| w.workers[2].is_slow = true);
     harness.workers[2].is_slow = false;
     harness.planned = Some(
-        Shape {
+        JobTopology {
             fingerprint: "next".into(),
             ..harness.shape.clone()
         }
@@ -204,11 +204,11 @@ fn a_deployment_by_another_versions_plan_is_not_finished() {
     );
     harness.lead();
     harness.until(500, "another attempt runs", |w| runs_attempt(w, 3));
-    assert!(last_exception(&harness).ends_with("by another version's plan"));
+    assert!(last_exception(&harness).ends_with("with another version's plan"));
 }
 
 #[test]
-fn an_inherited_deployment_that_nobody_answers_is_replaced() {
+fn an_inherited_deployment_that_times_out_is_replaced() {
     let mut harness = half_deployed(|w| w.workers[2].is_slow = true);
     harness.lead();
     harness.advance(100);
@@ -242,7 +242,7 @@ fn a_new_leader_does_not_wait_for_silent_workers_that_others_have_replaced() {
 
 /// They still listen to a leader that has fallen silent.
 #[test]
-fn a_new_leader_waits_for_workers_that_answer_whoever_else_comes() {
+fn a_new_leader_waits_for_reachable_workers_despite_new_ones() {
     let mut harness = running(2);
     harness.workers.iter_mut().for_each(|w| w.frozen = true);
     harness.add_worker(4);
@@ -254,7 +254,7 @@ fn a_new_leader_waits_for_workers_that_answer_whoever_else_comes() {
 }
 
 #[test]
-fn a_worker_that_is_killed_while_it_waits_is_no_failure_of_the_job() {
+fn a_worker_killed_during_its_shutdown_is_not_a_job_failure() {
     let mut harness = running(3);
     harness.hold_commits = true;
     harness.stop(0);

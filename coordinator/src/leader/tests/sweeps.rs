@@ -1,7 +1,7 @@
 //! An ended job leaves nothing in snapshot storage, even after failures and late writes.
 
 use super::harness::{JOB, LeaderHarness};
-use crate::leader::input::{EVERYTHING, Input};
+use crate::leader::input::{EVERYTHING, LeaderInput};
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::LATE_SWEEP_AFTER;
 use holdfast_machine::command::Command;
@@ -24,7 +24,7 @@ fn running() -> LeaderHarness {
 
 fn cancel(harness: &mut LeaderHarness) {
     harness.apply(Command::CancelJob { job: JOB });
-    harness.inputs.push_back(Input::Applied);
+    harness.inputs.push_back(LeaderInput::Applied);
     harness.until(8_000, "it is cancelled", |w| w.status() == JobStatus::Canceled);
 }
 

@@ -2,7 +2,7 @@
 
 use super::harness::{FINGERPRINT, LeaderHarness};
 use crate::leader::error::JobPlanError;
-use crate::leader::shape::{Planned, Shape};
+use crate::leader::topology::{JobTopology, PlannedTopology};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::adopt::StateMismatch;
 use holdfast_dataflow::identity::OperatorIdentity;
@@ -36,13 +36,13 @@ fn completed(harness: &LeaderHarness) -> u64 {
 /// A leader of the new version takes over.
 fn new_leader(harness: &mut LeaderHarness) {
     let newest = harness.manifests.values().max_by_key(|m| m.checkpoint).unwrap();
-    let shape = Shape {
+    let shape = JobTopology {
         fingerprint: NEW.to_owned(),
         ..harness.shape.clone()
     };
-    harness.planned = Some(Planned {
+    harness.planned = Some(PlannedTopology {
         shape: Ok(shape),
-        former: Some(Shape::of_manifest(newest)),
+        former: Some(JobTopology::of_manifest(newest)),
     });
     harness.lead();
 }
@@ -89,7 +89,7 @@ fn the_job_outlives_the_upgrade_of_all() {
 #[test]
 fn a_job_without_a_plan_waits_for_one() {
     let mut harness = old();
-    harness.planned = Some(Planned {
+    harness.planned = Some(PlannedTopology {
         shape: Err(JobPlanError::IncompatibleState {
             checkpoint: CheckpointId(3),
             version: "0.1.0".to_owned(),

@@ -18,9 +18,12 @@ fn tasks(n: u32) -> BTreeSet<TaskKey> {
     (0..n).map(|i| (VertexId(i / 2), i % 2)).collect()
 }
 
-fn ready(n: u32) -> (Tracker, BTreeSet<TaskKey>) {
-    let mut tracker = Tracker::new(SETTINGS, 0);
-    assert_eq!(tracker.tick(0, 0, ATTEMPT, &tasks(n), false), vec![Step::Reserve]);
+fn ready(n: u32) -> (CheckpointTracker, BTreeSet<TaskKey>) {
+    let mut tracker = CheckpointTracker::new(SETTINGS, 0);
+    assert_eq!(
+        tracker.tick(0, 0, ATTEMPT, &tasks(n), false),
+        vec![TrackerStep::Reserve]
+    );
     tracker.reserved(CheckpointId(1));
     (tracker, tasks(n))
 }
@@ -29,7 +32,7 @@ fn ready(n: u32) -> (Tracker, BTreeSet<TaskKey>) {
 fn a_checkpoint_goes_its_way() {
     let (mut tracker, tasks) = ready(2);
     assert!(tracker.tick(99, 99, ATTEMPT, &tasks, false).is_empty());
-    let trigger = Step::Trigger {
+    let trigger = TrackerStep::Trigger {
         checkpoint: CheckpointId(1),
         is_final: false,
     };
@@ -50,11 +53,11 @@ fn a_checkpoint_goes_its_way() {
     );
     assert_eq!(
         tracker.ack(ATTEMPT, id, all[1], TaskAck::default()),
-        vec![Step::Write]
+        vec![TrackerStep::Write]
     );
     assert_eq!(
         tracker.written(110, id, Ok([1; 32])),
-        vec![Step::Propose([1; 32])]
+        vec![TrackerStep::Propose([1; 32])]
     );
     assert!(
         tracker.tick(5000, 5000, ATTEMPT, &tasks, false).is_empty(),
@@ -68,7 +71,7 @@ fn a_checkpoint_goes_its_way() {
     assert!(tracker.tick(9000, 9000, ATTEMPT, &tasks, false).is_empty());
     assert_eq!(
         tracker.committed(9000, id),
-        vec![Step::Settled { checkpoint: id }]
+        vec![TrackerStep::NotifyComplete { checkpoint: id }]
     );
 }
 
@@ -81,7 +84,7 @@ fn the_interval_keeps_its_phase_and_the_pause_is_kept() {
     while starts.len() < 4 {
         now += 1;
         for step in tracker.tick(now, now, ATTEMPT, &tasks, false) {
-            if let Step::Trigger { checkpoint, .. } = step {
+            if let TrackerStep::Trigger { checkpoint, .. } = step {
                 starts.push(now);
                 let long = if starts.len() == 1 { 150 } else { 5 };
                 tracker.ack(ATTEMPT, checkpoint, task, TaskAck::default());
@@ -100,7 +103,7 @@ fn a_timeout_a_decline_and_a_failed_write_fail_it() {
     let (mut tracker, tasks) = ready(2);
     tracker.tick(100, 100, ATTEMPT, &tasks, false);
     let steps = tracker.tick(1100, 1100, ATTEMPT, &tasks, false);
-    assert!(matches!(&steps[..], [Step::Fail { reason, .. }] if reason.contains("0 of 2")));
+    assert!(matches!(&steps[..], [TrackerStep::Fail { reason, .. }] if reason.contains("0 of 2")));
     tracker.tick(1200, 1200, ATTEMPT, &tasks, false);
     assert!(
         tracker
@@ -113,7 +116,7 @@ fn a_timeout_a_decline_and_a_failed_write_fail_it() {
             .len(),
         1
     );
-    assert_eq!(tracker.failures_in_a_row(), 2);
+    assert_eq!(tracker.consecutive_failures(), 2);
     tracker.tick(1300, 1300, ATTEMPT, &tasks, false);
     for task in &tasks {
         tracker.ack(ATTEMPT, CheckpointId(3), *task, TaskAck::default());
@@ -128,10 +131,10 @@ fn a_timeout_a_decline_and_a_failed_write_fail_it() {
             .len(),
         1
     );
-    assert_eq!(tracker.failures_in_a_row(), 3);
+    assert_eq!(tracker.consecutive_failures(), 3);
     tracker.tick(1500, 1500, ATTEMPT, &tasks, false);
     let declined = tracker.declined(1501, ATTEMPT, CheckpointId(4), TASK, "busy".into(), true);
-    assert_eq!((declined.len(), tracker.failures_in_a_row()), (1, 3));
+    assert_eq!((declined.len(), tracker.consecutive_failures()), (1, 3));
 }
 
 #[test]
@@ -140,14 +143,14 @@ fn the_final_checkpoint_comes_at_once_even_without_an_interval() {
         interval_ms: 0,
         ..SETTINGS
     };
-    let mut tracker = Tracker::new(settings, 0);
+    let mut tracker = CheckpointTracker::new(settings, 0);
     let tasks = tasks(1);
     tracker.tick(0, 0, ATTEMPT, &tasks, false);
     tracker.reserved(CheckpointId(1));
     assert!(tracker.tick(100_000, 0, ATTEMPT, &tasks, false).is_empty());
     assert!(matches!(
         tracker.tick(100_000, 0, ATTEMPT, &tasks, true)[..],
-        [Step::Trigger { is_final: true, .. }]
+        [TrackerStep::Trigger { is_final: true, .. }]
     ));
     tracker.declined(100_001, ATTEMPT, CheckpointId(1), TASK, "storage".into(), false);
     assert!(tracker.tick(100_002, 0, ATTEMPT, &tasks, true).is_empty());
@@ -232,25 +235,25 @@ proptest! {
             };
             for step in steps {
                 match step {
-                    Step::Trigger { checkpoint, .. } => {
+                    TrackerStep::Trigger { checkpoint, .. } => {
                         prop_assert!(before.is_none(), "one at a time");
                         prop_assert!(checkpoint.0 > newest, "numbers increase");
                         newest = checkpoint.0;
                         acked.entry(newest).or_default().clear();
                     }
-                    Step::Write => {
+                    TrackerStep::Write => {
                         prop_assert_eq!(acked.get(&newest).map(BTreeSet::len), Some(all.len()), "all of one attempt");
                     }
-                    Step::Propose(_) => { proposed.insert(newest); }
-                    Step::Fail { checkpoint, .. } => {
+                    TrackerStep::Propose(_) => { proposed.insert(newest); }
+                    TrackerStep::Fail { checkpoint, .. } => {
                         prop_assert!(!proposed.contains(&checkpoint.0) || log_refused, "abort before proposing only");
                         prop_assert!(over.insert(checkpoint.0), "fails once");
                     }
-                    Step::Settled { checkpoint } => {
+                    TrackerStep::NotifyComplete { checkpoint } => {
                         prop_assert!(in_log.contains(&checkpoint.0), "settled after the log");
                         over.insert(checkpoint.0);
                     }
-                    Step::Reserve => {}
+                    TrackerStep::Reserve => {}
                 }
             }
         }
@@ -266,7 +269,7 @@ fn sinks_that_prepare_for_longer_than_the_interval_come_together_again() {
             timeout_ms: 600_000,
             ..SETTINGS
         };
-        let (mut tracker, tasks) = (Tracker::new(patient, 0), tasks(4));
+        let (mut tracker, tasks) = (CheckpointTracker::new(patient, 0), tasks(4));
         let tasks_in_order: Vec<TaskKey> = tasks.iter().copied().collect();
         // Of each sink, when it began to prepare, and until when it does: one is at it already.
         let mut busy_ms = [(0, first_ms), (0, 0), (0, 0), (0, 0)];
@@ -275,8 +278,8 @@ fn sinks_that_prepare_for_longer_than_the_interval_come_together_again() {
             let now = *now;
             for step in tracker.tick(now, now, ATTEMPT, &tasks, false) {
                 match step {
-                    Step::Reserve => tracker.reserved(CheckpointId(now + 1)),
-                    Step::Trigger { checkpoint, .. } => {
+                    TrackerStep::Reserve => tracker.reserved(CheckpointId(now + 1)),
+                    TrackerStep::Trigger { checkpoint, .. } => {
                         for ((began, until), task) in busy_ms.iter_mut().zip(&tasks_in_order) {
                             if *until > now {
                                 tracker.declined(now, ATTEMPT, checkpoint, *task, "busy".into(), true);
@@ -292,7 +295,7 @@ fn sinks_that_prepare_for_longer_than_the_interval_come_together_again() {
             let answers = due.extract_if(.., |(at, ..)| *at == now);
             let steps = answers
                 .map(|(_, checkpoint, task)| tracker.ack(ATTEMPT, checkpoint, task, TaskAck::default()));
-            steps.collect::<Vec<_>>().contains(&vec![Step::Write])
+            steps.collect::<Vec<_>>().contains(&vec![TrackerStep::Write])
         });
         assert!(completed.is_some(), "no checkpoint completes with {percent} %");
     }

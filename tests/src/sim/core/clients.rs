@@ -2,7 +2,7 @@
 //! each client retries on any coordinator until it gets one.
 
 use super::log::Waiter;
-use super::world::{Event, Proc, World};
+use super::simulation::{Event, Proc, Simulation};
 use holdfast_common::JobId;
 use holdfast_machine::command::{Command, Proposal, Response, SessionSeq};
 
@@ -13,7 +13,7 @@ const KEYS: u64 = 4;
 
 /// What a client does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Errand {
+enum ClientRequest {
     Writes,
     Submits(usize),
     Cancels(usize),
@@ -22,7 +22,7 @@ enum Errand {
 /// A simulated client and its pending request.
 #[derive(Debug)]
 pub(super) struct Client {
-    errand: Errand,
+    action: ClientRequest,
     request: u64,
     session: Option<u64>,
     command: Option<Command>,
@@ -31,12 +31,12 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new() -> Self {
-        Self::on(Errand::Writes)
+        Self::on(ClientRequest::Writes)
     }
 
-    fn on(errand: Errand) -> Self {
+    fn on(action: ClientRequest) -> Self {
         Self {
-            errand,
+            action,
             request: 0,
             session: None,
             command: None,
@@ -45,9 +45,9 @@ impl Client {
     }
 }
 
-impl World {
+impl Simulation {
     pub(super) fn submit(&mut self, job: usize) {
-        self.clients.push(Client::on(Errand::Submits(job)));
+        self.clients.push(Client::on(ClientRequest::Submits(job)));
         let client = self.clients.len() - 1;
         self.client(client, 0);
         if let Some(at_us) = self.plan.jobs[job].cancel_at_us {
@@ -57,7 +57,7 @@ impl World {
 
     pub(super) fn cancel_job(&mut self, job: usize) {
         self.cancelled.insert(job);
-        self.clients.push(Client::on(Errand::Cancels(job)));
+        self.clients.push(Client::on(ClientRequest::Cancels(job)));
         let client = self.clients.len() - 1;
         self.client(client, 0);
     }
@@ -111,17 +111,17 @@ impl World {
     }
 
     fn command_of(&mut self, client: usize) -> Option<Command> {
-        match self.clients[client].errand {
-            Errand::Submits(job) => Some(self.submission(job)),
-            Errand::Cancels(job) => {
+        match self.clients[client].action {
+            ClientRequest::Submits(job) => Some(self.submission(job)),
+            ClientRequest::Cancels(job) => {
                 let key = self.plan.jobs[job].key.clone();
                 let id = self.checks.reference.submissions.get(&key)?;
                 Some(Command::CancelJob { job: *id })
             }
-            Errand::Writes if self.clients[client].session.is_none() => Some(Command::OpenSession {
+            ClientRequest::Writes if self.clients[client].session.is_none() => Some(Command::OpenSession {
                 client: format!("client {client}"),
             }),
-            Errand::Writes => {
+            ClientRequest::Writes => {
                 if self.clients[client].command.is_none() {
                     let write = self.write(client);
                     self.clients[client].command = Some(write);
@@ -166,25 +166,25 @@ impl World {
     }
 
     /// The log has answered a client's request; the answer may get lost on its way.
-    pub(super) fn client_told(&mut self, client: usize, request: u64, index: u64, response: Response) {
+    pub(super) fn client_response(&mut self, client: usize, request: u64, index: u64, response: Response) {
         let lost = self.faults_on && self.plan.unknown > 0 && self.rng.chance(150);
         if lost || self.clients[client].request != request {
             return;
         }
         self.count("answers");
         let c = &mut self.clients[client];
-        match (c.errand, response) {
-            (Errand::Writes, Response::Session(session)) => c.session = Some(session),
-            (Errand::Writes, Response::Kv(entry)) => c.known = entry.revision,
-            (Errand::Submits(job), Response::Submitted { job: id, .. }) => {
+        match (c.action, response) {
+            (ClientRequest::Writes, Response::Session(session)) => c.session = Some(session),
+            (ClientRequest::Writes, Response::Kv(entry)) => c.known = entry.revision,
+            (ClientRequest::Submits(job), Response::Submitted { job: id, .. }) => {
                 c.request += 1;
                 return self.check_submitted(job, id);
             }
-            (Errand::Cancels(_), _) => {
+            (ClientRequest::Cancels(_), _) => {
                 c.request += 1;
                 return;
             }
-            (Errand::Submits(_), other) => {
+            (ClientRequest::Submits(_), other) => {
                 return self.violation("submissions-are-taken", format!("entry {index}: {other:?}"));
             }
             _ => {}

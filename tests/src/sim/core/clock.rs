@@ -5,31 +5,31 @@ use async_trait::async_trait;
 use holdfast_common::clock::Clock;
 use holdfast_common::{ClusterId, NodeId};
 use holdfast_coordinator::leader::error::JobPlanError;
-use holdfast_coordinator::leader::io::{Io, ManifestCache};
+use holdfast_coordinator::leader::io::{LeaderIo, ManifestCache};
 use holdfast_coordinator::leader::log::ReplicatedLog;
-use holdfast_coordinator::leader::ports::{Dialer, Shapes};
-use holdfast_coordinator::leader::shape::Shape;
+use holdfast_coordinator::leader::ports::{Dialer, TopologyPlanner};
+use holdfast_coordinator::leader::topology::JobTopology;
 use holdfast_machine::command::Proposal;
 use holdfast_machine::state::{Job, State};
-use holdfast_raft::{Applied, Leadership, ProposeError};
+use holdfast_raft::{AppliedProposal, Leadership, ProposeError};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use super::ops::Outside;
+use super::ops::SimulatedStorage;
 
-struct Still;
+struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now_ms(&self) -> u64 {
         0
     }
 }
 
-struct Absent;
+struct Stub;
 
 #[async_trait]
-impl ReplicatedLog for Absent {
-    async fn propose(&self, _: Proposal) -> Result<Applied, ProposeError> {
+impl ReplicatedLog for Stub {
+    async fn propose(&self, _: Proposal) -> Result<AppliedProposal, ProposeError> {
         Err(ProposeError::Stopped("the simulator has its own log".to_owned()))
     }
 
@@ -55,38 +55,42 @@ impl ReplicatedLog for Absent {
 }
 
 #[async_trait]
-impl Shapes for Absent {
+impl TopologyPlanner for Stub {
     /// Its sources are generators, and its sinks retract files.
     async fn obstacles(&self, _: &Job, _: holdfast_dataflow::replay::Rewind) -> Vec<String> {
         Vec::new()
     }
 
-    async fn shape(&self, _: &Job) -> Result<Shape, JobPlanError> {
+    async fn shape(&self, _: &Job) -> Result<JobTopology, JobPlanError> {
         Err(JobPlanError::Unsupported)
     }
 }
 
 #[async_trait]
-impl Dialer for Absent {
+impl Dialer for Stub {
     async fn is_refused(&self, _: &str) -> bool {
         false
     }
 
-    async fn is_taken(&self, _: &str) -> bool {
+    async fn accepts_connections(&self, _: &str) -> bool {
         false
     }
 }
 
 /// The leader's real IO over simulated storage.
-pub(super) fn leader_io(outside: &Outside, cluster: ClusterId, manifests: &Arc<ManifestCache>) -> Io {
-    Io {
-        log: Arc::new(Absent),
+pub(super) fn leader_io(
+    outside: &SimulatedStorage,
+    cluster: ClusterId,
+    manifests: &Arc<ManifestCache>,
+) -> LeaderIo {
+    LeaderIo {
+        log: Arc::new(Stub),
         snapshots: Arc::new(outside.clone()),
-        planner: Arc::new(Absent),
-        dialer: Arc::new(Absent),
-        clock: Arc::new(Still),
+        planner: Arc::new(Stub),
+        dialer: Arc::new(Stub),
+        clock: Arc::new(FixedClock),
         cluster,
         manifests: Arc::clone(manifests),
-        turns: Arc::default(),
+        cleanup_permits: Arc::default(),
     }
 }

@@ -2,7 +2,7 @@
 
 use super::coordinator::Snapshot;
 use super::log::{Entry, Payload, Pending, Waiter};
-use super::world::{EPOCH_MS, Event, Proc, World};
+use super::simulation::{EPOCH_MS, Event, Proc, Simulation};
 use holdfast_machine::command::{Proposal, Response};
 use holdfast_machine::state::State;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ const COMMIT_US: (u64, u64) = (500, 8_000);
 /// Every so many entries the digests of all copies are compared.
 const DIGEST_EVERY: u64 = 16;
 
-impl World {
+impl Simulation {
     /// The nodes that a node can reach, itself included.
     fn reach(&self, from: usize) -> usize {
         let me = Proc::Node(from);
@@ -47,13 +47,13 @@ impl World {
             }
         }
         for node in 0..self.nodes.len() {
-            self.look_after(node);
+            self.check_leader(node);
         }
         self.after(0, None, Event::Commit);
     }
 
     /// A node that believes that it leads finds out whether it does.
-    fn look_after(&mut self, node: usize) {
+    fn check_leader(&mut self, node: usize) {
         let (Some(term), false) = (self.nodes[node].leads, self.nodes[node].frozen) else {
             return;
         };
@@ -83,7 +83,7 @@ impl World {
         self.log.leader = Some(winner);
         self.log.healthy_us = self.now_us;
         self.log.patience_us = self.rng.range((60_000, 400_000));
-        self.note(1, winner as u64, term, || {
+        self.trace_event(1, winner as u64, term, || {
             format!("node {winner} leads term {term}; of its predecessor's entries {survive} survive, {lost} do not")
         });
         self.count("elections");
@@ -173,7 +173,7 @@ impl World {
         self.log.entries.push(entry);
         self.count("entries");
         let index = self.log.last();
-        self.judge_entry(index);
+        self.check_entry(index);
     }
 
     /// Sends the commit index to every reachable node.
@@ -230,7 +230,7 @@ impl World {
                 bytes: bytes.to_vec(),
             });
         }
-        self.log_went_on(node);
+        self.log_advanced(node);
     }
 
     /// The state with which a node comes back: its snapshot and a part of the log, as it had stored them.

@@ -4,13 +4,13 @@
 use super::clock::leader_io;
 use super::log::Waiter;
 use super::plan::Profile;
-use super::world::{Completion, Event, Proc, Queued, World};
+use super::simulation::{Completion, Event, Proc, Queued, Simulation};
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId, VertexId};
-use holdfast_coordinator::leader::core::{Core, CoreConfig};
+use holdfast_coordinator::leader::core::{CoreConfig, LeaderCore};
 use holdfast_coordinator::leader::error::JobPlanError;
-use holdfast_coordinator::leader::input::{Effect, Input, Now};
+use holdfast_coordinator::leader::input::{Effect, LeaderInput, Now};
 use holdfast_coordinator::leader::io::ManifestCache;
-use holdfast_coordinator::leader::shape::{Planned, Shape, VertexShape};
+use holdfast_coordinator::leader::topology::{JobTopology, PlannedTopology, VertexTopology};
 use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::State;
@@ -38,7 +38,7 @@ pub(super) struct Snapshot {
 /// The leader's services.
 pub(super) struct Run {
     pub(super) id: u64,
-    pub(super) core: Core,
+    pub(super) core: LeaderCore,
     epoch: LeaderEpoch,
     /// Proposals without an answer, and how often they were made.
     open: BTreeMap<u64, (Command, u32)>,
@@ -95,7 +95,7 @@ impl Node {
     }
 }
 
-impl World {
+impl Simulation {
     /// A node that has come to lead, and has applied all that was committed before, claims its role.
     pub(super) fn claim(&mut self, node: usize, term: u64) {
         if self.nodes[node].leads != Some(term) || self.nodes[node].run.is_some() {
@@ -123,14 +123,14 @@ impl World {
         match waiter {
             Waiter::Nobody => {}
             Waiter::Claim { term } => self.claimed(node, term, &response),
-            Waiter::Client { client, request } => self.client_told(client, request, index, response),
+            Waiter::Client { client, request } => self.client_response(client, request, index, response),
             Waiter::Core { run, ticket, tries } => {
                 let Some(r) = self.run_mut(node, run) else { return };
                 if r.open.get(&ticket).is_none_or(|(_, t)| *t != tries) {
                     return;
                 }
                 r.open.remove(&ticket);
-                let input = Box::new(Input::Answered { ticket, response });
+                let input = Box::new(LeaderInput::Answered { ticket, response });
                 let wait = self.rng.below(1_000);
                 self.after(wait, Some(Proc::Node(node)), Event::Input { node, run, input });
             }
@@ -153,7 +153,7 @@ impl World {
             return;
         };
         self.count("leaders");
-        self.note(2, node as u64, epoch.0, || {
+        self.trace_event(2, node as u64, epoch.0, || {
             format!("node {node} leads by epoch {epoch}")
         });
         let config = CoreConfig {
@@ -164,7 +164,7 @@ impl World {
             heartbeat_timeout_ms: TIMEOUT_MS,
         };
         let now = self.now_of(node, self.now_us);
-        let (core, effects) = Core::new(config, now, &self.nodes[node].state);
+        let (core, effects) = LeaderCore::new(config, now, &self.nodes[node].state);
         let id = self.number();
         self.nodes[node].run = Some(Run {
             id,
@@ -192,7 +192,7 @@ impl World {
         let Some(run) = self.nodes[node].run.take() else {
             return;
         };
-        self.note(3, node as u64, run.epoch.0, || {
+        self.trace_event(3, node as u64, run.epoch.0, || {
             format!("node {node} no longer leads by epoch {}", run.epoch)
         });
         self.drop_flights(Proc::Node(node));
@@ -233,7 +233,7 @@ impl World {
     }
 
     /// One step of the services.
-    pub(super) fn step(&mut self, node: usize, run: u64, input: Input) {
+    pub(super) fn step(&mut self, node: usize, run: u64, input: LeaderInput) {
         let Some(started_us) = self.run_mut(node, run).map(|r| r.started_us) else {
             return;
         };
@@ -245,7 +245,7 @@ impl World {
         let effects = r.core.step(now, &n.state, input);
         let deposed = r.core.is_deposed();
         let many = effects.len() as u64;
-        self.note(4, (node as u64) << 8 | kind, many, || {
+        self.trace_event(4, (node as u64) << 8 | kind, many, || {
             format!("node {node} takes input {kind} and wants {many} effects")
         });
         self.carry_out(node, run, effects);
@@ -281,12 +281,12 @@ impl World {
             && r.tick_us == Some(at_us)
         {
             r.tick_us = None;
-            self.step(node, run, Input::Tick);
+            self.step(node, run, LeaderInput::Tick);
         }
     }
 
     /// The log has advanced at a node, so its services are stepped, at a limited rate.
-    pub(super) fn log_went_on(&mut self, node: usize) {
+    pub(super) fn log_advanced(&mut self, node: usize) {
         let now_us = self.now_us;
         let Some(r) = self.nodes[node].run.as_mut() else {
             return;
@@ -296,7 +296,7 @@ impl World {
         }
         let run = r.id;
         r.look_us = now_us + 5_000;
-        let input = Box::new(Input::Applied);
+        let input = Box::new(LeaderInput::Applied);
         self.at(
             now_us + 200,
             Some(Proc::Node(node)),
@@ -328,7 +328,7 @@ impl World {
                         is_there && !self.is_cut(Proc::Node(node), Proc::Worker(w))
                     });
                     if reached {
-                        let input = Box::new(Input::Listens { incarnation });
+                        let input = Box::new(LeaderInput::Listens { incarnation });
                         self.after(150, owner, Event::Input { node, run, input });
                     }
                 }
@@ -340,16 +340,16 @@ impl World {
                 }
                 Effect::Plan { job } => {
                     let shape = self.shape_of(&self.nodes[node].state, job);
-                    let planned = Planned { shape, former: None };
+                    let planned = PlannedTopology { shape, former: None };
                     let wait = self.rng.range((500, 5_000));
-                    let input = Box::new(Input::Planned { job, planned });
+                    let input = Box::new(LeaderInput::Planned { job, planned });
                     self.after(wait, owner, Event::Input { node, run, input });
                 }
-                Effect::Note { message, .. } => {
+                Effect::Log { message, .. } => {
                     if self.plan.profile == Profile::Control && message.contains("fail") {
                         self.count("troubles");
                     }
-                    self.note(5, node as u64, message.len() as u64, || {
+                    self.trace_event(5, node as u64, message.len() as u64, || {
                         format!("node {node}: {message}")
                     });
                 }
@@ -421,7 +421,7 @@ impl World {
         let refused = target.is_none() && !cut;
         let owner = Some(Proc::Node(node));
         if refused || dials + 1 >= REDIAL_AFTER_MS.len() {
-            let input = Box::new(Input::Redialed { incarnation, refused });
+            let input = Box::new(LeaderInput::Redialed { incarnation, refused });
             return self.after(50, owner, Event::Input { node, run, input });
         }
         let dials = dials + 1;
@@ -444,7 +444,7 @@ impl World {
         (i < self.workers.len()).then_some(i)
     }
 
-    fn shape_of(&self, state: &State, job: holdfast_common::JobId) -> Result<Shape, JobPlanError> {
+    fn shape_of(&self, state: &State, job: holdfast_common::JobId) -> Result<JobTopology, JobPlanError> {
         let record = state.jobs.get(&job).ok_or(JobPlanError::Unsupported)?;
         let plan = self
             .plan
@@ -452,13 +452,13 @@ impl World {
             .iter()
             .find(|p| p.key == record.sql)
             .ok_or(JobPlanError::Unsupported)?;
-        let vertex = |id: u32, name: &str, parallelism: u32| VertexShape {
+        let vertex = |id: u32, name: &str, parallelism: u32| VertexTopology {
             id: VertexId(id),
             name: name.to_owned(),
             parallelism,
             operators: vec![OperatorIdentity::unknown(&format!("{name}-operator"))],
         };
-        Ok(Shape {
+        Ok(JobTopology {
             commits_offsets: false,
             description: Default::default(),
             fingerprint: record.fingerprint.clone(),
@@ -468,22 +468,22 @@ impl World {
     }
 }
 
-fn input_kind(input: &Input) -> u64 {
+fn input_kind(input: &LeaderInput) -> u64 {
     match input {
-        Input::Attached(_) => 0,
-        Input::Message { .. } => 1,
-        Input::Closed { .. } => 2,
-        Input::Redialed { .. } => 3,
-        Input::Answered { .. } => 4,
-        Input::Planned { .. } => 5,
-        Input::ManifestWritten { .. } => 6,
-        Input::ManifestRead { .. } => 7,
-        Input::Collected { .. } => 8,
-        Input::Applied => 9,
-        Input::Tick => 10,
-        Input::Listens { .. } => 11,
-        Input::Inspected { .. } => 60,
-        Input::RecordWritten { .. } => 80,
-        Input::Operated { .. } => 70,
+        LeaderInput::Attached(_) => 0,
+        LeaderInput::Message { .. } => 1,
+        LeaderInput::Closed { .. } => 2,
+        LeaderInput::Redialed { .. } => 3,
+        LeaderInput::Answered { .. } => 4,
+        LeaderInput::Planned { .. } => 5,
+        LeaderInput::ManifestWritten { .. } => 6,
+        LeaderInput::ManifestRead { .. } => 7,
+        LeaderInput::Collected { .. } => 8,
+        LeaderInput::Applied => 9,
+        LeaderInput::Tick => 10,
+        LeaderInput::Listens { .. } => 11,
+        LeaderInput::Inspected { .. } => 60,
+        LeaderInput::RecordWritten { .. } => 80,
+        LeaderInput::Operated { .. } => 70,
     }
 }

@@ -1,10 +1,10 @@
 //! A simulated engine: builds, starts, stops and checkpoints the tasks of attempts, and commits what sinks have prepared.
 
 use super::files::{decode_file, names};
-use super::ops::{Op, OpResult, OutputFile, Outside};
-use super::tasks::{Captured, Kind, Local, SINK, SOURCE, Task, TaskId, TaskKey, Wish, prepare};
+use super::ops::{Op, OpResult, OutputFile, SimulatedStorage};
+use super::simulation::{Completion, Event, Proc, Simulation};
+use super::tasks::{Captured, Kind, Local, SINK, SOURCE, Task, TaskAction, TaskId, TaskKey, prepare};
 use super::worker::{AttemptKey, CommitKey, Said, WorkerDone};
-use super::world::{Completion, Event, Proc, World};
 use bytes::Bytes;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, layout};
 use holdfast_coordinator::leader::ports::Snapshots;
@@ -54,7 +54,7 @@ fn add_keyed(captured: &mut Captured, part: &str, reusable: &ReusableObjects) ->
     new
 }
 
-impl World {
+impl Simulation {
     pub(super) fn deploy_tasks(
         &mut self,
         worker: usize,
@@ -140,7 +140,7 @@ impl World {
         self.each_task(worker, key, |t| t.abort(checkpoint));
     }
 
-    pub(super) fn settle_tasks(&mut self, worker: usize, key: AttemptKey, checkpoint: CheckpointId) {
+    pub(super) fn notify_tasks_complete(&mut self, worker: usize, key: AttemptKey, checkpoint: CheckpointId) {
         if let Some(local) = self.workers[worker].engine.get_mut(&key) {
             local.reusable.notify_checkpoint_complete(checkpoint);
         }
@@ -197,9 +197,9 @@ impl World {
     }
 
     /// What a task wants.
-    pub(super) fn wish(&mut self, worker: usize, id: TaskId, wish: Wish) {
+    pub(super) fn wish(&mut self, worker: usize, id: TaskId, wish: TaskAction) {
         match wish {
-            Wish::Capture(captured, settled) => {
+            TaskAction::Capture(captured, settled) => {
                 if let Some(Task {
                     kind: Kind::Source { .. },
                     status,
@@ -212,16 +212,16 @@ impl World {
                 }
                 self.make_durable(worker, captured);
             }
-            Wish::Declined(checkpoint, reason, busy) => {
+            TaskAction::Declined(checkpoint, reason, busy) => {
                 self.decline(worker, id, checkpoint, (reason, busy));
             }
-            Wish::Finished => {
+            TaskAction::Finished => {
                 // As the agent: the last counters first.
                 self.heartbeat(worker);
                 self.tell(worker, task_state(id, TaskStatus::Finished, String::new()));
             }
-            Wish::Failed(reason) => self.fail_task(worker, id, reason),
-            Wish::Wrong(detail) => self.violation("streams-have-no-gaps", detail),
+            TaskAction::Failed(reason) => self.fail_task(worker, id, reason),
+            TaskAction::Wrong(detail) => self.violation("streams-have-no-gaps", detail),
         }
     }
 
@@ -443,7 +443,7 @@ fn task_state(id: TaskId, status: TaskStatus, error: String) -> Said {
 
 /// Reads the state back and builds the tasks.
 async fn build(
-    outside: &Outside,
+    outside: &SimulatedStorage,
     key: AttemptKey,
     plan: usize,
     slots: Vec<Incarnation>,
@@ -484,13 +484,17 @@ fn damage(error: StorageError) -> (String, bool) {
     (error.to_string(), damaged)
 }
 
-async fn read_manifest(outside: &Outside, restore: &Restore) -> Result<Manifest, StorageError> {
+async fn read_manifest(outside: &SimulatedStorage, restore: &Restore) -> Result<Manifest, StorageError> {
     let bytes = outside.get(&restore.manifest_path).await?;
     let sha256 = restore.manifest_sha256.as_ref().try_into().ok();
     manifest_decode(&bytes, sha256)
 }
 
-async fn read_part(outside: &Outside, manifest: &Manifest, task: TaskKey) -> Result<Bytes, StorageError> {
+async fn read_part(
+    outside: &SimulatedStorage,
+    manifest: &Manifest,
+    task: TaskKey,
+) -> Result<Bytes, StorageError> {
     let vertex = manifest.vertices.iter().find(|v| v.vertex == task.0.0);
     let part = vertex.and_then(|v| v.parts.iter().find(|p| p.subtask == task.1));
     let Some(object) = part.and_then(|p| p.part.as_ref()) else {
@@ -507,7 +511,11 @@ async fn read_part(outside: &Outside, manifest: &Manifest, task: TaskKey) -> Res
 }
 
 /// Publishes every file, then removes what abandoned attempts left, as the file sink does.
-async fn commit(outside: &Outside, key: CommitKey, committables: &[Bytes]) -> Result<(), (String, bool)> {
+async fn commit(
+    outside: &SimulatedStorage,
+    key: CommitKey,
+    committables: &[Bytes],
+) -> Result<(), (String, bool)> {
     let (job, attempt, checkpoint, (_, _, recover)) = key;
     for data in committables {
         let file = decode_file(data).ok_or(("a sink's record does not parse".to_owned(), false))?;

@@ -4,7 +4,7 @@ use super::ops::OpResult;
 use super::tasks::{Item, TaskId};
 use super::worker::{Said, WorkerDone};
 use holdfast_common::{AttemptId, Incarnation, JobId};
-use holdfast_coordinator::leader::input::Input;
+use holdfast_coordinator::leader::input::LeaderInput;
 use holdfast_proto::control::Register;
 use holdfast_proto::control::coordinator_message::Body;
 use std::cmp::Ordering;
@@ -47,7 +47,7 @@ pub(super) enum Event {
     Input {
         node: usize,
         run: u64,
-        input: Box<Input>,
+        input: Box<LeaderInput>,
     },
     Tick {
         node: usize,
@@ -140,7 +140,7 @@ pub(super) enum Event {
 
 /// What a future ends with.
 pub(super) enum Completion {
-    Leader(usize, u64, Option<Input>),
+    Leader(usize, u64, Option<LeaderInput>),
     Worker(usize, Box<WorkerDone>),
 }
 

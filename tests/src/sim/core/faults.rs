@@ -2,12 +2,12 @@
 
 use super::ops::StoreHealth;
 use super::plan::Fault;
+use super::simulation::{Event, Proc, Simulation};
 use super::worker::Said;
-use super::world::{Event, Proc, World};
 use holdfast_common::Incarnation;
 use holdfast_proto::control::Leaving;
 
-impl World {
+impl Simulation {
     /// The next fault.
     pub(super) fn fault(&mut self) {
         if !self.faults_on || self.plan.menu.is_empty() {
@@ -18,8 +18,8 @@ impl World {
         self.after(wait, None, Event::Fault);
         let kind = self.plan.menu[self.rng.index(self.plan.menu.len())];
         self.count("faults");
-        self.note(20, kind as u64, 0, || format!("fault: {kind:?}"));
-        self.inflict(kind);
+        self.trace_event(20, kind as u64, 0, || format!("fault: {kind:?}"));
+        self.inject_fault(kind);
     }
 
     fn any_node(&mut self) -> usize {
@@ -30,7 +30,7 @@ impl World {
         self.rng.index(self.workers.len())
     }
 
-    fn inflict(&mut self, kind: Fault) {
+    fn inject_fault(&mut self, kind: Fault) {
         match kind {
             Fault::KillNode => {
                 let p = Proc::Node(self.any_node());
@@ -87,12 +87,12 @@ impl World {
                     self.break_stream(*stream);
                 }
             }
-            Fault::StorageDown | Fault::StorageFlaky | Fault::StorageSlow => self.trouble_storage(kind),
+            Fault::StorageDown | Fault::StorageFlaky | Fault::StorageSlow => self.break_storage(kind),
             Fault::Damage => self.damage(),
         }
     }
 
-    fn trouble_storage(&mut self, kind: Fault) {
+    fn break_storage(&mut self, kind: Fault) {
         let health = &mut self.store.health;
         match kind {
             Fault::StorageDown => health.down = true,
@@ -163,7 +163,7 @@ impl World {
             }
             *body = bytes.into();
         }
-        self.note(21, 0, 0, || format!("{path} is damaged"));
+        self.trace_event(21, 0, 0, || format!("{path} is damaged"));
         self.checks.hurt.insert(path);
     }
 
@@ -188,7 +188,7 @@ impl World {
         if !self.is_alive(p) {
             return;
         }
-        self.note(22, 0, 0, || format!("{p:?} stands still"));
+        self.trace_event(22, 0, 0, || format!("{p:?} stands still"));
         match p {
             Proc::Node(i) => self.nodes[i].frozen = true,
             Proc::Worker(i) => self.workers[i].frozen = true,
@@ -201,7 +201,7 @@ impl World {
         if !self.is_alive(p) {
             return;
         }
-        self.note(23, 0, 0, || format!("{p:?} is killed"));
+        self.trace_event(23, 0, 0, || format!("{p:?} is killed"));
         self.drop_flights(p);
         self.break_streams_of(p);
         match p {
@@ -232,7 +232,7 @@ impl World {
         if self.is_alive(p) {
             return;
         }
-        self.note(24, 0, 0, || format!("{p:?} starts"));
+        self.trace_event(24, 0, 0, || format!("{p:?} starts"));
         let number = u128::from(self.number());
         match p {
             Proc::Node(i) => {
@@ -251,7 +251,7 @@ impl World {
         if !self.is_alive(p) || !self.is_frozen(p) {
             return;
         }
-        self.note(25, 0, 0, || format!("{p:?} goes on"));
+        self.trace_event(25, 0, 0, || format!("{p:?} goes on"));
         let held = match p {
             Proc::Node(i) => {
                 self.nodes[i].frozen = false;
@@ -270,7 +270,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.faults_on = false;
         self.store.health = StoreHealth::default();
-        self.note(26, 0, 0, || "everything heals".to_owned());
+        self.trace_event(26, 0, 0, || "everything heals".to_owned());
         let nodes = (0..self.nodes.len()).map(Proc::Node);
         let all: Vec<Proc> = nodes.chain((0..self.workers.len()).map(Proc::Worker)).collect();
         for p in all {

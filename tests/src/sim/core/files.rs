@@ -1,7 +1,7 @@
 //! Output files: their names, their encoding in a committable, and the checks when they are created and deleted.
 
 use super::ops::{Op, OpResult, OutputFile, Rows};
-use super::world::World;
+use super::simulation::Simulation;
 use holdfast_common::{AttemptId, CheckpointId, JobId, layout};
 
 /// The hidden and the visible name of a file.
@@ -65,7 +65,7 @@ pub(super) fn decode_file(bytes: &[u8]) -> Option<OutputFile> {
     })
 }
 
-impl World {
+impl Simulation {
     /// An operation outside takes effect.
     pub(super) fn carry_out_op(&mut self, op: &Op) -> OpResult {
         match op {
@@ -81,7 +81,7 @@ impl World {
             } => {
                 let (result, changed) = self.directory.publish(pending, visible, file);
                 if changed {
-                    self.judge_visible(file);
+                    self.check_visible(file);
                 }
                 result
             }
@@ -93,7 +93,7 @@ impl World {
                 if let Some(file) = self.directory.files.remove(name)
                     && file.visible
                 {
-                    self.judge_removed(&file);
+                    self.check_removed(&file);
                 }
                 OpResult::Done
             }
@@ -101,7 +101,7 @@ impl World {
                 if let Op::Delete { paths } = storage
                     && !self.store.health.down
                 {
-                    self.judge_deleted(paths);
+                    self.check_deleted(paths);
                 }
                 let (before, after) = self.store.health.flaky;
                 let (before, after) = (self.rng.chance(before), self.rng.chance(after));
@@ -110,7 +110,7 @@ impl World {
         }
     }
 
-    fn judge_visible(&mut self, file: &OutputFile) {
+    fn check_visible(&mut self, file: &OutputFile) {
         let record = self.checks.jobs.entry(file.job).or_default();
         let covered = record
             .completed
@@ -139,7 +139,7 @@ impl World {
         }
     }
 
-    fn judge_removed(&mut self, file: &OutputFile) {
+    fn check_removed(&mut self, file: &OutputFile) {
         self.count("files taken back");
         let record = self.checks.jobs.entry(file.job).or_default();
         for rows in &file.rows {
@@ -165,7 +165,7 @@ impl World {
         keyed.any(|keyed| keyed.object.is_some_and(|object| object.path == path))
     }
 
-    fn judge_deleted(&mut self, paths: &[String]) {
+    fn check_deleted(&mut self, paths: &[String]) {
         let Some(cluster) = self.checks.reference.cluster.as_ref().map(|c| c.id) else {
             return;
         };

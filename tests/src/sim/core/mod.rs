@@ -4,6 +4,7 @@
 //! worker's command fencing, barrier aligner and sink operator. Simulated: consensus, connections, clocks, snapshot storage,
 //! the output directory, tasks and clients. A run has three phases: faults, healing, and the liveness check.
 
+mod checker;
 mod checks;
 mod clients;
 mod clock;
@@ -13,20 +14,19 @@ mod engine;
 mod event;
 mod faults;
 mod files;
-mod judge;
-mod life;
 mod log;
 mod ops;
 mod plan;
 mod rng;
+mod run;
+mod simulation;
 mod streams;
 mod tasks;
 mod trace;
 mod worker;
-mod world;
 
 pub use checks::INVARIANTS;
-pub use life::run_seed;
+pub use run::run_seed;
 
 #[cfg(test)]
 mod tests;

@@ -104,7 +104,7 @@ pub(super) struct Rows {
 
 /// The queue of storage operations between their callers and the simulator.
 #[derive(Debug, Default)]
-pub(super) struct Desk {
+pub(super) struct OpQueue {
     next: u64,
     /// Requested, and not yet seen by the simulator.
     pub(super) asked: Vec<(u64, Op)>,
@@ -114,13 +114,13 @@ pub(super) struct Desk {
 
 /// Shared with every future.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Outside(pub(super) Arc<Mutex<Desk>>);
+pub(super) struct SimulatedStorage(pub(super) Arc<Mutex<OpQueue>>);
 
-impl Outside {
+impl SimulatedStorage {
     /// Does something outside and waits for it.
     pub(super) fn run(&self, op: Op) -> Running {
         Running {
-            desk: self.clone(),
+            op_queue: self.clone(),
             op: Some(op),
             id: 0,
         }
@@ -134,7 +134,7 @@ impl Outside {
 /// An operation as a future.
 #[derive(Debug)]
 pub(super) struct Running {
-    desk: Outside,
+    op_queue: SimulatedStorage,
     op: Option<Op>,
     id: u64,
 }
@@ -143,16 +143,16 @@ impl Future for Running {
     type Output = OpResult;
 
     fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<OpResult> {
-        let desk = self.desk.0.clone();
-        let mut desk = desk.lock();
+        let op_queue = self.op_queue.0.clone();
+        let mut op_queue = op_queue.lock();
         if let Some(op) = self.op.take() {
-            desk.next += 1;
-            self.id = desk.next;
+            op_queue.next += 1;
+            self.id = op_queue.next;
             let id = self.id;
-            desk.asked.push((id, op));
+            op_queue.asked.push((id, op));
             return Poll::Pending;
         }
-        match desk.done.remove(&self.id) {
+        match op_queue.done.remove(&self.id) {
             Some(result) => Poll::Ready(result),
             None => Poll::Pending,
         }
@@ -164,7 +164,7 @@ fn unexpected() -> StorageError {
 }
 
 #[async_trait]
-impl Snapshots for Outside {
+impl Snapshots for SimulatedStorage {
     async fn put_new(&self, path: &str, body: Bytes) -> Result<(), StorageError> {
         let path = path.to_owned();
         match self.run(Op::Put { path, body }).await {

@@ -1,9 +1,9 @@
 //! Streams between workers and coordinators. Messages are ordered and delayed, queue up during a partition, and are lost when
 //! a connection breaks.
 
+use super::simulation::{Event, Proc, Simulation};
 use super::worker::Said;
-use super::world::{Event, Proc, World};
-use holdfast_coordinator::leader::input::Input;
+use holdfast_coordinator::leader::input::LeaderInput;
 use holdfast_coordinator::leader::wire;
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{NotLeader, Register, WorkerMessage};
@@ -26,7 +26,7 @@ pub(super) struct Stream {
     stuck: Vec<Event>,
 }
 
-impl World {
+impl Simulation {
     /// A worker asks a coordinator to take it.
     pub(super) fn open_stream(&mut self, worker: usize, node: usize, register: Register) -> u64 {
         let id = self.number();
@@ -138,7 +138,7 @@ impl World {
             s.run = Some(run);
         }
         match wire::hello(stream, *register) {
-            Ok(hello) => self.step(node, run, Input::Attached(Box::new(hello))),
+            Ok(hello) => self.step(node, run, LeaderInput::Attached(Box::new(hello))),
             Err(error) => self.violation("messages-are-understood", error.to_string()),
         }
     }
@@ -265,11 +265,11 @@ impl World {
                 s.leader_closed = true;
             }
             self.travel_down(stream, Event::Down { stream, body: None });
-            return self.step(node, run, Input::Closed { session: stream });
+            return self.step(node, run, LeaderInput::Closed { session: stream });
         };
         match wire::message(WorkerMessage { body: Some(*said) }) {
             Ok(message) => {
-                let input = Input::Message {
+                let input = LeaderInput::Message {
                     session: stream,
                     message: Box::new(message),
                 };

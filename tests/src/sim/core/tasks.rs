@@ -2,9 +2,9 @@
 //! pending committables use the real aligner and the real sink operator.
 
 use super::files::{decode_file, encode_file, names, numbers};
-use super::ops::{Op, OpResult, OutputFile, Outside, Rows};
+use super::ops::{Op, OpResult, OutputFile, Rows, SimulatedStorage};
+use super::simulation::{Event, Proc, Simulation};
 use super::worker::AttemptKey;
-use super::world::{Event, Proc, World};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, SinkWriter};
@@ -88,7 +88,7 @@ pub(super) struct Captured {
 }
 
 /// What a task wants after it has worked.
-pub(super) enum Wish {
+pub(super) enum TaskAction {
     Capture(Captured, CheckpointId),
     Declined(CheckpointId, String, bool),
     Finished,
@@ -194,7 +194,7 @@ impl Task {
     }
 
     /// Works until there is nothing to do.
-    pub(super) fn work(&mut self, id: TaskId) -> Vec<Wish> {
+    pub(super) fn work(&mut self, id: TaskId) -> Vec<TaskAction> {
         let mut wishes = Vec::new();
         if !matches!(
             self.status,
@@ -229,7 +229,7 @@ impl Task {
         self.triggered.filter(|_| able)
     }
 
-    fn turn(&mut self, id: TaskId, wishes: &mut Vec<Wish>) -> bool {
+    fn turn(&mut self, id: TaskId, wishes: &mut Vec<TaskAction>) -> bool {
         let Kind::Sink(sink) = &mut self.kind else {
             return false;
         };
@@ -239,7 +239,7 @@ impl Task {
             Some(Item::Rows(rows)) => {
                 let expected = sink.expected.entry(rows.split).or_default();
                 if rows.from != *expected {
-                    wishes.push(Wish::Wrong(format!(
+                    wishes.push(TaskAction::Wrong(format!(
                         "sink {} of attempt {} gets rows {}..{} of split {} and expects {expected}",
                         id.1.1, id.0.1, rows.from, rows.to, rows.split
                     )));
@@ -259,7 +259,7 @@ impl Task {
             None => return false,
         };
         if let Some(declined) = verdict.declined {
-            wishes.push(Wish::Declined(
+            wishes.push(TaskAction::Declined(
                 declined,
                 "a newer barrier overtook it".to_owned(),
                 false,
@@ -273,12 +273,12 @@ impl Task {
             && self.status == TaskStatus::Running
         {
             self.status = TaskStatus::Finished;
-            wishes.push(Wish::Finished);
+            wishes.push(TaskAction::Finished);
         }
         true
     }
 
-    fn capture(&mut self, id: TaskId, checkpoint: CheckpointId, wishes: &mut Vec<Wish>) {
+    fn capture(&mut self, id: TaskId, checkpoint: CheckpointId, wishes: &mut Vec<TaskAction>) {
         let settled = self.settled;
         let (state, prepare, committables) = match &mut self.kind {
             Kind::Source { next, .. } => (next.to_le_bytes().to_vec(), None, Vec::new()),
@@ -286,9 +286,9 @@ impl Task {
                 Ok(snapshot) => (sink.state(), snapshot.prepare, snapshot.pending),
                 Err(error) => {
                     wishes.push(match error {
-                        SnapshotError::Declined(reason) => Wish::Declined(checkpoint, reason, false),
-                        SnapshotError::Busy(reason) => Wish::Declined(checkpoint, reason, true),
-                        SnapshotError::Failed(error) => Wish::Failed(error.to_string()),
+                        SnapshotError::Declined(reason) => TaskAction::Declined(checkpoint, reason, false),
+                        SnapshotError::Busy(reason) => TaskAction::Declined(checkpoint, reason, true),
+                        SnapshotError::Failed(error) => TaskAction::Failed(error.to_string()),
                     });
                     return;
                 }
@@ -302,7 +302,7 @@ impl Task {
             committables,
             prepare,
         };
-        wishes.push(Wish::Capture(captured, settled));
+        wishes.push(TaskAction::Capture(captured, settled));
     }
 }
 
@@ -328,7 +328,10 @@ impl Sink {
 }
 
 /// Runs what a sink has to do for its output to be durable.
-pub(super) async fn prepare(outside: &Outside, job: Option<PrepareJob>) -> Result<Vec<Committable>, String> {
+pub(super) async fn prepare(
+    outside: &SimulatedStorage,
+    job: Option<PrepareJob>,
+) -> Result<Vec<Committable>, String> {
     let Some(job) = job else { return Ok(Vec::new()) };
     let committables = job().map_err(|e| e.to_string())?;
     for committable in &committables {
@@ -341,7 +344,7 @@ pub(super) async fn prepare(outside: &Outside, job: Option<PrepareJob>) -> Resul
     Ok(committables)
 }
 
-impl World {
+impl Simulation {
     /// A source sends on.
     pub(super) fn emit(&mut self, worker: usize, id: TaskId) {
         let Some(local) = self.workers[worker].engine.get(&id.0).filter(|local| !local.held) else {
@@ -374,7 +377,7 @@ impl World {
             if let Some(task) = self.task_mut(worker, id) {
                 task.status = TaskStatus::Finished;
             }
-            self.wish(worker, id, Wish::Finished);
+            self.wish(worker, id, TaskAction::Finished);
             return self.work(worker, id);
         }
         self.after(wait, Some(Proc::Worker(worker)), Event::Emit { worker, task: id });

@@ -23,7 +23,7 @@ impl Trace {
     }
 
     /// Records an event. `text` is called only in a traced run.
-    pub(super) fn note(&mut self, now_us: u64, numbers: [u64; 3], text: impl FnOnce() -> String) {
+    pub(super) fn trace_event(&mut self, now_us: u64, numbers: [u64; 3], text: impl FnOnce() -> String) {
         for number in [now_us, numbers[0], numbers[1], numbers[2]] {
             self.hash = (self.hash ^ number)
                 .wrapping_mul(0x9fb2_1c65_1e98_df25)

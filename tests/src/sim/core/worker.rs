@@ -5,9 +5,9 @@
 
 use super::coordinator::{HEARTBEAT_MS, TIMEOUT_MS};
 use super::plan::Profile;
+use super::simulation::{Event, Proc, Queued, Simulation};
 use super::streams::Link;
 use super::tasks::Local;
-use super::world::{Event, Proc, Queued, World};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message;
@@ -111,7 +111,7 @@ impl Worker {
     }
 }
 
-impl World {
+impl Simulation {
     /// A worker without a leader asks every coordinator.
     pub(super) fn seek(&mut self, worker: usize) {
         let wait = self.rng.range(SEEK_US);
@@ -230,7 +230,7 @@ impl World {
             sequence: 0,
         };
         self.check_epoch(worker, epoch.0);
-        self.note(10, worker as u64, epoch.0, || {
+        self.trace_event(10, worker as u64, epoch.0, || {
             format!("w{worker} is attached to the leader of epoch {epoch}")
         });
         let others: Vec<u64> = std::mem::take(&mut self.workers[worker].asks)
@@ -294,7 +294,7 @@ impl World {
 
     pub(super) fn detach(&mut self, worker: usize) {
         if let Some(stream) = self.workers[worker].link.stream() {
-            self.note(11, worker as u64, 0, || format!("w{worker} has lost its leader"));
+            self.trace_event(11, worker as u64, 0, || format!("w{worker} has lost its leader"));
             self.workers[worker].link = Link::Seeking;
             self.close_up(stream);
         }
@@ -374,7 +374,7 @@ impl World {
 
     fn accept_epoch(&mut self, worker: usize, body: Body) {
         if !matches!(body, Body::HeartbeatReply(_)) {
-            self.note(12, worker as u64, 0, || format!("w{worker} hears {body:?}"));
+            self.trace_event(12, worker as u64, 0, || format!("w{worker} hears {body:?}"));
         }
         match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) | Body::Members(_) => {}
@@ -426,7 +426,7 @@ impl World {
                     self.workers[worker]
                         .ledger
                         .checkpoints_decided(key.0, key.1, next);
-                    self.settle_tasks(worker, key, CheckpointId(m.checkpoint));
+                    self.notify_tasks_complete(worker, key, CheckpointId(m.checkpoint));
                 }
             }
             Body::Cancel(m) => {
@@ -511,7 +511,7 @@ impl World {
         let result = result.map(|local| {
             self.workers[worker].engine.insert(key, *local);
         });
-        self.note(13, worker as u64, key.1.0, || {
+        self.trace_event(13, worker as u64, key.1.0, || {
             format!("w{worker} has built attempt {} of {}", key.1, key.0)
         });
         let w = &mut self.workers[worker];
@@ -542,7 +542,7 @@ impl World {
     }
 
     pub(super) fn gone(&mut self, worker: usize, job: JobId, attempt: AttemptId) {
-        self.note(14, worker as u64, attempt.0, || {
+        self.trace_event(14, worker as u64, attempt.0, || {
             format!("w{worker} has stopped attempt {attempt} of {job}")
         });
         self.remove_tasks(worker, (job, attempt));

@@ -5,7 +5,7 @@ use super::super::Violation;
 use super::logs::Logs;
 use super::trace;
 use holdfast_common::NodeId;
-use holdfast_machine::{Digest, State, invariants};
+use holdfast_machine::{State, StateDigest, invariants};
 use holdfast_raft::testing::{self, LogReader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub struct Observer {
     /// Who led in a term.
     leaders: BTreeMap<u64, BTreeSet<NodeId>>,
     /// The state's digest after an entry: one for all coordinators and all time.
-    digests: BTreeMap<u64, Digest>,
+    digests: BTreeMap<u64, StateDigest>,
     seen: BTreeMap<NodeId, Seen>,
     /// The newest state of any coordinator.
     newest: Option<Arc<State>>,
@@ -61,13 +61,13 @@ impl Observer {
     }
 
     /// Checks every live coordinator. `may_fail` selects those with an injected fault that stops consensus.
-    pub fn look(&mut self, ids: &[NodeId], may_fail: impl Fn(NodeId) -> bool) {
+    pub fn check_now(&mut self, ids: &[NodeId], may_fail: impl Fn(NodeId) -> bool) {
         for id in ids {
             let Some(node) = testing::node(*id) else { continue };
             let (Some(metrics), Some(state)) = (node.metrics(), node.state()) else {
                 continue;
             };
-            self.look_at_leadership(*id, &metrics);
+            self.check_leadership(*id, &metrics);
             if let Some(reason) = &metrics.fatal {
                 let first = !std::mem::replace(&mut self.seen.entry(*id).or_default().fatal, true);
                 if first {
@@ -87,14 +87,14 @@ impl Observer {
             if let Some(mismatch) = &metrics.digest_mismatch {
                 self.violate("states-equal", mismatch.clone());
             }
-            self.look_at_state(*id, &state);
+            self.check_state(*id, &state);
         }
-        self.look_at_logs();
+        self.check_logs();
     }
 
     /// The cost is proportional to the writes since the last check. All logs are read before any is checked, so that they
     /// show the same moment.
-    fn look_at_logs(&mut self) {
+    fn check_logs(&mut self) {
         let mut changed = false;
         for (id, disk) in &mut self.disks {
             if let Some(news) = disk.news() {
@@ -103,13 +103,13 @@ impl Observer {
             }
         }
         if changed {
-            for (invariant, detail) in self.logs.judge() {
+            for (invariant, detail) in self.logs.check_pending() {
                 self.violate(invariant, detail);
             }
         }
     }
 
-    fn look_at_leadership(&mut self, id: NodeId, metrics: &holdfast_raft::RaftMetrics) {
+    fn check_leadership(&mut self, id: NodeId, metrics: &holdfast_raft::RaftMetrics) {
         let now = &metrics.leadership;
         if now.is_leader {
             // openraft orders leaders by term, then id: within a term a greater id may still win the votes of those that
@@ -141,7 +141,7 @@ impl Observer {
         }
     }
 
-    fn look_at_state(&mut self, id: NodeId, state: &Arc<State>) {
+    fn check_state(&mut self, id: NodeId, state: &Arc<State>) {
         let before = self.seen.entry(id).or_default().applied;
         if state.applied == before {
             return;

@@ -1,8 +1,8 @@
 //! Clients of the key-value service. Each is a host that sends puts, compare-and-sets and reads in sequence, and records its
 //! history.
 
-use super::determinism::Dice;
-use super::history::{Asked, History, Told};
+use super::determinism::SeededRng;
+use super::history::{History, KvRequest, KvResponse};
 use super::trace;
 use holdfast_proto::client as pb;
 use holdfast_proto::client::client_client::ClientClient;
@@ -29,7 +29,7 @@ pub struct Shared {
 /// One answer to one message.
 enum Answer {
     Session(u64),
-    Told(Told),
+    Told(KvResponse),
     /// Ask this one.
     Elsewhere(String),
     /// The session is gone.
@@ -44,7 +44,7 @@ struct Client {
     channel: Option<ClientClient<Channel>>,
     session: u64,
     seq: u64,
-    dice: Dice,
+    rng: SeededRng,
     shared: Shared,
     /// Revisions seen, for compares.
     seen: BTreeMap<String, u64>,
@@ -61,14 +61,14 @@ pub async fn run(number: usize, coordinators: Vec<String>, seed: u64, shared: Sh
         channel: None,
         session: 0,
         seq: 0,
-        dice: Dice::new(seed, &format!("client {number}")),
+        rng: SeededRng::new(seed, &format!("client {number}")),
         shared,
         seen: BTreeMap::new(),
         written: 0,
     };
     while !client.shared.stop.get() {
         client.one().await;
-        let pause = client.dice.between(5, 60);
+        let pause = client.rng.between(5, 60);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
@@ -78,13 +78,13 @@ impl Client {
         if self.session == 0 && !self.open_session().await {
             return;
         }
-        let key = format!("key-{}", self.dice.below(KEYS));
-        let (asked, value) = match self.dice.below(10) {
-            0..4 => (Asked::Read, Vec::new()),
-            4..7 => (Asked::Put, self.value()),
+        let key = format!("key-{}", self.rng.below(KEYS));
+        let (asked, value) = match self.rng.below(10) {
+            0..4 => (KvRequest::Read, Vec::new()),
+            4..7 => (KvRequest::Put, self.value()),
             _ => {
                 let expected = self.seen.get(&key).copied().unwrap_or(0);
-                (Asked::Cas(expected), self.value())
+                (KvRequest::Cas(expected), self.value())
             }
         };
         let number = self
@@ -93,11 +93,13 @@ impl Client {
             .borrow_mut()
             .invoke(self.number, &key, asked.clone(), value.clone());
         self.seq += 1;
-        let told = self.until_told(&key, &asked, &value).await;
-        if let Told::Written(revision) | Told::Differs(revision) | Told::Saw(revision, _) = &told {
+        let told = self.until_answered(&key, &asked, &value).await;
+        if let KvResponse::Written(revision) | KvResponse::Differs(revision) | KvResponse::Saw(revision, _) =
+            &told
+        {
             self.seen.insert(key, *revision);
         }
-        if told != Told::Unknown {
+        if told != KvResponse::Unknown {
             self.shared.history.borrow_mut().complete(number, told);
         }
     }
@@ -108,24 +110,24 @@ impl Client {
     }
 
     /// Asks again and again with the same number until there is an answer.
-    async fn until_told(&mut self, key: &str, asked: &Asked, value: &[u8]) -> Told {
+    async fn until_answered(&mut self, key: &str, asked: &KvRequest, value: &[u8]) -> KvResponse {
         while !self.shared.stop.get() {
             let answer = match asked {
-                Asked::Read => self.read(key).await,
-                Asked::Put => self.write(key, value, None).await,
-                Asked::Cas(expected) => self.write(key, value, Some(*expected)).await,
+                KvRequest::Read => self.read(key).await,
+                KvRequest::Put => self.write(key, value, None).await,
+                KvRequest::Cas(expected) => self.write(key, value, Some(*expected)).await,
             };
             match answer {
                 Answer::Told(told) => return told,
                 Answer::NoSession => {
                     trace::count("sessions lost", 1);
                     self.session = 0;
-                    return Told::Unknown;
+                    return KvResponse::Unknown;
                 }
                 Answer::Elsewhere(_) | Answer::Session(_) | Answer::Nothing => self.move_on(answer).await,
             }
         }
-        Told::Unknown
+        KvResponse::Unknown
     }
 
     async fn open_session(&mut self) -> bool {
@@ -168,12 +170,12 @@ impl Client {
         let mut channel = self.channel();
         match tokio::time::timeout(DEADLINE, channel.execute(request)).await {
             Ok(Ok(response)) => match response.into_inner().result {
-                Some(Wire::Applied(applied)) => Answer::Told(Told::Written(applied.revision)),
+                Some(Wire::Applied(applied)) => Answer::Told(KvResponse::Written(applied.revision)),
                 Some(Wire::NotLeader(not_leader)) => Answer::Elsewhere(not_leader.leader_rpc),
                 Some(Wire::Rejected(rejected)) => match rejected.kind() {
-                    pb::rejected::Kind::Revision => Answer::Told(Told::Differs(rejected.revision)),
+                    pb::rejected::Kind::Revision => Answer::Told(KvResponse::Differs(rejected.revision)),
                     pb::rejected::Kind::Session | pb::rejected::Kind::Forgotten => Answer::NoSession,
-                    _ => Answer::Told(Told::NotDone),
+                    _ => Answer::Told(KvResponse::NotDone),
                 },
                 None => Answer::Nothing,
             },
@@ -191,7 +193,9 @@ impl Client {
         let mut channel = self.channel();
         match tokio::time::timeout(DEADLINE, channel.read(request)).await {
             Ok(Ok(response)) => match response.into_inner().result {
-                Some(Wire::Value(value)) => Answer::Told(Told::Saw(value.revision, value.value.to_vec())),
+                Some(Wire::Value(value)) => {
+                    Answer::Told(KvResponse::Saw(value.revision, value.value.to_vec()))
+                }
                 Some(Wire::NotLeader(not_leader)) => Answer::Elsewhere(not_leader.leader_rpc),
                 None => Answer::Nothing,
             },
@@ -209,13 +213,13 @@ impl Client {
     async fn move_on(&mut self, answer: Answer) {
         let next = match answer {
             Answer::Elsewhere(addr) if !addr.is_empty() => addr,
-            _ => self.dice.choose(&self.coordinators).clone(),
+            _ => self.rng.choose(&self.coordinators).clone(),
         };
         if next != self.at {
             self.at = next;
             self.channel = None;
         }
-        let pause = self.dice.between(10, 40);
+        let pause = self.rng.between(10, 40);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 

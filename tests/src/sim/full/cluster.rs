@@ -2,10 +2,10 @@
 //! that are done to them.
 
 use super::clients;
-use super::determinism::{Dice, EPOCH_MS};
+use super::determinism::{EPOCH_MS, SeededRng};
 use super::faults::{Fault, Host, Planned};
 use super::replacing::{Replacing, Step};
-use super::shape::Shape;
+use super::shape::ClusterSpec;
 use super::trace;
 use holdfast_common::NodeId;
 use holdfast_common::clock::{Clock, Random, SharedClock, SharedRandom};
@@ -35,7 +35,7 @@ impl Clock for HostClock {
     }
 }
 
-struct HostRandom(Mutex<Dice>);
+struct HostRandom(Mutex<SeededRng>);
 
 impl Random for HostRandom {
     fn next_u64(&self) -> u64 {
@@ -53,7 +53,7 @@ struct Starts {
 
 impl Starts {
     fn new(seed: u64, name: &str) -> Self {
-        let skew_ms = Dice::new(seed, &format!("skew of {name}")).below(400);
+        let skew_ms = SeededRng::new(seed, &format!("skew of {name}")).below(400);
         Self {
             seed,
             name: name.to_owned(),
@@ -65,11 +65,11 @@ impl Starts {
     fn next(&self) -> (SharedClock, SharedRandom) {
         let count = self.count.get() + 1;
         self.count.set(count);
-        let dice = Dice::new(self.seed, &format!("{} start {count}", self.name));
+        let rng = SeededRng::new(self.seed, &format!("{} start {count}", self.name));
         let clock = HostClock {
             skew_ms: self.skew_ms,
         };
-        (Arc::new(clock), Arc::new(HostRandom(Mutex::new(dice))))
+        (Arc::new(clock), Arc::new(HostRandom(Mutex::new(rng))))
     }
 }
 
@@ -78,7 +78,7 @@ pub struct Cluster {
     sim: Sim<'static>,
     latency_max: Duration,
     dir: PathBuf,
-    dice: Dice,
+    rng: SeededRng,
     coordinators: Vec<Host>,
     workers: Vec<Host>,
     everybody: Vec<Host>,
@@ -102,7 +102,7 @@ impl Cluster {
     pub fn new(
         sim: Sim<'static>,
         seed: u64,
-        shape: &Shape,
+        shape: &ClusterSpec,
         dir: &Path,
         shared: &clients::Shared,
     ) -> Result<Self, ConfigError> {
@@ -113,7 +113,7 @@ impl Cluster {
             sim,
             latency_max: shape.latency.1,
             dir: dir.to_owned(),
-            dice: Dice::new(seed, "cluster"),
+            rng: SeededRng::new(seed, "cluster"),
             everybody: coordinators.iter().chain(&workers).cloned().collect(),
             coordinators,
             workers,
@@ -138,7 +138,7 @@ impl Cluster {
         peers.join(",")
     }
 
-    fn common(&self, shape: &Shape) -> Result<Configuration, ConfigError> {
+    fn common(&self, shape: &ClusterSpec) -> Result<Configuration, ConfigError> {
         let mut config = Configuration::new();
         config.set("high-availability.raft.profile", shape.profile())?;
         config.set("high-availability.raft.peers", &self.peers())?;
@@ -148,7 +148,7 @@ impl Cluster {
         Ok(config)
     }
 
-    fn add_coordinators(&mut self, seed: u64, shape: &Shape) -> Result<(), ConfigError> {
+    fn add_coordinators(&mut self, seed: u64, shape: &ClusterSpec) -> Result<(), ConfigError> {
         for (i, name) in self.coordinators.clone().into_iter().enumerate() {
             let mut config = self.common(shape)?;
             let dir = self.data_dir(&name);
@@ -181,7 +181,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn add_workers(&mut self, seed: u64, shape: &Shape) -> Result<(), ConfigError> {
+    fn add_workers(&mut self, seed: u64, shape: &ClusterSpec) -> Result<(), ConfigError> {
         for name in self.workers.clone() {
             let mut config = self.common(shape)?;
             let address = self.sim.lookup(name.as_str()).to_string();
@@ -213,7 +213,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn add_clients(&mut self, seed: u64, shape: &Shape, shared: &clients::Shared) {
+    fn add_clients(&mut self, seed: u64, shape: &ClusterSpec, shared: &clients::Shared) {
         let addresses: Vec<String> = self
             .coordinators
             .iter()
@@ -313,7 +313,7 @@ impl Cluster {
                 self.begin(planned);
             }
         }
-        self.go_on_replacing(now_ms);
+        self.advance_replacement(now_ms);
         self.supervise(now_ms);
     }
 
@@ -337,7 +337,7 @@ impl Cluster {
             .any(|planned| matches!(planned.fault, Fault::Storage(_)))
     }
 
-    fn go_on_replacing(&mut self, now_ms: u64) {
+    fn advance_replacement(&mut self, now_ms: u64) {
         let ids = self.ids();
         let Some(replacing) = &mut self.replacing else {
             return;
@@ -411,9 +411,9 @@ impl Cluster {
 
     fn lose_unsynced(&mut self, host: &Host) {
         self.broken.remove(host);
-        let dice = &mut self.dice;
+        let rng = &mut self.rng;
         let lost = testing::lose_power(&self.dir.join(host), |unsynced| {
-            usize::try_from(dice.below(unsynced as u64 + 1)).unwrap_or(0)
+            usize::try_from(rng.below(unsynced as u64 + 1)).unwrap_or(0)
         });
         trace::count("unsynced writes lost", lost as u64);
     }
@@ -454,7 +454,7 @@ impl Cluster {
                     .set_link_max_message_latency(a.as_str(), b.as_str(), latency);
             }
             Fault::SlowDisk(host, ms) => {
-                let times = (0..16).map(|_| Duration::from_millis(1 + self.dice.below(*ms)));
+                let times = (0..16).map(|_| Duration::from_millis(1 + self.rng.below(*ms)));
                 testing::set_sync_times(&self.dir.join(host), times.collect());
             }
             Fault::BrokenDisk(host) => {
@@ -483,11 +483,11 @@ impl Cluster {
                 }
             }
             Fault::Storage(percent) => {
-                let (percent, mut dice) = (*percent, Dice::new(self.dice.roll(), "storage"));
+                let (percent, mut rng) = (*percent, SeededRng::new(self.rng.roll(), "storage"));
                 set_faults(Some(Box::new(move |_: &str, _: &str| InjectedFault {
-                    delay: Duration::from_millis(dice.below(200)),
-                    fails_before: dice.percent(percent),
-                    fails_after: dice.percent(percent / 3),
+                    delay: Duration::from_millis(rng.below(200)),
+                    fails_before: rng.percent(percent),
+                    fails_after: rng.percent(percent / 3),
                 })));
             }
         }

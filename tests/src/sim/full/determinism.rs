@@ -65,9 +65,9 @@ pub fn mix(state: u64) -> u64 {
 
 /// An independent stream of random numbers from a seed.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     /// The stream `name` of a seed.
     #[must_use]
     pub fn new(seed: u64, name: &str) -> Self {

@@ -1,6 +1,6 @@
 //! The fault schedule, generated from the seed before the run. Pure: the cluster executes it.
 
-use super::determinism::Dice;
+use super::determinism::SeededRng;
 
 /// A host, by its name.
 pub type Host = String;
@@ -48,64 +48,64 @@ pub struct Planned {
 /// Generates a schedule for `from_ms..to_ms`. The fault rate depends on the seed, up to one fault per second.
 #[must_use]
 pub fn plan(seed: u64, coordinators: &[Host], workers: &[Host], from_ms: u64, to_ms: u64) -> Vec<Planned> {
-    let mut dice = Dice::new(seed, "faults");
-    let gap_most = *dice.choose(&[600, 1200, 2500]);
+    let mut rng = SeededRng::new(seed, "faults");
+    let gap_most = *rng.choose(&[600, 1200, 2500]);
     let all: Vec<Host> = coordinators.iter().chain(workers).cloned().collect();
     let mut planned = Vec::new();
-    let mut at_ms = from_ms + dice.below(gap_most);
+    let mut at_ms = from_ms + rng.below(gap_most);
     while at_ms < to_ms {
-        let for_ms = dice.between(50, 2500).min(to_ms.saturating_sub(at_ms) + 50);
-        let fault = draw(&mut dice, coordinators, workers, &all);
+        let for_ms = rng.between(50, 2500).min(to_ms.saturating_sub(at_ms) + 50);
+        let fault = generate(&mut rng, coordinators, workers, &all);
         planned.push(Planned { at_ms, for_ms, fault });
-        at_ms += dice.between(30, gap_most);
+        at_ms += rng.between(30, gap_most);
     }
     // Generated from a separate stream, so that the seed's other faults stay the same.
-    let mut dice = Dice::new(seed, "upgrade");
-    if dice.percent(25) && !workers.is_empty() {
-        let at_ms = dice.between(from_ms, to_ms);
+    let mut rng = SeededRng::new(seed, "upgrade");
+    if rng.percent(25) && !workers.is_empty() {
+        let at_ms = rng.between(from_ms, to_ms);
         let place = planned.partition_point(|p| p.at_ms <= at_ms);
         planned.insert(
             place,
             Planned {
                 at_ms,
-                for_ms: dice.between(50, 500),
+                for_ms: rng.between(50, 500),
                 fault: Fault::Upgrade,
             },
         );
     }
-    let mut dice = Dice::new(seed, "lost disks");
-    for _ in 0..*dice.choose(&[0, 0, 0, 1, 3]) {
-        let (at_ms, for_ms) = (dice.between(from_ms, to_ms), dice.between(10, 300));
-        let fault = Fault::LostDisk(dice.choose(coordinators).clone());
+    let mut rng = SeededRng::new(seed, "lost disks");
+    for _ in 0..*rng.choose(&[0, 0, 0, 1, 3]) {
+        let (at_ms, for_ms) = (rng.between(from_ms, to_ms), rng.between(10, 300));
+        let fault = Fault::LostDisk(rng.choose(coordinators).clone());
         let place = planned.partition_point(|p| p.at_ms <= at_ms);
         planned.insert(place, Planned { at_ms, for_ms, fault });
     }
     planned
 }
 
-fn draw(dice: &mut Dice, coordinators: &[Host], workers: &[Host], all: &[Host]) -> Fault {
-    let coordinator = dice.choose(coordinators).clone();
-    let one = dice.choose(all).clone();
-    let mut other = dice.choose(all).clone();
+fn generate(rng: &mut SeededRng, coordinators: &[Host], workers: &[Host], all: &[Host]) -> Fault {
+    let coordinator = rng.choose(coordinators).clone();
+    let one = rng.choose(all).clone();
+    let mut other = rng.choose(all).clone();
     while other == one {
-        other = dice.choose(all).clone();
+        other = rng.choose(all).clone();
     }
-    match dice.below(100) {
+    match rng.below(100) {
         0..20 => Fault::Kill(coordinator),
         20..30 => Fault::Kill(if workers.is_empty() {
             coordinator
         } else {
-            dice.choose(workers).clone()
+            rng.choose(workers).clone()
         }),
         30..42 => Fault::PowerLoss(coordinator),
         42..50 => Fault::Partition(one, other),
         50..58 => Fault::OneWay(one, other),
         58..66 => Fault::Isolate(one),
         66..74 => Fault::Hold(one, other),
-        74..82 => Fault::Slow(one, other, dice.between(20, 300)),
-        82..88 => Fault::SlowDisk(coordinator, dice.between(10, 400)),
+        74..82 => Fault::Slow(one, other, rng.between(20, 300)),
+        82..88 => Fault::SlowDisk(coordinator, rng.between(10, 400)),
         88..92 => Fault::BrokenDisk(coordinator),
-        _ => Fault::Storage(dice.between(20, 100)),
+        _ => Fault::Storage(rng.between(20, 100)),
     }
 }
 

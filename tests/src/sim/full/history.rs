@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// What was asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum KvRequest {
     /// Write, whatever is there.
     Put,
     /// Write if the revision is this; 0: if nothing is there.
@@ -20,7 +20,7 @@ pub enum Asked {
 
 /// What was answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Told {
+pub enum KvResponse {
     /// No response yet, or one with an unknown outcome.
     Unknown,
     /// It certainly did not happen.
@@ -41,7 +41,7 @@ pub struct Operation {
     /// On what.
     pub key: String,
     /// What.
-    pub asked: Asked,
+    pub asked: KvRequest,
     /// Of writes; unique among all.
     pub value: Vec<u8>,
     /// When it was sent.
@@ -49,7 +49,7 @@ pub struct Operation {
     /// When the answer came.
     pub completed: Option<u64>,
     /// The answer.
-    pub told: Told,
+    pub told: KvResponse,
 }
 
 /// All operations.
@@ -61,7 +61,7 @@ pub struct History {
 
 impl History {
     /// An operation begins; answers its number.
-    pub fn invoke(&mut self, client: usize, key: &str, asked: Asked, value: Vec<u8>) -> usize {
+    pub fn invoke(&mut self, client: usize, key: &str, asked: KvRequest, value: Vec<u8>) -> usize {
         self.clock += 1;
         self.operations.push(Operation {
             client,
@@ -70,13 +70,13 @@ impl History {
             value,
             invoked: self.clock,
             completed: None,
-            told: Told::Unknown,
+            told: KvResponse::Unknown,
         });
         self.operations.len() - 1
     }
 
     /// An operation is answered.
-    pub fn complete(&mut self, number: usize, told: Told) {
+    pub fn complete(&mut self, number: usize, told: KvResponse) {
         self.clock += 1;
         if let Some(operation) = self.operations.get_mut(number) {
             operation.completed = Some(self.clock);
@@ -99,7 +99,7 @@ impl History {
     /// Operations that had an answer.
     #[must_use]
     pub fn answered(&self) -> usize {
-        let answered = self.operations.iter().filter(|o| o.told != Told::Unknown);
+        let answered = self.operations.iter().filter(|o| o.told != KvResponse::Unknown);
         answered.count()
     }
 
@@ -108,7 +108,7 @@ impl History {
     pub fn newest(&self) -> BTreeMap<String, u64> {
         let mut newest: BTreeMap<String, u64> = BTreeMap::new();
         for operation in &self.operations {
-            if let Told::Written(revision) = operation.told {
+            if let KvResponse::Written(revision) = operation.told {
                 let known = newest.entry(operation.key.clone()).or_default();
                 *known = revision.max(*known);
             }
@@ -143,8 +143,10 @@ fn violation(what: &str, detail: String) -> Violation {
 /// The revision that an operation saw or made.
 fn revision(operation: &Operation) -> Option<u64> {
     match operation.told {
-        Told::Written(revision) | Told::Differs(revision) | Told::Saw(revision, _) => Some(revision),
-        Told::Unknown | Told::NotDone => None,
+        KvResponse::Written(revision) | KvResponse::Differs(revision) | KvResponse::Saw(revision, _) => {
+            Some(revision)
+        }
+        KvResponse::Unknown | KvResponse::NotDone => None,
     }
 }
 
@@ -152,7 +154,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
     // Revision to writer, for acknowledged writes and for those that a read has observed.
     let mut writers: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in operations {
-        if let Told::Written(revision) = operation.told
+        if let KvResponse::Written(revision) = operation.told
             && let Some(other) = writers.insert(revision, operation)
         {
             let text = format!("{key}: revision {revision} was given to {other:?} and to {operation:?}");
@@ -160,7 +162,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
         }
     }
     for read in operations {
-        let Told::Saw(revision, value) = &read.told else {
+        let KvResponse::Saw(revision, value) = &read.told else {
             continue;
         };
         if *revision == 0 {
@@ -169,11 +171,11 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
         let writer = operations
             .iter()
             .copied()
-            .find(|o| o.asked != Asked::Read && o.value == *value);
+            .find(|o| o.asked != KvRequest::Read && o.value == *value);
         let fits = writer.is_some_and(|w| {
             let told = match w.told {
-                Told::Written(told) => told == *revision,
-                Told::Unknown => true,
+                KvResponse::Written(told) => told == *revision,
+                KvResponse::Unknown => true,
                 _ => false,
             };
             told && read.completed.is_some_and(|at| w.invoked < at)
@@ -195,7 +197,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
         }
     }
     for (revision, writer) in &writers {
-        if let Asked::Cas(expected) = writer.asked
+        if let KvRequest::Cas(expected) = writer.asked
             && let Some((between, other)) = writers.range(expected + 1..*revision).next()
         {
             let text = format!("{key}: {writer:?} overwrote revision {between}, which is {other:?}");
@@ -209,7 +211,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
 /// An operation that completed before another began is not newer than it. Across keys this holds only for writes, because a
 /// read's revision implies nothing about other keys.
 fn check_real_time(operations: &[Operation], writes_only: bool, what: &str, found: &mut Vec<Violation>) {
-    let is_write = |o: &Operation| matches!(o.told, Told::Written(_));
+    let is_write = |o: &Operation| matches!(o.told, KvResponse::Written(_));
     let relevant = |o: &&Operation| revision(o).is_some() && (!writes_only || is_write(o));
     let mut by_start: Vec<&Operation> = operations.iter().filter(relevant).collect();
     let mut by_end = by_start.clone();
@@ -241,7 +243,7 @@ fn check_real_time(operations: &[Operation], writes_only: bool, what: &str, foun
 mod tests {
     use super::*;
 
-    fn run(steps: &[(Asked, &str, Told)]) -> Vec<String> {
+    fn run(steps: &[(KvRequest, &str, KvResponse)]) -> Vec<String> {
         let mut history = History::default();
         for (asked, value, told) in steps {
             let number = history.invoke(0, "k", asked.clone(), value.as_bytes().to_vec());
@@ -250,19 +252,19 @@ mod tests {
         history.check().into_iter().map(|v| v.invariant).collect()
     }
 
-    fn saw(revision: u64, value: &str) -> Told {
-        Told::Saw(revision, value.as_bytes().to_vec())
+    fn saw(revision: u64, value: &str) -> KvResponse {
+        KvResponse::Saw(revision, value.as_bytes().to_vec())
     }
 
     #[test]
     fn an_order_is_accepted() {
         let steps = [
-            (Asked::Put, "a", Told::Written(5)),
-            (Asked::Read, "", saw(5, "a")),
-            (Asked::Cas(5), "b", Told::Written(7)),
-            (Asked::Cas(5), "c", Told::Differs(7)),
-            (Asked::Put, "d", Told::Unknown),
-            (Asked::Read, "", saw(9, "d")),
+            (KvRequest::Put, "a", KvResponse::Written(5)),
+            (KvRequest::Read, "", saw(5, "a")),
+            (KvRequest::Cas(5), "b", KvResponse::Written(7)),
+            (KvRequest::Cas(5), "c", KvResponse::Differs(7)),
+            (KvRequest::Put, "d", KvResponse::Unknown),
+            (KvRequest::Read, "", saw(9, "d")),
         ];
         assert_eq!(run(&steps), Vec::<String>::new());
     }
@@ -270,25 +272,28 @@ mod tests {
     #[test]
     fn stale_reads_lost_writes_and_false_compares_are_found() {
         let stale = [
-            (Asked::Put, "a", Told::Written(5)),
-            (Asked::Put, "b", Told::Written(6)),
-            (Asked::Read, "", saw(5, "a")),
+            (KvRequest::Put, "a", KvResponse::Written(5)),
+            (KvRequest::Put, "b", KvResponse::Written(6)),
+            (KvRequest::Read, "", saw(5, "a")),
         ];
         assert!(run(&stale).iter().any(|v| v.contains("real time")));
         let lost = [
-            (Asked::Put, "a", Told::Written(5)),
-            (Asked::Read, "", Told::Saw(0, Vec::new())),
+            (KvRequest::Put, "a", KvResponse::Written(5)),
+            (KvRequest::Read, "", KvResponse::Saw(0, Vec::new())),
         ];
         assert!(run(&lost).iter().any(|v| v.contains("real time")));
         let compare = [
-            (Asked::Put, "a", Told::Written(5)),
-            (Asked::Put, "b", Told::Written(6)),
-            (Asked::Cas(5), "c", Told::Written(7)),
+            (KvRequest::Put, "a", KvResponse::Written(5)),
+            (KvRequest::Put, "b", KvResponse::Written(6)),
+            (KvRequest::Cas(5), "c", KvResponse::Written(7)),
         ];
         assert!(run(&compare).iter().any(|v| v.contains("compare and set")));
-        let invented = [(Asked::Read, "", saw(3, "x"))];
+        let invented = [(KvRequest::Read, "", saw(3, "x"))];
         assert!(run(&invented).iter().any(|v| v.contains("reads see")));
-        let undone = [(Asked::Put, "a", Told::NotDone), (Asked::Read, "", saw(3, "a"))];
+        let undone = [
+            (KvRequest::Put, "a", KvResponse::NotDone),
+            (KvRequest::Read, "", saw(3, "a")),
+        ];
         assert!(run(&undone).iter().any(|v| v.contains("reads see")));
     }
 }

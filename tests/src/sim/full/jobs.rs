@@ -1,21 +1,21 @@
 //! The job that the cluster runs. It is submitted to the current leader with one idempotency key until the log has it.
 
 use super::checks::Observer;
-use super::determinism::Dice;
+use super::determinism::SeededRng;
 use super::keyed::KeyedQueries;
-use super::shape::Shape;
+use super::shape::ClusterSpec;
 use super::trace;
 use crate::script::Numbers;
 use holdfast_common::config::Configuration;
 use holdfast_common::{JobId, NodeId};
 use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::JobStatus;
-use holdfast_raft::{Applied, ProposeError, testing};
+use holdfast_raft::{AppliedProposal, ProposeError, testing};
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
+type Answer = oneshot::Receiver<Result<AppliedProposal, ProposeError>>;
 
 /// A job and how far its submission is.
 pub struct Submission {
@@ -36,14 +36,14 @@ impl Submission {
     ///
     /// # Errors
     /// If it cannot be planned.
-    pub fn new(seed: u64, shape: &Shape, dir: &Path, seconds: u64) -> Result<Self, String> {
-        let mut dice = Dice::new(seed, "job");
+    pub fn new(seed: u64, shape: &ClusterSpec, dir: &Path, seconds: u64) -> Result<Self, String> {
+        let mut rng = SeededRng::new(seed, "job");
         let rate = 400;
         let numbers = Numbers {
             rows: seconds * rate,
             rate,
             parallelism: 2,
-            checkpoint: Duration::from_millis(*dice.choose(&[100, 250, 700])),
+            checkpoint: Duration::from_millis(*rng.choose(&[100, 250, 700])),
             settings: Vec::new(),
             printed: false,
             raw: dir.join("raw"),
@@ -66,7 +66,7 @@ impl Submission {
         let registry = holdfast_connectors::registry();
         let graph = holdfast_sql::plan(&sql, &Configuration::new(), registry.as_ref())
             .map_err(|error| error.to_string())?;
-        let job = JobId((u128::from(dice.roll()) << 64) | u128::from(dice.roll()));
+        let job = JobId((u128::from(rng.roll()) << 64) | u128::from(rng.roll()));
         let command = Command::SubmitJob {
             job,
             name: graph.name.clone(),

@@ -5,7 +5,7 @@
 //! entry agree on their whole prefix.
 
 use holdfast_common::NodeId;
-use holdfast_raft::testing::{EntryId, Leader, LogNews, LogWrite, Vote};
+use holdfast_raft::testing::{EntryId, Leader, LogChanges, LogWrite, Vote};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Names and sentences.
@@ -102,7 +102,7 @@ pub struct Logs {
 
 impl Logs {
     /// Records the new writes to a coordinator's disk.
-    pub fn take(&mut self, of: NodeId, news: LogNews) {
+    pub fn take(&mut self, of: NodeId, news: LogChanges) {
         let mut disk = self.disks.remove(&of).unwrap_or_default();
         disk.unsynced
             .truncate(disk.unsynced.len().saturating_sub(news.lost));
@@ -221,17 +221,17 @@ impl Logs {
     }
 
     /// What cannot be, after the news of one moment have been taken of all coordinators.
-    pub fn judge(&mut self) -> Vec<Broken> {
+    pub fn check_pending(&mut self) -> Vec<Broken> {
         for commit in std::mem::take(&mut self.commits) {
-            self.judge_commit(&commit);
+            self.check_commit(&commit);
         }
         for first in std::mem::take(&mut self.elected) {
-            self.judge_leader(first);
+            self.check_leader(first);
         }
         std::mem::take(&mut self.broken)
     }
 
-    fn judge_commit(&mut self, Commit { by, id, under }: &Commit) {
+    fn check_commit(&mut self, Commit { by, id, under }: &Commit) {
         let newest = self.committed.last_key_value().map(|(_, (newest, _))| *newest);
         if newest.is_some_and(|newest| id.index <= newest.index) {
             if let Some((known, _)) = self.committed.get(&id.index).filter(|(known, _)| known != id) {
@@ -273,7 +273,7 @@ impl Logs {
         known.peek().is_none() || known.any(|voters| is_quorum(voters, |of| self.is_synced(of, id)))
     }
 
-    fn judge_leader(&mut self, first: EntryId) {
+    fn check_leader(&mut self, first: EntryId) {
         let leader = first.leader;
         let older = self.committed.values().rev().find(|(_, under)| *under < leader);
         if let Some((id, _)) = older.filter(|(id, _)| !self.has(Some(first), *id)) {

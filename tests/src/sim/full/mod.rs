@@ -29,12 +29,12 @@ pub use process::{child_main, run_seed, try_run_seed};
 use super::{Options, Outcome};
 use checks::Observer;
 use cluster::Cluster;
-use determinism::{Dice, EPOCH_MS};
+use determinism::{EPOCH_MS, SeededRng};
 use holdfast_machine::state::JobStatus;
 use holdfast_raft::testing;
 use jobs::Submission;
 use output::Reader;
-use shape::Shape;
+use shape::ClusterSpec;
 use state_faults::StateFaults;
 use std::path::Path;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ const FAULTS_MS: u64 = 9_000;
 /// After the end of all faults, every promise has to be kept within this.
 const LIVENESS_MS: u64 = 25_000;
 /// The interval between checks of the output.
-const LOOK_MS: u64 = 150;
+const CHECK_INTERVAL_MS: u64 = 150;
 /// A healthy cluster answers so many questions of clients before the seed is over.
 const ANSWERS_AFTER_HEAL: usize = 10;
 
@@ -55,14 +55,14 @@ const ANSWERS_AFTER_HEAL: usize = 10;
 pub const KEYED_RESULTS: &str = "keyed-results-are-exact";
 
 /// A seed's life.
-struct Life {
+struct SimulationRun {
     cluster: Cluster,
     observer: Observer,
     submission: Submission,
     state_faults: StateFaults,
     reader: Reader,
     shared: clients::Shared,
-    looked_ms: u64,
+    last_step_ms: u64,
 }
 
 /// Lives a seed in this process, which must have done nothing else; `dir` is empty.
@@ -76,7 +76,7 @@ pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String>
         0 => FAULTS_MS,
         seconds => seconds * 1000,
     };
-    let mut life = Life::new(seed, dir, faults_ms)?;
+    let mut life = SimulationRun::new(seed, dir, faults_ms)?;
     watch_panics();
     while life.now_ms() < faults_ms {
         life.step()?;
@@ -103,16 +103,16 @@ fn watch_panics() {
     }));
 }
 
-impl Life {
+impl SimulationRun {
     fn new(seed: u64, dir: &Path, faults_ms: u64) -> Result<Self, String> {
-        let shape = Shape::draw(seed);
-        let mut dice = Dice::new(seed, "simulation");
+        let shape = ClusterSpec::generate(seed);
+        let mut rng = SeededRng::new(seed, "simulation");
         let mut builder = turmoil::Builder::new();
         builder
-            .rng_seed(dice.roll())
+            .rng_seed(rng.roll())
             .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
             .simulation_duration(Duration::from_secs(24 * 3600))
-            .tick_duration(Duration::from_millis(dice.between(2, 5)))
+            .tick_duration(Duration::from_millis(rng.between(2, 5)))
             .min_message_latency(shape.latency.0)
             .max_message_latency(shape.latency.1)
             .tcp_capacity(65_536)
@@ -133,7 +133,7 @@ impl Life {
             state_faults: StateFaults::new(seed, state_faults_from_ms, shape.has_standby),
             reader: Reader::default(),
             shared,
-            looked_ms: 0,
+            last_step_ms: 0,
         })
     }
 
@@ -155,13 +155,13 @@ impl Life {
         self.cluster.step()?;
         determinism::set_elapsed(self.cluster.elapsed());
         let cluster = &self.cluster;
-        self.observer.look(&ids, |id| cluster.may_fail(id));
+        self.observer.check_now(&ids, |id| cluster.may_fail(id));
         let state = self.observer.newest().map(Arc::as_ref);
         self.state_faults.act(now_ms, &mut self.cluster, state);
         self.reader.may_go_back = self.state_faults.has_damaged();
-        if now_ms >= self.looked_ms + LOOK_MS {
-            self.looked_ms = now_ms;
-            self.observer.add(self.reader.look(&self.submission.numbers));
+        if now_ms >= self.last_step_ms + CHECK_INTERVAL_MS {
+            self.last_step_ms = now_ms;
+            self.observer.add(self.reader.check_now(&self.submission.numbers));
         }
         for panic in PANICS.with_borrow_mut(std::mem::take) {
             self.observer.violate("no-panic", panic);
@@ -186,7 +186,7 @@ impl Life {
             let text = format!("{LIVENESS_MS} ms after the last fault: {missing}");
             self.observer.violate("liveness", text);
         } else {
-            self.observer.add(self.reader.look(&self.submission.numbers));
+            self.observer.add(self.reader.check_now(&self.submission.numbers));
             self.observer.add(Reader::check_whole(&self.submission.numbers));
             let rows = self.submission.numbers.rows;
             if let Some(Err(error)) = self.submission.keyed.as_ref().map(|keyed| keyed.check(rows)) {

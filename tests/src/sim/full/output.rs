@@ -32,7 +32,7 @@ fn violation(invariant: &str, detail: String) -> Violation {
 
 impl Reader {
     /// Checks both directories.
-    pub fn look(&mut self, job: &Numbers) -> Vec<Violation> {
+    pub fn check_now(&mut self, job: &Numbers) -> Vec<Violation> {
         if self.may_go_back && self.files.keys().any(|path| !Path::new(path).exists()) {
             trace::event("output is taken back");
             (self.numbers, self.windows, self.files) = Default::default();

@@ -1,6 +1,6 @@
 //! The size and settings of a simulated cluster.
 
-use super::determinism::Dice;
+use super::determinism::SeededRng;
 use std::time::Duration;
 
 /// How long messages take in one place, and between distant ones.
@@ -12,7 +12,7 @@ const VERY_FAR: (Duration, Duration) = (Duration::from_millis(80), Duration::fro
 
 /// The size and settings of a cluster, generated from the seed.
 #[derive(Debug, Clone)]
-pub struct Shape {
+pub struct ClusterSpec {
     /// Coordinators.
     pub coordinators: u64,
     /// Workers.
@@ -31,23 +31,23 @@ pub struct Shape {
     pub has_standby: bool,
 }
 
-impl Shape {
+impl ClusterSpec {
     /// The shape of a seed's cluster.
     #[must_use]
-    pub fn draw(seed: u64) -> Self {
-        let mut dice = Dice::new(seed, "shape");
-        let (workers, slots) = *dice.choose(&[(2, 2), (3, 1), (2, 2)]);
-        let mut state = Dice::new(seed, "state");
+    pub fn generate(seed: u64) -> Self {
+        let mut rng = SeededRng::new(seed, "shape");
+        let (workers, slots) = *rng.choose(&[(2, 2), (3, 1), (2, 2)]);
+        let mut state = SeededRng::new(seed, "state");
         let has_many_keys = state.percent(50);
         Self {
             has_many_keys,
             has_standby: has_many_keys && state.percent(40),
-            coordinators: if dice.percent(20) { 5 } else { 3 },
+            coordinators: if rng.percent(20) { 5 } else { 3 },
             workers,
             slots,
             clients: 2,
-            snapshot_after: *dice.choose(&[60, 200, 8192]),
-            latency: match Dice::new(seed, "distance").below(100) {
+            snapshot_after: *rng.choose(&[60, 200, 8192]),
+            latency: match SeededRng::new(seed, "distance").below(100) {
                 0..6 => FAR,
                 6..12 => VERY_FAR,
                 _ => NEAR,

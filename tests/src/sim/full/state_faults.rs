@@ -1,7 +1,7 @@
 //! Faults that are triggered by a step of keyed state. One is active at a time, in addition to the scheduled faults.
 
 use super::cluster::Cluster;
-use super::determinism::Dice;
+use super::determinism::SeededRng;
 use super::faults::{Fault, Host, Planned};
 use super::{steps, trace};
 use holdfast_common::config::Configuration;
@@ -54,7 +54,7 @@ enum Waiting {
 
 /// Schedules the faults that are triggered by steps of keyed state.
 pub struct StateFaults {
-    dice: Dice,
+    rng: SeededRng,
     kinds: Vec<Kind>,
     next_ms: u64,
     /// With the time at which it is given up.
@@ -70,12 +70,12 @@ impl StateFaults {
     /// The first one comes soon after `from_ms`.
     #[must_use]
     pub fn new(seed: u64, from_ms: u64, has_standby: bool) -> Self {
-        let mut dice = Dice::new(seed, "state faults");
+        let mut rng = SeededRng::new(seed, "state faults");
         let mut kinds = vec![Kind::KillLoading, Kind::KillCompacting, Kind::DamageLoading];
         kinds.extend(has_standby.then_some(Kind::LagStandby));
         Self {
-            next_ms: from_ms + dice.below(1500),
-            dice,
+            next_ms: from_ms + rng.below(1500),
+            rng,
             kinds,
             waiting: None,
             holds_storage: false,
@@ -134,7 +134,7 @@ impl StateFaults {
             Waiting::Compaction => Some(match who(points::STATE_COMPACT_AFTER) {
                 Some(host) => Waiting::Kill {
                     host,
-                    at_ms: now_ms + self.dice.below(UPLOAD_MS),
+                    at_ms: now_ms + self.rng.below(UPLOAD_MS),
                     counted: KILLS_COMPACTING,
                 },
                 None => Waiting::Compaction,
@@ -166,24 +166,24 @@ impl StateFaults {
             .map(|waiting| (waiting, until_ms));
         if self.waiting.is_none() {
             self.release_storage();
-            self.next_ms = now_ms + self.dice.between(500, 2500);
+            self.next_ms = now_ms + self.rng.between(500, 2500);
         }
     }
 
     /// Begins one, if the job has state by now.
     fn begin(&mut self, now_ms: u64, cluster: &mut Cluster, state: Option<&State>) -> Option<Waiting> {
         let busy = self.busy.take()?;
-        match *self.dice.choose(&self.kinds) {
+        match *self.rng.choose(&self.kinds) {
             Kind::KillLoading => {
                 self.kill(now_ms, cluster, busy, None);
                 Some(Waiting::Load {
-                    groups: self.dice.below(8),
+                    groups: self.rng.below(8),
                 })
             }
             Kind::KillCompacting => {
-                let mut dice = Dice::new(self.dice.roll(), "uploads");
+                let mut rng = SeededRng::new(self.rng.roll(), "uploads");
                 self.slow_storage(move |action, path| match action {
-                    "write" if layout::is_keyed(path) => dice.below(UPLOAD_MS),
+                    "write" if layout::is_keyed(path) => rng.below(UPLOAD_MS),
                     "write" => UPLOAD_MS + 10,
                     _ => 0,
                 });
@@ -197,7 +197,7 @@ impl StateFaults {
                     .latest_restorable()?
                     .manifest_path
                     .clone();
-                let path = damage(&manifest, &mut self.dice)?;
+                let path = damage(&manifest, &mut self.rng)?;
                 trace::event(&format!("FAULT {path} is damaged"));
                 trace::count("damaged objects", 1);
                 self.has_damaged = true;
@@ -243,7 +243,7 @@ impl StateFaults {
         host: Host,
         counted: Option<&'static str>,
     ) -> Option<Waiting> {
-        let (for_ms, fault) = (self.dice.between(20, 400), Fault::Kill(host));
+        let (for_ms, fault) = (self.rng.between(20, 400), Fault::Kill(host));
         if let (true, Some(counted)) = (cluster.begin(Planned { at_ms, for_ms, fault }), counted) {
             trace::count(counted, 1);
         }
@@ -253,7 +253,7 @@ impl StateFaults {
 
 /// Flips the first bit of a keyed object beside a manifest: in a run it belongs to a record, not to the index. The answer is
 /// the object's path.
-fn damage(manifest: &str, dice: &mut Dice) -> Option<String> {
+fn damage(manifest: &str, rng: &mut SeededRng) -> Option<String> {
     let flip = async {
         let store = SnapshotStore::open(STORAGE, &Configuration::new())?;
         let mut paths = store.list(manifest.trim_end_matches("/manifest")).await?;
@@ -261,7 +261,7 @@ fn damage(manifest: &str, dice: &mut Dice) -> Option<String> {
         if paths.is_empty() {
             return Ok(None);
         }
-        let path = dice.choose(&paths).clone();
+        let path = rng.choose(&paths).clone();
         let mut body = store.get_by_path(&path).await?.to_vec();
         body.iter_mut().take(1).for_each(|byte| *byte ^= 1);
         store.delete(vec![path.clone()]).await?;

@@ -23,18 +23,18 @@ fn network(dir: &std::path::Path, rpc: &str) -> Network {
         incarnation: Incarnation(1),
     });
     let factory = NetworkFactory {
-        identity: Arc::new(Identity::open(&config, DirId(1)).unwrap()),
+        identity: Arc::new(IdentityFile::open(&config, DirId(1)).unwrap()),
         peers: Arc::new(Peers::new(config.peers.clone())),
         asked_for: Arc::default(),
         config,
     };
-    factory.network(2, &NodeInfo::default(), Lane::Append)
+    factory.network(2, &NodeInfo::default(), ConnectionKind::Append)
 }
 
 /// openraft waits inside the stream of requests after a failure. A peer that refuses connections was dialled without
 /// asking for a request, and so without a pause: some thousand times a second. Found by the simulator.
 #[tokio::test]
-async fn nobody_is_dialled_before_there_is_a_request() {
+async fn no_connection_is_opened_before_the_first_request() {
     let dir = tempfile::tempdir().unwrap();
     let refusing = {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,6 +1,6 @@
 //! Runs the script in a child process under `jepsen/shim`, and simulates power loss.
 
-use super::script::Told;
+use super::script::ReportedProgress;
 use crate::api::LogStoreKind;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 pub(super) const DIR: &str = "HOLDFAST_MATRIX_DIR";
-pub(super) const TELL: &str = "HOLDFAST_MATRIX_TELL";
+pub(super) const REPORT_PATH: &str = "HOLDFAST_MATRIX_TELL";
 pub(super) const KIND: &str = "HOLDFAST_MATRIX_KIND";
 /// Where the process writes what it finds in the log, instead of running the script.
-pub(super) const LOOK: &str = "HOLDFAST_MATRIX_LOOK";
+pub(super) const POLL_INTERVAL: &str = "HOLDFAST_MATRIX_LOOK";
 /// The test that is the process.
 const CHILD: &str = "store::crash_matrix::the_process_that_is_killed";
 /// Longer than any run takes, so that only one that hangs meets it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a store that is known to hang.
 const SHORT_PATIENCE: Duration = Duration::from_secs(4);
 
@@ -47,8 +47,8 @@ pub(super) fn shim() -> &'static Path {
 }
 
 /// One run of the script.
-pub(super) struct Run {
-    pub(super) told: Told,
+pub(super) struct ChildRun {
+    pub(super) reported: ReportedProgress,
     /// The shim's report.
     pub(super) fired: String,
     pub(super) status: ExitStatus,
@@ -58,18 +58,18 @@ pub(super) struct Run {
 }
 
 /// Runs the script on the log in `dir`, with these settings of the shim.
-pub(super) fn run(kind: LogStoreKind, dir: &Path, settings: &[(&str, String)]) -> Run {
+pub(super) fn run(kind: LogStoreKind, dir: &Path, settings: &[(&str, String)]) -> ChildRun {
     let notes = TempDir::new().unwrap();
-    let note = |name: &str| notes.path().join(name);
+    let report_file = |name: &str| notes.path().join(name);
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", CHILD, "--nocapture", "--test-threads=1"])
         .env(DIR, dir)
-        .env(TELL, note("told"))
+        .env(REPORT_PATH, report_file("told"))
         .env(KIND, kind.to_string())
         .env("LD_PRELOAD", shim())
         .env("SHIM_DIR", dir)
-        .env("SHIM_LOG", note("fired"))
-        .env("SHIM_COUNT", note("counts"))
+        .env("SHIM_LOG", report_file("fired"))
+        .env("SHIM_COUNT", report_file("counts"))
         .envs(settings.iter().map(|(name, value)| (*name, value)))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -81,12 +81,12 @@ pub(super) fn run(kind: LogStoreKind, dir: &Path, settings: &[(&str, String)]) -
         if hangs_on_errors(kind) {
             SHORT_PATIENCE
         } else {
-            PATIENCE
+            WAIT_TIMEOUT
         },
     );
-    let text = |name: &str| std::fs::read_to_string(note(name)).unwrap_or_default();
-    Run {
-        told: Told::read(&note("told")),
+    let text = |name: &str| std::fs::read_to_string(report_file(name)).unwrap_or_default();
+    ChildRun {
+        reported: ReportedProgress::read(&report_file("told")),
         fired: text("fired"),
         status,
         counts: text("counts"),
@@ -94,13 +94,13 @@ pub(super) fn run(kind: LogStoreKind, dir: &Path, settings: &[(&str, String)]) -
     }
 }
 
-fn wait(mut child: Child, patience: Duration) -> (ExitStatus, bool) {
+fn wait(mut child: Child, leader_timeout: Duration) -> (ExitStatus, bool) {
     let started = Instant::now();
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return (status, false);
         }
-        if started.elapsed() > patience {
+        if started.elapsed() > leader_timeout {
             child.kill().unwrap();
             return (child.wait().unwrap(), true);
         }
@@ -115,12 +115,12 @@ pub(super) fn counted(counts: &str, op: &str) -> u64 {
 }
 
 /// An ext4 file system in a file, which can lose its power.
-pub(super) struct Disk {
+pub(super) struct LoopDisk {
     /// Holds the image and the mount point.
     place: TempDir,
 }
 
-impl Disk {
+impl LoopDisk {
     /// The error names what is missing: root, a loop device or mkfs.
     pub(super) fn new() -> Result<Self, String> {
         let disk = Self {
@@ -165,7 +165,7 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
         let _ = command("umount", &[self.path().as_os_str()]);
     }

@@ -9,49 +9,49 @@ mod script;
 use super::open;
 use super::tests::{Content, KINDS, content, entry};
 use crate::api::LogStoreKind;
-use harness::{Disk, Run, counted, hangs_on_errors, run};
+use harness::{ChildRun, LoopDisk, counted, hangs_on_errors, run};
 use openraft::LogIdOptionExt;
 use openraft::storage::RaftLogStorageExt;
-use script::{Model, reopen, script};
+use script::{LogModel, reopen, script};
 use std::path::Path;
 use tempfile::TempDir;
 
 /// A row of the matrix: the fault that is injected at each operation of one kind.
-struct Row {
+struct MatrixRow {
     op: &'static str,
     action: &'static str,
 }
 
-const ROWS: &[Row] = &[
-    Row {
+const ROWS: &[MatrixRow] = &[
+    MatrixRow {
         op: "write",
         action: "kill",
     },
-    Row {
+    MatrixRow {
         op: "write",
         action: "torn",
     },
-    Row {
+    MatrixRow {
         op: "fsync",
         action: "kill",
     },
-    Row {
+    MatrixRow {
         op: "rename",
         action: "kill",
     },
-    Row {
+    MatrixRow {
         op: "open",
         action: "kill",
     },
-    Row {
+    MatrixRow {
         op: "write",
         action: "eio",
     },
-    Row {
+    MatrixRow {
         op: "write",
         action: "enospc",
     },
-    Row {
+    MatrixRow {
         op: "fsync",
         action: "eio",
     },
@@ -67,17 +67,19 @@ const OPERATIONS_MAX: u64 = 2000;
 #[test]
 fn the_process_that_is_killed() {
     let var = |name| std::env::var_os(name);
-    if let (Some(dir), Some(tell), Some(kind)) = (var(harness::DIR), var(harness::TELL), var(harness::KIND)) {
+    if let (Some(dir), Some(report_path), Some(kind)) =
+        (var(harness::DIR), var(harness::REPORT_PATH), var(harness::KIND))
+    {
         let kind = kind.to_str().unwrap().parse().unwrap();
-        match var(harness::LOOK) {
-            Some(found) => look(kind, Path::new(&dir), Path::new(&found)),
-            None => script::run(kind, Path::new(&dir), Path::new(&tell)),
+        match var(harness::POLL_INTERVAL) {
+            Some(found) => inspect_log(kind, Path::new(&dir), Path::new(&found)),
+            None => script::run(kind, Path::new(&dir), Path::new(&report_path)),
         }
     }
 }
 
 /// Opens the log, reports its content, and makes the call at which the shim cuts the power.
-fn look(kind: LogStoreKind, dir: &Path, found: &Path) {
+fn inspect_log(kind: LogStoreKind, dir: &Path, found: &Path) {
     let mut store = open(kind, dir).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     std::fs::write(found, show(&runtime.block_on(content(&mut store)))).unwrap();
@@ -85,17 +87,17 @@ fn look(kind: LogStoreKind, dir: &Path, found: &Path) {
 }
 
 /// Opens the log and compares; then writes to it, and opens it once more.
-async fn check(kind: LogStoreKind, dir: &Path, model: &Model, run: &Run) -> Result<(), String> {
-    let told = &run.told;
+async fn check(kind: LogStoreKind, dir: &Path, model: &LogModel, run: &ChildRun) -> Result<(), String> {
+    let reported = &run.reported;
     if run.hung && !hangs_on_errors(kind) {
         return Err("the process hangs".to_owned());
     }
-    if let Some(broken) = &told.broken {
+    if let Some(broken) = &reported.broken {
         return Err(format!("the process said: {broken}"));
     }
     let mut store = open(kind, dir).map_err(|error| format!("it does not open: {error}"))?;
     let found = content(&mut store).await;
-    if !model.may_be_left(&found, told.durable, told.begun) {
+    if !model.may_be_left(&found, reported.durable, reported.begun) {
         return Err(format!("it holds {}", show(&found)));
     }
     let next = found.bounds.last.next_index();
@@ -134,7 +136,7 @@ fn scratch() -> TempDir {
 }
 
 /// Runs one row; what went wrong, and up to which operation there were runs.
-async fn row(kind: LogStoreKind, row: &Row, model: &Model, wrong: &mut Vec<String>) -> u64 {
+async fn row(kind: LogStoreKind, row: &MatrixRow, model: &LogModel, wrong: &mut Vec<String>) -> u64 {
     // Waiting for one that hangs takes its time: a sample is enough.
     let may_hang = hangs_on_errors(kind) && matches!(row.action, "eio" | "enospc");
     let (mut hung, mut runs) = (0, 0);
@@ -143,7 +145,11 @@ async fn row(kind: LogStoreKind, row: &Row, model: &Model, wrong: &mut Vec<Strin
         let fault = format!("op={},nth={nth},action={}", row.op, row.action);
         let run = run(kind, dir.path(), &[("SHIM_FAULT", fault.clone())]);
         if run.fired.is_empty() {
-            assert!(run.told.finished, "{kind} {fault}: {:?} {}", run.told, run.status);
+            assert!(
+                run.reported.finished,
+                "{kind} {fault}: {:?} {}",
+                run.reported, run.status
+            );
             if hung > 0 {
                 println!(
                     "{:>8} {:>6} {:>6} hung {hung} of {runs} times",
@@ -160,7 +166,7 @@ async fn row(kind: LogStoreKind, row: &Row, model: &Model, wrong: &mut Vec<Strin
             wrong.push(format!(
                 "{kind} {fault} ({}): {what}; {:?}",
                 run.fired.trim(),
-                run.told
+                run.reported
             ));
         }
     }
@@ -168,14 +174,14 @@ async fn row(kind: LogStoreKind, row: &Row, model: &Model, wrong: &mut Vec<Strin
 }
 
 async fn matrix(kind: LogStoreKind) {
-    let model = Model::of(&script());
+    let model = LogModel::of(&script());
     // Without a fault the log matches the model, and the run yields N.
     let dir = scratch();
     let clean = run(kind, dir.path(), &[]);
     assert!(
-        clean.told.finished && clean.told.failed.is_none(),
+        clean.reported.finished && clean.reported.failed.is_none(),
         "{kind}: {:?}",
-        clean.told
+        clean.reported
     );
     check(kind, dir.path(), &model, &clean).await.unwrap();
     let mut wrong = Vec::new();
@@ -200,7 +206,7 @@ async fn matrix(kind: LogStoreKind) {
 }
 
 /// The disk is full after so many bytes, and stays so until the process has ended.
-async fn full_disk(kind: LogStoreKind, model: &Model, wrong: &mut Vec<String>) {
+async fn full_disk(kind: LogStoreKind, model: &LogModel, wrong: &mut Vec<String>) {
     let limits = [
         0, 1, 40, 100, 333, 1000, 2000, 5000, 20_000, 40_001, 65_000, 100_000, 120_000,
     ];
@@ -211,7 +217,10 @@ async fn full_disk(kind: LogStoreKind, model: &Model, wrong: &mut Vec<String>) {
             continue;
         }
         if let Err(what) = check(kind, dir.path(), model, &run).await {
-            wrong.push(format!("{kind} full after {bytes} bytes: {what}; {:?}", run.told));
+            wrong.push(format!(
+                "{kind} full after {bytes} bytes: {what}; {:?}",
+                run.reported
+            ));
         }
     }
     println!("{:>8} full after each of {limits:?} bytes", kind.to_string());
@@ -238,8 +247,8 @@ async fn rocksdb_loses_nothing_that_it_acknowledged() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
-    let disk = Disk::new().unwrap();
-    let model = Model::of(&script());
+    let disk = LoopDisk::new().unwrap();
+    let model = LogModel::of(&script());
     let mut wrong = Vec::new();
     for (kind, op) in KINDS
         .iter()
@@ -261,7 +270,7 @@ async fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
                 wrong.push(format!(
                     "{kind} {fault} ({}): {what}; {:?}",
                     run.fired.trim(),
-                    run.told
+                    run.reported
                 ));
             }
             std::fs::remove_dir_all(&dir).unwrap();
@@ -276,7 +285,7 @@ async fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_loss_of_power_takes_nothing_that_was_found_at_the_start() {
-    let disk = Disk::new().unwrap();
+    let disk = LoopDisk::new().unwrap();
     let kind = LogStoreKind::RaftLog;
     let notes = TempDir::new().unwrap();
     let mut compared = 0;
@@ -293,7 +302,7 @@ async fn a_loss_of_power_takes_nothing_that_was_found_at_the_start() {
         }
         let found = notes.path().join(nth.to_string());
         let settings = [
-            (harness::LOOK, found.display().to_string()),
+            (harness::POLL_INTERVAL, found.display().to_string()),
             ("SHIM_FAULT", "op=rename,nth=1,action=power".to_owned()),
         ];
         let looked = run(kind, &dir, &settings);
@@ -313,7 +322,7 @@ async fn a_loss_of_power_takes_nothing_that_was_found_at_the_start() {
 
 /// What a damaged log may answer.
 #[derive(Debug, Default)]
-struct Damage {
+struct BitFlipResults {
     harmless: u32,
     refused: u32,
     /// It opened with less than was acknowledged.
@@ -326,12 +335,12 @@ struct Damage {
 #[tokio::test]
 async fn a_flipped_byte_is_refused_or_known_to_be_lost() {
     for kind in KINDS.iter().copied() {
-        let model = Model::of(&script());
+        let model = LogModel::of(&script());
         let dir = scratch();
         let clean = run(kind, dir.path(), &[]);
-        assert!(clean.told.finished, "{kind}: {:?}", clean.told);
+        assert!(clean.reported.finished, "{kind}: {:?}", clean.reported);
         let steps = script().len();
-        let mut damage = Damage::default();
+        let mut damage = BitFlipResults::default();
         for (file, position) in positions(dir.path()) {
             let copy = scratch();
             copy_tree(dir.path(), copy.path());

@@ -1,9 +1,9 @@
 //! The operations that the child process performs on its log, and a model of the log's valid contents after a crash.
 
 use super::super::tests::{Content, entry, id, vote};
-use super::super::{Bounds, Flushed, LogStore, open};
+use super::super::{Flushed, LogBounds, LogStore, open};
 use crate::api::{LogStoreKind, StartError};
-use crate::types::{Entry, LogCommand, Payload};
+use crate::types::{LogCommand, RaftEntry, RaftPayload};
 use openraft::LogIdOptionExt;
 use std::io::Write;
 use std::ops::Range;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// One step.
 #[derive(Debug, Clone)]
-pub(super) enum Op {
+pub(super) enum LogOp {
     Vote(u64),
     /// Appended in this term; the next step follows before this one is durable, unless the last flag is set.
     Append(u64, Range<u64>, bool),
@@ -28,8 +28,8 @@ pub(super) enum Op {
 
 /// Something of everything: waiting for each write and for several at once, over several files, with a purge that
 /// deletes some, and with a restart in between.
-pub(super) fn script() -> Vec<Op> {
-    use Op::*;
+pub(super) fn script() -> Vec<LogOp> {
+    use LogOp::*;
     let mut script = vec![
         Vote(1),
         Append(1, 0..3, true),
@@ -60,28 +60,28 @@ pub(super) fn script() -> Vec<Op> {
     script
 }
 
-fn entries_of(op: &Op) -> Vec<Entry> {
+fn entries_of(op: &LogOp) -> Vec<RaftEntry> {
     match op {
-        Op::Append(term, range, _) => range.clone().map(|index| entry(*term, index)).collect(),
-        Op::Large(term, index, bytes) => vec![Entry {
+        LogOp::Append(term, range, _) => range.clone().map(|index| entry(*term, index)).collect(),
+        LogOp::Large(term, index, bytes) => vec![RaftEntry {
             log_id: id(*term, *index),
-            payload: Payload::Normal(LogCommand(vec![*index as u8; *bytes].into())),
+            payload: RaftPayload::Normal(LogCommand(vec![*index as u8; *bytes].into())),
         }],
         _ => Vec::new(),
     }
 }
 
 /// The log after each step, and after each entry of one: what a crash may leave.
-pub(super) struct Model {
+pub(super) struct LogModel {
     /// For each step, the contents that it passes through; the last one is that after it.
     steps: Vec<Vec<Content>>,
     empty: Content,
 }
 
-impl Model {
-    pub(super) fn of(script: &[Op]) -> Self {
+impl LogModel {
+    pub(super) fn of(script: &[LogOp]) -> Self {
         let empty = Content {
-            bounds: Bounds::default(),
+            bounds: LogBounds::default(),
             vote: None,
             committed: None,
             entries: Vec::new(),
@@ -97,17 +97,17 @@ impl Model {
                     passed.push(now.clone());
                 }
                 match op {
-                    Op::Vote(term) => now.vote = Some(vote(*term)),
-                    Op::Commit(term, index) => now.committed = Some(id(*term, *index)),
-                    Op::Truncate(term, index) => {
+                    LogOp::Vote(term) => now.vote = Some(vote(*term)),
+                    LogOp::Commit(term, index) => now.committed = Some(id(*term, *index)),
+                    LogOp::Truncate(term, index) => {
                         now.entries.retain(|entry| entry.log_id.index() <= *index);
                         now.bounds.last = Some(id(*term, *index));
                     }
-                    Op::Purge(term, index) => {
+                    LogOp::Purge(term, index) => {
                         now.entries.retain(|entry| entry.log_id.index() > *index);
                         now.bounds.purged = Some(id(*term, *index));
                     }
-                    Op::Append(..) | Op::Large(..) | Op::Reopen => {}
+                    LogOp::Append(..) | LogOp::Large(..) | LogOp::Reopen => {}
                 }
                 passed.push(now.clone());
                 passed
@@ -140,7 +140,7 @@ impl Model {
 
 /// The progress that the process reported before it ended.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct ReportedProgress {
     /// Steps begun.
     pub(super) begun: usize,
     /// The number of leading steps that were reported as durable.
@@ -153,9 +153,9 @@ pub(super) struct Told {
     pub(super) broken: Option<String>,
 }
 
-impl Told {
+impl ReportedProgress {
     pub(super) fn read(path: &Path) -> Self {
-        let mut told = Self::default();
+        let mut reported = Self::default();
         let text = std::fs::read_to_string(path).unwrap_or_default();
         for line in text.lines() {
             let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
@@ -166,29 +166,29 @@ impl Told {
                     .unwrap_or(0)
             };
             match word {
-                "begun" => told.begun = step() + 1,
+                "begun" => reported.begun = step() + 1,
                 // An earlier step may still be waiting when a later one cannot begin.
-                "durable" if told.failed.is_some_and(|failed| failed < step()) => {
-                    told.broken = Some(format!("after a failure: {line}"));
+                "durable" if reported.failed.is_some_and(|failed| failed < step()) => {
+                    reported.broken = Some(format!("after a failure: {line}"));
                 }
-                "durable" => told.durable = step() + 1,
-                "failed" => told.failed = told.failed.or(Some(step())),
-                "finished" => told.finished = true,
-                _ => told.broken = Some(line.to_owned()),
+                "durable" => reported.durable = step() + 1,
+                "failed" => reported.failed = reported.failed.or(Some(step())),
+                "finished" => reported.finished = true,
+                _ => reported.broken = Some(line.to_owned()),
             }
         }
-        told
+        reported
     }
 }
 
-/// Runs the script on the log in `dir`, and writes a line to `tell` at each event.
-pub(super) fn run(kind: LogStoreKind, dir: &Path, tell: &Path) {
-    let mut tell = std::fs::OpenOptions::new()
+/// Runs the script on the log in `dir`, and writes a line to `report_path` at each event.
+pub(super) fn run(kind: LogStoreKind, dir: &Path, report_path: &Path) {
+    let mut report_path = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
-        .open(tell)
+        .open(report_path)
         .unwrap();
-    let mut say = move |line: String| tell.write_all(format!("{line}\n").as_bytes()).unwrap();
+    let mut say = move |line: String| report_path.write_all(format!("{line}\n").as_bytes()).unwrap();
     let Ok(mut store) = open(kind, dir) else {
         return say("failed 0 open".to_owned());
     };
@@ -198,8 +198,8 @@ pub(super) fn run(kind: LogStoreKind, dir: &Path, tell: &Path) {
         say(format!("begun {step}"));
         let begun = match op {
             // Only a new process opens a log that has failed.
-            Op::Reopen if failed => return,
-            Op::Reopen => {
+            LogOp::Reopen if failed => return,
+            LogOp::Reopen => {
                 drop(store);
                 match reopen(kind, dir) {
                     Ok(again) => store = again,
@@ -251,36 +251,36 @@ pub(super) fn reopen(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartEr
 /// Whether an append waits for what is under way; `None` for everything else.
 fn op_waits(step: usize) -> Option<bool> {
     match script().get(step) {
-        Some(Op::Append(_, _, waits)) => Some(*waits),
+        Some(LogOp::Append(_, _, waits)) => Some(*waits),
         _ => None,
     }
 }
 
-type Answer = Option<Receiver<std::io::Result<()>>>;
+type DurableReceiver = Option<Receiver<std::io::Result<()>>>;
 
 /// Begins a step. Returns the channel that reports its durability.
-fn begin(store: &LogStore, op: &Op) -> std::io::Result<Answer> {
+fn begin(store: &LogStore, op: &LogOp) -> std::io::Result<DurableReceiver> {
     let (sender, answer) = channel();
     let flushed = Flushed::new(move |result| drop(sender.send(result)));
     let backend = &store.backend;
     match op {
-        Op::Vote(term) => backend.save_vote(vote(*term), flushed)?,
-        Op::Append(..) | Op::Large(..) => backend.append(entries_of(op), flushed)?,
-        Op::Truncate(term, index) => {
+        LogOp::Vote(term) => backend.save_vote(vote(*term), flushed)?,
+        LogOp::Append(..) | LogOp::Large(..) => backend.append(entries_of(op), flushed)?,
+        LogOp::Truncate(term, index) => {
             debug_assert!(backend.bounds()?.last.next_index() > *index);
             backend.truncate_after(Some(id(*term, *index)), flushed)?;
         }
-        Op::Commit(term, index) => {
+        LogOp::Commit(term, index) => {
             flushed.done(Ok(()));
             backend.save_committed(id(*term, *index))?;
             return Ok(None);
         }
-        Op::Purge(term, index) => {
+        LogOp::Purge(term, index) => {
             flushed.done(Ok(()));
             backend.purge(id(*term, *index))?;
             return Ok(None);
         }
-        Op::Reopen => return Ok(None),
+        LogOp::Reopen => return Ok(None),
     }
     Ok(Some(answer))
 }

@@ -155,7 +155,7 @@ fn an_empty_partition_is_named_with_the_option_that_helps() {
 }
 
 #[test]
-fn only_a_holder_that_keeps_a_window_open_behind_other_input_is_a_stall() {
+fn only_a_lagging_split_that_keeps_a_window_open_is_a_stall() {
     let sparse = |watermark_ms| EventTimeReport {
         row_spacing_ms: Some(3 * HOUR_MS.unsigned_abs()),
         ..quiet("t-1", watermark_ms)
@@ -221,7 +221,7 @@ fn the_silent_input_of_a_join_or_union_is_named() {
         assert_eq!(stalls.len(), 1);
         assert!(
             stalls[0]
-                .what
+                .message
                 .contains("subtask 1 of 2 of table 'b' has no file to read"),
             "{stalls:?}"
         );

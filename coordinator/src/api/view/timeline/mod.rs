@@ -2,8 +2,8 @@
 
 mod operations;
 
-use super::Scene;
-use crate::timeline::Event;
+use super::ClusterSnapshot;
+use crate::timeline::TimelineEvent;
 use holdfast_machine::state::Job;
 use holdfast_proto::command::{Failover, FailoverKind};
 use holdfast_rest::model::{EventPhase, TimelineEventInfo, TimelineInfo};
@@ -12,48 +12,56 @@ use std::collections::BTreeMap;
 
 /// The cluster's events, or a job's own and the leader changes in its life. `unwritten` are newer than the log's.
 #[must_use]
-pub fn timeline(scene: Scene<'_>, unwritten: &[Event], job: Option<&Job>) -> TimelineInfo {
-    let logged = scene.state.timeline.values().filter_map(Event::from_entry);
-    let all: BTreeMap<String, Event> = logged
+pub fn timeline(
+    cluster_snapshot: ClusterSnapshot<'_>,
+    unwritten: &[TimelineEvent],
+    job: Option<&Job>,
+) -> TimelineInfo {
+    let logged = cluster_snapshot
+        .state
+        .timeline
+        .values()
+        .filter_map(TimelineEvent::from_entry);
+    let all: BTreeMap<String, TimelineEvent> = logged
         .chain(unwritten.iter().cloned())
         .map(|e| (e.id.clone(), e))
         .collect();
-    let concerns = |event: &&Event| match (job, event.job) {
-        (None, of) => of.is_none_or(|of| scene.state.jobs.contains_key(&of)),
+    let concerns = |event: &&TimelineEvent| match (job, event.job) {
+        (None, of) => of.is_none_or(|of| cluster_snapshot.state.jobs.contains_key(&of)),
         (Some(job), Some(of)) => of == job.id,
         (Some(job), None) => {
             let life = job.submitted_ms..=job.ended_ms.unwrap_or(u64::MAX);
-            event.record.leader.is_some() && event.record.placed_ms.is_some_and(|ms| life.contains(&ms))
+            event.record.leader.is_some() && event.record.scheduled_ms.is_some_and(|ms| life.contains(&ms))
         }
     };
     let mut events: Vec<_> = all
         .values()
         .filter(concerns)
-        .map(|event| info(scene, event, job))
+        .map(|event| info(cluster_snapshot, event, job))
         .collect();
-    let jobs = scene.state.jobs.values();
+    let jobs = cluster_snapshot.state.jobs.values();
     for one in jobs.filter(|one| job.is_none_or(|job| job.id == one.id)) {
-        operations::merge(&mut events, one, scene.now_ms);
+        operations::merge(&mut events, one, cluster_snapshot.now_ms);
     }
     // A restart is listed above the worker loss that caused it.
     events.sort_by_key(|event| Reverse((event.start_time, event.jid.is_some(), event.worker.is_some())));
-    let present = all.get(&format!("leader-{}", scene.state.epoch().0));
+    let present = all.get(&format!("leader-{}", cluster_snapshot.state.epoch().0));
     TimelineInfo {
-        now: scene.now_ms,
-        replicated: scene.state.feature_level >= holdfast_common::features::TIMELINE,
-        leader_since: present.and_then(|event| event.record.placed_ms),
+        now: cluster_snapshot.now_ms,
+        replicated: cluster_snapshot.state.feature_level >= holdfast_common::features::TIMELINE,
+        leader_since: present.and_then(|event| event.record.scheduled_ms),
         events,
     }
 }
 
-fn info(scene: Scene<'_>, event: &Event, of: Option<&Job>) -> TimelineEventInfo {
+fn info(cluster_snapshot: ClusterSnapshot<'_>, event: &TimelineEvent, of: Option<&Job>) -> TimelineEventInfo {
     let record = &event.record;
     let phases = phases(record);
     let open = !record.closed && record.caught_up_ms.is_none();
     let until = phases
         .last()
         .filter(|_| !open)
-        .map_or(scene.now_ms, |phase| phase.time);
+        .map_or(cluster_snapshot.now_ms, |phase| phase.time);
     let between = |before: Option<u64>, after: Option<u64>| Some(after?.saturating_sub(before?));
     let (kind, title) = words(record);
     let mut info = TimelineEventInfo {
@@ -71,7 +79,7 @@ fn info(scene: Scene<'_>, event: &Event, of: Option<&Job>) -> TimelineEventInfo 
         jid: event.job.map(|job| job.to_string()),
         job_name: event
             .job
-            .and_then(|job| scene.state.jobs.get(&job))
+            .and_then(|job| cluster_snapshot.state.jobs.get(&job))
             .map(|job| job.name.clone()),
         attempt: record.attempt,
         restored_checkpoint: record.checkpoint,
@@ -124,8 +132,8 @@ fn phases(record: &Failover) -> Vec<EventPhase> {
         "placed"
     };
     let ends = [
-        ("noticed", record.noticed_ms),
-        (placed, record.placed_ms),
+        ("noticed", record.detected_ms),
+        (placed, record.scheduled_ms),
         ("restored", record.restored_ms),
         ("running", record.running_ms),
         ("caught-up", record.caught_up_ms),

@@ -17,11 +17,11 @@ pub(super) fn merge(events: &mut Vec<TimelineEventInfo>, job: &Job, now_ms: u64)
             continue;
         };
         let is_its_restart = |event: &TimelineEventInfo| {
-            let noticed_ms = event.phases.first().map(|phase| phase.time);
+            let detected_ms = event.phases.first().map(|phase| phase.time);
             event.kind == "restart"
                 && event.jid.as_ref() == Some(&jid)
                 && event.cause == title
-                && noticed_ms == operation.started_ms
+                && detected_ms == operation.started_ms
         };
         let restart = events
             .iter()

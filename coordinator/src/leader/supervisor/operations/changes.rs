@@ -2,16 +2,16 @@
 //! graceful shutdown, and one log entry ends the attempt and switches the job to the new plan.
 
 use super::next_operation;
-use crate::leader::input::Level;
+use crate::leader::input::LogLevel;
 use crate::leader::operations::{OperationOutcome, PlannedChange};
-use crate::leader::placement::Shortage;
+use crate::leader::placement::SlotShortage;
 use crate::leader::placement::{Prefer, place};
 use crate::leader::scaling::{by_overlap, overlapping};
-use crate::leader::supervisor::phase::{Phase, candidates};
-use crate::leader::supervisor::plans::Plan;
-use crate::leader::supervisor::trouble::FailureNote;
-use crate::leader::supervisor::{Ctx, Supervisor};
-use crate::leader::tracker::Stop;
+use crate::leader::supervisor::failures::DetectedFailure;
+use crate::leader::supervisor::phase::{JobPhase, candidates};
+use crate::leader::supervisor::plans::PlanStatus;
+use crate::leader::supervisor::{Ctx, JobSupervisor};
+use crate::leader::tracker::StopProgress;
 use holdfast_common::Incarnation;
 use holdfast_machine::command::FailureCause;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStep};
@@ -37,7 +37,7 @@ fn last_failure(job: &Job) -> &str {
 
 /// The update or rescale that is next.
 #[derive(Debug)]
-pub(super) struct Change {
+pub(super) struct PendingChange {
     pub(super) operation: String,
     pub(super) planned: PlannedChange,
     /// Where its tasks are to run; empty until that is chosen.
@@ -45,10 +45,10 @@ pub(super) struct Change {
     planned_ms: u64,
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Advances the next update or rescale. True if the job's phase must not advance now.
     pub(crate) fn drive_change(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
-        let is_running = matches!(self.phase, Phase::Running(_));
+        let is_running = matches!(self.phase, JobPhase::Running(_));
         let is_change = |operation: &&Operation| operation.is_update() || operation.is_rescale();
         // A savepoint waits for the job to run, which the job may only do with fewer slots or another script.
         let is_copying = job
@@ -64,16 +64,16 @@ impl Supervisor {
         let Some(operation) = next else {
             return self.drive_scaling(ctx, job);
         };
-        if matches!(self.phase, Phase::Adopting | Phase::Starting(_)) || job.damage.is_some() {
+        if matches!(self.phase, JobPhase::Adopting | JobPhase::Starting(_)) || job.damage.is_some() {
             return false;
         }
         let Some(switch) = self
             .planned_change(ctx, job, operation)
             .map(|change| change.planned.switch.clone())
         else {
-            return matches!(self.phase, Phase::Waiting(_));
+            return matches!(self.phase, JobPhase::Waiting(_));
         };
-        if is_running && !self.stands_still(ctx, job) {
+        if is_running && !self.is_in_standstill(ctx, job) {
             // The slots were chosen before the sources were paused.
             if self.tracker.stop_so_far().is_none() {
                 if let Err(shortage) = self.choose_slots(ctx, job) {
@@ -98,16 +98,16 @@ impl Supervisor {
                 }
             );
             match self.tracker.stop(ctx.now.mono_ms) {
-                Stop::Due { .. } => return false,
+                StopProgress::Due { .. } => return false,
                 // The update may be what lets the job take checkpoints again.
-                Stop::GivenUp if !allows_loss => {
+                StopProgress::GivenUp if !allows_loss => {
                     let reason = format!("no checkpoint could be taken for it: {}", last_failure(job));
                     self.operations
                         .outcomes
                         .insert(operation.request.id.clone(), OperationOutcome::Failed(reason));
                     return self.record_operations(ctx, job);
                 }
-                Stop::GivenUp | Stop::Taken(_) => {}
+                StopProgress::GivenUp | StopProgress::Taken(_) => {}
             }
         }
         // The script that has prepared output commits it, unless it cannot: the update may bring a sink's new address.
@@ -117,7 +117,7 @@ impl Supervisor {
         {
             return false;
         }
-        if self.tracker.is_undecided() || self.plans.own == Plan::Asked {
+        if self.tracker.is_undecided() || self.plans.own == PlanStatus::Asked {
             return true;
         }
         let what = if operation.is_update() {
@@ -129,18 +129,23 @@ impl Supervisor {
             "the job restarts with {what} parallelism {}",
             switch.plan.parallelism
         );
-        ctx.note(Level::Info, job.id, text);
+        ctx.log(LogLevel::Info, job.id, text);
         self.advance(ctx, operation, OperationStep::Switch(switch));
         true
     }
 
     /// The operation's plan, if it is made and still fits the job. Has it made otherwise.
-    fn planned_change(&mut self, ctx: &mut Ctx<'_>, job: &Job, operation: &Operation) -> Option<&Change> {
+    fn planned_change(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        operation: &Operation,
+    ) -> Option<&PendingChange> {
         let (id, outcomes) = (&operation.request.id, &mut self.operations.outcomes);
         if matches!(outcomes.get(id), Some(OperationOutcome::Planned(_)))
             && let Some(OperationOutcome::Planned(planned)) = outcomes.remove(id)
         {
-            self.operations.change = Some(Change {
+            self.operations.change = Some(PendingChange {
                 operation: id.clone(),
                 planned: *planned,
                 slots: Vec::new(),
@@ -158,7 +163,7 @@ impl Supervisor {
     }
 
     /// A running job is not stopped for slots that are not there.
-    fn choose_slots(&mut self, ctx: &Ctx<'_>, job: &Job) -> Result<(), Shortage> {
+    fn choose_slots(&mut self, ctx: &Ctx<'_>, job: &Job) -> Result<(), SlotShortage> {
         let (Some(change), Some(attempt)) = (&mut self.operations.change, &job.attempt) else {
             return Ok(());
         };
@@ -240,28 +245,30 @@ impl Supervisor {
         &mut self,
         ctx: &mut Ctx<'_>,
         job: &Job,
-        note: &FailureNote,
+        detected: &DetectedFailure,
     ) -> bool {
         let Some(update) = job.unconfirmed_update() else {
             return false;
         };
         let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
         let is_silent = slots.any(|slot| ctx.registry.is_silent(slot.incarnation, ctx.now.mono_ms));
-        let is_out_of_memory = note.worker_was_full || matches!(note.cause, FailureCause::OutOfMemory { .. });
-        let is_excused =
-            note.immediate || note.worker_lost || (is_silent && note.cause == FailureCause::Other);
-        if (is_excused && !is_out_of_memory && !note.terminal) || self.plans.own == Plan::Asked {
+        let is_out_of_memory =
+            detected.worker_was_full || matches!(detected.cause, FailureCause::OutOfMemory { .. });
+        let is_excused = detected.immediate
+            || detected.worker_lost
+            || (is_silent && detected.cause == FailureCause::Other);
+        if (is_excused && !is_out_of_memory && !detected.terminal) || self.plans.own == PlanStatus::Asked {
             return false;
         }
-        let task = if note.task.is_empty() {
+        let task = if detected.task.is_empty() {
             String::new()
         } else {
-            format!("{}: ", note.task)
+            format!("{}: ", detected.task)
         };
         self.advance(
             ctx,
             update,
-            OperationStep::Fail(format!("{task}{}", note.message)),
+            OperationStep::Fail(format!("{task}{}", detected.message)),
         );
         true
     }

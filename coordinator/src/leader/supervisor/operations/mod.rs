@@ -8,13 +8,13 @@ mod changes;
 mod savepoints;
 mod scaling;
 
-use super::phase::Phase;
-use super::plans::Plan;
+use super::phase::JobPhase;
+use super::plans::PlanStatus;
 use super::settings::job_settings;
-use super::{Ctx, Purpose, Supervisor};
-use crate::leader::input::{Effect, Level, Now};
+use super::{Ctx, JobSupervisor, Purpose};
+use crate::leader::input::{Effect, LogLevel, Now};
 use crate::leader::operations::{OperationOutcome, OperationWork};
-use changes::Change;
+use changes::PendingChange;
 use holdfast_machine::command::Command;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStatus, OperationStep};
 use holdfast_machine::state::{Job, JobStatus};
@@ -27,7 +27,7 @@ const LOOK_MS: u64 = 500;
 
 /// What one leader knows of a job's operations beside the log.
 #[derive(Debug, Default)]
-pub(super) struct Operations {
+pub(super) struct OperationQueue {
     /// The [`Job::revision`] that the supervisor's plan and settings are of.
     revision: u64,
     /// By the requests' ids: the work that is under way, and what has come of it and is not in the log yet.
@@ -36,11 +36,11 @@ pub(super) struct Operations {
     /// The log has unfinished ones.
     has_open: bool,
     triggers: Triggers,
-    change: Option<Change>,
+    change: Option<PendingChange>,
     scaling: Scaling,
 }
 
-impl Operations {
+impl OperationQueue {
     pub(super) fn new(job: &Job) -> Self {
         Self {
             revision: job.revision,
@@ -76,7 +76,7 @@ fn next_operation(job: &Job) -> Option<&Operation> {
     })
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Takes over the job's new plan and settings, once the log has them.
     pub(super) fn sync_revision(&mut self, job: &Job) {
         if self.operations.revision == job.revision {
@@ -85,7 +85,7 @@ impl Supervisor {
         let before = std::mem::replace(&mut self.operations.revision, job.revision);
         self.settings = job_settings(job);
         self.tracker.set_settings(self.settings.tracker);
-        let is_this = |change: &Change| {
+        let is_this = |change: &PendingChange| {
             let switch = &change.planned.switch;
             switch.revision == before
                 && before + 1 == job.revision
@@ -124,7 +124,7 @@ impl Supervisor {
     pub(super) fn advance(&mut self, ctx: &mut Ctx<'_>, operation: &Operation, step: OperationStep) {
         if let OperationStep::Fail(reason) = &step {
             let text = format!("operation {} has failed: {reason}", operation.request.id);
-            ctx.note(Level::Error, self.job, text);
+            ctx.log(LogLevel::Error, self.job, text);
         }
         let command = Command::AdvanceOperation {
             epoch: ctx.epoch,
@@ -143,7 +143,7 @@ impl Supervisor {
             .change
             .take_if(|change| !is_open(&change.operation));
         // A plan that is on its way would be taken for that of the next revision.
-        if self.tracker.is_undecided() || self.plans.own == Plan::Asked {
+        if self.tracker.is_undecided() || self.plans.own == PlanStatus::Asked {
             return false;
         }
         let mut open = job.operations.iter().filter(|operation| operation.is_open());
@@ -232,7 +232,7 @@ impl Supervisor {
         self.sync_revision(job);
         let is_stopped = job.attempt.as_ref().is_some_and(|attempt| attempt.is_stopped);
         let restarts = is_stopped && job.status == JobStatus::Restarting && job.stopping().is_none();
-        if restarts && !matches!(self.phase, Phase::Waiting(_)) {
+        if restarts && !matches!(self.phase, JobPhase::Waiting(_)) {
             self.commits.given_up = false;
             self.attempt_failed(ctx, job);
         }

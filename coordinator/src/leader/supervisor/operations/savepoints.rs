@@ -6,9 +6,9 @@
 use super::next_operation;
 use crate::leader::input::SessionId;
 use crate::leader::operations::OperationOutcome;
-use crate::leader::supervisor::phase::Phase;
-use crate::leader::supervisor::{Ctx, Supervisor, final_checkpoint, workers_of};
-use crate::leader::tracker::{InFlight, Stop};
+use crate::leader::supervisor::phase::JobPhase;
+use crate::leader::supervisor::{Ctx, JobSupervisor, final_checkpoint, workers_of};
+use crate::leader::tracker::{InFlight, StopProgress};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_machine::operations::{AfterSavepoint, Operation, OperationKind, OperationStep};
@@ -45,7 +45,7 @@ fn is_drain(operation: &Operation) -> bool {
     operation.after_savepoint() == Some(AfterSavepoint::Drain)
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Begins to copy or delete the savepoints whose time has come.
     pub(crate) fn drive_savepoints(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         self.operations.has_open = job.operations.iter().any(Operation::is_open);
@@ -137,7 +137,7 @@ impl Supervisor {
     /// The checkpoint in flight has just been triggered. It is the next operation's, if it is of the kind that that needs.
     pub(crate) fn checkpoint_triggered(&mut self, job: &Job) {
         let serves = |(operation, c): &(&Operation, &InFlight)| {
-            c.is_final || (!is_drain(operation) && (c.holds_sources || !operation.is_stop()))
+            c.is_final || (!is_drain(operation) && (c.pauses_sources || !operation.is_stop()))
         };
         let next = next_operation(job)
             .filter(takes_checkpoint)
@@ -182,11 +182,11 @@ impl Supervisor {
         if let Some(last) = final_checkpoint(job) {
             return Some(OperationStep::Pin(last.id));
         }
-        let is_given_up = operation.is_stop() && self.tracker.stop_so_far() == Some(Stop::GivenUp);
+        let is_given_up = operation.is_stop() && self.tracker.stop_so_far() == Some(StopProgress::GivenUp);
         if self.failures_of(operation) >= TRIES || is_given_up {
             return Some(OperationStep::Fail(self.operations.triggers.reason.clone()));
         }
-        if !self.stands_still(ctx, job) || job.damage.is_some() {
+        if !self.is_in_standstill(ctx, job) || job.damage.is_some() {
             return None;
         }
         Some(match (job.latest_restorable(), operation.after_savepoint()) {
@@ -200,14 +200,14 @@ impl Supervisor {
     }
 
     /// No barrier passes the job's tasks, and it is known why.
-    pub(super) fn stands_still(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
+    pub(super) fn is_in_standstill(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
         let running = job
             .attempt
             .as_ref()
-            .filter(|_| matches!(self.phase, Phase::Running(_)));
+            .filter(|_| matches!(self.phase, JobPhase::Running(_)));
         job.standstill.is_some()
             || job.out_of_memory.is_some()
-            || running.is_some_and(|attempt| self.holds_row(ctx, attempt))
+            || running.is_some_and(|attempt| self.is_blocked_on_row(ctx, attempt))
     }
 
     /// The tasks of a job that is cancelled or stopped have ended, and its sinks have done what they can.

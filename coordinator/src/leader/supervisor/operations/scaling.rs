@@ -5,8 +5,8 @@
 //! have changed.
 
 use crate::leader::scaling::{Demand, share};
-use crate::leader::supervisor::phase::{Phase, free};
-use crate::leader::supervisor::{Ctx, Purpose, Supervisor};
+use crate::leader::supervisor::phase::{JobPhase, free};
+use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose};
 use holdfast_common::features;
 use holdfast_machine::command::Command;
 use holdfast_machine::operations::{OperationKind, OperationRequest, OperationStatus, ParallelismBounds};
@@ -51,14 +51,14 @@ fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
     Some(share.unwrap_or(bounds.lower).min(free)).filter(|target| *target >= bounds.lower)
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Asks for a rescale if one is due. True if it has.
     pub(super) fn drive_scaling(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
         let (now, from) = (ctx.now, job.default_parallelism());
         let wanted = self.operations.scaling.wanted.take();
         self.operations.scaling.due_ms = None;
-        let is_waiting = matches!(self.phase, Phase::Waiting(_));
-        let may_scale = (is_waiting || matches!(self.phase, Phase::Running(_)))
+        let is_waiting = matches!(self.phase, JobPhase::Waiting(_));
+        let may_scale = (is_waiting || matches!(self.phase, JobPhase::Running(_)))
             && ctx.state.feature_level >= features::OPERATIONS
             && !job
                 .operations

@@ -1,11 +1,11 @@
 //! Adopting: the log has an attempt that an earlier leader started. Healthy tasks keep running, and an unfinished deployment
 //! is completed.
 
-use super::{Phase, Running, Waiting};
-use crate::leader::input::{Level, Report, TaskKey};
-use crate::leader::supervisor::plans::{Plan, UNKNOWN_PLAN};
-use crate::leader::supervisor::trouble::FailureNote;
-use crate::leader::supervisor::{Ctx, Purpose, Supervisor, worker_name, workers_of};
+use super::{JobPhase, RunningPhase, WaitingPhase};
+use crate::leader::input::{LogLevel, ReportedAttempt, TaskKey};
+use crate::leader::supervisor::failures::DetectedFailure;
+use crate::leader::supervisor::plans::{PlanStatus, UNKNOWN_PLAN};
+use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, worker_name, workers_of};
 use crate::leader::wire::is_live;
 use holdfast_common::Incarnation;
 use holdfast_common::inject::{self, bugs};
@@ -15,7 +15,7 @@ use holdfast_proto::control::TaskStatus;
 use std::collections::BTreeSet;
 
 /// Whether an attempt can be adopted.
-enum Verdict {
+enum AdoptionVerdict {
     Healthy,
     /// It does not run yet, and nothing is wrong with it.
     Unfinished,
@@ -26,41 +26,44 @@ enum Verdict {
     },
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn drive_adoption(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let Some(attempt) = job.attempt.as_ref() else {
-            self.phase = Phase::Waiting(Waiting::since(ctx.now.mono_ms));
+            self.phase = JobPhase::Waiting(WaitingPhase::since(ctx.now.mono_ms));
             return;
         };
         match self.verdict(ctx, job, attempt) {
-            Verdict::NotYet => {}
-            Verdict::Healthy if inject::bug(bugs::RESTART_ON_LEADER_CHANGE) => {
-                self.fail(FailureNote {
+            AdoptionVerdict::NotYet => {}
+            AdoptionVerdict::Healthy if inject::bug(bugs::RESTART_ON_LEADER_CHANGE) => {
+                self.fail(DetectedFailure {
                     message: "the leader changed".to_owned(),
                     immediate: true,
-                    ..FailureNote::default()
+                    ..DetectedFailure::default()
                 });
-                self.record_trouble(ctx, job);
+                self.propose_pending_failures(ctx, job);
             }
-            Verdict::Healthy => self.adopt(ctx, job, attempt),
-            Verdict::Unfinished => self.finish_deployment(ctx, job, attempt),
-            Verdict::Broken { worker, message } => {
-                self.fail(FailureNote {
+            AdoptionVerdict::Healthy => self.adopt(ctx, job, attempt),
+            AdoptionVerdict::Unfinished => self.finish_deployment(ctx, job, attempt),
+            AdoptionVerdict::Broken { worker, message } => {
+                self.fail(DetectedFailure {
                     task: String::new(),
                     worker,
                     message,
                     // A failure while there was no leader does not count against the job.
                     immediate: true,
-                    ..FailureNote::default()
+                    ..DetectedFailure::default()
                 });
-                self.record_trouble(ctx, job);
+                self.propose_pending_failures(ctx, job);
             }
         }
     }
 
-    fn verdict(&self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> Verdict {
-        if matches!(self.plans.own, Plan::Unknown { trouble: None, .. } | Plan::Asked) {
-            return Verdict::NotYet;
+    fn verdict(&self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> AdoptionVerdict {
+        if matches!(
+            self.plans.own,
+            PlanStatus::Unknown { last_error: None, .. } | PlanStatus::Asked
+        ) {
+            return AdoptionVerdict::NotYet;
         }
         // The log records that the attempt was started.
         let runs = job.status == JobStatus::Running;
@@ -74,7 +77,7 @@ impl Supervisor {
         for worker in workers_of(&attempt.assignment) {
             let name = || worker_name(&attempt.assignment, worker);
             if ctx.registry.get(worker).is_none() {
-                return Verdict::Broken {
+                return AdoptionVerdict::Broken {
                     worker: name(),
                     message: format!("worker '{}' is lost", name()),
                 };
@@ -88,34 +91,34 @@ impl Supervisor {
                 continue;
             }
             let shape = self.plans.reported(report.map_or("", |r| &r.plan), job);
-            if shape.is_none() && matches!(self.plans.own, Plan::Known(_)) {
-                return Verdict::Broken {
+            if shape.is_none() && matches!(self.plans.own, PlanStatus::Known(_)) {
+                return AdoptionVerdict::Broken {
                     worker: name(),
                     message: UNKNOWN_PLAN.to_owned(),
                 };
             }
             let expected = shape.map(|s| s.tasks_on(&attempt.assignment, worker));
             if let Err(error) = check_tasks_run(report, expected.as_ref()) {
-                return Verdict::Broken {
+                return AdoptionVerdict::Broken {
                     worker: name(),
                     message: error.to_string(),
                 };
             }
         }
         if waits {
-            return Verdict::NotYet;
+            return AdoptionVerdict::NotYet;
         }
         if is_built {
-            return Verdict::Healthy;
+            return AdoptionVerdict::Healthy;
         }
-        let why = if !matches!(self.plans.own, Plan::Known(_)) {
+        let why = if !matches!(self.plans.own, PlanStatus::Known(_)) {
             "this leader cannot plan its script"
         } else if attempt.restored != job.latest_restorable().map(|c| c.id) {
             "the checkpoint that it restores is damaged"
         } else {
-            return Verdict::Unfinished;
+            return AdoptionVerdict::Unfinished;
         };
-        Verdict::Broken {
+        AdoptionVerdict::Broken {
             worker: String::new(),
             message: format!("an earlier leader began to deploy the attempt, and {why}"),
         }
@@ -124,26 +127,26 @@ impl Supervisor {
     /// Resumes the earlier leader's deployment. Each step is idempotent.
     fn finish_deployment(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
         let text = format!("resuming the deployment of attempt {}", attempt.id);
-        ctx.note(Level::Info, job.id, text);
+        ctx.log(LogLevel::Info, job.id, text);
         self.tracker.restart(ctx.now.mono_ms);
         let has_it = |worker: &Incarnation| ctx.registry.report(*worker, job.id, attempt.id).is_some();
         // Deploy is sent only when sinks have recovered.
         if workers_of(&attempt.assignment).iter().any(has_it) {
             return self.begin_deploy(ctx, job, attempt);
         }
-        self.leftovers.find(ctx, job.id, attempt.id);
-        self.phase = Phase::Stopping;
+        self.stale_tasks.find(ctx, job.id, attempt.id);
+        self.phase = JobPhase::Stopping;
         self.drive_stopping(ctx, job);
     }
 
     /// The tasks run on as if nothing had happened.
     fn adopt(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
-        ctx.note(
-            Level::Info,
+        ctx.log(
+            LogLevel::Info,
             job.id,
             format!("attempt {} is adopted: all its tasks run", attempt.id),
         );
-        self.phase = Phase::Running(Running::default());
+        self.phase = JobPhase::Running(RunningPhase::default());
         self.dry_runs.started(ctx.now.mono_ms);
         self.compare_running(ctx);
         self.tracker.restart(ctx.now.mono_ms);
@@ -177,7 +180,7 @@ impl Supervisor {
         if seen > known {
             // Of an earlier leader, and not in the log: with this leader's claim in the log it can never come.
             self.abort(ctx, job, seen, "the leader changed");
-            self.tracker.note_failed(seen);
+            self.tracker.record_failed(seen);
         }
         if let Some(c) = newest {
             if inject::bug(bugs::STALE_ABORT) {
@@ -191,7 +194,7 @@ impl Supervisor {
                 self.propose(ctx, Purpose::CheckpointFailed, command);
             }
             if c.committed {
-                self.settle(ctx, job, c.id);
+                self.notify_checkpoint_complete(ctx, job, c.id);
             } else if !c.damaged && !c.retired {
                 self.tracker.resume_committing(c.id, c.attempt, c.triggered_ms);
             }
@@ -216,7 +219,7 @@ enum AdoptionError {
 /// Checks that a worker's tasks are running or ready to start. The earlier leader may have crashed between sending `Start`
 /// and the tasks' first step.
 fn check_tasks_run(
-    report: Option<&Report>,
+    report: Option<&ReportedAttempt>,
     expected: Option<&BTreeSet<TaskKey>>,
 ) -> Result<(), AdoptionError> {
     let Some(report) = report else {

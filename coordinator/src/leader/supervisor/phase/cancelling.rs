@@ -4,11 +4,11 @@
 //!
 //! A job with damaged checkpoints keeps all its output if it is cancelled before an attempt has fallen back.
 
-use super::Phase;
-use crate::leader::input::Level;
+use super::JobPhase;
+use crate::leader::input::LogLevel;
 use crate::leader::supervisor::commits::cancelled_want;
-use crate::leader::supervisor::trouble::Trouble;
-use crate::leader::supervisor::{Ctx, Supervisor, millis};
+use crate::leader::supervisor::failures::PendingFailures;
+use crate::leader::supervisor::{Ctx, JobSupervisor, millis};
 use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
 use holdfast_common::markers::SINK_CLEANUP_TIMED_OUT;
 use holdfast_machine::state::Job;
@@ -19,26 +19,26 @@ const LOOK_MS: u64 = 500;
 
 /// The state of a job that is being cancelled.
 #[derive(Debug)]
-pub(crate) struct Cancelling {
+pub(crate) struct CancellingPhase {
     /// When it began, or last got on.
     pub(crate) since_ms: u64,
     /// The tasks' metrics when they were cancelled; workers discard them then.
     pub(crate) last_reports: Bytes,
 }
 
-impl Cancelling {
+impl CancellingPhase {
     pub(super) fn next_deadline(&self) -> u64 {
         self.since_ms.saturating_add(LOOK_MS)
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// A user has cancelled the job: its tasks stop, its newest checkpoint is committed, what it left unfinished goes.
     pub(crate) fn drive_cancel(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         if self.tracker.is_undecided() {
             return;
         }
-        let Phase::Cancelling(Cancelling { since_ms, .. }) = self.phase else {
+        let JobPhase::Cancelling(CancellingPhase { since_ms, .. }) = self.phase else {
             // Workers that have not registered with this leader yet must be cancelled too.
             if ctx.registry.awaits_any() {
                 return;
@@ -46,8 +46,8 @@ impl Supervisor {
             if let Some(step) = self.tracker.attempt_over() {
                 self.apply_steps(ctx, job, vec![step]);
             }
-            self.trouble = Trouble::default();
-            self.phase = Phase::Cancelling(Cancelling {
+            self.pending_failures = PendingFailures::default();
+            self.phase = JobPhase::Cancelling(CancellingPhase {
                 since_ms: ctx.now.mono_ms,
                 last_reports: self.last_reports(ctx),
             });
@@ -70,18 +70,18 @@ impl Supervisor {
         let want = cancelled_want(job, attempt);
         let owed = newest.is_some_and(|c| !c.committed);
         // As long for the sinks as the tasks may have taken.
-        let patience_ms = millis(if owed { CANCEL_COMMIT_WAIT } else { 2 * END_WAIT });
+        let silence_timeout_ms = millis(if owed { CANCEL_COMMIT_WAIT } else { 2 * END_WAIT });
         let waited_ms = ctx.now.mono_ms.saturating_sub(since_ms);
         if self.commits.done == Some(want) && !owed {
             return self.end_cancelled(ctx, job);
         }
-        if waited_ms >= patience_ms || self.commits.given_up {
+        if waited_ms >= silence_timeout_ms || self.commits.given_up {
             if job.stopping().is_some() {
                 return self.end_cancelled(ctx, job);
             }
             let text =
                 format!("{SINK_CLEANUP_TIMED_OUT} within {waited_ms} ms; unfinished output may remain");
-            ctx.note(Level::Error, job.id, text);
+            ctx.log(LogLevel::Error, job.id, text);
             self.end_cancelled(ctx, job);
         }
     }

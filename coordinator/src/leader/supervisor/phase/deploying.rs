@@ -3,9 +3,9 @@
 //! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's
 //! `Deployed` is not enough: its report must show the tasks of this leader's plan.
 
-use super::{Phase, Running};
-use crate::leader::supervisor::trouble::FailureNote;
-use crate::leader::supervisor::{Ctx, Purpose, Supervisor, millis, name_in, worker_name, workers_of};
+use super::{JobPhase, RunningPhase};
+use crate::leader::supervisor::failures::DetectedFailure;
+use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, millis, name_in, worker_name, workers_of};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::DEPLOY_DEADLINE;
@@ -27,19 +27,19 @@ const INHERITED_DEADLINE_MS: u64 = 30_000;
 
 /// The state of an attempt that is being deployed.
 #[derive(Debug)]
-pub(crate) struct Deploying {
+pub(crate) struct DeployingPhase {
     /// Workers that have not answered.
     waiting: BTreeSet<Incarnation>,
     pub(super) until_ms: u64,
 }
 
-impl Deploying {
+impl DeployingPhase {
     pub(crate) fn awaits(&self, worker: Incarnation) -> bool {
         self.waiting.contains(&worker)
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn begin_deploy(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
         let waiting = workers_of(&attempt.assignment);
         for worker in &waiting {
@@ -48,14 +48,14 @@ impl Supervisor {
             }
         }
         let inherited = is_inherited(ctx, attempt.id);
-        let patience_ms = if inherited {
+        let silence_timeout_ms = if inherited {
             INHERITED_DEADLINE_MS
         } else {
             millis(DEPLOY_DEADLINE)
         };
-        self.phase = Phase::Deploying(Deploying {
+        self.phase = JobPhase::Deploying(DeployingPhase {
             waiting,
-            until_ms: ctx.now.mono_ms.saturating_add(patience_ms),
+            until_ms: ctx.now.mono_ms.saturating_add(silence_timeout_ms),
         });
         if inherited {
             // All workers may have built their tasks already, and would send nothing more.
@@ -110,7 +110,7 @@ impl Supervisor {
 
     /// A worker's share could run.
     pub(crate) fn deployed(&mut self, ctx: &Ctx<'_>, attempt: AttemptId, worker: Incarnation) {
-        if let Phase::Deploying(deploying) = &mut self.phase
+        if let JobPhase::Deploying(deploying) = &mut self.phase
             && !is_inherited(ctx, attempt)
         {
             deploying.waiting.remove(&worker);
@@ -119,7 +119,7 @@ impl Supervisor {
 
     /// Learns from reports who has built its share of an inherited attempt. False if the attempt has to be replaced.
     fn check_inherited(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> bool {
-        let (Phase::Deploying(deploying), Some(own)) = (&mut self.phase, self.plans.shape()) else {
+        let (JobPhase::Deploying(deploying), Some(own)) = (&mut self.phase, self.plans.shape()) else {
             return true;
         };
         let mut plan_mismatch = false;
@@ -139,10 +139,10 @@ impl Supervisor {
         } else {
             return true;
         };
-        self.fail(FailureNote {
+        self.fail(DetectedFailure {
             message: format!("an earlier leader began to deploy the attempt, {why}"),
             immediate: true,
-            ..FailureNote::default()
+            ..DetectedFailure::default()
         });
         false
     }
@@ -156,7 +156,9 @@ impl Supervisor {
     ) {
         let restored = job.attempt.as_ref().and_then(|a| a.restored);
         if damaged && let Some(checkpoint) = restored {
-            self.trouble.damage.get_or_insert((checkpoint, reason.to_owned()));
+            self.pending_failures
+                .damage
+                .get_or_insert((checkpoint, reason.to_owned()));
         }
         let mut refusals = 0;
         if !damaged {
@@ -164,7 +166,7 @@ impl Supervisor {
             *unfit += 1;
             refusals = *unfit;
         }
-        self.fail(FailureNote {
+        self.fail(DetectedFailure {
             task: String::new(),
             worker: name_in(job, worker),
             message: match restored.filter(|_| damaged) {
@@ -179,7 +181,7 @@ impl Supervisor {
                 true => PLAN_MISMATCH_BACKOFF.delay_ms(refusals),
                 false => 0,
             },
-            ..FailureNote::default()
+            ..DetectedFailure::default()
         });
     }
 
@@ -190,17 +192,17 @@ impl Supervisor {
         let goes_on = self.check_workers_stay(ctx, attempt)
             && (!is_inherited(ctx, attempt.id) || self.check_inherited(ctx, job, attempt));
         if !goes_on {
-            self.record_trouble(ctx, job);
+            self.propose_pending_failures(ctx, job);
             return;
         }
-        let Phase::Deploying(Deploying { waiting, until_ms }) = &self.phase else {
+        let JobPhase::Deploying(DeployingPhase { waiting, until_ms }) = &self.phase else {
             return;
         };
         let name = |worker: &Incarnation| worker_name(&attempt.assignment, *worker);
         let (missing, until_ms): (Vec<String>, u64) = (waiting.iter().map(name).collect(), *until_ms);
         if !missing.is_empty() {
             if ctx.now.mono_ms >= until_ms {
-                self.fail(FailureNote {
+                self.fail(DetectedFailure {
                     task: String::new(),
                     message: format!(
                         "deployment timed out after {} s on: {}",
@@ -212,16 +214,16 @@ impl Supervisor {
                         [only] => only.clone(),
                         _ => String::new(),
                     },
-                    ..FailureNote::default()
+                    ..DetectedFailure::default()
                 });
-                self.record_trouble(ctx, job);
+                self.propose_pending_failures(ctx, job);
             }
             return;
         }
         for worker in workers_of(&attempt.assignment) {
             self.send_start(ctx, attempt.id, worker);
         }
-        self.phase = Phase::Running(Running::default());
+        self.phase = JobPhase::Running(RunningPhase::default());
         self.dry_runs.started(ctx.now.mono_ms);
         self.record_running(ctx, job, attempt.id);
     }

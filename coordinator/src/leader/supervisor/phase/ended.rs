@@ -1,33 +1,33 @@
 //! Ended: the job is finished, cancelled or failed. Tasks are stopped, complete checkpoints are committed, and unneeded
 //! objects are deleted.
 
-use super::Phase;
-use crate::leader::input::Level;
-use crate::leader::supervisor::trouble::Trouble;
-use crate::leader::supervisor::{Ctx, Purpose, Supervisor, millis};
+use super::JobPhase;
+use crate::leader::input::LogLevel;
+use crate::leader::supervisor::failures::PendingFailures;
+use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, millis};
 use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, JobStatus};
 
 /// The state of the cleanup after a job's end.
 #[derive(Debug, Default)]
-pub(crate) struct Ended {
+pub(crate) struct EndedPhase {
     /// Unreferenced objects are deleted, and no task writes any more.
     pub(crate) swept: bool,
     /// Until when the sinks of a job that has failed under this leader are asked to remove what it left unfinished.
     pub(super) tidy_until_ms: Option<u64>,
 }
 
-impl Ended {
+impl EndedPhase {
     pub(crate) fn tidies(&self) -> bool {
         self.tidy_until_ms.is_some()
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(crate) fn propose_end(&mut self, ctx: &mut Ctx<'_>, status: JobStatus) {
-        ctx.note(
-            Level::Info,
+        ctx.log(
+            LogLevel::Info,
             self.job,
             format!("the job ends: {}", status.as_str()),
         );
@@ -42,9 +42,9 @@ impl Supervisor {
     }
 
     /// Cleans up after a job that has ended in the log.
-    pub(crate) fn wind_up(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if !matches!(self.phase, Phase::Ended(_)) {
-            self.trouble = Trouble::default();
+    pub(crate) fn clean_up_ended(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        if !matches!(self.phase, JobPhase::Ended(_)) {
+            self.pending_failures = PendingFailures::default();
             let _ = self.tracker.attempt_over();
             if let Some(attempt) = &job.attempt {
                 self.cancel_attempt(ctx, attempt, millis(END_WAIT));
@@ -52,18 +52,18 @@ impl Supervisor {
             // A dead worker's open transaction would block a topic's readers. After a damaged checkpoint, sinks would also
             // retract output that is never replayed.
             let tidies = job.status == JobStatus::Failed && job.checkpoints.values().all(|c| !c.damaged);
-            self.phase = Phase::Ended(Ended {
+            self.phase = JobPhase::Ended(EndedPhase {
                 swept: false,
                 tidy_until_ms: tidies.then(|| ctx.now.mono_ms.saturating_add(millis(CANCEL_COMMIT_WAIT))),
             });
         }
-        if let Phase::Ended(ended) = &mut self.phase {
+        if let JobPhase::Ended(ended) = &mut self.phase {
             ended
                 .tidy_until_ms
                 .take_if(|until_ms| ctx.now.mono_ms >= *until_ms);
         }
         self.is_stopped(ctx);
-        if self.trouble.damage.take().is_some() {
+        if self.pending_failures.damage.take().is_some() {
             self.commits.given_up = true;
         }
         self.drive_commit(ctx, job);

@@ -14,85 +14,85 @@ mod recovering;
 mod running;
 mod waiting;
 
-use super::{Ctx, Supervisor};
+use super::{Ctx, JobSupervisor};
 use crate::leader::input::Now;
-use cancelling::Cancelling;
-use deploying::Deploying;
-pub(super) use ended::Ended;
+use cancelling::CancellingPhase;
+use deploying::DeployingPhase;
+pub(super) use ended::EndedPhase;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
-use running::Running;
-use waiting::Starting;
-pub(super) use waiting::{Waiting, candidates, free};
+use running::RunningPhase;
+use waiting::StartingPhase;
+pub(super) use waiting::{WaitingPhase, candidates, free};
 
 /// The phase of a supervised job, with its data.
 #[derive(Debug)]
-pub(super) enum Phase {
+pub(super) enum JobPhase {
     /// The log has an attempt that this leader has not started: do its tasks run?
     Adopting,
     /// No attempt runs; one is to be started.
-    Waiting(Waiting),
+    Waiting(WaitingPhase),
     /// StartAttempt is proposed.
-    Starting(Starting),
+    Starting(StartingPhase),
     /// The new attempt exists; tasks of the old one are being stopped.
     Stopping,
     /// Sinks commit and undo.
     Recovering,
     /// Workers build their tasks.
-    Deploying(Deploying),
+    Deploying(DeployingPhase),
     /// Start was sent.
-    Running(Running),
+    Running(RunningPhase),
     /// A user cancelled it.
-    Cancelling(Cancelling),
+    Cancelling(CancellingPhase),
     /// The job has ended in the log.
-    Ended(Ended),
+    Ended(EndedPhase),
 }
 
-impl Phase {
+impl JobPhase {
     /// Of a job that this leader sees for the first time.
     pub(super) fn first(job: &Job, now: Now) -> Self {
         if job.status.is_terminal() {
-            return Self::Ended(Ended::default());
+            return Self::Ended(EndedPhase::default());
         }
         let may_run = |a: &Attempt| job.status == JobStatus::Running || a.running_ms.is_none();
         if job.attempt.as_ref().is_some_and(may_run) {
             return Self::Adopting;
         }
-        Self::Waiting(Waiting::since(now.mono_ms))
+        Self::Waiting(WaitingPhase::since(now.mono_ms))
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn drive_phase(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         match &self.phase {
-            Phase::Adopting => self.drive_adoption(ctx, job),
-            Phase::Waiting(_) => self.drive_waiting(ctx, job),
-            Phase::Stopping => self.drive_stopping(ctx, job),
-            Phase::Recovering => self.drive_recovering(ctx, job),
-            Phase::Deploying(_) => self.drive_deploying(ctx, job),
-            Phase::Running(_) => self.drive_running(ctx, job),
-            Phase::Starting(_) | Phase::Cancelling(_) | Phase::Ended(_) => {}
+            JobPhase::Adopting => self.drive_adoption(ctx, job),
+            JobPhase::Waiting(_) => self.drive_waiting(ctx, job),
+            JobPhase::Stopping => self.drive_stopping(ctx, job),
+            JobPhase::Recovering => self.drive_recovering(ctx, job),
+            JobPhase::Deploying(_) => self.drive_deploying(ctx, job),
+            JobPhase::Running(_) => self.drive_running(ctx, job),
+            JobPhase::Starting(_) | JobPhase::Cancelling(_) | JobPhase::Ended(_) => {}
         }
     }
 
     /// When the phase has something to do next, if nothing happens before.
     pub(super) fn phase_deadline(&self, job: &Job, now: Now) -> Option<u64> {
         match &self.phase {
-            Phase::Waiting(waiting) => waiting.next_deadline(job, now),
-            Phase::Deploying(deploying) => Some(deploying.until_ms),
-            Phase::Running(running) => {
+            JobPhase::Waiting(waiting) => waiting.next_deadline(job, now),
+            JobPhase::Deploying(deploying) => Some(deploying.until_ms),
+            JobPhase::Running(running) => {
                 let passes_at_ms = self.dry_runs.passes_at_ms(self.settings.tracker.interval_ms);
                 running.next_deadline(&self.tracker, passes_at_ms.filter(|_| job.standstill.is_some()))
             }
-            Phase::Cancelling(cancelling) => Some(cancelling.next_deadline()),
-            Phase::Ended(ended) => ended.tidy_until_ms,
-            Phase::Adopting | Phase::Starting(_) | Phase::Stopping | Phase::Recovering => None,
+            JobPhase::Cancelling(cancelling) => Some(cancelling.next_deadline()),
+            JobPhase::Ended(ended) => ended.tidy_until_ms,
+            JobPhase::Adopting | JobPhase::Starting(_) | JobPhase::Stopping | JobPhase::Recovering => None,
         }
     }
 
     /// The current attempt, if this leader watches over it.
     pub(super) fn active_attempt<'j>(&self, job: &'j Job) -> Option<&'j Attempt> {
         match self.phase {
-            Phase::Stopping | Phase::Recovering | Phase::Deploying(_) | Phase::Running(_) => {
+            JobPhase::Stopping | JobPhase::Recovering | JobPhase::Deploying(_) | JobPhase::Running(_) => {
                 job.attempt.as_ref()
             }
             _ => None,

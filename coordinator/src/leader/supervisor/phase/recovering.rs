@@ -1,22 +1,22 @@
 //! Stopping and Recovering: before a new attempt is deployed, the old attempt's tasks stop, and sinks commit the restored
 //! checkpoint and roll back later output.
 
-use super::Phase;
-use crate::leader::commit::Want;
-use crate::leader::supervisor::{Ctx, Supervisor};
+use super::JobPhase;
+use crate::leader::commit::CommitTarget;
+use crate::leader::supervisor::{Ctx, JobSupervisor};
 use holdfast_common::inject::{self, bugs};
 use holdfast_machine::state::Job;
 
-impl Supervisor {
+impl JobSupervisor {
     pub(super) fn drive_stopping(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
         if !self.check_workers_stay(ctx, attempt) {
-            self.record_trouble(ctx, job);
+            self.propose_pending_failures(ctx, job);
             return;
         }
-        if !self.is_stopped(ctx) && !self.leftovers.are_silent(ctx) {
+        if !self.is_stopped(ctx) && !self.stale_tasks.are_silent(ctx) {
             return;
         }
         // The first attempt has nothing to commit and no earlier output to remove.
@@ -24,7 +24,7 @@ impl Supervisor {
         if nothing || inject::bug(bugs::COMMIT_AFTER_START) {
             return self.begin_deploy(ctx, job, attempt);
         }
-        self.phase = Phase::Recovering;
+        self.phase = JobPhase::Recovering;
         self.drive_commit(ctx, job);
     }
 
@@ -33,10 +33,10 @@ impl Supervisor {
             return;
         };
         if !self.check_workers_stay(ctx, attempt) {
-            self.record_trouble(ctx, job);
+            self.propose_pending_failures(ctx, job);
             return;
         }
-        let want = Want {
+        let want = CommitTarget {
             checkpoint: attempt.restored,
             attempt: attempt.id,
             recover: true,

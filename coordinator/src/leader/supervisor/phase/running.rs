@@ -1,12 +1,12 @@
 //! Running: the leader monitors the attempt's tasks and triggers checkpoints. If a worker is shutting down, the attempt ends
 //! at a dedicated checkpoint, so that the next attempt reprocesses no row.
 
-use super::Phase;
+use super::JobPhase;
 use crate::leader::input::TaskKey;
-use crate::leader::shape::Shape;
-use crate::leader::supervisor::trouble::FailureNote;
-use crate::leader::supervisor::{Ctx, Supervisor, leaving_slot, worker_name, workers_of};
-use crate::leader::tracker::{Stop, Tracker};
+use crate::leader::supervisor::failures::DetectedFailure;
+use crate::leader::supervisor::{Ctx, JobSupervisor, leaving_slot, worker_name, workers_of};
+use crate::leader::topology::JobTopology;
+use crate::leader::tracker::{CheckpointTracker, StopProgress};
 use holdfast_common::Incarnation;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::control::TaskStatus;
@@ -16,27 +16,31 @@ const FAILED_TASK_GRACE_MS: u64 = 300;
 
 /// The state of a running attempt.
 #[derive(Debug, Default)]
-pub(crate) struct Running {
+pub(crate) struct RunningPhase {
     /// Since when a heartbeat reports a failed task whose error message has not arrived.
     failed_task_since_ms: Option<u64>,
     /// Every task has ended: the next checkpoint is the final one.
     all_finished: bool,
     /// A sink holds a rejected row.
-    holds_row: bool,
+    is_blocked_on_row: bool,
 }
 
-impl Running {
+impl RunningPhase {
     /// `dry_run_ends_ms` is set in a dry run.
-    pub(super) fn next_deadline(&self, tracker: &Tracker, dry_run_ends_ms: Option<u64>) -> Option<u64> {
+    pub(super) fn next_deadline(
+        &self,
+        tracker: &CheckpointTracker,
+        dry_run_ends_ms: Option<u64>,
+    ) -> Option<u64> {
         let grace = self.failed_task_since_ms.map(|at| at + FAILED_TASK_GRACE_MS);
         let checkpoint = tracker
             .next_deadline(self.all_finished)
-            .filter(|_| !self.holds_row);
+            .filter(|_| !self.is_blocked_on_row);
         grace.into_iter().chain(dry_run_ends_ms.or(checkpoint)).min()
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Supervises a running attempt.
     pub(super) fn drive_running(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
         let Some(attempt) = job.attempt.as_ref() else {
@@ -44,31 +48,31 @@ impl Supervisor {
         };
         if let Some(damage) = &job.damage {
             // An earlier leader has recorded the damage, and not the failure that follows from it.
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 message: format!("checkpoint {} is damaged", damage.newest),
                 immediate: true,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
         let healthy = self.check_workers(ctx, attempt) && self.check_tasks(ctx, attempt);
-        if !healthy || self.trouble.failure.is_some() {
-            self.record_trouble(ctx, job);
+        if !healthy || self.pending_failures.failure.is_some() {
+            self.propose_pending_failures(ctx, job);
             return;
         }
-        let holds_row = self.holds_row(ctx, attempt);
-        let Phase::Running(running) = &mut self.phase else {
+        let is_blocked_on_row = self.is_blocked_on_row(ctx, attempt);
+        let JobPhase::Running(running) = &mut self.phase else {
             return;
         };
-        running.holds_row = holds_row;
+        running.is_blocked_on_row = is_blocked_on_row;
         let (all_finished, is_failing) = (running.all_finished, running.failed_task_since_ms.is_some());
-        if holds_row || job.standstill.is_some() {
+        if is_blocked_on_row || job.standstill.is_some() {
             if let Some(slot) = leaving_slot(ctx, attempt) {
-                self.fail(FailureNote::moved(
+                self.fail(DetectedFailure::moved(
                     slot,
                     "it is blocked by a permanent error, so no checkpoint can be taken",
                 ));
-                self.record_trouble(ctx, job);
-            } else if !holds_row && !is_failing {
+                self.propose_pending_failures(ctx, job);
+            } else if !is_blocked_on_row && !is_failing {
                 self.drive_dry_run(ctx, job, all_finished);
             }
             return;
@@ -78,9 +82,9 @@ impl Supervisor {
             self.record_running(ctx, job, attempt.id);
             return;
         }
-        if let Some(note) = self.move_note(ctx, job, attempt) {
-            self.fail(note);
-            self.record_trouble(ctx, job);
+        if let Some(detected) = self.move_reason(ctx, job, attempt) {
+            self.fail(detected);
+            self.propose_pending_failures(ctx, job);
             return;
         }
         if self.request_checkpoint(ctx, job, attempt, all_finished) {
@@ -90,26 +94,28 @@ impl Supervisor {
 
     /// Triggers a checkpoint if a worker is shutting down. Returns why the attempt ends, once there is nothing more to wait
     /// for.
-    fn move_note(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> Option<FailureNote> {
+    fn move_reason(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> Option<DetectedFailure> {
         let slot = leaving_slot(ctx, attempt)?;
         if self.is_draining(job) {
-            return Some(FailureNote::moved(
+            return Some(DetectedFailure::moved(
                 slot,
                 "it is being drained, and the drain restarts",
             ));
         }
-        let is_tolerable = self.tracker.failures_in_a_row() <= self.settings.tolerable;
+        let is_tolerable = self.tracker.consecutive_failures() <= self.settings.tolerable;
         let how = match self.tracker.stop(ctx.now.mono_ms) {
-            Stop::Due { .. } if is_tolerable => return None,
-            Stop::Taken(checkpoint) => format!("checkpoint {checkpoint} was taken for it"),
-            Stop::Due { .. } | Stop::GivenUp => "no checkpoint could be taken for it".to_owned(),
+            StopProgress::Due { .. } if is_tolerable => return None,
+            StopProgress::Taken(checkpoint) => format!("checkpoint {checkpoint} was taken for it"),
+            StopProgress::Due { .. } | StopProgress::GivenUp => {
+                "no checkpoint could be taken for it".to_owned()
+            }
         };
-        Some(FailureNote::moved(slot, &how))
+        Some(DetectedFailure::moved(slot, &how))
     }
 
     /// Every attached worker of the attempt reports its tasks, and none has failed.
     fn check_tasks(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
-        let expected_tasks = self.plans.shape().map(Shape::tasks).unwrap_or_default();
+        let expected_tasks = self.plans.shape().map(JobTopology::tasks).unwrap_or_default();
         let mut finished = 0;
         let mut failed: Option<(Incarnation, TaskKey)> = None;
         for worker in workers_of(&attempt.assignment) {
@@ -118,11 +124,11 @@ impl Supervisor {
             }
             let Some(report) = ctx.registry.report(worker, self.job, attempt.id) else {
                 let name = worker_name(&attempt.assignment, worker);
-                self.fail(FailureNote {
+                self.fail(DetectedFailure {
                     task: String::new(),
                     message: format!("worker '{name}' no longer runs the attempt's tasks"),
                     worker: name,
-                    ..FailureNote::default()
+                    ..DetectedFailure::default()
                 });
                 return false;
             };
@@ -136,7 +142,7 @@ impl Supervisor {
                 Some((worker, *task.0))
             });
         }
-        let Phase::Running(running) = &mut self.phase else {
+        let JobPhase::Running(running) = &mut self.phase else {
             return false;
         };
         running.all_finished = !expected_tasks.is_empty() && finished >= expected_tasks.len();
@@ -146,14 +152,14 @@ impl Supervisor {
         };
         let since_ms = *running.failed_task_since_ms.get_or_insert(ctx.now.mono_ms);
         if ctx.now.mono_ms >= since_ms + FAILED_TASK_GRACE_MS {
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 task: self.plans.task_name(task),
                 worker: worker_name(&attempt.assignment, worker),
                 message: "the task has failed; see its worker's log for the cause".to_owned(),
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
-        self.trouble.failure.is_none()
+        self.pending_failures.failure.is_none()
     }
 }
 

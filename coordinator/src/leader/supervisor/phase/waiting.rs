@@ -1,18 +1,18 @@
 //! Waiting and Starting: a job without an attempt waits for its restart delay, its plan and its slots, and then for the log.
 
-use super::Phase;
-use crate::leader::input::{Level, Now};
-use crate::leader::placement::{Candidate, Prefer, place};
-use crate::leader::registry::Entry;
+use super::JobPhase;
+use crate::leader::input::{LogLevel, Now};
+use crate::leader::placement::{PlacementCandidate, Prefer, place};
+use crate::leader::registry::WorkerEntry;
 use crate::leader::standby::place_warm;
-use crate::leader::supervisor::memory::limit_to_room;
-use crate::leader::supervisor::plans::Plan;
-use crate::leader::supervisor::separation::separate;
-use crate::leader::supervisor::{Ctx, Purpose, RETRY_MS, Supervisor, leaving_slot};
+use crate::leader::supervisor::isolation::separate;
+use crate::leader::supervisor::memory::limit_to_available_memory;
+use crate::leader::supervisor::plans::PlanStatus;
+use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, RETRY_MS, leaving_slot};
 use holdfast_common::AttemptId;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::command::{Command, Response};
-use holdfast_machine::state::{Damage, Job, SlotAssignment};
+use holdfast_machine::state::{CheckpointDamage, Job, SlotAssignment};
 
 /// How long a job that has run may lack a worker before jobs that never ran get what is left. Workers come back.
 const SLOTS_OWED_MS: u64 = 60_000;
@@ -32,7 +32,7 @@ const UNFIT_AFTER: u32 = 2;
 
 /// No attempt runs.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingPhase {
     pub(crate) since_ms: u64,
     shortage: Option<Shortfall>,
     /// Since when there are slots for it, but only beside other jobs.
@@ -48,13 +48,13 @@ struct Shortfall {
 
 /// StartAttempt is proposed.
 #[derive(Debug)]
-pub(crate) struct Starting {
+pub(crate) struct StartingPhase {
     pub(crate) assignment: Vec<SlotAssignment>,
     /// If the log rejects the attempt, the restart delay does not start again.
     waiting_since_ms: u64,
 }
 
-impl Waiting {
+impl WaitingPhase {
     pub(crate) fn since(since_ms: u64) -> Self {
         Self {
             since_ms,
@@ -81,14 +81,19 @@ impl Waiting {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// How many slots are kept for a job that waits.
-    pub(crate) fn slots_owed(&self, waiting: &Waiting, job: &Job) -> u32 {
-        let cannot_run = matches!(self.plans.own, Plan::Unknown { trouble: Some(_), .. })
-            || self.always_fails(job)
+    pub(crate) fn slots_owed(&self, waiting: &WaitingPhase, job: &Job) -> u32 {
+        let cannot_run = matches!(
+            self.plans.own,
+            PlanStatus::Unknown {
+                last_error: Some(_),
+                ..
+            }
+        ) || self.always_fails(job)
             || job.out_of_memory.is_some()
             || waiting.isolated_since_ms.is_some()
-            || job.damage.as_ref().is_some_and(Damage::is_waiting)
+            || job.damage.as_ref().is_some_and(CheckpointDamage::is_waiting)
             || waiting.shortage.as_ref().is_some_and(|short| short.is_long);
         if job.attempt.is_none() || cannot_run {
             0
@@ -117,7 +122,7 @@ impl Supervisor {
     /// It would start an attempt if there were slots.
     #[must_use]
     pub fn waits_for_slots(&self) -> bool {
-        matches!(&self.phase, Phase::Waiting(waiting) if waiting.shortage.is_some())
+        matches!(&self.phase, JobPhase::Waiting(waiting) if waiting.shortage.is_some())
     }
 
     pub(super) fn drive_waiting(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
@@ -125,7 +130,7 @@ impl Supervisor {
             return;
         }
         let previous = &self.previous_slots(job);
-        let Phase::Waiting(waiting) = &mut self.phase else {
+        let JobPhase::Waiting(waiting) = &mut self.phase else {
             return;
         };
         let delayed = waiting.restart_delay_ms(job, ctx.now) > 0;
@@ -158,15 +163,15 @@ impl Supervisor {
                 waiting.isolated_since_ms = Some(ctx.now.mono_ms);
                 let text =
                     "the job is waiting for dedicated workers, because workers have crashed while running it";
-                ctx.note(Level::Warn, job.id, text.to_owned());
+                ctx.log(LogLevel::Warn, job.id, text.to_owned());
             }
             return;
         };
-        let is_fit = |c: &&Candidate| {
+        let is_fit = |c: &&PlacementCandidate| {
             let failed = self.unfit.get(&c.incarnation);
             failed.is_none_or(|failed| *failed < UNFIT_AFTER)
         };
-        let others: Vec<Candidate> = candidates.iter().filter(is_fit).cloned().collect();
+        let others: Vec<PlacementCandidate> = candidates.iter().filter(is_fit).cloned().collect();
         let prefer = preference(ctx, job);
         let warm = self.copies.warm_slots(ctx, job, self.settings.recovery);
         let placed = match warm.filter(|warm| warm.len() == job.parallelism as usize) {
@@ -185,7 +190,7 @@ impl Supervisor {
                     (None, 0) => shortage.to_string(),
                     _ => format!("{shortage}; {kept} are reserved for restarting jobs"),
                 };
-                ctx.note(Level::Warn, job.id, format!("the job waits for slots: {text}"));
+                ctx.log(LogLevel::Warn, job.id, format!("the job waits for slots: {text}"));
                 waiting.shortage.get_or_insert(Shortfall {
                     since_ms: ctx.now.mono_ms,
                     is_long: false,
@@ -200,7 +205,7 @@ impl Supervisor {
                     assignment: assignment.clone(),
                     restore: job.latest_restorable().map(|c| c.id),
                 };
-                self.phase = Phase::Starting(Starting {
+                self.phase = JobPhase::Starting(StartingPhase {
                     assignment,
                     waiting_since_ms: waiting.since_ms,
                 });
@@ -220,13 +225,13 @@ impl Supervisor {
     ) {
         let current = job.attempt.as_ref().filter(|a| Some(a.id) != replaced);
         let Some(attempt) = current else {
-            ctx.note(
-                Level::Warn,
+            ctx.log(
+                LogLevel::Warn,
                 job.id,
                 format!("failed to start a new attempt: {response:?}"),
             );
-            if let Phase::Starting(starting) = &self.phase {
-                self.phase = Phase::Waiting(Waiting::since(starting.waiting_since_ms));
+            if let JobPhase::Starting(starting) = &self.phase {
+                self.phase = JobPhase::Waiting(WaitingPhase::since(starting.waiting_since_ms));
             }
             self.backoff_until_ms = ctx.now.mono_ms + RETRY_MS;
             return;
@@ -239,11 +244,11 @@ impl Supervisor {
         let from = attempt
             .restored
             .map_or_else(|| "nothing".to_owned(), |c| format!("checkpoint {c}"));
-        ctx.note(
+        ctx.log(
             if job.standstill.is_some() {
-                Level::Debug
+                LogLevel::Debug
             } else {
-                Level::Info
+                LogLevel::Info
             },
             job.id,
             format!(
@@ -256,9 +261,9 @@ impl Supervisor {
         self.commits.forget();
         self.searches.forget();
         self.plans.running = None;
-        self.trouble.failure = None;
+        self.pending_failures.failure = None;
         self.tracker.restart(ctx.now.mono_ms);
-        self.phase = Phase::Stopping;
+        self.phase = JobPhase::Stopping;
     }
 }
 
@@ -276,19 +281,19 @@ fn preference(ctx: &Ctx<'_>, job: &Job) -> Prefer {
 }
 
 /// Workers that may take slots of a job, each with those that no other job holds.
-fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c Entry, u32)> {
+fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c WorkerEntry, u32)> {
     let entries = ctx.registry.iter().filter(|entry| {
         let logged = ctx.state.workers.get(&entry.resource_id);
         ctx.registry.is_fit(entry, ctx.now.mono_ms)
             && !entry.leaving
             && logged.is_some_and(|w| w.incarnation == entry.incarnation)
     });
-    let with_free_slots = |entry: &'c Entry| {
+    let with_free_slots = |entry: &'c WorkerEntry| {
         let used = ctx.slots.used_beside(job.id, entry.incarnation);
         (entry, entry.slots.saturating_sub(used))
     };
     let mut workers: Vec<_> = entries.map(with_free_slots).collect();
-    limit_to_room(job, &mut workers);
+    limit_to_available_memory(job, &mut workers);
     workers.into_iter()
 }
 
@@ -296,8 +301,8 @@ pub(crate) fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
     fit(ctx, job).map(|(_, free)| u64::from(free)).sum()
 }
 
-pub(crate) fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<Candidate> {
-    let candidate = |(entry, free_slots): (&Entry, u32)| Candidate {
+pub(crate) fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<PlacementCandidate> {
+    let candidate = |(entry, free_slots): (&WorkerEntry, u32)| PlacementCandidate {
         resource_id: entry.resource_id.clone(),
         incarnation: entry.incarnation,
         data_addr: entry.data_addr.clone(),
@@ -308,7 +313,7 @@ pub(crate) fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<Candidate> {
 }
 
 /// Takes so many slots out, where there are most.
-fn keep_free(candidates: &mut [Candidate], slots: u32) {
+fn keep_free(candidates: &mut [PlacementCandidate], slots: u32) {
     for _ in 0..slots {
         let fullest = candidates.iter_mut().max_by_key(|c| c.free_slots);
         let Some(candidate) = fullest.filter(|c| c.free_slots > 0) else {

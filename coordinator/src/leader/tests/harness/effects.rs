@@ -16,14 +16,14 @@ impl LeaderHarness {
                             worker.inbox.clear();
                         }
                     }
-                    self.inputs.push_back(Input::Closed { session });
+                    self.inputs.push_back(LeaderInput::Closed { session });
                 }
                 Effect::Redial { incarnation, .. } => {
                     let listens = self
                         .workers
                         .iter()
                         .any(|w| w.incarnation == incarnation && (w.alive || w.unreachable));
-                    self.inputs.push_back(Input::Redialed {
+                    self.inputs.push_back(LeaderInput::Redialed {
                         incarnation,
                         refused: !listens,
                     });
@@ -31,7 +31,7 @@ impl LeaderHarness {
                 Effect::Probe { incarnation, .. } => {
                     let answers = |w: &FakeWorker| w.incarnation == incarnation && w.alive && !w.unreachable;
                     if self.workers.iter().any(answers) {
-                        self.inputs.push_back(Input::Listens { incarnation });
+                        self.inputs.push_back(LeaderInput::Listens { incarnation });
                     }
                 }
                 Effect::Propose { ticket, command } => {
@@ -41,7 +41,7 @@ impl LeaderHarness {
                         self.stalled.push((ticket, *command));
                     }
                 }
-                Effect::Plan { job } => self.inputs.push_back(Input::Planned {
+                Effect::Plan { job } => self.inputs.push_back(LeaderInput::Planned {
                     job,
                     planned: self.planned.clone().unwrap_or_else(|| self.shape.clone().into()),
                 }),
@@ -59,7 +59,7 @@ impl LeaderHarness {
                     } else {
                         Err(outage())
                     };
-                    self.storage_says(Input::ManifestWritten {
+                    self.storage_says(LeaderInput::ManifestWritten {
                         job,
                         checkpoint,
                         result,
@@ -81,7 +81,7 @@ impl LeaderHarness {
                     } else {
                         Ok(self.manifests[&path].sinks.clone())
                     };
-                    self.inputs.push_back(Input::ManifestRead {
+                    self.inputs.push_back(LeaderInput::ManifestRead {
                         job,
                         checkpoint,
                         result,
@@ -94,30 +94,30 @@ impl LeaderHarness {
                         false => Err(outage()),
                     };
                     self.records.extend(self.storage_up.then_some(*record));
-                    self.inputs.push_back(Input::RecordWritten { job, result });
+                    self.inputs.push_back(LeaderInput::RecordWritten { job, result });
                 }
                 Effect::Collect { job, work } => self.collect(job, &work),
                 Effect::Inspect { job, inspection } => {
                     let result = Box::new(self.inspect(*inspection));
-                    self.inputs.push_back(Input::Inspected { job, result });
+                    self.inputs.push_back(LeaderInput::Inspected { job, result });
                 }
                 Effect::Operate(work) => {
                     let outcome = Box::new(self.operate(&work));
                     let (job, operation) = (work.job.id, work.operation.request.id);
-                    self.inputs.push_back(Input::Operated {
+                    self.inputs.push_back(LeaderInput::Operated {
                         job,
                         operation,
                         outcome,
                     });
                 }
-                Effect::Note { message, .. } => self.notes.push(format!("{} {message}", self.now_ms)),
+                Effect::Log { message, .. } => self.log_lines.push(format!("{} {message}", self.now_ms)),
             }
         }
     }
 
     pub fn answer(&mut self, ticket: u64, command: Command) {
         let response = self.apply(command);
-        self.inputs.push_back(Input::Answered { ticket, response });
+        self.inputs.push_back(LeaderInput::Answered { ticket, response });
     }
 
     pub fn quorum_is_back(&mut self) {
@@ -138,10 +138,10 @@ impl LeaderHarness {
         } else {
             Err(outage())
         };
-        self.storage_says(Input::Collected { job, result });
+        self.storage_says(LeaderInput::Collected { job, result });
     }
 
-    fn inspect(&self, inspection: Inspection) -> Inspected {
+    fn inspect(&self, inspection: Inspection) -> InspectionResult {
         let faults = |path: &String| -> Vec<ObjectFault> {
             let missing = self.damaged.get(path).cloned().into_iter();
             missing
@@ -154,7 +154,7 @@ impl LeaderHarness {
         let search = match inspection {
             Inspection::Search(search) => search,
             Inspection::Audit(checkpoints) => {
-                return Inspected::Audit(Ok(Audit {
+                return InspectionResult::Audit(Ok(Audit {
                     faults: checkpoints
                         .iter()
                         .map(|c| (c.id, faults(&c.manifest_path)))
@@ -163,9 +163,9 @@ impl LeaderHarness {
                 }));
             }
         };
-        let mut finding = Finding {
+        let mut finding = SearchResult {
             newest: search.newest,
-            ..Finding::default()
+            ..SearchResult::default()
         };
         for checkpoint in search.checkpoints.iter().rev() {
             if self.damaged.contains(&checkpoint.manifest_path) {
@@ -180,7 +180,7 @@ impl LeaderHarness {
         if finding.restorable != Some(search.newest) {
             finding.obstacles.clone_from(&self.obstacles);
         }
-        Inspected::Search(Ok(finding))
+        InspectionResult::Search(Ok(finding))
     }
 
     fn sweep(&mut self, work: &CollectWork) {
@@ -198,7 +198,7 @@ impl LeaderHarness {
             .retain(|path, m| m.checkpoint >= floor.0 || owned.contains(path));
     }
 
-    fn storage_says(&mut self, input: Input) {
+    fn storage_says(&mut self, input: LeaderInput) {
         if self.storage_slow {
             self.held.push(input);
         } else {

@@ -9,13 +9,14 @@ mod worker;
 
 pub use worker::FakeWorker;
 
-use crate::leader::core::{Core, CoreConfig};
+use crate::leader::core::{CoreConfig, LeaderCore};
 use crate::leader::input::{
-    CollectWork, CommitPart, Effect, FromWorker, Hello, Input, Now, Report, SessionId, TaskAck, TaskKey,
+    CollectWork, CommitPart, Effect, FromWorker, LeaderInput, Now, Registration, ReportedAttempt, SessionId,
+    TaskAck, TaskKey,
 };
-use crate::leader::inspect::{Audit, Finding, Inspected, Inspection};
+use crate::leader::inspect::{Audit, Inspection, InspectionResult, SearchResult};
 use crate::leader::inventory::ObjectFault;
-use crate::leader::shape::{Planned, Shape, VertexShape};
+use crate::leader::topology::{JobTopology, PlannedTopology, VertexTopology};
 use holdfast_common::{
     AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId,
 };
@@ -33,15 +34,15 @@ pub const FINGERPRINT: &str = "f";
 
 pub struct LeaderHarness {
     pub state: State,
-    pub core: Option<Core>,
+    pub core: Option<LeaderCore>,
     pub epoch: u64,
     pub now_ms: u64,
     pub workers: Vec<FakeWorker>,
-    pub inputs: VecDeque<Input>,
+    pub inputs: VecDeque<LeaderInput>,
     pub storage_up: bool,
     /// Storage results are delayed until [`LeaderHarness::release`].
     pub storage_slow: bool,
-    held: Vec<Input>,
+    held: Vec<LeaderInput>,
     /// When storage was searched for orphans, and below which number.
     pub sweeps: Vec<(u64, CheckpointId)>,
     pub manifests: BTreeMap<String, Manifest>,
@@ -52,16 +53,16 @@ pub struct LeaderHarness {
     /// The missing objects that each trigger has named.
     pub excluded: Vec<Vec<String>>,
     pub ends: bool,
-    pub shape: Shape,
+    pub shape: JobTopology,
     /// What the leader's version makes of the script, if not that.
-    pub planned: Option<Planned>,
+    pub planned: Option<PlannedTopology>,
     /// Checkpoints whose sinks some worker has committed.
     pub committed: BTreeSet<u64>,
     pub recovered: BTreeSet<u64>,
     pub deployed: Vec<u64>,
     /// The checkpoint at which the sources of each cancelled deployment were paused.
-    pub held_at: Vec<Option<u64>>,
-    pub notes: Vec<String>,
+    pub paused_at: Vec<Option<u64>>,
+    pub log_lines: Vec<String>,
     /// Proposals wait here while the log has no quorum.
     pub quorum: bool,
     pub stalled: Vec<(u64, Command)>,
@@ -90,13 +91,13 @@ pub struct LeaderHarness {
 
 impl LeaderHarness {
     pub fn new(workers: usize, slots: u32, parallelism: u32, seed: u64) -> Self {
-        let shape = Shape {
+        let shape = JobTopology {
             description: Default::default(),
             commits_offsets: false,
             fingerprint: FINGERPRINT.to_owned(),
             max_parallelism: 128,
             vertices: (0..2)
-                .map(|v| VertexShape {
+                .map(|v| VertexTopology {
                     id: VertexId(v),
                     name: format!("v{v}"),
                     parallelism: if v == 0 { parallelism } else { 1 },
@@ -126,8 +127,8 @@ impl LeaderHarness {
             committed: BTreeSet::new(),
             recovered: BTreeSet::new(),
             deployed: Vec::new(),
-            held_at: Vec::new(),
-            notes: Vec::new(),
+            paused_at: Vec::new(),
+            log_lines: Vec::new(),
             quorum: true,
             stalled: Vec::new(),
             hold_commits: false,
@@ -180,7 +181,7 @@ impl LeaderHarness {
             idempotency_key: None,
             options: Default::default(),
         });
-        self.inputs.push_back(Input::Applied);
+        self.inputs.push_back(LeaderInput::Applied);
     }
 
     pub fn random(&mut self) -> u64 {
@@ -233,7 +234,7 @@ impl LeaderHarness {
             heartbeat_interval_ms: 200,
             heartbeat_timeout_ms: 2000,
         };
-        let (core, effects) = Core::new(config, self.now(), &self.state);
+        let (core, effects) = LeaderCore::new(config, self.now(), &self.state);
         self.core = Some(core);
         self.carry_out(effects);
     }
@@ -322,13 +323,13 @@ impl LeaderHarness {
 
     pub fn break_stream(&mut self, i: usize) {
         if let Some(session) = self.workers[i].session.take() {
-            self.inputs.push_back(Input::Closed { session });
+            self.inputs.push_back(LeaderInput::Closed { session });
         }
         self.workers[i].inbox.clear();
     }
 
     /// Until nothing happens at this instant.
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             self.attach_workers();
             let mut busy = false;
@@ -345,14 +346,14 @@ impl LeaderHarness {
         }
         panic!(
             "the world does not come to rest: {:#?}",
-            self.notes.iter().rev().take(20).collect::<Vec<_>>()
+            self.log_lines.iter().rev().take(20).collect::<Vec<_>>()
         );
     }
 
     pub fn advance(&mut self, ms: u64) {
         let until = self.now_ms + ms;
         while self.now_ms < until {
-            self.settle();
+            self.run_until_idle();
             let now = self.now();
             let due = self
                 .core
@@ -366,10 +367,10 @@ impl LeaderHarness {
             self.now_ms = next;
             // Only when the leader has asked for it: ticks for nothing would hide what it forgets.
             if due.is_some_and(|due| due <= next) {
-                self.inputs.push_back(Input::Tick);
+                self.inputs.push_back(LeaderInput::Tick);
             }
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     pub fn until(&mut self, ms: u64, what: &str, done: impl Fn(&Self) -> bool) {
@@ -378,7 +379,7 @@ impl LeaderHarness {
             assert!(
                 self.now_ms < end,
                 "not within {ms} ms: {what}; notes {:#?}",
-                self.notes
+                self.log_lines
             );
             self.advance(5);
         }
@@ -397,7 +398,7 @@ impl LeaderHarness {
             self.next_session += 1;
             worker.session = Some(self.next_session);
             worker.epoch = epoch;
-            let hello = Hello {
+            let hello = Registration {
                 session: self.next_session,
                 resource_id: worker.name.clone(),
                 incarnation: worker.incarnation,
@@ -410,13 +411,13 @@ impl LeaderHarness {
                 memory: worker.memory.clone(),
                 local_states: worker.local_states.clone(),
                 reports: worker.reports(),
-                ..Hello::default()
+                ..Registration::default()
             };
-            self.inputs.push_back(Input::Attached(Box::new(hello)));
+            self.inputs.push_back(LeaderInput::Attached(Box::new(hello)));
         }
     }
 
-    fn step(&mut self, input: Input) {
+    fn step(&mut self, input: LeaderInput) {
         let now = self.now();
         let Some(core) = self.core.as_mut() else {
             return;

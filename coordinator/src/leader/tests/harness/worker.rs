@@ -71,7 +71,7 @@ impl LeaderHarness {
         if let Some(session) = worker.session {
             for message in std::mem::take(&mut worker.outbox) {
                 busy = true;
-                self.inputs.push_back(Input::Message {
+                self.inputs.push_back(LeaderInput::Message {
                     session,
                     message: Box::new(message),
                 });
@@ -173,7 +173,7 @@ impl LeaderHarness {
             }
             Body::Cancel(m) => {
                 let attempt = AttemptId(m.attempt);
-                self.held_at
+                self.paused_at
                     .extend(worker.attempts.get(&(JOB, attempt)).map(|a| a.held));
                 worker.attempts.retain(|(_, a), _| *a > attempt);
                 worker
@@ -284,10 +284,10 @@ fn answer_trigger(
 }
 
 impl FakeWorker {
-    pub fn reports(&self) -> Vec<Report> {
+    pub fn reports(&self) -> Vec<ReportedAttempt> {
         self.attempts
             .iter()
-            .map(|((job, attempt), a)| Report {
+            .map(|((job, attempt), a)| ReportedAttempt {
                 job: *job,
                 attempt: *attempt,
                 checkpoint_seen: CheckpointId(a.seen),

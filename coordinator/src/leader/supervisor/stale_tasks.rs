@@ -1,8 +1,8 @@
 //! Stale tasks of an ended attempt: the leader cancels them and waits a limited time for them to stop.
 
-use super::phase::Phase;
-use super::{Ctx, Supervisor, millis, workers_of};
-use crate::leader::registry::Registry;
+use super::phase::JobPhase;
+use super::{Ctx, JobSupervisor, millis, workers_of};
+use crate::leader::registry::WorkerRegistry;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CANCEL_WAIT;
 use holdfast_common::{AttemptId, Incarnation, JobId};
@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 /// Workers that have yet to stop an attempt.
 #[derive(Debug, Default)]
-pub(super) struct Leftovers {
+pub(super) struct StaleTasks {
     workers: BTreeMap<Incarnation, AttemptId>,
     until_ms: u64,
 }
 
-impl Leftovers {
+impl StaleTasks {
     pub(super) fn is_empty(&self) -> bool {
         self.workers.is_empty()
     }
@@ -59,36 +59,36 @@ impl Leftovers {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Cancels an attempt on all its workers, and records which ones to wait for.
     pub(super) fn cancel_attempt(&mut self, ctx: &mut Ctx<'_>, attempt: &Attempt, wait_ms: u64) {
         for worker in workers_of(&attempt.assignment) {
             if !self.is_awaited(ctx.registry, worker) || inject::bug(bugs::TWO_ATTEMPTS) {
                 continue;
             }
-            self.leftovers.workers.insert(worker, attempt.id);
+            self.stale_tasks.workers.insert(worker, attempt.id);
             self.send_cancel(ctx, attempt.id, worker);
         }
-        self.leftovers.until_ms = ctx.now.mono_ms.saturating_add(wait_ms);
+        self.stale_tasks.until_ms = ctx.now.mono_ms.saturating_add(wait_ms);
     }
 
     /// Whether the stale tasks that are waited for have stopped.
     pub(super) fn is_stopped(&mut self, ctx: &Ctx<'_>) -> bool {
-        let mut stopping = std::mem::take(&mut self.leftovers.workers);
+        let mut stopping = std::mem::take(&mut self.stale_tasks.workers);
         stopping.retain(|worker, _| self.is_awaited(ctx.registry, *worker));
-        self.leftovers.workers = stopping;
-        if ctx.now.mono_ms >= self.leftovers.until_ms {
-            self.leftovers.workers.clear();
+        self.stale_tasks.workers = stopping;
+        if ctx.now.mono_ms >= self.stale_tasks.until_ms {
+            self.stale_tasks.workers.clear();
         }
-        self.leftovers.is_empty()
+        self.stale_tasks.is_empty()
     }
 
     /// Whether the leader waits for a worker to stop an ended attempt. A worker whose stream broke reconnects within moments.
     /// The next attempt does not wait for it, and removes what it wrote meanwhile. A cancelled job has no next attempt, so
     /// its tasks must stop first.
-    fn is_awaited(&self, registry: &Registry, worker: Incarnation) -> bool {
+    fn is_awaited(&self, registry: &WorkerRegistry, worker: Incarnation) -> bool {
         match self.phase {
-            Phase::Cancelling(_) => registry.get(worker).is_some(),
+            JobPhase::Cancelling(_) => registry.get(worker).is_some(),
             _ => registry.session(worker).is_some(),
         }
     }
@@ -105,7 +105,8 @@ impl Supervisor {
     /// A worker is back that has yet to stop a cancelled job's tasks: the command, or the answer, may have been lost with
     /// its stream.
     pub(super) fn cancel_again(&self, ctx: &mut Ctx<'_>, worker: Incarnation) {
-        if let (Phase::Cancelling(_), Some(attempt)) = (&self.phase, self.leftovers.workers.get(&worker)) {
+        if let (JobPhase::Cancelling(_), Some(attempt)) = (&self.phase, self.stale_tasks.workers.get(&worker))
+        {
             self.send_cancel(ctx, *attempt, worker);
         }
     }

@@ -2,8 +2,8 @@
 
 use super::plan::Plan;
 use super::rng::Rng;
+use super::simulation::{Event, Simulation};
 use super::trace::Trace;
-use super::world::{Event, World};
 use crate::sim::{Options, Outcome, Violation};
 use holdfast_machine::state::JobStatus;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,24 +38,24 @@ fn run_once(seed: u64, options: &Options, keep: bool) -> Outcome {
     let _entered = runtime.enter();
     let mut rng = Rng::new(seed);
     let plan = Plan::new(&mut rng, options.virtual_seconds);
-    let mut world = World::new(plan, rng, Trace::new(keep, options.trace));
-    let lived = catch_unwind(AssertUnwindSafe(|| live(&mut world)));
+    let mut simulation = Simulation::new(plan, rng, Trace::new(keep, options.trace));
+    let lived = catch_unwind(AssertUnwindSafe(|| live(&mut simulation)));
     if let Err(panic) = lived {
         let text = panic
             .downcast_ref::<String>()
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        world.violation(
+        simulation.violation(
             "no-panic",
             text.unwrap_or_else(|| "a panic without a text".to_owned()),
         );
     }
     Outcome {
         seed,
-        hash: world.trace.hash,
-        violations: world.checks.violations,
-        counts: world.counts,
-        tail: world.trace.tail.into_iter().collect(),
+        hash: simulation.trace.hash,
+        violations: simulation.checks.violations,
+        counts: simulation.counts,
+        tail: simulation.trace.tail.into_iter().collect(),
     }
 }
 
@@ -71,85 +71,90 @@ fn failed(seed: u64, detail: String) -> Outcome {
     }
 }
 
-fn live(world: &mut World) {
-    let text = format!("{:?}", world.plan);
-    world.note(0, 0, 0, || text);
-    world.after(300_000, None, Event::Fault);
-    let safety_us = world.plan.safety_us;
-    world.run_until(safety_us, |_| false);
-    if world.checks.is_broken() {
+fn live(simulation: &mut Simulation) {
+    let text = format!("{:?}", simulation.plan);
+    simulation.trace_event(0, 0, 0, || text);
+    simulation.after(300_000, None, Event::Fault);
+    let safety_us = simulation.plan.safety_us;
+    simulation.run_until(safety_us, |_| false);
+    if simulation.checks.is_broken() {
         return;
     }
-    world.heal();
-    let before: Vec<u64> = (0..world.plan.jobs.len()).map(|j| world.completed(j)).collect();
-    let until = world.now_us + BUDGET_US;
-    let well = world.run_until(until, |w| {
-        (0..before.len()).all(|j| w.is_ended(j) || w.cancelled.contains(&j) || w.gets_on(j, before[j] + 2))
+    simulation.heal();
+    let before: Vec<u64> = (0..simulation.plan.jobs.len())
+        .map(|j| simulation.completed(j))
+        .collect();
+    let until = simulation.now_us + BUDGET_US;
+    let well = simulation.run_until(until, |w| {
+        (0..before.len())
+            .all(|j| w.is_ended(j) || w.cancelled.contains(&j) || w.makes_progress(j, before[j] + 2))
     });
-    expect(world, well, "jobs-recover");
-    let strays = world.strays();
+    expect(simulation, well, "jobs-recover");
+    let strays = simulation.strays();
     if !strays.is_empty() && well {
         // A worker is sent its command after one of its next heartbeats.
-        let until = world.now_us + BUDGET_US;
-        let clean = world.run_until(until, |w| w.strays().is_empty());
-        expect(world, clean, "only-the-current-attempt-runs");
+        let until = simulation.now_us + BUDGET_US;
+        let clean = simulation.run_until(until, |w| w.strays().is_empty());
+        expect(simulation, clean, "only-the-current-attempt-runs");
     }
-    end_inputs(world);
-    let until = world.now_us + BUDGET_US;
-    let ended = world.run_until(until, |w| (0..before.len()).all(|j| w.is_ended(j)));
-    expect(world, ended, "jobs-finish");
-    if !world.checks.is_broken() {
-        check_results(world);
+    end_inputs(simulation);
+    let until = simulation.now_us + BUDGET_US;
+    let ended = simulation.run_until(until, |w| (0..before.len()).all(|j| w.is_ended(j)));
+    expect(simulation, ended, "jobs-finish");
+    if !simulation.checks.is_broken() {
+        check_results(simulation);
     }
-    let until = world.now_us + BUDGET_US;
-    let tidy = world.run_until(until, World::is_tidy);
-    expect(world, tidy, "nothing-is-left-behind");
-    let hidden = world.directory.files.values().filter(|f| !f.visible).count();
-    (0..hidden).for_each(|_| world.count("hidden files left"));
-    let digest = world.checks.reference.digest();
+    let until = simulation.now_us + BUDGET_US;
+    let tidy = simulation.run_until(until, Simulation::is_tidy);
+    expect(simulation, tidy, "nothing-is-left-behind");
+    let hidden = simulation.directory.files.values().filter(|f| !f.visible).count();
+    (0..hidden).for_each(|_| simulation.count("hidden files left"));
+    let digest = simulation.checks.reference.digest();
     let last = xxhash_rust::xxh3::xxh3_64(format!("{digest:?}").as_bytes());
-    world.note(1000, last, 0, || "the end".to_owned());
+    simulation.trace_event(1000, last, 0, || "the end".to_owned());
 }
 
-fn expect(world: &mut World, holds: bool, invariant: &'static str) {
-    if !holds && !world.checks.is_broken() {
-        let detail = world.standing();
-        world.violation(invariant, detail);
+fn expect(simulation: &mut Simulation, holds: bool, invariant: &'static str) {
+    if !holds && !simulation.checks.is_broken() {
+        let detail = simulation.describe_state();
+        simulation.violation(invariant, detail);
     }
 }
 
 /// Sources end a few rows after where the furthest of them has ever been.
-fn end_inputs(world: &mut World) {
-    for job in 0..world.plan.jobs.len() {
-        world.limits[job] = Some(world.furthest[job] + 5);
+fn end_inputs(simulation: &mut Simulation) {
+    for job in 0..simulation.plan.jobs.len() {
+        simulation.limits[job] = Some(simulation.furthest[job] + 5);
     }
 }
 
-fn check_results(world: &mut World) {
-    for job in 0..world.plan.jobs.len() {
-        let Some(record) = world.record(job) else { continue };
+fn check_results(simulation: &mut Simulation) {
+    for job in 0..simulation.plan.jobs.len() {
+        let Some(record) = simulation.record(job) else {
+            continue;
+        };
         if record.status != JobStatus::Finished {
-            let cancelled = world.cancelled.contains(&job) && record.status == JobStatus::Canceled;
+            let cancelled = simulation.cancelled.contains(&job) && record.status == JobStatus::Canceled;
             if !cancelled {
                 let detail = format!("{} is {}", record.name, record.status.as_str());
-                world.violation("jobs-finish", detail);
+                simulation.violation("jobs-finish", detail);
             }
             continue;
         }
-        let limit = world.limits[job].unwrap_or(0);
-        let visible = world.checks.jobs.get(&record.id).map(|r| &r.visible);
-        let short = (0..world.plan.jobs[job].sources).find(|split| {
+        let limit = simulation.limits[job].unwrap_or(0);
+        let visible = simulation.checks.jobs.get(&record.id).map(|r| &r.visible);
+        let short = (0..simulation.plan.jobs[job].sources).find(|split| {
             let rows = visible.and_then(|v| v.get(split));
             rows.is_none_or(|v| !v.is_prefix() || v.end() != limit)
         });
         if let Some(split) = short {
             let detail = format!("split {split} of job {job} should have {limit} rows: {visible:?}");
-            world.violation("result-is-complete", detail);
+            simulation.violation("result-is-complete", detail);
         }
     }
 }
 
-impl World {
+impl Simulation {
     /// The log's record of a job of the plan.
     fn record(&self, job: usize) -> Option<&holdfast_machine::state::Job> {
         let id = self.checks.reference.submissions.get(&self.plan.jobs[job].key)?;
@@ -164,7 +169,7 @@ impl World {
         self.record(job).is_some_and(|j| j.status.is_terminal())
     }
 
-    fn gets_on(&self, job: usize, completed: u64) -> bool {
+    fn makes_progress(&self, job: usize, completed: u64) -> bool {
         self.record(job)
             .is_some_and(|j| j.status == JobStatus::Running && j.checkpoint_stats.completed >= completed)
     }
@@ -199,7 +204,7 @@ impl World {
     }
 
     /// Describes the current state, for a report.
-    fn standing(&self) -> String {
+    fn describe_state(&self) -> String {
         let jobs: Vec<String> = self
             .checks
             .reference

@@ -1,17 +1,17 @@
 //! Worker registration: the core welcomes a worker, adds it to the log or removes it, and cancels its stale tasks.
 
-use super::core::Core;
-use super::input::{Effect, Level, SessionId};
-use super::registry::{Entry, LostWorker};
+use super::core::LeaderCore;
+use super::input::{Effect, LogLevel, SessionId};
+use super::registry::{LostWorker, WorkerEntry};
 use super::supervisor::Purpose;
 use holdfast_common::Incarnation;
 use holdfast_common::inject::{self, bugs};
 use holdfast_machine::command::Command;
-use holdfast_machine::state::{Job, JobStatus, State, Worker};
+use holdfast_machine::state::{Job, JobStatus, RegisteredWorker, State};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{Cancel, Welcome};
 
-impl Core {
+impl LeaderCore {
     /// Greets a worker, registers it in the log unless it is there, and stops what it should not run.
     pub(super) fn welcome(
         &mut self,
@@ -34,9 +34,9 @@ impl Core {
                 moves_jobs: true,
             })),
         });
-        self.note(
+        self.log_message(
             out,
-            Level::Info,
+            LogLevel::Info,
             format!(
                 "worker '{}' registered with {} slots and data address {}",
                 entry.resource_id, entry.slots, entry.data_addr
@@ -48,7 +48,7 @@ impl Core {
 
     /// Registers a worker in the log unless it is there. It may have come back while its removal was on its way into the
     /// log, or its registration may have been lost: so this is asked again for as long as it is attached.
-    pub(super) fn ensure_registered(&mut self, state: &State, entry: &Entry, out: &mut Vec<Effect>) {
+    pub(super) fn ensure_registered(&mut self, state: &State, entry: &WorkerEntry, out: &mut Vec<Effect>) {
         let known = state.workers.get(&entry.resource_id);
         let logged = known.is_some_and(|w| {
             w.incarnation == entry.incarnation && w.data_addr == entry.data_addr && w.slots == entry.slots
@@ -61,14 +61,14 @@ impl Core {
             ticket,
             command: Box::new(Command::RegisterWorker {
                 epoch: self.config.epoch,
-                worker: Worker {
+                worker: RegisteredWorker {
                     resource_id: entry.resource_id.clone(),
                     incarnation: entry.incarnation,
                     data_addr: entry.data_addr.clone(),
                     slots: entry.slots,
                     version: entry.version.clone(),
                     pid: entry.pid,
-                    registered_ms: entry.heard_wall_ms,
+                    registered_ms: entry.last_contact_wall_ms,
                 },
             }),
         });
@@ -105,7 +105,7 @@ impl Core {
                 resource_id: worker.resource_id.clone(),
                 incarnation: worker.incarnation,
                 reason: "it disconnected before its registration was complete".to_owned(),
-                excused: true,
+                is_exempt: true,
                 memory: None,
             })
             .collect();
@@ -118,7 +118,7 @@ impl Core {
     pub(super) fn cancel_stale(
         &self,
         state: &State,
-        entry: &Entry,
+        entry: &WorkerEntry,
         session: SessionId,
         out: &mut Vec<Effect>,
     ) {
@@ -132,9 +132,9 @@ impl Core {
                     a.id == report.attempt && a.assignment.iter().any(|s| s.incarnation == entry.incarnation)
                 });
             if !current && !inject::bug(bugs::TWO_ATTEMPTS) {
-                self.note(
+                self.log_message(
                     out,
-                    Level::Info,
+                    LogLevel::Info,
                     format!(
                         "worker '{}' runs stale attempt {} of job {}; cancelling it",
                         entry.resource_id, report.attempt, report.job

@@ -3,7 +3,7 @@
 
 use super::Ctx;
 use crate::isolation::Isolation;
-use crate::leader::placement::Candidate;
+use crate::leader::placement::PlacementCandidate;
 use holdfast_common::Incarnation;
 use holdfast_machine::state::Job;
 use std::cmp::Reverse;
@@ -17,7 +17,7 @@ fn other_jobs<'a>(ctx: &'a Ctx<'_>, job: &'a Job) -> impl Iterator<Item = &'a Jo
     all.filter(|other| other.id != job.id && !other.status.is_terminal())
 }
 
-fn has_room(job: &Job, candidates: &[Candidate]) -> bool {
+fn has_free_slots(job: &Job, candidates: &[PlacementCandidate]) -> bool {
     let free: u64 = candidates.iter().map(|c| u64::from(c.free_slots)).sum();
     free >= u64::from(job.parallelism)
 }
@@ -27,10 +27,10 @@ fn has_room(job: &Job, candidates: &[Candidate]) -> bool {
 pub(super) fn separate(
     ctx: &Ctx<'_>,
     job: &Job,
-    all: Vec<Candidate>,
+    all: Vec<PlacementCandidate>,
     waited_ms: u64,
-) -> Option<Vec<Candidate>> {
-    if !has_room(job, &all) {
+) -> Option<Vec<PlacementCandidate>> {
+    if !has_free_slots(job, &all) {
         return Some(all);
     }
     if let Some(isolation) = Isolation::of(job, ctx.now.wall_ms) {
@@ -38,7 +38,7 @@ pub(super) fn separate(
             return None;
         }
         let own = own_workers(ctx, job, &all);
-        if has_room(job, &own) {
+        if has_free_slots(job, &own) {
             return Some(own);
         }
         let mut previous = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
@@ -53,8 +53,8 @@ pub(super) fn separate(
         .flat_map(|held| held.workers.iter().copied())
         .collect();
     let others = all.iter().filter(|c| !avoided.contains(&c.incarnation));
-    let others: Vec<Candidate> = others.cloned().collect();
-    Some(if has_room(job, &others) { others } else { all })
+    let others: Vec<PlacementCandidate> = others.cloned().collect();
+    Some(if has_free_slots(job, &others) { others } else { all })
 }
 
 /// Whether a job with less against it is about to restart.
@@ -67,9 +67,9 @@ fn must_yield(ctx: &Ctx<'_>, job: &Job, isolation: Isolation) -> bool {
 
 /// Workers without another job, its previous ones first. It takes its share of them, or as many as it needs: spread over all,
 /// it would leave none to the others.
-fn own_workers(ctx: &Ctx<'_>, job: &Job, all: &[Candidate]) -> Vec<Candidate> {
-    let is_empty = |c: &&Candidate| ctx.slots.used_beside(job.id, c.incarnation) == 0;
-    let mut empty: Vec<&Candidate> = all.iter().filter(is_empty).collect();
+fn own_workers(ctx: &Ctx<'_>, job: &Job, all: &[PlacementCandidate]) -> Vec<PlacementCandidate> {
+    let is_empty = |c: &&PlacementCandidate| ctx.slots.used_beside(job.id, c.incarnation) == 0;
+    let mut empty: Vec<&PlacementCandidate> = all.iter().filter(is_empty).collect();
     let previous = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
     let previous: BTreeSet<Incarnation> = previous.map(|slot| slot.incarnation).collect();
     empty.sort_by_key(|c| {
@@ -81,7 +81,7 @@ fn own_workers(ctx: &Ctx<'_>, job: &Job, all: &[Candidate]) -> Vec<Candidate> {
     let share = all.len() / (1 + other_jobs(ctx, job).count());
     let mut own = Vec::new();
     for candidate in empty {
-        if own.len() >= share && has_room(job, &own) {
+        if own.len() >= share && has_free_slots(job, &own) {
             break;
         }
         own.push(candidate.clone());

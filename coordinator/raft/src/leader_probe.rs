@@ -5,7 +5,7 @@
 //! the lease on its own evidence, and a candidate still needs a majority. Neither reads nor commits rely on leases. A leader
 //! whose port refuses connections while its messages still arrive, as behind a firewall, keeps its lease.
 
-use crate::core::Core;
+use crate::core::RaftCore;
 use crate::types::Raft;
 use openraft::raft::TransferLeaderRequest;
 use std::io::ErrorKind;
@@ -35,7 +35,7 @@ pub(crate) const APART: Duration = Duration::from_millis(10);
 const REDIAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Watches the current leader for as long as this coordinator is a follower.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let mut leadership = {
         let Some(core) = core.upgrade() else { return };
         core.leadership.subscribe()
@@ -62,7 +62,7 @@ pub(crate) async fn run(core: Weak<Core>) {
                 let Some(core) = core.upgrade() else { return };
                 if gone {
                     tracing::info!(leader, term, "the leader's process is gone");
-                    core.miss_leader(crate::Missed::Gone);
+                    core.record_leader_loss(crate::LeaderLoss::Gone);
                     let since = Instant::now();
                     // openraft's own timer knows no ranks, and only steps in if all candidates fail.
                     let late = since + core.config.profile.election_max();
@@ -120,23 +120,23 @@ async fn dial(addr: &str) -> Result<holdfast_runtime::NetStream, ErrorKind> {
 }
 
 /// Whether a leader's message arrived after its port had refused a connection.
-fn lives(core: &Core, since: Instant) -> bool {
+fn lives(core: &RaftCore, since: Instant) -> bool {
     (*core.leader_contact.lock()).is_some_and(|at| at > since + LATE)
 }
 
 /// Whether the leader whose lease was dropped has sent a message since. No other candidate gets a vote then.
-pub(crate) fn is_heard_again(core: &Core) -> bool {
+pub(crate) fn has_leader_resumed(core: &RaftCore) -> bool {
     let Some((term, since)) = *core.forgotten.lock() else {
         return false;
     };
     let lease = core.config.profile.election_max();
-    let heard = (*core.leader_contact.lock()).is_some_and(|at| at.elapsed() < lease);
-    heard && lives(core, since) && core.raft_metrics().current_term == term
+    let last_contact = (*core.leader_contact.lock()).is_some_and(|at| at.elapsed() < lease);
+    last_contact && lives(core, since) && core.raft_metrics().current_term == term
 }
 
 /// Stops counting the time since the dead leader's last message, so that another one can be voted for. False if it is not the
 /// leader that this one follows any more.
-async fn forget_lease(core: &Core, (dead, term): (u64, u64), since: Instant) -> bool {
+async fn forget_lease(core: &RaftCore, (dead, term): (u64, u64), since: Instant) -> bool {
     let vote = async |raft: &Raft| raft.with_raft_state(|state| *state.vote_ref()).await;
     let Ok(vote) = core.raft.ask(vote).await else {
         return false;
@@ -151,7 +151,7 @@ async fn forget_lease(core: &Core, (dead, term): (u64, u64), since: Instant) -> 
     core.raft.ask(forgotten).await.is_ok()
 }
 
-async fn campaign(core: &Arc<Core>, (dead, term): (u64, u64), since: Instant) {
+async fn campaign(core: &Arc<RaftCore>, (dead, term): (u64, u64), since: Instant) {
     let metrics = core.raft_metrics();
     let voters: Vec<u64> = metrics
         .membership_config
@@ -164,7 +164,7 @@ async fn campaign(core: &Arc<Core>, (dead, term): (u64, u64), since: Instant) {
     };
     let rank = u32::try_from(rank).unwrap_or(u32::MAX);
     let profile = core.config.profile;
-    let sure = since + profile.doubt();
+    let sure = since + profile.lease_grace();
     tokio::time::sleep_until(sure).await;
     let forgotten = !lives(core, since) && forget_lease(core, (dead, term), since).await;
     let mut term = metrics.current_term;
@@ -194,8 +194,8 @@ async fn campaign(core: &Arc<Core>, (dead, term): (u64, u64), since: Instant) {
         if now.current_leader != Some(dead) && now.current_leader.is_some() {
             return;
         }
-        let heard = (*core.leader_contact.lock()).is_some_and(|at| at.elapsed() < lease);
-        if heard && (holds || lives(core, since)) {
+        let last_contact = (*core.leader_contact.lock()).is_some_and(|at| at.elapsed() < lease);
+        if last_contact && (holds || lives(core, since)) {
             // Its last message was worked off only now, or it lives.
             continue;
         }

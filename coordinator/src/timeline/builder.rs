@@ -2,10 +2,10 @@
 //!
 //! It may miss intermediate states, so timestamps come from those two sources and not from the time of a poll.
 
+use super::collector::EventCollector;
 use super::leader_change::{Election, LeaderChange};
 use super::restart::{Restart, replaced};
-use super::witness::Witness;
-use super::{Event, brief};
+use super::{TimelineEvent, brief};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::TIMELINE_EVENTS_MAX;
 use holdfast_common::{Incarnation, JobId};
@@ -19,13 +19,13 @@ const LOSSES_MAX: usize = 1024;
 
 /// Where a job's rows come in and go out: vertices with their parallelism.
 #[derive(Debug, Clone, Default)]
-pub struct Ends {
+pub struct SourcesAndSinks {
     pub(super) sources: Vec<(u32, u32)>,
     pub(super) sinks: Vec<(u32, u32)>,
     pub(super) tasks: u32,
 }
 
-impl Ends {
+impl SourcesAndSinks {
     /// Of a job's graph.
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
@@ -43,41 +43,41 @@ impl Ends {
 
 /// The inputs of one poll.
 #[derive(Clone, Copy)]
-pub struct Sight<'a> {
+pub struct TimelineInputs<'a> {
     /// The leader's clock.
     pub now_ms: UnixMillis,
     /// What the log has decided.
     pub state: &'a State,
     /// What workers have reported.
-    pub witness: &'a Witness,
+    pub collector: &'a EventCollector,
 }
 
 /// A worker that this leader has lost.
 #[derive(Debug, Clone)]
-pub(super) struct Loss {
+pub(super) struct WorkerLoss {
     pub(super) began_ms: UnixMillis,
-    pub(super) noticed_ms: UnixMillis,
+    pub(super) detected_ms: UnixMillis,
 }
 
 /// Builds the timeline's events during one leader epoch.
-pub struct Historian {
+pub struct TimelineBuilder {
     elected_ms: UnixMillis,
     heartbeat_timeout_ms: u64,
     change: LeaderChange,
     workers: BTreeMap<Incarnation, String>,
-    losses: BTreeMap<Incarnation, Loss>,
+    losses: BTreeMap<Incarnation, WorkerLoss>,
     /// Of each job the newest attempt that was seen to run.
     ran: BTreeMap<JobId, Attempt>,
     restarts: BTreeMap<JobId, Restart>,
     /// Events that the log does not have as they are now.
-    unwritten: BTreeMap<String, Event>,
+    unwritten: BTreeMap<String, TimelineEvent>,
 }
 
-impl Historian {
+impl TimelineBuilder {
     /// Starts from the state that the new leader found, and resumes the restart events that its predecessor left open.
     #[must_use]
     pub fn new(election: &Election, heartbeat_timeout_ms: u64, state: &State) -> Self {
-        let mut historian = Self {
+        let mut builder = Self {
             elected_ms: election.elected_ms,
             heartbeat_timeout_ms,
             change: LeaderChange::new(election, state),
@@ -87,20 +87,20 @@ impl Historian {
             restarts: BTreeMap::new(),
             unwritten: BTreeMap::new(),
         };
-        let events = state.timeline.values().filter_map(Event::from_entry);
+        let events = state.timeline.values().filter_map(TimelineEvent::from_entry);
         for mut event in events.filter(|event| !event.record.closed) {
             if let Some(job) = event.job {
-                historian.restarts.insert(job, Restart::resume(event));
+                builder.restarts.insert(job, Restart::resume(event));
             } else {
                 event.record.closed = true;
-                historian.note(event);
+                builder.note(event);
             }
         }
-        historian.note(historian.change.event.clone());
-        historian
+        builder.note(builder.change.event.clone());
+        builder
     }
 
-    /// Jobs whose [`Ends`] are needed: only those that restart are planned for the timeline.
+    /// Jobs whose [`SourcesAndSinks`] are needed: only those that restart are planned for the timeline.
     #[must_use]
     pub fn wanted(&self) -> Vec<JobId> {
         let without = self.restarts.iter().filter(|(_, restart)| restart.ends.is_none());
@@ -108,30 +108,30 @@ impl Historian {
     }
 
     /// Answers [`Self::wanted`].
-    pub fn learn(&mut self, job: JobId, ends: Ends) {
+    pub fn learn(&mut self, job: JobId, ends: SourcesAndSinks) {
         if let Some(restart) = self.restarts.get_mut(&job) {
             restart.ends = Some(ends);
         }
     }
 
     /// Brings the events up to date.
-    pub fn look(&mut self, sight: Sight<'_>) {
-        self.look_at_workers(sight);
-        for job in sight.state.jobs.values() {
-            self.look_at_job(sight, job);
+    pub fn observe(&mut self, inputs: TimelineInputs<'_>) {
+        self.observe_workers(inputs);
+        for job in inputs.state.jobs.values() {
+            self.observe_job(inputs, job);
         }
         self.ran.retain(|job, _| {
-            sight
+            inputs
                 .state
                 .jobs
                 .get(job)
                 .is_some_and(|job| !job.status.is_terminal())
         });
-        self.restarts.retain(|job, _| sight.state.jobs.contains_key(job));
+        self.restarts.retain(|job, _| inputs.state.jobs.contains_key(job));
         if !self.change.event.record.closed {
             let before = self.change.event.clone();
-            let last_loss_ms = self.losses.values().map(|loss| loss.noticed_ms).max();
-            self.change.look(sight, last_loss_ms);
+            let last_loss_ms = self.losses.values().map(|loss| loss.detected_ms).max();
+            self.change.observe(inputs, last_loss_ms);
             if self.change.event != before {
                 self.note(self.change.event.clone());
             }
@@ -139,16 +139,16 @@ impl Historian {
     }
 
     /// Events that the log does not have as they are now.
-    pub fn unwritten(&self) -> impl Iterator<Item = &Event> {
+    pub fn unwritten(&self) -> impl Iterator<Item = &TimelineEvent> {
         self.unwritten.values()
     }
 
     /// The log has these now.
-    pub fn written(&mut self, events: &[Event]) {
+    pub fn written(&mut self, events: &[TimelineEvent]) {
         self.unwritten.retain(|_, event| !events.contains(event));
     }
 
-    fn note(&mut self, event: Event) {
+    fn note(&mut self, event: TimelineEvent) {
         self.unwritten.insert(event.id.clone(), event);
         if self.unwritten.len() > TIMELINE_EVENTS_MAX {
             let oldest = self.unwritten.values().min_by_key(|event| event.record.began_ms);
@@ -158,66 +158,74 @@ impl Historian {
         }
     }
 
-    fn look_at_workers(&mut self, sight: Sight<'_>) {
-        let mut now = sight.state.workers.values().map(|worker| &worker.incarnation);
+    fn observe_workers(&mut self, inputs: TimelineInputs<'_>) {
+        let mut now = inputs.state.workers.values().map(|worker| &worker.incarnation);
         if now.len() == self.workers.len() && now.all(|id| self.workers.contains_key(id)) {
             return;
         }
-        let before = std::mem::replace(&mut self.workers, names(sight.state));
+        let before = std::mem::replace(&mut self.workers, names(inputs.state));
         for (incarnation, name) in before {
             if !self.workers.contains_key(&incarnation) {
-                self.lose(sight, incarnation, name);
+                self.lose(inputs, incarnation, name);
             }
         }
     }
 
-    fn lose(&mut self, sight: Sight<'_>, incarnation: Incarnation, name: String) {
-        let noticed_ms = sight.state.now_ms;
-        let heard = sight.witness.workers.get(&incarnation);
-        let (began_ms, cause) = match heard.filter(|heard| heard.heard_ms >= self.elected_ms) {
+    fn lose(&mut self, inputs: TimelineInputs<'_>, incarnation: Incarnation, name: String) {
+        let detected_ms = inputs.state.now_ms;
+        let heard = inputs.collector.workers.get(&incarnation);
+        let (began_ms, cause) = match heard.filter(|heard| heard.last_contact_ms >= self.elected_ms) {
             None => (
                 self.change.event.record.began_ms,
                 "it did not register with the new leader".to_owned(),
             ),
             Some(heard) => match (&heard.leaving, heard.closed_ms) {
                 (Some(reason), _) if reason.is_empty() => (
-                    heard.heard_ms,
+                    heard.last_contact_ms,
                     "it was stopped, and waited for its jobs to move".to_owned(),
                 ),
-                (Some(reason), _) => (heard.heard_ms, format!("it was stopped: {reason}")),
+                (Some(reason), _) => (heard.last_contact_ms, format!("it was stopped: {reason}")),
                 // After a long silence it is the leader that has ended the stream.
-                (None, Some(closed_ms)) if closed_ms < heard.heard_ms + self.heartbeat_timeout_ms / 2 => {
+                (None, Some(closed_ms))
+                    if closed_ms < heard.last_contact_ms + self.heartbeat_timeout_ms / 2 =>
+                {
                     (closed_ms, "its connection broke".to_owned())
                 }
-                _ if sight.state.workers.contains_key(&name) => (
-                    heard.heard_ms,
+                _ if inputs.state.workers.contains_key(&name) => (
+                    heard.last_contact_ms,
                     "another process registered with its resource id".to_owned(),
                 ),
-                _ => (heard.heard_ms, "its heartbeat timed out".to_owned()),
+                _ => (heard.last_contact_ms, "its heartbeat timed out".to_owned()),
             },
         };
-        let began_ms = began_ms.min(noticed_ms);
+        let began_ms = began_ms.min(detected_ms);
         if self.losses.len() >= LOSSES_MAX {
             self.losses.pop_first();
         }
-        self.losses.insert(incarnation, Loss { began_ms, noticed_ms });
+        self.losses.insert(
+            incarnation,
+            WorkerLoss {
+                began_ms,
+                detected_ms,
+            },
+        );
         let record = Failover {
             kind: FailoverKind::WorkerLost.into(),
             cause: brief(&cause),
             began_ms,
-            noticed_ms: Some(noticed_ms),
+            detected_ms: Some(detected_ms),
             worker: Some(name),
             closed: true,
             ..Failover::default()
         };
-        self.note(Event {
-            id: format!("worker-{incarnation}-{noticed_ms}"),
+        self.note(TimelineEvent {
+            id: format!("worker-{incarnation}-{detected_ms}"),
             job: None,
             record,
         });
     }
 
-    fn look_at_job(&mut self, sight: Sight<'_>, job: &Job) {
+    fn observe_job(&mut self, inputs: TimelineInputs<'_>, job: &Job) {
         let before = self.restarts.get(&job.id).map(|restart| restart.event.clone());
         let Some(attempt) = &job.attempt else { return };
         if let Some((number, failed)) = replaced(job, attempt, self.ran.get(&job.id))
@@ -237,7 +245,7 @@ impl Historian {
         let Some(restart) = self.restarts.get_mut(&job.id) else {
             return;
         };
-        restart.look(sight, job, attempt, &self.losses);
+        restart.observe(inputs, job, attempt, &self.losses);
         let event = restart.event.clone();
         if event.record.closed {
             self.restarts.remove(&job.id);

@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 
 /// A plan without its expressions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct JobTopology {
     /// Of the plan.
     pub fingerprint: String,
     /// Key groups.
     pub max_parallelism: u32,
     /// Vertices in topological order.
-    pub vertices: Vec<VertexShape>,
+    pub vertices: Vec<VertexTopology>,
     /// A source commits its offsets before the job ends.
     pub commits_offsets: bool,
     /// For its manifests, by which other scripts find its state.
@@ -29,7 +29,7 @@ pub struct Shape {
 
 /// A vertex.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct VertexShape {
+pub struct VertexTopology {
     /// Its position.
     pub id: VertexId,
     /// What people see.
@@ -42,15 +42,15 @@ pub struct VertexShape {
 
 /// What planning a job's script has brought.
 #[derive(Debug, Clone)]
-pub struct Planned {
+pub struct PlannedTopology {
     /// The plan that the next attempt will run, or why there is none.
-    pub shape: Result<Shape, JobPlanError>,
+    pub shape: Result<JobTopology, JobPlanError>,
     /// The plan of the newest checkpoint, if another version made it: an attempt may still run it.
-    pub former: Option<Shape>,
+    pub former: Option<JobTopology>,
 }
 
-impl From<Shape> for Planned {
-    fn from(shape: Shape) -> Self {
+impl From<JobTopology> for PlannedTopology {
+    fn from(shape: JobTopology) -> Self {
         Self {
             shape: Ok(shape),
             former: None,
@@ -58,7 +58,7 @@ impl From<Shape> for Planned {
     }
 }
 
-impl VertexShape {
+impl VertexTopology {
     /// The state signatures of its operators, for a manifest.
     #[must_use]
     pub fn state_signatures(&self) -> Vec<StateSignature> {
@@ -70,7 +70,7 @@ impl VertexShape {
     }
 }
 
-impl Shape {
+impl JobTopology {
     /// The shape of a graph.
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
@@ -84,7 +84,7 @@ impl Shape {
             vertices: graph
                 .vertices
                 .iter()
-                .map(|vertex| VertexShape {
+                .map(|vertex| VertexTopology {
                     id: vertex.id,
                     name: vertex.name.clone(),
                     parallelism: vertex.parallelism,
@@ -105,7 +105,7 @@ impl Shape {
                 operator.state.clone_from(&meaning.state);
                 operator.about.clone_from(&meaning.description);
             }
-            VertexShape {
+            VertexTopology {
                 id: VertexId(vertex.vertex),
                 name: format!("vertex {}", vertex.vertex),
                 parallelism: vertex.parallelism,

@@ -2,27 +2,27 @@
 //!
 //! openraft counts from the last message that it has processed, and its timeout is tied to the leader's lease. That is
 //! shorter than the time for which a busy disk or CPU may stall a healthy leader. So openraft's timer is suppressed until
-//! - no leader's message has arrived from the network for [`TimingProfile::patience`](crate::TimingProfile::patience) plus a
+//! - no leader's message has arrived from the network for [`TimingProfile::leader_timeout`](crate::TimingProfile::patience) plus a
 //!   random time, and
 //! - this process was running during that time, since a descheduled process receives nothing; or
-//! - the leader's process is known to be gone, and the fast election has not succeeded ([`crate::hint`]).
+//! - the leader's process is known to be gone, and the fast election has not succeeded ([`crate::leader_probe`]).
 //!
-//! Safety does not depend on these times. It does depend on [`Core::may_campaign`].
+//! Safety does not depend on these times. It does depend on [`RaftCore::may_campaign`].
 
-use crate::core::Core;
+use crate::core::RaftCore;
 use holdfast_common::clock::SharedRandom;
 use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Watches for as long as consensus runs.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let Some((mut watch, period)) = core.upgrade().map(|core| {
         let profile = core.config.profile;
-        let watch = Watch::new(
+        let watch = ElectionTimer::new(
             Instant::now(),
             profile.heartbeat(),
-            profile.patience(),
+            profile.leader_timeout(),
             profile.election_min(),
         );
         (watch, profile.heartbeat())
@@ -41,11 +41,11 @@ pub(crate) async fn run(core: Weak<Core>) {
                 );
             }
             // Copied out of their locks one after the other: no lock is taken under another one here.
-            let heard = *core.leader_contact.lock();
-            let gone = known_gone(&core, heard);
-            let allow = (gone || watch.is_silent(heard, now, &core.random)) && core.may_campaign();
+            let last_contact = *core.leader_contact.lock();
+            let gone = known_gone(&core, last_contact);
+            let allow = (gone || watch.is_silent(last_contact, now, &core.random)) && core.may_campaign();
             if allow && !gone {
-                core.miss_leader(crate::Missed::Silent);
+                core.record_leader_loss(crate::LeaderLoss::Silent);
             }
             if allowed != Some(allow) {
                 core.raft.allow_elections(allow);
@@ -57,7 +57,7 @@ pub(crate) async fn run(core: Weak<Core>) {
 }
 
 /// Whether the leader that is followed is the one whose process is gone.
-fn known_gone(core: &Core, heard: Option<Instant>) -> bool {
+fn known_gone(core: &RaftCore, last_contact: Option<Instant>) -> bool {
     let gone = *core.gone.lock();
     let Some((leader, term, since)) = gone else {
         return false;
@@ -70,7 +70,7 @@ fn known_gone(core: &Core, heard: Option<Instant>) -> bool {
     // A running election has a newer term, and must continue if the first candidate fails.
     let unsettled = followed || metrics.current_leader.is_none();
     // Its port refused and it lives all the same: a firewall may do that.
-    let lives = heard.is_some_and(|at| at > since + core.config.profile.heartbeat());
+    let lives = last_contact.is_some_and(|at| at > since + core.config.profile.heartbeat());
     if unsettled && !lives {
         return true;
     }
@@ -79,30 +79,30 @@ fn known_gone(core: &Core, heard: Option<Instant>) -> bool {
 }
 
 /// What the decision is made from.
-struct Watch {
+struct ElectionTimer {
     period: Duration,
-    patience: Duration,
+    leader_timeout: Duration,
     spread: Duration,
     /// The random part of the timeout. Candidates that start together split the vote.
     extra: Option<Duration>,
     /// The time of the last check.
     woke: Instant,
     /// Silence before this time is ignored, because this process was not running.
-    deaf_until: Option<Instant>,
+    ignore_until: Option<Instant>,
     /// When the stalls began, however many have followed.
-    deaf_from: Instant,
+    stalled_since: Instant,
 }
 
-impl Watch {
-    fn new(now: Instant, period: Duration, patience: Duration, spread: Duration) -> Self {
+impl ElectionTimer {
+    fn new(now: Instant, period: Duration, leader_timeout: Duration, spread: Duration) -> Self {
         Self {
             period,
-            patience,
+            leader_timeout,
             spread,
             extra: None,
             woke: now,
-            deaf_until: None,
-            deaf_from: now,
+            ignore_until: None,
+            stalled_since: now,
         }
     }
 
@@ -114,29 +114,31 @@ impl Watch {
             return None;
         }
         let goes_on = self
-            .deaf_until
+            .ignore_until
             .is_some_and(|until| now - late < until + self.period * 4);
         if !goes_on {
-            self.deaf_from = now;
+            self.stalled_since = now;
         }
-        self.deaf_until = Some(now);
-        (late > self.patience / 8).then_some(late)
+        self.ignore_until = Some(now);
+        (late > self.leader_timeout / 8).then_some(late)
     }
 
-    /// Whether the leader, whose last message arrived at `heard`, has timed out. There is no last message at the start and
+    /// Whether the leader, whose last message arrived at `last_contact`, has timed out. There is no last message at the start and
     /// after a lost election, and then there is nothing to wait for.
-    fn is_silent(&mut self, heard: Option<Instant>, now: Instant, random: &SharedRandom) -> bool {
-        let Some(heard) = heard else { return true };
+    fn is_silent(&mut self, last_contact: Option<Instant>, now: Instant, random: &SharedRandom) -> bool {
+        let Some(last_contact) = last_contact else {
+            return true;
+        };
         let spread = u64::try_from(self.spread.as_micros()).unwrap_or(u64::MAX).max(1);
         let extra = *self
             .extra
             .get_or_insert_with(|| Duration::from_micros(random.next_u64() % spread));
         // After a stall, queued messages are processed within a few heartbeats. A process that stalls repeatedly, for example
         // under a CPU quota, must still time out eventually.
-        let deaf = self.deaf_until.is_some_and(|at| now < at + self.period * 3)
-            && now - self.deaf_from < self.patience * 2;
-        let silent = now - heard > self.patience + extra && !deaf;
-        if now - heard < self.patience {
+        let deaf = self.ignore_until.is_some_and(|at| now < at + self.period * 3)
+            && now - self.stalled_since < self.leader_timeout * 2;
+        let silent = now - last_contact > self.leader_timeout + extra && !deaf;
+        if now - last_contact < self.leader_timeout {
             self.extra = None;
         }
         silent
@@ -150,7 +152,7 @@ mod tests {
     use crate::tests::harness::random;
 
     const PERIOD: Duration = Duration::from_millis(25);
-    const PATIENCE: Duration = Duration::from_millis(800);
+    const WAIT_TIMEOUT: Duration = Duration::from_millis(800);
     const SPREAD: Duration = Duration::from_millis(100);
 
     fn ms(n: u64) -> Duration {
@@ -158,16 +160,16 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_never_heard_is_not_waited_for() {
+    fn there_is_no_timeout_without_a_former_leader() {
         let now = Instant::now();
-        let mut watch = Watch::new(now, PERIOD, PATIENCE, SPREAD);
+        let mut watch = ElectionTimer::new(now, PERIOD, WAIT_TIMEOUT, SPREAD);
         assert!(watch.is_silent(None, now, &random()));
     }
 
     #[test]
-    fn silence_is_borne_for_the_patience_and_ends_within_the_spread() {
+    fn the_timeout_fires_within_its_random_spread() {
         let start = Instant::now();
-        let mut watch = Watch::new(start, PERIOD, PATIENCE, SPREAD);
+        let mut watch = ElectionTimer::new(start, PERIOD, WAIT_TIMEOUT, SPREAD);
         let random = random();
         let mut ended = None;
         for tick in 1..=40 {
@@ -179,15 +181,15 @@ mod tests {
         }
         let ended = ended.unwrap();
         assert!(
-            ended > PATIENCE && ended <= PATIENCE + SPREAD + PERIOD,
+            ended > WAIT_TIMEOUT && ended <= WAIT_TIMEOUT + SPREAD + PERIOD,
             "{ended:?}"
         );
     }
 
     #[test]
-    fn who_was_held_up_itself_listens_again_before_it_judges() {
+    fn a_stalled_follower_waits_for_queued_heartbeats() {
         let start = Instant::now();
-        let mut watch = Watch::new(start, PERIOD, PATIENCE, SPREAD);
+        let mut watch = ElectionTimer::new(start, PERIOD, WAIT_TIMEOUT, SPREAD);
         let random = random();
         let now = start + ms(1000);
         assert_eq!(watch.woke(now), Some(ms(975)));
@@ -202,9 +204,9 @@ mod tests {
     }
 
     #[test]
-    fn who_is_held_up_all_the_time_judges_all_the_same() {
+    fn a_repeatedly_stalled_follower_still_times_out() {
         let start = Instant::now();
-        let mut watch = Watch::new(start, PERIOD, PATIENCE, SPREAD);
+        let mut watch = ElectionTimer::new(start, PERIOD, WAIT_TIMEOUT, SPREAD);
         let random = random();
         let mut looks = (1..200).map(|n| start + ms(60 * n));
         let silent = looks.find(|now| {
@@ -212,6 +214,6 @@ mod tests {
             watch.is_silent(Some(start), *now, &random)
         });
         let after = silent.unwrap() - start;
-        assert!(after > PATIENCE * 2 && after < PATIENCE * 3, "{after:?}");
+        assert!(after > WAIT_TIMEOUT * 2 && after < WAIT_TIMEOUT * 3, "{after:?}");
     }
 }

@@ -2,38 +2,38 @@
 //!
 //! openraft waits for a heartbeat's response no longer than its heartbeat interval and ignores later responses. On a busy
 //! machine or a slow link no read would be confirmed, and the leader would count as partitioned. So openraft's interval is
-//! [`TimingProfile::answer_within`](crate::TimingProfile), and the leader triggers heartbeats at the profile's rate. It logs
+//! [`TimingProfile::response_timeout`](crate::TimingProfile), and the leader triggers heartbeats at the profile's rate. It logs
 //! once which members do not respond.
 
-use crate::core::Core;
+use crate::core::RaftCore;
 use crate::membership::silence;
-use crate::types::{Metrics, Raft};
+use crate::types::{OpenraftMetrics, Raft};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval between checks for unresponsive members.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A coordinator that has acknowledged nothing for this long is logged.
 const SILENT: Duration = Duration::from_secs(3);
 
 /// Beats while this coordinator leads, for as long as consensus runs.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     let Some((mut leadership, period)) = core
         .upgrade()
         .map(|core| (core.leadership.subscribe(), core.config.profile.heartbeat()))
     else {
         return;
     };
-    let mut silent = Silent::default();
+    let mut silent = UnresponsiveMembers::default();
     loop {
         let led = leadership.borrow().is_leader;
         if leadership.wait_for(|now| now.is_leader).await.is_err() {
             return;
         }
         if !led {
-            silent = Silent::default();
+            silent = UnresponsiveMembers::default();
         }
         {
             let Some(core) = core.upgrade() else { return };
@@ -43,7 +43,7 @@ pub(crate) async fn run(core: Weak<Core>) {
                 return;
             }
             if silent.is_due() {
-                silent.look(core.id(), &core.raft_metrics());
+                silent.poll_once(core.id(), &core.raft_metrics());
             }
         }
         tokio::time::sleep(period).await;
@@ -52,14 +52,14 @@ pub(crate) async fn run(core: Weak<Core>) {
 
 /// The members that do not respond to this leader. Logged once at the start and once at the end; openraft would log every
 /// message.
-struct Silent {
+struct UnresponsiveMembers {
     looked: Instant,
     /// The other members, and since when this leader knows them. Their silence counts from then.
     known: BTreeMap<u64, Instant>,
     silent: BTreeSet<u64>,
 }
 
-impl Default for Silent {
+impl Default for UnresponsiveMembers {
     fn default() -> Self {
         Self {
             looked: Instant::now(),
@@ -69,12 +69,12 @@ impl Default for Silent {
     }
 }
 
-impl Silent {
+impl UnresponsiveMembers {
     fn is_due(&self) -> bool {
-        self.looked.elapsed() >= LOOK
+        self.looked.elapsed() >= POLL_INTERVAL
     }
 
-    fn look(&mut self, own: u64, metrics: &Metrics) {
+    fn poll_once(&mut self, own: u64, metrics: &OpenraftMetrics) {
         let now = Instant::now();
         self.looked = now;
         let members = metrics.membership_config.nodes().map(|(id, _)| *id);

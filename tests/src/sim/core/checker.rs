@@ -4,7 +4,7 @@ use super::checks::{Completed, Record};
 use super::files::{decode_file, names};
 use super::log::Payload;
 use super::plan::Profile;
-use super::world::World;
+use super::simulation::Simulation;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_machine::command::{Command, Proposal, Rejection, Response};
 use holdfast_machine::invariants;
@@ -14,9 +14,9 @@ use holdfast_proto::snapshot::Manifest;
 use holdfast_storage::manifest_decode;
 use std::collections::BTreeSet;
 
-impl World {
+impl Simulation {
     /// An entry is committed.
-    pub(super) fn judge_entry(&mut self, index: u64) {
+    pub(super) fn check_entry(&mut self, index: u64) {
         let entry = usize::try_from(index - 1)
             .ok()
             .and_then(|i| self.log.entries.get(i));
@@ -25,7 +25,7 @@ impl World {
         };
         let before = self.checks.reference.clone();
         let response = self.checks.reference.apply(index, &proposal);
-        self.note(30, index, 0, || {
+        self.trace_event(30, index, 0, || {
             format!("entry {index}: {:?} -> {response:?}", proposal.command)
         });
         let mut wrong = invariants::check(&self.checks.reference);
@@ -33,14 +33,14 @@ impl World {
         for violation in wrong {
             self.violation("machine", format!("entry {index}: {violation}"));
         }
-        if self.judge_session(&before, &proposal, &response) {
+        if self.check_session(&before, &proposal, &response) {
             return;
         }
-        self.judge(&before, index, &proposal.command, &response);
+        self.check_response(&before, index, &proposal.command, &response);
     }
 
     /// True if the request was applied before.
-    fn judge_session(&mut self, before: &State, proposal: &Proposal, response: &Response) -> bool {
+    fn check_session(&mut self, before: &State, proposal: &Proposal, response: &Response) -> bool {
         let Some(request) = proposal.session else {
             return false;
         };
@@ -58,8 +58,8 @@ impl World {
         true
     }
 
-    fn judge(&mut self, before: &State, index: u64, command: &Command, response: &Response) {
-        self.judge_kv(index, command, response);
+    fn check_response(&mut self, before: &State, index: u64, command: &Command, response: &Response) {
+        self.check_kv(index, command, response);
         let refused = matches!(response, Response::Rejected(_));
         match command {
             Command::ClaimLeader { .. } => {
@@ -72,12 +72,12 @@ impl World {
                 }
                 self.checks.epoch = epoch;
             }
-            Command::SubmitJob { .. } => self.judge_submissions(),
+            Command::SubmitJob { .. } => self.check_submissions(),
             Command::CancelJob { job } if !refused => {
                 self.checks.jobs.entry(*job).or_default().cancelled = true;
             }
             Command::StartAttempt { job, restore, .. } if !refused => {
-                self.judge_attempt(*job, index, *restore)
+                self.check_attempt_entry(*job, index, *restore)
             }
             Command::CompleteCheckpoint { job, checkpoint, .. } if !refused => {
                 let known = before
@@ -85,12 +85,14 @@ impl World {
                     .get(job)
                     .is_some_and(|j| j.checkpoints.contains_key(&checkpoint.id));
                 if !known {
-                    self.judge_completion(*job, checkpoint);
+                    self.check_completion(*job, checkpoint);
                 }
             }
-            Command::CommitDone { job, checkpoint, .. } if !refused => self.judge_commit(*job, *checkpoint),
+            Command::CommitDone { job, checkpoint, .. } if !refused => {
+                self.check_commit_entry(*job, *checkpoint)
+            }
             Command::RetireCheckpoints { job, checkpoints, .. } if !refused => {
-                self.judge_retired(*job, checkpoints)
+                self.check_retired(*job, checkpoints)
             }
             Command::CheckpointDamaged { job, checkpoint, .. } if !refused => {
                 let record = self.checks.jobs.entry(*job).or_default();
@@ -127,10 +129,10 @@ impl World {
             }
             _ => {}
         }
-        self.judge_catalogue();
+        self.check_catalogue();
     }
 
-    fn judge_kv(&mut self, index: u64, command: &Command, response: &Response) {
+    fn check_kv(&mut self, index: u64, command: &Command, response: &Response) {
         match command {
             Command::KvPut {
                 key,
@@ -166,7 +168,7 @@ impl World {
         }
     }
 
-    fn judge_submissions(&mut self) {
+    fn check_submissions(&mut self) {
         let mut keys = BTreeSet::new();
         let doubled = self
             .checks
@@ -190,7 +192,7 @@ impl World {
         }
     }
 
-    fn judge_attempt(&mut self, job: JobId, index: u64, restore: Option<CheckpointId>) {
+    fn check_attempt_entry(&mut self, job: JobId, index: u64, restore: Option<CheckpointId>) {
         self.count("attempts");
         let newest = self.checks.newest(job);
         let profile = self.checks.profile;
@@ -243,7 +245,7 @@ impl World {
         }
     }
 
-    fn judge_completion(&mut self, job: JobId, checkpoint: &Checkpoint) {
+    fn check_completion(&mut self, job: JobId, checkpoint: &Checkpoint) {
         self.count("checkpoints");
         let (id, attempt) = (checkpoint.id.0, checkpoint.attempt.0);
         let record = self.checks.jobs.entry(job).or_default();
@@ -342,7 +344,7 @@ impl World {
         }
     }
 
-    fn judge_commit(&mut self, job: JobId, id: CheckpointId) {
+    fn check_commit_entry(&mut self, job: JobId, id: CheckpointId) {
         let Some(checkpoint) = self
             .checks
             .reference
@@ -371,7 +373,7 @@ impl World {
         }
     }
 
-    fn judge_retired(&mut self, job: JobId, checkpoints: &[CheckpointId]) {
+    fn check_retired(&mut self, job: JobId, checkpoints: &[CheckpointId]) {
         let live = self
             .checks
             .reference
@@ -394,7 +396,7 @@ impl World {
         }
     }
 
-    fn judge_catalogue(&mut self) {
+    fn check_catalogue(&mut self) {
         let lost = self.checks.reference.jobs.values().find_map(|job| {
             let newest = self.checks.newest(job.id)?;
             let kept = job
@@ -412,7 +414,7 @@ impl World {
     pub(super) fn check_sent(&mut self, node: usize, body: &Body) {
         let found = match body {
             Body::Commit(m) => self.check_commit(&m.job_id, m.checkpoint),
-            Body::CheckpointComplete(m) => self.check_settled(&m.job_id, m.checkpoint),
+            Body::CheckpointComplete(m) => self.check_complete_notification(&m.job_id, m.checkpoint),
             Body::Deploy(m) => {
                 let restored = m.restore.as_ref().map(|r| r.checkpoint);
                 self.check_deploy(&m.job_id, AttemptId(m.attempt), restored)
@@ -444,7 +446,7 @@ impl World {
         }
     }
 
-    fn check_settled(&self, job: &[u8], id: u64) -> Option<(&'static str, String)> {
+    fn check_complete_notification(&self, job: &[u8], id: u64) -> Option<(&'static str, String)> {
         let job = JobId::from_bytes(job).ok()?;
         let record = self
             .checks

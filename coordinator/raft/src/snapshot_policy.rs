@@ -2,7 +2,7 @@
 //! few thousand entries would dominate all other costs. This way snapshot work is proportional to log traffic, and a restart
 //! replays about as much as it loads.
 
-use crate::core::Core;
+use crate::core::RaftCore;
 use crate::disk::free_bytes;
 use crate::snapshots::snapshots_of;
 use crate::types::Raft;
@@ -18,13 +18,13 @@ const AFTER_BYTES: u64 = 64 << 20;
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Bytes that a snapshot leaves free.
-pub(crate) const ROOM_LEFT: u64 = 1 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// The interval between checks of the free disk space.
-const ROOM_PAUSE: Duration = Duration::from_secs(10);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What was applied since the last snapshot.
-pub(crate) struct Growth {
+pub(crate) struct SnapshotPolicy {
     /// Entries that one waits for at least.
     after_entries: u64,
     /// Entries and bytes by which this coordinator is ahead of the others.
@@ -37,7 +37,7 @@ pub(crate) struct Growth {
     due: Notify,
 }
 
-impl Growth {
+impl SnapshotPolicy {
     /// Of coordinator `id`. The coordinators begin at different distances from their first snapshot, and so do not
     /// write all at once later either: a quorum is always free of it.
     pub(crate) fn new(id: u64, after_entries: u64) -> Self {
@@ -89,13 +89,13 @@ impl Growth {
     }
 
     /// Bytes that the next snapshot needs, beside the last one, with something left for the log.
-    fn room(&self) -> u64 {
+    fn required_bytes(&self) -> u64 {
         let last = self.snapshot_bytes.load(Ordering::Relaxed);
-        last.saturating_add(last / 4).saturating_add(ROOM_LEFT)
+        last.saturating_add(last / 4).saturating_add(FREE_BYTES_MIN)
     }
 
     /// There was no space for a snapshot of this size. It is due again as soon as there is.
-    pub(crate) fn put_off(&self, bytes: usize) {
+    pub(crate) fn postpone(&self, bytes: usize) {
         self.stored(bytes);
         if !self.asked.swap(true, Ordering::Relaxed) {
             self.due.notify_one();
@@ -110,23 +110,26 @@ impl Growth {
 }
 
 /// Asks for snapshots when they are due.
-pub(crate) async fn run(core: Weak<Core>) {
+pub(crate) async fn run(core: Weak<RaftCore>) {
     loop {
-        let growth = match core.upgrade() {
-            Some(core) => core.view.growth.clone(),
+        let snapshot_policy = match core.upgrade() {
+            Some(core) => core.view.snapshot_policy.clone(),
             None => return,
         };
-        growth.due.notified().await;
+        snapshot_policy.due.notified().await;
         let ask = || ask(core.upgrade());
-        if ask_until_begun(&growth, ask).await.is_none() {
+        if ask_until_begun(&snapshot_policy, ask).await.is_none() {
             return;
         }
     }
 }
 
-async fn ask(core: Option<Arc<Core>>) -> Option<()> {
+async fn ask(core: Option<Arc<RaftCore>>) -> Option<()> {
     let core = core?;
-    let (dir, wanted) = (snapshots_of(&core.config.data_dir), core.view.growth.room());
+    let (dir, wanted) = (
+        snapshots_of(&core.config.data_dir),
+        core.view.snapshot_policy.required_bytes(),
+    );
     let free = holdfast_runtime::blocking(move || free_bytes(&dir)).await;
     // A snapshot that fills the disk would stop this coordinator, at every restart too, although the log still has space.
     if let Ok(Some(free)) = free
@@ -135,7 +138,7 @@ async fn ask(core: Option<Arc<Core>>) -> Option<()> {
         let dir = core.config.data_dir.display();
         tracing::error!(free, wanted, %dir, "not enough disk space for a Raft snapshot; the log grows until there is");
         drop(core);
-        tokio::time::sleep(ROOM_PAUSE).await;
+        tokio::time::sleep(SPACE_POLL_INTERVAL).await;
         return Some(());
     }
     // It fails only when consensus has stopped, which is reported elsewhere.
@@ -144,8 +147,11 @@ async fn ask(core: Option<Arc<Core>>) -> Option<()> {
 }
 
 /// `None` if consensus has stopped.
-async fn ask_until_begun<F: Future<Output = Option<()>>>(growth: &Growth, ask: impl Fn() -> F) -> Option<()> {
-    while growth.is_asked() {
+async fn ask_until_begun<F: Future<Output = Option<()>>>(
+    snapshot_policy: &SnapshotPolicy,
+    ask: impl Fn() -> F,
+) -> Option<()> {
+    while snapshot_policy.is_asked() {
         ask().await?;
         tokio::time::sleep(ASK_AGAIN).await;
     }
@@ -158,36 +164,36 @@ mod tests {
 
     #[test]
     fn a_large_state_is_not_written_again_before_as_much_was_logged() {
-        let growth = Growth::new(0, 10);
-        growth.applied(9, 5000);
-        assert!(!growth.is_asked());
-        growth.applied(1, 100);
-        assert!(growth.is_asked());
-        growth.begins();
-        growth.stored(4000);
-        growth.applied(20, 3999);
-        assert!(!growth.is_asked());
-        growth.applied(1, 1);
-        assert!(growth.is_asked());
-        growth.begins();
-        growth.applied(1, AFTER_BYTES);
-        assert!(growth.is_asked(), "few, but large");
+        let snapshot_policy = SnapshotPolicy::new(0, 10);
+        snapshot_policy.applied(9, 5000);
+        assert!(!snapshot_policy.is_asked());
+        snapshot_policy.applied(1, 100);
+        assert!(snapshot_policy.is_asked());
+        snapshot_policy.begins();
+        snapshot_policy.stored(4000);
+        snapshot_policy.applied(20, 3999);
+        assert!(!snapshot_policy.is_asked());
+        snapshot_policy.applied(1, 1);
+        assert!(snapshot_policy.is_asked());
+        snapshot_policy.begins();
+        snapshot_policy.applied(1, AFTER_BYTES);
+        assert!(snapshot_policy.is_asked(), "few, but large");
     }
 
     /// Three, five or seven coordinators that apply the same entries have their snapshots due well apart, and each one
     /// as often as is asked.
     #[test]
-    fn coordinators_take_turns() {
+    fn coordinators_snapshot_at_different_entries() {
         for members in [3, 5, 7] {
             let mut due = Vec::new();
             for id in 1..=members {
-                let growth = Growth::new(id, 1000);
+                let snapshot_policy = SnapshotPolicy::new(id, 1000);
                 let mut at = Vec::new();
                 for entry in 1..=3000 {
-                    growth.applied(1, 100);
-                    if growth.is_asked() {
-                        growth.begins();
-                        growth.stored(500);
+                    snapshot_policy.applied(1, 100);
+                    if snapshot_policy.is_asked() {
+                        snapshot_policy.begins();
+                        snapshot_policy.stored(500);
                         at.push(entry);
                     }
                 }
@@ -203,14 +209,14 @@ mod tests {
 
     #[test]
     fn an_installed_snapshot_does_not_bring_two_into_step() {
-        let (leader, follower) = (Growth::new(1, 1000), Growth::new(2, 1000));
+        let (leader, follower) = (SnapshotPolicy::new(1, 1000), SnapshotPolicy::new(2, 1000));
         leader.begins();
         leader.stored(500);
         follower.installed(500);
-        let due = |growth: &Growth| {
+        let due = |snapshot_policy: &SnapshotPolicy| {
             (1..=1000u64).find(|_| {
-                growth.applied(1, 100);
-                growth.is_asked()
+                snapshot_policy.applied(1, 100);
+                snapshot_policy.is_asked()
             })
         };
         assert_eq!(due(&leader), Some(1000));
@@ -223,19 +229,22 @@ mod tests {
     /// While a snapshot was being built for longer than it took for the next one to be due, the request for that one
     /// was lost, and so was every later one: the log grew until the next start.
     #[tokio::test(start_paused = true)]
-    async fn a_request_that_is_passed_over_is_made_again() {
-        let growth = Growth::new(0, 10);
-        growth.applied(10, 10);
+    async fn an_ignored_snapshot_request_is_repeated() {
+        let snapshot_policy = SnapshotPolicy::new(0, 10);
+        snapshot_policy.applied(10, 10);
         let asked = AtomicU64::new(0);
         let ask = || {
             if asked.fetch_add(1, Ordering::Relaxed) == 2 {
-                growth.begins();
+                snapshot_policy.begins();
             }
             std::future::ready(Some(()))
         };
-        assert_eq!(ask_until_begun(&growth, ask).await, Some(()));
+        assert_eq!(ask_until_begun(&snapshot_policy, ask).await, Some(()));
         assert_eq!(asked.load(Ordering::Relaxed), 3);
-        growth.applied(10, 10);
-        assert_eq!(ask_until_begun(&growth, || std::future::ready(None)).await, None);
+        snapshot_policy.applied(10, 10);
+        assert_eq!(
+            ask_until_begun(&snapshot_policy, || std::future::ready(None)).await,
+            None
+        );
     }
 }

@@ -18,24 +18,24 @@ const ATTEMPTS_PER_JOB: usize = 3;
 const GONE_MAX: usize = 32;
 
 /// A vertex and the index of a subtask.
-pub(super) type Task = (u32, u32);
+pub(super) type SubtaskKey = (u32, u32);
 
 /// Diagnostics from workers' messages, by worker and by attempt.
 #[derive(Debug, Default)]
-pub struct Witness {
-    pub(super) workers: BTreeMap<Incarnation, Heard>,
-    attempts: BTreeMap<JobId, BTreeMap<AttemptId, Seen>>,
+pub struct EventCollector {
+    pub(super) workers: BTreeMap<Incarnation, WorkerContact>,
+    attempts: BTreeMap<JobId, BTreeMap<AttemptId, AttemptProgress>>,
     /// By the workers' names: the log of a process that died is followed by its successor's.
     logs: BTreeMap<String, LogTail>,
 }
 
 /// One process of a worker.
 #[derive(Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct WorkerContact {
     name: String,
     session: u64,
     pub(super) attached_ms: UnixMillis,
-    pub(super) heard_ms: UnixMillis,
+    pub(super) last_contact_ms: UnixMillis,
     /// When its stream ended.
     pub(super) closed_ms: Option<UnixMillis>,
     /// Why it left in order.
@@ -45,17 +45,17 @@ pub(super) struct Heard {
 
 /// One attempt of a job.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct AttemptProgress {
     /// When the last worker so far had read its state back.
     pub(super) deployed_ms: Option<UnixMillis>,
     pub(super) reported_ms: UnixMillis,
-    pub(super) tasks: BTreeMap<Task, Progress>,
-    pub(super) checkpoints: BTreeMap<CheckpointId, BTreeMap<Task, Acked>>,
+    pub(super) tasks: BTreeMap<SubtaskKey, TaskProgress>,
+    pub(super) checkpoints: BTreeMap<CheckpointId, BTreeMap<SubtaskKey, AckStats>>,
 }
 
 /// How far a task has come.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Progress {
+pub(super) struct TaskProgress {
     pub(super) records_in: u64,
     pub(super) first_output_ms: Option<UnixMillis>,
     pub(super) last_output_ms: Option<UnixMillis>,
@@ -65,7 +65,7 @@ pub(super) struct Progress {
 
 /// A task's part in a checkpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Acked {
+pub struct AckStats {
     /// When the leader received it.
     pub at_ms: UnixMillis,
     /// Bytes of state.
@@ -80,20 +80,20 @@ pub struct Acked {
     pub records_in: Option<u64>,
 }
 
-impl Witness {
+impl EventCollector {
     /// A worker has registered on a stream.
     pub fn registered(&mut self, now_ms: UnixMillis, session: u64, register: &Register) {
         let Ok(incarnation) = Incarnation::from_bytes(&register.incarnation) else {
             return;
         };
         let heard = self.workers.entry(incarnation).or_default();
-        *heard = Heard {
+        *heard = WorkerContact {
             name: register.resource_id.clone(),
             session,
             attached_ms: now_ms,
-            heard_ms: now_ms,
+            last_contact_ms: now_ms,
             log_end: heard.log_end,
-            ..Heard::default()
+            ..WorkerContact::default()
         };
         self.reported(now_ms, &register.attempts);
     }
@@ -103,7 +103,7 @@ impl Witness {
         let Some(heard) = self.workers.get_mut(&worker) else {
             return;
         };
-        heard.heard_ms = now_ms;
+        heard.last_contact_ms = now_ms;
         match body {
             Body::Leaving(leaving) => heard.leaving = Some(leaving.reason.clone()),
             Body::Heartbeat(heartbeat) => {
@@ -146,7 +146,7 @@ impl Witness {
             seen.reported_ms = now_ms;
             for task in &report.tasks {
                 let pace = task.recent.unwrap_or_default();
-                let progress = Progress {
+                let progress = TaskProgress {
                     records_in: task.records_in,
                     first_output_ms: Some(pace.first_output_ms).filter(|ms| *ms > 0),
                     last_output_ms: Some(pace.last_output_ms).filter(|ms| *ms > 0),
@@ -161,7 +161,7 @@ impl Witness {
         let Some(seen) = self.seen_mut(&ack.job_id, ack.attempt) else {
             return;
         };
-        let acked = Acked {
+        let acked = AckStats {
             at_ms,
             state_bytes: ack.state_bytes,
             sync_us: ack.sync_us,
@@ -177,7 +177,7 @@ impl Witness {
         }
     }
 
-    fn seen_mut(&mut self, job: &[u8], attempt: u64) -> Option<&mut Seen> {
+    fn seen_mut(&mut self, job: &[u8], attempt: u64) -> Option<&mut AttemptProgress> {
         let attempts = self.attempts.entry(JobId::from_bytes(job).ok()?).or_default();
         attempts.entry(AttemptId(attempt)).or_default();
         if attempts.len() > ATTEMPTS_PER_JOB {
@@ -186,13 +186,13 @@ impl Witness {
         attempts.get_mut(&AttemptId(attempt))
     }
 
-    pub(super) fn seen(&self, job: JobId, attempt: AttemptId) -> Option<&Seen> {
+    pub(super) fn seen(&self, job: JobId, attempt: AttemptId) -> Option<&AttemptProgress> {
         self.attempts.get(&job)?.get(&attempt)
     }
 
     /// The tasks that have acknowledged a checkpoint to this leader, by vertex and index.
     #[must_use]
-    pub fn acks(&self, job: JobId, checkpoint: CheckpointId) -> BTreeMap<(u32, u32), Acked> {
+    pub fn acks(&self, job: JobId, checkpoint: CheckpointId) -> BTreeMap<(u32, u32), AckStats> {
         let mut attempts = self.attempts.get(&job).into_iter().flat_map(BTreeMap::values);
         attempts
             .find_map(|seen| seen.checkpoints.get(&checkpoint))
@@ -218,7 +218,7 @@ impl Witness {
         for id in surplus(ended) {
             self.attempts.remove(&id);
         }
-        let is_known = |id: &Incarnation, heard: &Heard| {
+        let is_known = |id: &Incarnation, heard: &WorkerContact| {
             state
                 .workers
                 .get(&heard.name)
@@ -228,7 +228,7 @@ impl Witness {
             .workers
             .iter()
             .filter(|(id, heard)| heard.closed_ms.is_some() && !is_known(id, heard));
-        for id in surplus(lost.map(|(id, heard)| (heard.heard_ms, *id))) {
+        for id in surplus(lost.map(|(id, heard)| (heard.last_contact_ms, *id))) {
             if let Some(gone) = self.workers.remove(&id)
                 && !self.workers.values().any(|other| other.name == gone.name)
             {
@@ -246,7 +246,7 @@ fn surplus<T>(gone: impl Iterator<Item = (UnixMillis, T)>) -> Vec<T> {
 }
 
 /// A worker begins each stream with the end of its log, of which this coordinator may have some.
-fn new_lines<'a>(heard: &mut Heard, heartbeat: &'a Heartbeat) -> &'a [u8] {
+fn new_lines<'a>(heard: &mut WorkerContact, heartbeat: &'a Heartbeat) -> &'a [u8] {
     let new = heartbeat.log_end.saturating_sub(heard.log_end);
     heard.log_end = heard.log_end.max(heartbeat.log_end);
     let known = heartbeat
@@ -258,28 +258,28 @@ fn new_lines<'a>(heard: &mut Heard, heartbeat: &'a Heartbeat) -> &'a [u8] {
 
 /// The collector of this process, shared by the workers' streams and REST.
 #[derive(Clone)]
-pub struct SharedWitness {
-    witness: Arc<Mutex<Witness>>,
+pub struct SharedEventCollector {
+    collector: Arc<Mutex<EventCollector>>,
     clock: SharedClock,
 }
 
-impl SharedWitness {
+impl SharedEventCollector {
     /// An empty collector.
     #[must_use]
     pub fn new(clock: SharedClock) -> Self {
         Self {
-            witness: Arc::default(),
+            collector: Arc::default(),
             clock,
         }
     }
 
     /// Locks the collector. Workers' streams block while the lock is held.
-    pub fn lock(&self) -> MutexGuard<'_, Witness> {
-        self.witness.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn lock(&self) -> MutexGuard<'_, EventCollector> {
+        self.collector.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls the collector with the current time.
-    pub fn tell(&self, news: impl FnOnce(&mut Witness, UnixMillis)) {
+    pub fn update(&self, news: impl FnOnce(&mut EventCollector, UnixMillis)) {
         news(&mut self.lock(), self.clock.now_ms());
     }
 }

@@ -1,16 +1,16 @@
 //! Failures and damaged checkpoints. They are recorded when detected, and proposed to the log once no other proposal is
 //! pending.
 
-use super::phase::{Phase, Waiting};
-use super::{Ctx, Purpose, Supervisor, leaving_slot, millis};
+use super::phase::{JobPhase, WaitingPhase};
+use super::{Ctx, JobSupervisor, Purpose, leaving_slot, millis};
 use crate::leader::commit::CommitTask;
-use crate::leader::input::Level;
-use crate::leader::restart::Decision;
+use crate::leader::input::LogLevel;
+use crate::leader::restart::RestartDecision;
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::CANCEL_WAIT;
 use holdfast_common::markers::NOT_RESTORABLE;
 use holdfast_machine::command::{Command, FailureCause};
-use holdfast_machine::state::{Attempt, Failure, Job, SlotAssignment};
+use holdfast_machine::state::{Attempt, Job, JobFailure, SlotAssignment};
 use prost::bytes::Bytes;
 
 /// Of a failure's message. The log keeps more, so it compares the very text that the leader has compared.
@@ -18,7 +18,7 @@ const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
 /// A failure that is to be recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct FailureNote {
+pub(super) struct DetectedFailure {
     pub(super) task: String,
     pub(super) worker: String,
     pub(super) message: String,
@@ -36,7 +36,7 @@ pub(super) struct FailureNote {
     pub(super) not_before_ms: u64,
 }
 
-impl FailureNote {
+impl DetectedFailure {
     /// The attempt ends because a slot's worker waits to leave.
     pub(super) fn moved(slot: &SlotAssignment, how: &str) -> Self {
         Self {
@@ -53,21 +53,21 @@ impl FailureNote {
 
 /// What has gone wrong and is not in the log yet.
 #[derive(Debug, Default)]
-pub(super) struct Trouble {
-    pub(super) failure: Option<FailureNote>,
+pub(super) struct PendingFailures {
+    pub(super) failure: Option<DetectedFailure>,
     /// A checkpoint that cannot be restored, and why.
     pub(super) damage: Option<(CheckpointId, String)>,
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// The first reason counts, but a lost worker or a permanent error explains the failure of the tasks around it.
-    pub(super) fn fail(&mut self, note: FailureNote) {
-        let explains = |known: &FailureNote| {
-            let is_better = note.worker_lost || note.cause == FailureCause::Permanent;
+    pub(super) fn fail(&mut self, detected: DetectedFailure) {
+        let explains = |known: &DetectedFailure| {
+            let is_better = detected.worker_lost || detected.cause == FailureCause::Permanent;
             is_better && known.cause == FailureCause::Other && !known.worker_lost && !known.terminal
         };
-        if self.trouble.failure.as_ref().is_none_or(explains) {
-            self.trouble.failure = Some(note);
+        if self.pending_failures.failure.as_ref().is_none_or(explains) {
+            self.pending_failures.failure = Some(detected);
         }
     }
 
@@ -78,13 +78,13 @@ impl Supervisor {
             .iter()
             .find(|slot| ctx.registry.get(slot.incarnation).is_none());
         if let Some(slot) = lost {
-            self.fail(FailureNote {
+            self.fail(DetectedFailure {
                 task: String::new(),
                 worker: slot.resource_id.clone(),
                 message: format!("worker '{}' is lost", slot.resource_id),
                 immediate: self.has_not_run(),
                 worker_lost: true,
-                ..FailureNote::default()
+                ..DetectedFailure::default()
             });
         }
         lost.is_none()
@@ -97,7 +97,7 @@ impl Supervisor {
         }
         let leaving = leaving_slot(ctx, attempt);
         if let Some(slot) = leaving {
-            self.fail(FailureNote::moved(slot, "the attempt had not started yet"));
+            self.fail(DetectedFailure::moved(slot, "the attempt had not started yet"));
         }
         leaving.is_none()
     }
@@ -106,8 +106,8 @@ impl Supervisor {
     /// restored checkpoint visible; one whose disk fails ends the worker, and would end them all without a delay.
     pub(super) fn has_not_run(&self) -> bool {
         match self.phase {
-            Phase::Stopping => true,
-            Phase::Recovering => !self.commits.task.as_ref().is_some_and(CommitTask::was_fatal),
+            JobPhase::Stopping => true,
+            JobPhase::Recovering => !self.commits.task.as_ref().is_some_and(CommitTask::was_fatal),
             _ => false,
         }
     }
@@ -115,14 +115,14 @@ impl Supervisor {
     /// Records a damaged checkpoint, if there is one. True if something was proposed, or has to wait.
     pub(super) fn record_damage(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
         // A proposed checkpoint is decided first: the attempt that replaces this one must know whether to restore it.
-        if self.trouble.damage.is_none() || self.tracker.is_undecided() {
-            return self.trouble.damage.is_some();
+        if self.pending_failures.damage.is_none() || self.tracker.is_undecided() {
+            return self.pending_failures.damage.is_some();
         }
-        let Some((checkpoint, reason)) = self.trouble.damage.take() else {
+        let Some((checkpoint, reason)) = self.pending_failures.damage.take() else {
             return false;
         };
-        ctx.note(
-            Level::Error,
+        ctx.log(
+            LogLevel::Error,
             job.id,
             format!("checkpoint {checkpoint} {NOT_RESTORABLE}: {reason}"),
         );
@@ -137,78 +137,81 @@ impl Supervisor {
     }
 
     /// Records a failure, if there is one. True if something was proposed, or has to wait.
-    pub(super) fn record_trouble(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
-        let early = |note: &FailureNote| ctx.now.mono_ms < note.not_before_ms;
-        if self.trouble.failure.as_ref().is_none_or(early) || self.tracker.is_undecided() {
-            return self.trouble.failure.is_some();
+    pub(super) fn propose_pending_failures(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
+        let early = |detected: &DetectedFailure| ctx.now.mono_ms < detected.not_before_ms;
+        if self.pending_failures.failure.as_ref().is_none_or(early) || self.tracker.is_undecided() {
+            return self.pending_failures.failure.is_some();
         }
-        let Some(note) = self.trouble.failure.take() else {
+        let Some(detected) = self.pending_failures.failure.take() else {
             return false;
         };
-        self.propose_failed(ctx, job, note);
+        self.propose_failed(ctx, job, detected);
         true
     }
 
-    fn propose_failed(&mut self, ctx: &mut Ctx<'_>, job: &Job, mut note: FailureNote) {
-        note.message
-            .truncate(floor_char_boundary(&note.message, MESSAGE_BYTES_MAX));
-        let note = self.with_standstill(ctx, job, note);
-        let note = self.with_memory(ctx, job, note);
-        if self.revert_update(ctx, job, &note) {
+    fn propose_failed(&mut self, ctx: &mut Ctx<'_>, job: &Job, mut detected: DetectedFailure) {
+        detected
+            .message
+            .truncate(floor_char_boundary(&detected.message, MESSAGE_BYTES_MAX));
+        let detected = self.with_standstill(ctx, job, detected);
+        let detected = self.with_memory(ctx, job, detected);
+        if self.revert_update(ctx, job, &detected) {
             return;
         }
         let now_ms = ctx.now.wall_ms;
         let earlier: Vec<u64> = job.failure_times_ms.iter().copied().collect();
-        let failures = job.failures_forgotten + earlier.len() as u64 + 1;
-        let decision = if note.immediate {
-            Decision::RestartAt(now_ms.saturating_add(note.restart_after_ms))
+        let failures = job.failures_evicted + earlier.len() as u64 + 1;
+        let decision = if detected.immediate {
+            RestartDecision::RestartAt(now_ms.saturating_add(detected.restart_after_ms))
         } else {
             self.settings
                 .restart
                 .decide(&earlier, failures, now_ms, ctx.now.bits)
         };
         let decision = match decision {
-            Decision::RestartAt(at) if is_blameless(ctx, job, &note) => {
-                Decision::RestartAt(at.min(now_ms.saturating_add(self.settings.restart.first_delay_ms())))
+            RestartDecision::RestartAt(at) if is_exempt_failure(ctx, job, &detected) => {
+                RestartDecision::RestartAt(
+                    at.min(now_ms.saturating_add(self.settings.restart.first_delay_ms())),
+                )
             }
             other => other,
         };
         let confirms_standstill = job
             .standstill
             .as_ref()
-            .is_some_and(|known| known.message == note.message);
+            .is_some_and(|known| known.message == detected.message);
         let (terminal, restart_at_ms, message) = match decision {
-            _ if note.terminal => (true, 0, note.message),
-            Decision::RestartAt(at) => (false, at, note.message),
-            Decision::GiveUp(why) => (true, 0, format!("{} (no restart: {why})", note.message)),
+            _ if detected.terminal => (true, 0, detected.message),
+            RestartDecision::RestartAt(at) => (false, at, detected.message),
+            RestartDecision::GiveUp(why) => (true, 0, format!("{} (no restart: {why})", detected.message)),
         };
-        ctx.note(
+        ctx.log(
             match terminal {
-                true => Level::Error,
-                false if confirms_standstill => Level::Debug,
-                false => Level::Warn,
+                true => LogLevel::Error,
+                false if confirms_standstill => LogLevel::Debug,
+                false => LogLevel::Warn,
             },
             job.id,
             format!(
                 "attempt failed: {message}; task '{}', worker '{}'",
-                note.task, note.worker
+                detected.task, detected.worker
             ),
         );
         let command = Command::AttemptFailed {
             epoch: ctx.epoch,
             job: job.id,
             attempt: job.attempt.as_ref().map(|a| a.id),
-            failure: Failure {
+            failure: JobFailure {
                 at_ms: now_ms,
                 attempt_number: job.attempt.as_ref().map_or(0, |a| a.number),
-                task: note.task,
-                worker: note.worker,
+                task: detected.task,
+                worker: detected.worker,
                 message,
             },
             terminal,
-            excused: note.immediate,
-            cause: note.cause,
-            counts_anew: self.settings.restart.counts_anew(&earlier, now_ms),
+            is_exempt: detected.immediate,
+            cause: detected.cause,
+            resets_failure_count: self.settings.restart.resets_failure_count(&earlier, now_ms),
             restart_at_ms,
             last_reports: match terminal {
                 true => self.last_reports(ctx),
@@ -226,27 +229,27 @@ impl Supervisor {
         self.commits.forget();
         self.plans.running = None;
         // Failures that were reported while the proposal was pending are the same failure, seen by other tasks.
-        self.trouble.failure = None;
+        self.pending_failures.failure = None;
         if let Some(attempt) = &job.attempt {
             self.cancel_attempt(ctx, attempt, millis(CANCEL_WAIT));
         }
         match &mut self.phase {
             // A slot shortage continues.
-            Phase::Waiting(waiting) => waiting.since_ms = ctx.now.mono_ms,
-            phase => *phase = Phase::Waiting(Waiting::since(ctx.now.mono_ms)),
+            JobPhase::Waiting(waiting) => waiting.since_ms = ctx.now.mono_ms,
+            phase => *phase = JobPhase::Waiting(WaitingPhase::since(ctx.now.mono_ms)),
         }
     }
 }
 
 /// A worker went although the attempt had completed a checkpoint: the job makes progress, so the delay need not grow as
 /// if it ran in circles. An attempt that dies with its worker before its first checkpoint may be what kills workers.
-fn is_blameless(ctx: &Ctx<'_>, job: &Job, note: &FailureNote) -> bool {
+fn is_exempt_failure(ctx: &Ctx<'_>, job: &Job, detected: &DetectedFailure) -> bool {
     let Some(attempt) = &job.attempt else {
         return false;
     };
     let is_silent = |slot: &SlotAssignment| ctx.registry.is_silent(slot.incarnation, ctx.now.mono_ms);
     let progressed = job.checkpoints.values().any(|c| c.attempt == attempt.id);
-    progressed && (note.worker_lost || attempt.assignment.iter().any(is_silent))
+    progressed && (detected.worker_lost || attempt.assignment.iter().any(is_silent))
 }
 
 fn floor_char_boundary(text: &str, at: usize) -> usize {

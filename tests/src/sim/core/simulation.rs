@@ -5,7 +5,7 @@ use super::clients::Client;
 use super::coordinator::{Node, Run};
 pub(super) use super::event::{Completion, Event, Proc, Queued, Task};
 use super::log::Log;
-use super::ops::{Desk, Directory, OpResult, Outside, Store};
+use super::ops::{Directory, OpQueue, OpResult, SimulatedStorage, Store};
 use super::plan::Plan;
 use super::rng::Rng;
 use super::streams::Stream;
@@ -26,7 +26,7 @@ struct Flight {
 }
 
 /// The simulated cluster, its event queue and its checks.
-pub(super) struct World {
+pub(super) struct Simulation {
     pub(super) now_us: u64,
     pub(super) rng: Rng,
     pub(super) trace: Trace,
@@ -38,7 +38,7 @@ pub(super) struct World {
     pub(super) streams: BTreeMap<u64, Stream>,
     /// Pairs of processes that do not reach each other, the smaller first.
     pub(super) cuts: BTreeSet<(Proc, Proc)>,
-    pub(super) outside: Outside,
+    pub(super) outside: SimulatedStorage,
     pub(super) store: Store,
     pub(super) directory: Directory,
     pub(super) checks: Checks,
@@ -59,10 +59,10 @@ pub(super) struct World {
     ops: BTreeMap<u64, (u64, super::ops::Op)>,
 }
 
-impl World {
+impl Simulation {
     pub(super) fn new(plan: Plan, rng: Rng, trace: Trace) -> Self {
         let jobs = plan.jobs.len();
-        let mut world = Self {
+        let mut simulation = Self {
             now_us: 0,
             rng,
             trace,
@@ -72,7 +72,7 @@ impl World {
             clients: Vec::new(),
             streams: BTreeMap::new(),
             cuts: BTreeSet::new(),
-            outside: Outside::default(),
+            outside: SimulatedStorage::default(),
             store: Store::default(),
             directory: Directory::default(),
             checks: Checks::new(&plan),
@@ -89,20 +89,20 @@ impl World {
             ops: BTreeMap::new(),
             plan,
         };
-        world.log.patience_us = 10_000;
-        for i in 0..world.plan.nodes {
-            let wall = world.rng.below(400);
-            world.nodes.push(Node::new(wall));
-            world.start(Proc::Node(i));
+        simulation.log.patience_us = 10_000;
+        for i in 0..simulation.plan.nodes {
+            let wall = simulation.rng.below(400);
+            simulation.nodes.push(Node::new(wall));
+            simulation.start(Proc::Node(i));
         }
-        for i in 0..world.plan.workers {
-            let slots = world.plan.slots;
-            world.workers.push(Worker::new(i, slots));
-            world.start(Proc::Worker(i));
+        for i in 0..simulation.plan.workers {
+            let slots = simulation.plan.slots;
+            simulation.workers.push(Worker::new(i, slots));
+            simulation.start(Proc::Worker(i));
         }
-        for i in 0..world.plan.clients {
-            world.clients.push(Client::new());
-            world.after(
+        for i in 0..simulation.plan.clients {
+            simulation.clients.push(Client::new());
+            simulation.after(
                 100_000,
                 None,
                 Event::Client {
@@ -112,11 +112,11 @@ impl World {
             );
         }
         for i in 0..jobs {
-            let at = world.plan.jobs[i].submit_at_us;
-            world.after(at, None, Event::Submit { job: i });
+            let at = simulation.plan.jobs[i].submit_at_us;
+            simulation.after(at, None, Event::Submit { job: i });
         }
-        world.after(0, None, Event::Watch);
-        world
+        simulation.after(0, None, Event::Watch);
+        simulation
     }
 
     pub(super) fn number(&mut self) -> u64 {
@@ -128,12 +128,12 @@ impl World {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    pub(super) fn note(&mut self, code: u64, a: u64, b: u64, text: impl FnOnce() -> String) {
-        self.trace.note(self.now_us, [code, a, b], text);
+    pub(super) fn trace_event(&mut self, code: u64, a: u64, b: u64, text: impl FnOnce() -> String) {
+        self.trace.trace_event(self.now_us, [code, a, b], text);
     }
 
     pub(super) fn violation(&mut self, invariant: &'static str, detail: String) {
-        self.note(99, 0, 0, || format!("VIOLATION {invariant}: {detail}"));
+        self.trace_event(99, 0, 0, || format!("VIOLATION {invariant}: {detail}"));
         let at_ms = self.now_us / 1000;
         self.checks.violated(invariant, detail, at_ms);
     }
@@ -367,8 +367,8 @@ impl World {
         };
         let known = self.flights.contains_key(&flight);
         if known {
-            let desk: &mut Desk = &mut self.outside.0.lock();
-            desk.done.insert(op, result);
+            let op_queue: &mut OpQueue = &mut self.outside.0.lock();
+            op_queue.done.insert(op, result);
         }
         self.poll(flight);
     }

@@ -3,10 +3,10 @@
 //! None of this is in the log. Workers report their cached state and a new leader prefers those that have some, so it chooses
 //! the same standbys again.
 
-use super::{Ctx, Phase, Supervisor};
+use super::{Ctx, JobPhase, JobSupervisor};
 use crate::leader::input::SessionId;
-use crate::leader::placement::Candidate;
-use crate::leader::registry::{Entry, Registry};
+use crate::leader::placement::PlacementCandidate;
+use crate::leader::registry::{WorkerEntry, WorkerRegistry};
 use crate::leader::standby::{WarmSlot, choose_standbys};
 use crate::live::LiveStandby;
 use holdfast_common::config::recovery::Recovery;
@@ -26,7 +26,7 @@ const PRELOAD_KEPT_MS: u64 = 120_000;
 
 /// The last command that was sent to a worker.
 #[derive(Debug, PartialEq, Eq)]
-struct Told {
+struct SentCacheCommand {
     session: SessionId,
     checkpoint: CheckpointId,
     slots: Vec<u32>,
@@ -34,15 +34,15 @@ struct Told {
 
 /// A job's standbys, and the checkpoint that each worker was asked to cache.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct LocalRecovery {
     /// By slot; empty for a job without standbys.
     standbys: Vec<Option<Incarnation>>,
-    told: BTreeMap<Incarnation, Told>,
+    sent: BTreeMap<Incarnation, SentCacheCommand>,
     /// When standbys were last chosen, and the newest checkpoint then.
     chosen: Option<(u64, Option<CheckpointId>)>,
 }
 
-impl Copies {
+impl LocalRecovery {
     /// Where the state of each slot is; `None` if the job has not run, or its workers keep no copies.
     pub(super) fn warm_slots(&self, ctx: &Ctx<'_>, job: &Job, asked: Recovery) -> Option<Vec<WarmSlot>> {
         let recovery = asked.at_level(ctx.state.feature_level);
@@ -71,10 +71,10 @@ impl Copies {
     }
 }
 
-impl Supervisor {
+impl JobSupervisor {
     /// Chooses standbys, and sends the newest checkpoint to them and to the job's workers.
     pub(super) fn drive_copies(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let (Phase::Running(_), Some(attempt)) = (&self.phase, &job.attempt) else {
+        let (JobPhase::Running(_), Some(attempt)) = (&self.phase, &job.attempt) else {
             return;
         };
         let newest = job.latest_restorable();
@@ -96,7 +96,7 @@ impl Supervisor {
             .warm_slots(ctx, job, self.settings.recovery)
             .unwrap_or_default();
         if self.settings.recovery == Recovery::Standby {
-            let candidate = |entry: &Entry| Candidate {
+            let candidate = |entry: &WorkerEntry| PlacementCandidate {
                 resource_id: entry.resource_id.clone(),
                 incarnation: entry.incarnation,
                 data_addr: entry.data_addr.clone(),
@@ -115,15 +115,15 @@ impl Supervisor {
                 followed.entry(worker).or_default().insert(number);
             }
         }
-        self.copies.told.retain(|worker, _| followed.contains_key(worker));
+        self.copies.sent.retain(|worker, _| followed.contains_key(worker));
         if let Some(checkpoint) = newest {
             for (worker, slots) in followed {
-                self.send_follow(ctx, worker, checkpoint, slots.into_iter().collect());
+                self.send_cache_command(ctx, worker, checkpoint, slots.into_iter().collect());
             }
         }
     }
 
-    fn send_follow(
+    fn send_cache_command(
         &mut self,
         ctx: &mut Ctx<'_>,
         worker: Incarnation,
@@ -133,12 +133,12 @@ impl Supervisor {
         let Some(session) = ctx.registry.session(worker) else {
             return;
         };
-        let told = Told {
+        let sent = SentCacheCommand {
             session,
             checkpoint: checkpoint.id,
             slots,
         };
-        if self.copies.told.get(&worker) == Some(&told) {
+        if self.copies.sent.get(&worker) == Some(&sent) {
             return;
         }
         let body = Body::CacheCheckpoint(CacheCheckpoint {
@@ -150,16 +150,16 @@ impl Supervisor {
                 manifest_path: checkpoint.manifest_path.clone(),
                 manifest_sha256: checkpoint.manifest_sha256.to_vec().into(),
             }),
-            slots: told.slots.clone(),
+            slots: sent.slots.clone(),
         });
         ctx.send(worker, body);
-        self.copies.told.insert(worker, told);
+        self.copies.sent.insert(worker, sent);
     }
 
     /// Whether a worker keeps its copies. One that neither runs nor follows the job keeps those of retained checkpoints.
     #[must_use]
     pub fn needs_copies(&self, job: &Job, worker: Incarnation, local: &LocalState) -> bool {
-        let is_decided = matches!(self.phase, Phase::Running(_)) && self.copies.chosen.is_some();
+        let is_decided = matches!(self.phase, JobPhase::Running(_)) && self.copies.chosen.is_some();
         let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
         let checkpoint = job.checkpoints.get(&CheckpointId(local.checkpoint));
         // Copies for a rescale serve until the new owners have loaded them, which takes longer than a checkpoint is retained.
@@ -175,12 +175,12 @@ impl Supervisor {
             || ((self.settings.recovery != Recovery::Remote || may_be_loading)
                 && slots.any(|slot| slot.incarnation == worker))
             || self.copies.standbys.contains(&Some(worker))
-            || self.copies.told.contains_key(&worker)
+            || self.copies.sent.contains_key(&worker)
             || checkpoint.is_some_and(|c| !c.retired)
     }
 
     /// The standby of each slot, for display. A standby that has taken over its slot is omitted.
-    pub(super) fn live_standbys(&self, registry: &Registry, job: &Job) -> Vec<Option<LiveStandby>> {
+    pub(super) fn live_standbys(&self, registry: &WorkerRegistry, job: &Job) -> Vec<Option<LiveStandby>> {
         let owners = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
         let live = self.copies.standbys.iter().zip(owners).map(|(standby, owner)| {
             let entry = registry.get(standby.filter(|standby| *standby != owner.incarnation)?)?;

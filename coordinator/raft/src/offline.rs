@@ -5,7 +5,7 @@ use crate::disk::NoFaults;
 use crate::identity::{DirLock, cluster_name_of};
 use crate::snapshots::{SnapshotDir, snapshots_of};
 use crate::store;
-use crate::types::Payload;
+use crate::types::RaftPayload;
 use holdfast_machine::{Proposal, State};
 use std::io;
 use std::path::Path;
@@ -53,10 +53,10 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
             for entry in entries {
                 let index = entry.log_id.index();
                 match entry.payload {
-                    Payload::Normal(command) => {
+                    RaftPayload::Normal(command) => {
                         state.apply(index, &Proposal::decode(&command.0).map_err(io::Error::other)?);
                     }
-                    Payload::Blank | Payload::Membership(_) => state.skip(index),
+                    RaftPayload::Blank | RaftPayload::Membership(_) => state.skip(index),
                 }
             }
         }
