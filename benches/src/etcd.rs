@@ -159,7 +159,7 @@ impl Etcd {
     /// Kills the member at an address.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the level is invalid.
     pub fn kill(&mut self, address: &str) -> Result<()> {
         let index = self.index(address)?;
         self.members[index].kill()?;

@@ -21,7 +21,7 @@ const OPEN_TRIES: usize = 200;
 /// Opens the one channel that all clients share.
 ///
 /// # Errors
-/// If nobody listens.
+/// If the connection fails.
 pub async fn connect(address: &str) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .tcp_nodelay(true)
@@ -43,7 +43,7 @@ impl Leader {
     /// Begins with the leader at `address`; `addresses` are all coordinators'.
     ///
     /// # Errors
-    /// If nobody listens there.
+    /// If the connection fails.
     pub async fn connect(address: &str, addresses: Vec<String>) -> Result<Arc<Self>> {
         let channel = connect(address).await?;
         Ok(Arc::new(Self {
@@ -79,7 +79,7 @@ pub struct Session {
     session: u64,
     /// The last request that was answered.
     seq: u64,
-    /// Whom the last refusal named.
+    /// The leader that the last redirect named.
     named: String,
 }
 
@@ -167,7 +167,7 @@ impl Writer for Session {
 /// The cluster's term: it grows by one or more with every change of the leader.
 ///
 /// # Errors
-/// If nobody answers.
+/// If no coordinator responds.
 pub fn term(cluster: &Cluster) -> Result<u64> {
     cluster.view()?["term"].as_u64().context("no term")
 }

@@ -26,7 +26,7 @@ pub trait Writer: Send + 'static {
     /// Writes a value and waits until it is committed.
     fn put(&mut self, key: String, value: bytes::Bytes) -> impl Future<Output = Result<()>> + Send;
 
-    /// After a write that failed: looks for who takes writes now, before the same write is tried again.
+    /// After a failed write: finds the current leader before the write is retried.
     fn recover(&mut self) -> impl Future<Output = ()> + Send {
         tokio::time::sleep(RETRY)
     }
@@ -49,7 +49,7 @@ pub struct Measured {
     pub writes: usize,
     /// Tries that failed and were repeated; their time is part of the latency.
     pub retries: u64,
-    /// How often leadership changed, as far as the caller of [`run`] has looked.
+    /// How often the leader changed, as far as the caller of [`run`] has observed.
     pub leader_changes: u64,
 }
 

@@ -1,21 +1,21 @@
-//! How results are printed: lines for people, or one JSON object.
+//! How results are printed: as text, or as one JSON object.
 
 use anyhow::Result;
 use clap::ValueEnum;
+use holdfast_drill::stats::Samples;
 use serde::{Deserialize, Serialize};
-use tests::stats::Samples;
 
 /// Form of the results on standard output. Progress goes to standard error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub enum Form {
-    /// Lines for people.
+pub enum ResultFormat {
+    /// Text.
     #[default]
     Text,
     /// One JSON object.
     Json,
 }
 
-impl Form {
+impl ResultFormat {
     /// Prints a result.
     ///
     /// # Errors
@@ -67,4 +67,10 @@ pub fn spread(values: impl Iterator<Item = f64> + Clone, digits: usize) -> Strin
         all.p50(),
         all.max()
     )
+}
+
+/// Today's date, as results record it.
+#[must_use]
+pub fn today() -> String {
+    chrono::Local::now().format("%Y-%m-%d").to_string()
 }

@@ -128,7 +128,7 @@ impl Input {
 }
 
 impl Query {
-    /// The script over `rows` rows; `files` is where [`write_bids`] was told to write.
+    /// The script over `rows` rows; `files` is the directory that [`write_bids`] has filled.
     #[must_use]
     pub fn script(&self, rows: u64, files: &Path) -> String {
         let format = self.input.format();

@@ -1,7 +1,9 @@
-//! `holdfast`: the one binary. Reads the command line and hands over to the command.
+//! `holdfast`: the one binary. It parses the command line and dispatches to a command or a server.
+//!
+//! A module imports only those below it: `commands` and `server`, `shell`, `client`, `setup`, `output`, `args`, `error`.
 
-/// `eprintln!` for news: it would end the process if nobody takes them any more, and with it whatever is looked after.
-macro_rules! say {
+/// `eprintln!` that ignores a closed standard error. A panic would end the supervisor, and leave its cluster unsupervised.
+macro_rules! notify {
     ($($text:tt)*) => {{
         use std::io::Write;
         let _ = writeln!(std::io::stderr(), $($text)*);
@@ -9,53 +11,44 @@ macro_rules! say {
 }
 
 mod args;
-mod certificates;
+mod client;
 mod commands;
-mod config_file;
-mod connect;
-mod drill;
-mod example;
-mod exit;
-mod files;
-mod follow;
-mod links;
-mod news;
+mod error;
 mod output;
-mod pids;
-mod process;
-mod random;
-mod results;
-mod sql;
-mod up;
-mod whereabouts;
-mod yarn;
+mod server;
+mod setup;
+mod shell;
 
-use args::{Cli, Command, ConfigCommand};
+use args::{Cli, CliCommand, ConfigCommand};
 use clap::Parser;
-use commands::lifecycle;
-use exit::{Exit, Failure};
+use commands::{jobs, lifecycle, up};
+use error::CliError;
 use holdfast_common::config::Configuration;
-use process::Role;
+use holdfast_local::IoContext;
+use holdfast_local::exit::Exit;
+use output::console::print;
+use server::ServerRole;
+use setup::logging::{init_log, init_quiet_log};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
     holdfast_worker::state::admit_backends();
     let cli = Cli::parse();
     let outcome = match &cli.command {
-        Command::Coordinator(args) => process::run(Role::Coordinator, args),
-        Command::Worker(args) => process::run(Role::Worker, args),
-        Command::Config(ConfigCommand::Docs) => {
-            commands::print(&holdfast_common::config::docs::markdown());
+        CliCommand::Coordinator(args) => server::run(ServerRole::Coordinator, args),
+        CliCommand::Worker(args) => server::run(ServerRole::Worker, args),
+        CliCommand::Config(ConfigCommand::Docs) => {
+            print(&holdfast_common::config::docs::markdown());
             Ok(Exit::Ok)
         }
-        Command::Config(ConfigCommand::Check(args)) => {
-            config_file::check(args.config.as_deref(), &args.define)
+        CliCommand::Config(ConfigCommand::Check(args)) => {
+            commands::config::check(args.config.as_deref(), &args.define)
         }
-        Command::Example { dir } => example::example(dir),
-        Command::Certificates(args) => certificates::certificates(args),
-        Command::Drill(args) => drill::drill(args),
-        Command::Version => {
-            commands::print(concat!("holdfast ", env!("CARGO_PKG_VERSION"), "\n"));
+        CliCommand::Example { dir } => commands::example::example(dir),
+        CliCommand::Certificates(args) => commands::certificates::certificates(args),
+        CliCommand::Drill(args) => commands::drill::drill(args),
+        CliCommand::Version => {
+            print(concat!("holdfast ", env!("CARGO_PKG_VERSION"), "\n"));
             Ok(Exit::Ok)
         }
         command => with_runtime(command),
@@ -63,61 +56,58 @@ fn main() -> ExitCode {
     match outcome {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            say!("holdfast: {}", failure.message);
+            notify!("holdfast: {}", failure.message);
             failure.exit.into()
         }
     }
 }
 
 /// The commands of a client and of the supervisor: one thread is enough.
-fn with_runtime(command: &Command) -> Result<Exit, Failure> {
-    let mut quiet = Configuration::new();
-    // The supervisor's log is a file; the others talk to people and only warn.
-    if !matches!(command, Command::Supervise(_)) {
-        quiet
-            .set("env.log.level", "error")
-            .map_err(|e| Failure::error(e.to_string()))?;
+fn with_runtime(command: &CliCommand) -> Result<Exit, CliError> {
+    match command {
+        // The supervisor's output is a log file.
+        CliCommand::Supervise(_) => init_log(&Configuration::new())?,
+        _ => init_quiet_log()?,
     }
-    process::init_log(&quiet)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| Failure::error(format!("cannot start the runtime: {e}")))?;
+        .io_context(|| "failed to start the runtime")?;
     runtime.block_on(run(command))
 }
 
-async fn run(command: &Command) -> Result<Exit, Failure> {
+async fn run(command: &CliCommand) -> Result<Exit, CliError> {
     match command {
-        Command::Up(args) => up::up(args).await,
-        Command::Down(args) => up::down(args).await,
-        Command::Supervise(args) => up::supervise(args).await,
-        Command::Run(args) => commands::run(args).await,
-        Command::Sql(args) => sql::sql(args).await,
-        Command::Jobs(target) => commands::jobs(target).await,
-        Command::Job(args) => commands::job(args).await,
-        Command::Cancel(args) => lifecycle::cancel(args).await,
-        Command::Update(args) => lifecycle::update(args).await,
-        Command::Apply(args) => lifecycle::apply(args).await,
-        Command::Rescale(args) => lifecycle::rescale(args).await,
-        Command::Savepoint(args) => lifecycle::savepoint(args).await,
-        Command::Stop(args) => lifecycle::stop(args).await,
-        Command::Checkpoint(args) => lifecycle::checkpoint(args).await,
-        Command::Checkpoints(args) => commands::checkpoints(args).await,
-        Command::Exceptions(args) => commands::exceptions(args).await,
-        Command::Explain(args) => commands::explain(args).await,
-        Command::State(command) => commands::state(command).await,
-        Command::Status(target) => commands::status(target).await,
-        Command::Members(command) => commands::members(command).await,
-        Command::Recover(args) => commands::recover(args).await,
-        Command::Features(command) => commands::features(command).await,
-        Command::Coordinator(_)
-        | Command::Worker(_)
-        | Command::Config(_)
-        | Command::Certificates(_)
-        | Command::Drill(_)
-        | Command::Example { .. }
-        | Command::Version => Err(Failure::error(
-            "this command needs no runtime; it was handled before",
+        CliCommand::Up(args) => up::up(args).await,
+        CliCommand::Down(args) => up::down(args).await,
+        CliCommand::Supervise(args) => up::supervise(args).await,
+        CliCommand::Run(args) => commands::run::run(args).await,
+        CliCommand::Sql(args) => commands::sql::sql(args).await,
+        CliCommand::Jobs(target) => jobs::jobs(target).await,
+        CliCommand::Job(args) => jobs::job(args).await,
+        CliCommand::Cancel(args) => lifecycle::cancel(args).await,
+        CliCommand::Update(args) => lifecycle::update(args).await,
+        CliCommand::Apply(args) => lifecycle::apply(args).await,
+        CliCommand::Rescale(args) => lifecycle::rescale(args).await,
+        CliCommand::Savepoint(args) => lifecycle::savepoint(args).await,
+        CliCommand::Stop(args) => lifecycle::stop(args).await,
+        CliCommand::Checkpoint(args) => lifecycle::checkpoint(args).await,
+        CliCommand::Checkpoints(args) => jobs::checkpoints(args).await,
+        CliCommand::Exceptions(args) => jobs::exceptions(args).await,
+        CliCommand::Explain(args) => commands::explain::explain(args).await,
+        CliCommand::State(command) => commands::state::state(command).await,
+        CliCommand::Status(target) => commands::status::status(target).await,
+        CliCommand::Members(command) => commands::members::members(command).await,
+        CliCommand::Recover(args) => commands::recover::recover(args).await,
+        CliCommand::Features(command) => commands::features::features(command).await,
+        CliCommand::Coordinator(_)
+        | CliCommand::Worker(_)
+        | CliCommand::Config(_)
+        | CliCommand::Certificates(_)
+        | CliCommand::Drill(_)
+        | CliCommand::Example { .. }
+        | CliCommand::Version => Err(CliError::error(
+            "internal error: this command is dispatched without a runtime",
         )),
     }
 }

@@ -135,7 +135,7 @@ def failovers(browser):
         expect(page.locator(".event.restart", has_text="caught up")).to_have_count(2)
         cluster.await_checkpoint(job)
         picture(page, "job-failovers")
-        assert "rows worked again" in cluster.command("job", job, "--timeline")
+        assert "rows reprocessed" in cluster.command("job", job, "--timeline")
 
         link(page, "Checkpoints")
         shows(page, "completed", "tbody")

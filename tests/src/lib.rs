@@ -21,6 +21,5 @@ pub mod rest;
 pub mod scenario;
 pub mod script;
 pub mod sim;
-pub mod stats;
 pub mod timeline;
 pub mod wait;

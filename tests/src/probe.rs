@@ -1,18 +1,19 @@
-//! Open-loop probes of the coordinators: a request every few milliseconds whatever became of the ones before, so that a
-//! stalled service is measured by every request that it delays.
+//! The open-loop probe of [`holdfast_local::probe`] over the key-value routes of REST, with a check that no acknowledged
+//! write is lost.
 
-use crate::output::longest_gap;
 use crate::rest::{Call, Rest, send};
 use anyhow::{Result, ensure};
+use holdfast_local::probe::{OpenLoopProbe, ProbeSample, ProbeSchedule};
+use holdfast_local::time::Timebase;
 use hyper::Method;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Patience of one request with one coordinator. Shorter than the bound that is measured, or it would hide it.
+/// Timeout of one request on one coordinator. It is shorter than the bound that is measured, which it would otherwise hide.
 const REQUEST_DEADLINE: Duration = Duration::from_millis(250);
+/// A request tries each coordinator once; no test has more.
+const COORDINATORS_MAX: u32 = 9;
 /// Requests in flight; more are not started (and count as failed), so that a stall does not pile up sockets.
 const IN_FLIGHT_MAX: usize = 256;
 
@@ -25,99 +26,92 @@ pub enum Kind {
     Read,
 }
 
-/// One finished request.
-#[derive(Debug, Clone)]
-pub struct Outcome {
-    /// Its number.
-    pub number: u64,
-    /// When it was started.
-    pub started: Instant,
-    /// When its answer came.
-    pub ended: Instant,
-    /// What went wrong; `None` if it succeeded.
-    pub error: Option<String>,
-}
+type ErrorCounts = Arc<Mutex<BTreeMap<String, usize>>>;
 
 /// A running probe.
 pub struct Probe {
     kind: Kind,
     prefix: String,
-    stop: Arc<AtomicBool>,
-    outcomes: Arc<Mutex<Vec<Outcome>>>,
-    thread: Option<JoinHandle<()>>,
+    time: Timebase,
+    probe: OpenLoopProbe,
+    errors: ErrorCounts,
 }
 
 impl Probe {
-    /// Starts a request every `every`, at the coordinators of `rest` in turn. The addresses are read anew for every
-    /// request, so a restarted coordinator on another port is found.
+    /// Starts a request every `interval`, at the coordinators of `rest` in turn. The addresses are read for every request,
+    /// so a coordinator that restarts on another port is found.
     #[must_use]
-    pub fn start(rest: &Rest, kind: Kind, every: Duration) -> Self {
+    pub fn start(rest: &Rest, kind: Kind, interval: Duration) -> Self {
         let prefix = format!("probe-{:08x}", rand::random::<u32>());
-        let (stop, outcomes) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
-        let shared = Arc::new(Shared {
+        let errors = ErrorCounts::default();
+        let client = Arc::new(KvRequests {
             kind,
             prefix: prefix.clone(),
             rest: rest.clone(),
-            outcomes: outcomes.clone(),
+            errors: errors.clone(),
         });
-        let thread_stop = stop.clone();
-        let thread = std::thread::spawn(move || {
-            let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-                return;
-            };
-            runtime.block_on(drive(shared, thread_stop, every));
+        let schedule = ProbeSchedule {
+            interval,
+            timeout: REQUEST_DEADLINE * COORDINATORS_MAX,
+            in_flight_max: IN_FLIGHT_MAX,
+        };
+        let time = Timebase::new();
+        let probe = OpenLoopProbe::on_thread(time, schedule, || {
+            move |number| {
+                let client = client.clone();
+                async move {
+                    client
+                        .request(number)
+                        .await
+                        .map_err(|error| client.count(&error))
+                        .is_ok()
+                }
+            }
         });
         Self {
             kind,
             prefix,
-            stop,
-            outcomes,
-            thread: Some(thread),
+            time,
+            probe,
+            errors,
         }
     }
 
-    /// Longest time without a successful answer that touches `from..to`.
+    /// The longest time without a successful response that overlaps `from..to`.
     #[must_use]
     pub fn longest_gap(&self, from: Instant, to: Instant) -> Duration {
-        let mut ends: Vec<Instant> = self.successes().iter().map(|o| o.ended).collect();
-        ends.sort_unstable();
-        longest_gap(ends, from, to)
+        let gap_us = self
+            .probe
+            .longest_gap_us(self.time.of_instant(from), self.time.of_instant(to));
+        Duration::from_micros(gap_us.max(0).unsigned_abs())
     }
 
-    /// Time from `at` to the first success of a request that was started after it.
+    /// The time from `at` to the first success of a request that was due after it.
     #[must_use]
     pub fn first_success_after(&self, at: Instant) -> Option<Duration> {
-        self.successes()
-            .iter()
-            .filter(|o| o.started >= at)
-            .map(|o| o.ended - at)
-            .min()
+        let done = self.probe.first_success(self.time.of_instant(at))?;
+        Some(self.time.instant(done).saturating_duration_since(at))
     }
 
-    /// Requests that succeeded so far.
+    /// The requests that have succeeded so far.
     #[must_use]
-    pub fn successes(&self) -> Vec<Outcome> {
-        let outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
-        outcomes.iter().filter(|o| o.error.is_none()).cloned().collect()
+    pub fn successes(&self) -> Vec<ProbeSample> {
+        self.probe
+            .since(0)
+            .into_iter()
+            .filter(|sample| sample.ok)
+            .collect()
     }
 
-    /// How often each error was met, for messages.
+    /// How often each error has occurred, for messages.
     #[must_use]
     pub fn errors(&self) -> BTreeMap<String, usize> {
-        let outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut counts = BTreeMap::new();
-        for error in outcomes.iter().filter_map(|o| o.error.as_ref()) {
-            *counts.entry(error.clone()).or_insert(0) += 1;
-        }
-        counts
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Ends the probe and waits for its last answers.
+    /// Stops the probe and waits for its last responses.
     pub fn stop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.join().ok();
-        }
+        self.probe.stop();
     }
 
     /// After [`Self::stop`]: every acknowledged write must be readable, linearizably.
@@ -128,8 +122,8 @@ impl Probe {
         ensure!(self.kind == Kind::Write, "only a probe of writes can be checked");
         let acknowledged = self.successes();
         let mut lost = Vec::new();
-        for outcome in &acknowledged {
-            let key = format!("{}-{}", self.prefix, outcome.number);
+        for sample in &acknowledged {
+            let key = format!("{}-{}", self.prefix, sample.number);
             let reply = rest.call(&Call::get(format!("/v1/kv/{key}")), Duration::from_secs(10))?;
             if !reply.status.is_success() {
                 lost.push(format!("{key}: {}", reply.status));
@@ -146,46 +140,14 @@ impl Probe {
     }
 }
 
-impl Drop for Probe {
-    fn drop(&mut self) {
-        self.stop();
-    }
-}
-
-struct Shared {
+struct KvRequests {
     kind: Kind,
     prefix: String,
     rest: Rest,
-    outcomes: Arc<Mutex<Vec<Outcome>>>,
+    errors: ErrorCounts,
 }
 
-async fn drive(shared: Arc<Shared>, stop: Arc<AtomicBool>, every: Duration) {
-    let mut tick = tokio::time::interval(every);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
-    let places = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT_MAX));
-    let mut number = 0;
-    while !stop.load(Ordering::Relaxed) {
-        tick.tick().await;
-        number += 1;
-        let started = Instant::now();
-        match places.clone().try_acquire_owned() {
-            Ok(place) => {
-                let shared = shared.clone();
-                tokio::spawn(async move {
-                    let error = shared.request(number).await.err().map(|e| shorten(&e));
-                    shared.record(number, started, error);
-                    drop(place);
-                });
-            }
-            Err(_) => shared.record(number, started, Some("too many requests in flight".into())),
-        }
-    }
-    // All places free means that no request is left; each has a deadline.
-    let all = u32::try_from(IN_FLIGHT_MAX).unwrap_or(u32::MAX);
-    drop(places.acquire_many(all).await);
-}
-
-impl Shared {
+impl KvRequests {
     /// Asks each coordinator once, beginning with another one every time.
     async fn request(&self, number: u64) -> Result<()> {
         let addresses = self.rest.addresses();
@@ -219,17 +181,9 @@ impl Shared {
         Ok(())
     }
 
-    fn record(&self, number: u64, started: Instant, error: Option<String>) {
-        let outcome = Outcome {
-            number,
-            started,
-            ended: Instant::now(),
-            error,
-        };
-        self.outcomes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(outcome);
+    fn count(&self, error: &anyhow::Error) {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        *errors.entry(shorten(error)).or_default() += 1;
     }
 }
 

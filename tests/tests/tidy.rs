@@ -34,6 +34,7 @@ const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
         call: "thread::spawn",
         allowed_in: &[
+            "local/src/probe.rs",
             "worker/src/engine/",
             "worker/src/exchange/",
             "worker/src/state/rocksdb.rs",
@@ -43,7 +44,7 @@ const FORBIDDEN: &[Forbidden] = &[
     },
     Forbidden {
         call: "rand::random",
-        allowed_in: &["cli/src/random.rs"],
+        allowed_in: &["local/src/random.rs"],
         instead: "take a `holdfast_common::clock::SharedRandom`, so that a seed replays a run",
     },
     Forbidden {
@@ -392,6 +393,16 @@ fn cargo_enforces_the_layers() {
             "holdfast-rest",
             &["holdfast-coordinator", "holdfast-machine", "holdfast-worker"],
             "a client needs none of the servers' code",
+        ),
+        (
+            "holdfast-local",
+            &["holdfast-coordinator", "holdfast-worker", "holdfast-sql"],
+            "the launcher knows the servers only as processes",
+        ),
+        (
+            "holdfast-drill",
+            &["holdfast-coordinator", "holdfast-worker"],
+            "the drill measures from outside",
         ),
         ("holdfast-dataflow", &["tokio", "tonic"], "the graph is a value"),
         (

@@ -4,8 +4,9 @@
 //! `cargo run --release -p benches --bin back-pressure -- [--seconds 20] [--interval-ms 1000] [--output json]`
 
 use anyhow::{Result, ensure};
-use benches::output::{Form, Machine};
+use benches::output::{Machine, ResultFormat};
 use clap::Parser;
+use holdfast_drill::stats::Samples;
 use nix::sys::signal::Signal;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -17,7 +18,6 @@ use tests::cluster::{Cluster, Options};
 use tests::database::{Product, Server};
 use tests::job::JobId;
 use tests::scenario::busy_worker;
-use tests::stats::Samples;
 use tests::wait::{self, LATER};
 
 /// Checkpoints under back pressure, of the binary in `HOLDFAST_BIN`.
@@ -35,12 +35,12 @@ struct Args {
     /// Only these shapes.
     #[arg(long, value_delimiter = ',')]
     shapes: Vec<String>,
-    /// Only with so many workers.
+    /// Only with this number of workers.
     #[arg(long, value_delimiter = ',', default_value = "1,2")]
     workers: Vec<u32>,
     /// Form of the results.
     #[arg(long, value_enum, default_value_t)]
-    output: Form,
+    output: ResultFormat,
 }
 
 #[derive(Debug, Serialize)]

@@ -4,7 +4,7 @@
 //! `cargo run --release -p benches --bin beside-flink -- [--only CASE,…] [--rounds N] [--alone] [--binary PATH]`
 
 use anyhow::{Result, bail, ensure};
-use benches::output::{Form, Machine, spread};
+use benches::output::{Machine, spread};
 use benches::stateful::{CASES, Case};
 use benches::systems::args::SystemArgs;
 use benches::systems::{Setup, System};
@@ -20,7 +20,7 @@ use tests::wait::SOON;
 /// Rows whose results both systems print, to be compared.
 const CHECKED_ROWS: u64 = 50_000;
 /// Longest job.
-const TURN: Duration = Duration::from_secs(600);
+const JOB_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Aggregates and joins, beside Flink.
 #[derive(Debug, Parser)]
@@ -31,7 +31,7 @@ struct Args {
     /// Rounds of each case.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
     rounds: u64,
-    /// After so many seconds of a case's rounds no further one begins.
+    /// No further round of a case starts after this many seconds.
     #[arg(long, default_value_t = 70)]
     case_seconds: u64,
     /// Per cent of each case's rows and keys.
@@ -39,14 +39,11 @@ struct Args {
     percent: u64,
     #[command(flatten)]
     systems: SystemArgs,
-    /// Form of the results.
-    #[arg(long, value_enum, default_value_t)]
-    output: Form,
 }
 
 /// One job.
 #[derive(Debug, Serialize)]
-struct Turn {
+struct JobRun {
     cpu_seconds: f64,
     wall_seconds: f64,
     checkpoints: u64,
@@ -59,7 +56,7 @@ struct Measured {
     case: &'static str,
     rows: u64,
     /// For each system, each round.
-    turns: Vec<Vec<Turn>>,
+    turns: Vec<Vec<JobRun>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -84,12 +81,12 @@ impl Files {
 }
 
 /// Runs a job to its end. Both systems answer the same routes.
-fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Result<Turn> {
+fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Result<JobRun> {
     let (name, pid) = (system.name().to_owned(), system.worker_pid());
-    let is_flink = name.starts_with("flink");
+    let is_flink = system.is_flink();
     let (before, start) = (cpu_time(pid)?, Instant::now());
     let id = system.submit(&case.script(files.directory.path(), prints))?;
-    let get = |what: &str| system.rest().get(&format!("/v1/jobs/{id}{what}"), SOON);
+    let get = |route: &str| system.get_job(&id, route, SOON);
     let job = loop {
         let job = get("")?;
         match job["state"].as_str() {
@@ -98,8 +95,8 @@ fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Res
                 bail!("{} has failed on {name}: {}", case.name, get("/exceptions")?)
             }
             _ => ensure!(
-                start.elapsed() < TURN,
-                "{} does not end on {name} within {TURN:?}",
+                start.elapsed() < JOB_TIMEOUT,
+                "{} does not end on {name} within {JOB_TIMEOUT:?}",
                 case.name
             ),
         }
@@ -107,7 +104,7 @@ fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Res
         std::thread::sleep(Duration::from_millis(200));
     };
     let (cpu, wall) = (cpu_time(pid)?.saturating_sub(before), start.elapsed());
-    // Flink does not tell how many rows its sources have read.
+    // Flink does not report how many rows its sources have read.
     let read = &job["records-in"];
     ensure!(
         is_flink || *read == files.rows,
@@ -115,7 +112,7 @@ fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Res
         files.rows
     );
     let checkpoints = get("/checkpoints")?;
-    Ok(Turn {
+    Ok(JobRun {
         cpu_seconds: cpu.as_secs_f64(),
         wall_seconds: wall.as_secs_f64(),
         checkpoints: checkpoints["counts"]["completed"].as_u64().unwrap_or(0),
@@ -154,7 +151,7 @@ fn measure(systems: &mut [Box<dyn System>], case: &Case, args: &Args, work: &Pat
         compare(systems, case, &Files::write(work, case, CHECKED_ROWS.min(rows))?)?;
     }
     let files = Files::write(work, case, rows)?;
-    let mut turns: Vec<Vec<Turn>> = systems.iter().map(|_| Vec::new()).collect();
+    let mut turns: Vec<Vec<JobRun>> = systems.iter().map(|_| Vec::new()).collect();
     let start = Instant::now();
     for round in 0..args.rounds as usize {
         // The systems take turns at going first.
@@ -192,12 +189,12 @@ fn table(report: &Report) -> String {
         "---|".repeat(systems.len() + 6)
     );
     for Measured { case, rows, turns } in &report.cases {
-        let each = |between: &str, cell: &dyn Fn(&[Turn]) -> String| {
+        let each = |between: &str, cell: &dyn Fn(&[JobRun]) -> String| {
             let cells: Vec<String> = turns.iter().map(|turns| cell(turns)).collect();
             cells.join(between)
         };
         let most =
-            |of: fn(&Turn) -> u64| each(", ", &|turns| turns.iter().map(of).max().unwrap_or(0).to_string());
+            |of: fn(&JobRun) -> u64| each(", ", &|turns| turns.iter().map(of).max().unwrap_or(0).to_string());
         let rates = each(" | ", &|turns| {
             spread(turns.iter().map(|turn| *rows as f64 / turn.cpu_seconds), 0)
         });
@@ -252,5 +249,5 @@ fn main() -> Result<()> {
             }
         }
     }
-    args.output.print(&report, table).and(failure)
+    args.systems.output.print(&report, table).and(failure)
 }

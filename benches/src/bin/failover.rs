@@ -3,11 +3,11 @@
 //!     cargo run --release -p benches --bin failover -- [--runs N] [--only SYSTEM[/CASE],…] [--flink]
 //!     cargo run --release -p benches --bin failover -- --from docs/data/failover.json
 //!
-//! Every case is kept in the results file when it is done; a second start goes on with those that are missing.
+//! Each case is saved in the results file when it is done; a second run continues with the missing ones.
 
 use anyhow::{Context, Result};
 use benches::failover::{self, Entry, PLAN, Results, page};
-use benches::output::Machine;
+use benches::output::{Machine, today};
 use clap::Parser;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -81,7 +81,7 @@ fn main() -> Result<()> {
         eprintln!("== {system} {case}");
         match measure(&args, system, case, &mut flink) {
             Ok(mut entry) => {
-                entry.measured = chrono::Local::now().format("%Y-%m-%d").to_string();
+                entry.measured = today();
                 results.put(entry);
                 results.write(&args.results)?;
             }

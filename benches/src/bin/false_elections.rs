@@ -6,7 +6,7 @@
 use anyhow::{Context, Result};
 use benches::holdfast::{Leader, Session, leader_rpc, term};
 use benches::load::{self, Measured};
-use benches::output::{Form, Machine};
+use benches::output::{Machine, ResultFormat};
 use clap::{Parser, ValueEnum};
 use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
 use serde::Serialize;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tests::cluster::{Cluster, Options};
 
 /// Length of one measurement, after each of which a line is printed.
-const TURN: Duration = Duration::from_secs(60);
+const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 /// What one write of the disk's hog holds.
 const HOG_BYTES: usize = 256 << 10;
 
@@ -41,7 +41,7 @@ struct Args {
     profile: String,
     /// Form of the results.
     #[arg(long, value_enum, default_value_t)]
-    output: Form,
+    output: ResultFormat,
     /// Be one of the processes that disturb, until killed.
     #[arg(long, hide = true)]
     hog: Option<Hog>,
@@ -75,7 +75,7 @@ struct Report {
     silences: Vec<u64>,
 }
 
-/// The silences in the coordinators' logs, in milliseconds, the longest last.
+/// The heartbeat gaps in the coordinators' logs, in milliseconds, the longest last.
 fn silences(cluster: &Cluster) -> Result<Vec<u64>> {
     let mut all = Vec::new();
     for coordinator in cluster.coordinators()? {
@@ -120,7 +120,7 @@ impl Drop for Hogs {
     }
 }
 
-/// Disturbs for as long as whoever started it lives.
+/// Generates load until its parent process exits.
 fn be_a_hog(hog: Hog, file: &Path) -> Result<()> {
     let parent = nix::unistd::getppid();
     if hog == Hog::Cpu {
@@ -164,7 +164,7 @@ fn main() -> Result<()> {
     let (start, length) = (Instant::now(), Duration::from_secs(args.minutes * 60));
     let mut turns: Vec<Measured> = Vec::new();
     while start.elapsed() < length {
-        let turn = TURN.min(length.saturating_sub(start.elapsed()));
+        let turn = JOB_TIMEOUT.min(length.saturating_sub(start.elapsed()));
         let measured = runtime.block_on(async {
             let mut writers = Vec::new();
             for _ in 0..args.clients {

@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use benches::kafka::report::Report;
 use benches::kafka::{PROJECTION, QUERIES, Query};
-use benches::output::{Form, Machine};
+use benches::output::{Machine, ResultFormat};
 use benches::systems::program::{Program, peer};
 use benches::systems::{Flink, Holdfast, Setup, System};
 use clap::{Parser, value_parser};
@@ -44,7 +44,7 @@ struct Args {
     /// Rounds of each query that count.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// After so many seconds of a query no further round begins, once three have counted.
+    /// No further round of a query starts after this many seconds, once three have counted.
     #[arg(long, default_value_t = 140)]
     query_seconds: u64,
     /// Rounds for latency that count; a short one comes before them.
@@ -70,7 +70,7 @@ struct Args {
     work: PathBuf,
     /// Form of the results.
     #[arg(long, value_enum, default_value_t)]
-    output: Form,
+    output: ResultFormat,
 }
 
 #[derive(Deserialize)]
@@ -103,7 +103,7 @@ impl Bench<'_> {
         (0..count).map(move |turn| (round + turn) % count)
     }
 
-    /// One job on each system serves all rounds: Flink generates classes for each job, which the JIT has to compile anew.
+    /// One job on each system serves all rounds: Flink generates classes for each job, which the JIT has to compile again.
     fn measure(&mut self, query: &Query) -> Result<()> {
         for system in self.turns(0) {
             let topics = self.topics(query, system);

@@ -7,7 +7,7 @@ use benches::large_state::query::Query;
 use benches::large_state::s3::{STANDBY, SlowS3};
 use benches::large_state::table::{self, Column};
 use benches::large_state::{Workload, checkpoints, recovery};
-use benches::output::{Form, Machine};
+use benches::output::{Machine, ResultFormat};
 use clap::Parser;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ struct Args {
     runs: u64,
     /// Form of the results.
     #[arg(long, value_enum, default_value_t)]
-    output: Form,
+    output: ResultFormat,
 }
 
 fn setting(text: &str) -> Result<(String, String)> {

@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 use benches::etcd::{Etcd, Putter};
 use benches::holdfast::{Leader, Session, connect, leader_rpc, term};
 use benches::load::{self, Measured};
-use benches::output::{Form, Machine};
+use benches::output::{Machine, ResultFormat};
 use clap::Parser;
+use holdfast_drill::stats::Samples;
 use serde::Serialize;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 use tests::cluster::{Cluster, Options};
-use tests::stats::Samples;
 
 /// Raft commits per second and their latency, Holdfast beside etcd.
 #[derive(Debug, Parser)]
@@ -38,7 +38,7 @@ struct Args {
     dir: Option<PathBuf>,
     /// Form of the results.
     #[arg(long, value_enum, default_value_t)]
-    output: Form,
+    output: ResultFormat,
 }
 
 #[derive(Debug, Serialize)]

@@ -4,9 +4,10 @@
 //! `cargo run --release -p benches --bin rescale-beside-flink -- [--sizes-mb 10,1000] [--flink-rounds 0]`
 
 use anyhow::{Context, Result};
+use benches::failover::by_size::args::SizeArgs;
 use benches::failover::by_size::clusters::{FlinkCluster, HoldfastCluster};
 use benches::failover::by_size::input::Input;
-use benches::output::Machine;
+use benches::output::{Machine, today};
 use benches::rescale::{self, FLINK_SETTINGS, Point, WORKERS, table};
 use clap::Parser;
 use serde::Serialize;
@@ -18,21 +19,14 @@ struct Args {
     /// The sizes through which each system's job grows. The disk needs seven times the largest.
     #[arg(long, value_delimiter = ',', default_value = "10,1000")]
     sizes_mb: Vec<u64>,
-    /// Holdfast's state backends.
-    #[arg(long, value_delimiter = ',', default_value = "hashmap")]
-    backends: Vec<String>,
-    /// At each size: so many savepoints, rescales to 4 and back, and updates.
+    /// Rounds at each size. A round has a savepoint, a rescale to 4 and back, and an update.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// The same for Flink's rescales; 0 leaves Flink out.
     #[arg(long, default_value_t = 1)]
     flink_rounds: usize,
-    /// The Flink to fetch, unless it is in `--work` or FLINK_JARS names a folder with its jars.
-    #[arg(long, default_value = "2.3.0")]
-    flink_version: String,
-    /// Where Flink, the input and both systems' files lie.
-    #[arg(long, default_value = "target/peers")]
-    work: PathBuf,
+    #[command(flatten)]
+    systems: SizeArgs,
     /// Where the results are stored as JSON, again after each size.
     #[arg(long, default_value = "docs/data/large-state-rescale.json")]
     results: PathBuf,
@@ -47,12 +41,11 @@ struct Results {
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    std::fs::create_dir_all(&args.work)?;
-    let work = args.work.canonicalize()?;
+    let work = args.systems.work_directory()?;
     let input = Input::write(&work, &args.sizes_mb)?;
     let mut results = Results {
         machine: Machine::this(),
-        measured: chrono::Local::now().format("%Y-%m-%d").to_string(),
+        measured: today(),
         points: Vec::new(),
     };
     let mut report = |point: Point| {
@@ -65,12 +58,12 @@ fn main() -> Result<()> {
         std::fs::write(&args.results, json)
             .with_context(|| format!("cannot write {}", args.results.display()))
     };
-    for backend in &args.backends {
+    for backend in &args.systems.backends {
         let mut holdfast = HoldfastCluster::start(&work, backend, WORKERS)?;
         rescale::holdfast(&mut holdfast, &input, args.rounds, &work, &mut report)?;
     }
     if args.flink_rounds > 0 {
-        let mut flink = FlinkCluster::start(&work, &args.flink_version, WORKERS, FLINK_SETTINGS)?;
+        let mut flink = FlinkCluster::start(&work, &args.systems.flink_version, WORKERS, FLINK_SETTINGS)?;
         let measured = rescale::flink(&mut flink, &input, args.flink_rounds, &mut report);
         measured.with_context(|| format!("Flink's logs are in {}", work.display()))?;
     }

@@ -4,7 +4,7 @@
 //! `cargo run --release -p benches --bin rocksdb-beside-flink -- --binary PATH [--state-mb N] [--alone]`
 
 use anyhow::{Context, Result, ensure};
-use benches::output::{Form, Machine, spread};
+use benches::output::{Machine, spread};
 use benches::stateful::notes::{KEY_BYTES, Keys, Notes, script};
 use benches::systems::args::SystemArgs;
 use benches::systems::{Setup, System};
@@ -18,7 +18,7 @@ use tests::process::cpu_time;
 use tests::wait::LATER;
 
 /// Longest phase.
-const PHASE: Duration = Duration::from_secs(3600);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Large state on RocksDB, beside Flink.
 #[derive(Debug, Parser)]
@@ -34,9 +34,6 @@ struct Args {
     checkpoint_ms: u64,
     #[command(flatten)]
     systems: SystemArgs,
-    /// Form of the results.
-    #[arg(long, value_enum, default_value_t)]
-    output: Form,
 }
 
 /// Some files of input.
@@ -72,7 +69,7 @@ fn peak_resident_bytes(pid: i32) -> Result<u64> {
     Ok(kb.context("the process has no VmHWM")? << 10)
 }
 
-/// Waits until the aggregate has read so many rows, and a checkpoint that began afterwards is complete.
+/// Waits until the aggregate has read `rows` rows, and a checkpoint that began afterwards is complete.
 fn wait_for_rows(get: &dyn Fn(&str) -> Result<Value>, rows: u64) -> Result<()> {
     let (start, mut awaited_checkpoints) = (Instant::now(), None);
     loop {
@@ -81,7 +78,10 @@ fn wait_for_rows(get: &dyn Fn(&str) -> Result<Value>, rows: u64) -> Result<()> {
         let job = get("")?;
         let is_alive = !matches!(job["state"].as_str(), Some("FAILED" | "CANCELED"));
         ensure!(is_alive, "the job has failed: {}", get("/exceptions")?);
-        ensure!(start.elapsed() < PHASE, "a phase does not end within {PHASE:?}");
+        ensure!(
+            start.elapsed() < PHASE_TIMEOUT,
+            "a phase does not end within {PHASE_TIMEOUT:?}"
+        );
         let aggregate = job["vertices"].as_array().and_then(|vertices| vertices.last());
         let read = aggregate.and_then(|vertex| vertex["metrics"]["read-records"].as_u64());
         ensure!(read <= Some(rows), "the job has read {read:?} of {rows} rows");
@@ -101,8 +101,9 @@ fn measure(system: &mut dyn System, phases: &[Phase], work: &Path) -> Result<Mea
     let (name, pid) = (system.name().to_owned(), system.worker_pid());
     eprintln!("{name} runs its tasks in process {pid}");
     let watched = tempfile::Builder::new().prefix("watched-").tempdir_in(work)?;
-    let id = system.submit(&script(watched.path(), name.starts_with("flink")))?;
-    let get = |what: &str| system.rest().get(&format!("/v1/jobs/{id}{what}"), LATER);
+    let script = script(watched.path(), system.is_flink());
+    let id = system.submit(&script)?;
+    let get = |route: &str| system.get_job(&id, route, LATER);
     let (mut rows, mut cpu_seconds) = (0, Vec::new());
     for phase in phases {
         let before = cpu_time(pid)?;
@@ -214,5 +215,5 @@ fn main() -> Result<()> {
         phases,
         systems,
     };
-    args.output.print(&report, table)
+    args.systems.output.print(&report, table)
 }

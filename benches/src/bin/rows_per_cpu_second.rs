@@ -5,9 +5,10 @@
 
 use anyhow::{Context, Result, anyhow, ensure};
 use benches::duckdb;
-use benches::output::{Form, Machine};
+use benches::output::{Machine, ResultFormat};
 use benches::queries::{FILE_ROWS, QUERIES, write_bids};
 use clap::Parser;
+use holdfast_drill::stats::Samples;
 use serde::Serialize;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,6 @@ use std::time::{Duration, Instant};
 use tests::binary;
 use tests::cluster::{Cluster, Options};
 use tests::script::options_of;
-use tests::stats::Samples;
 
 /// Rows per CPU-second of bounded scripts.
 #[derive(Debug, Parser)]
@@ -28,7 +28,7 @@ struct Args {
     runs: usize,
     /// Form of the results.
     #[arg(long, value_enum, default_value_t)]
-    output: Form,
+    output: ResultFormat,
     /// Only the queries whose names contain this.
     #[arg(long, default_value = "")]
     only: String,

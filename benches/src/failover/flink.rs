@@ -3,11 +3,13 @@
 
 use super::Entry;
 use super::flink_watch::Watch;
-use super::probe::{Asked, Probe, Since};
-use super::rows;
 use ::tests::rest::{Call, send};
 use ::tests::wait;
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use holdfast_drill::rows;
+use holdfast_local::probe::{OpenLoopProbe, ProbeSchedule};
+use holdfast_local::time::Timebase;
+use holdfast_local::time::millis;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -23,7 +25,7 @@ const REST: [&str; 2] = ["127.0.0.1:8081", "127.0.0.1:8082"];
 const ZOOKEEPERS: [u16; 3] = [2181, 2182, 2183];
 /// Requests to the JobManagers, as often as the drill's probes.
 const EVERY: Duration = Duration::from_millis(10);
-const SETTLED: Duration = Duration::from_secs(3);
+const STEADY_FOR: Duration = Duration::from_secs(3);
 /// One recovery with default timeouts takes most of a minute.
 const RECOVERY: Duration = Duration::from_secs(240);
 const PARALLELISM: u64 = 2;
@@ -90,8 +92,8 @@ impl Flink {
         kill(Pid::from_raw(pid), signal).with_context(|| format!("{name} ({pid})"))
     }
 
-    /// Starts every JobManager and TaskManager again that has ended by itself, as whoever runs Flink has it done: a JobManager
-    /// ends when it loses ZooKeeper in the wrong moment.
+    /// Restarts every JobManager and TaskManager that has exited, as a deployment would: a JobManager exits when it loses
+    /// ZooKeeper at the wrong moment.
     fn revive_ended(&self) -> Result<()> {
         for name in ["jm1", "jm2", "tm1", "tm2"] {
             let pid = std::fs::read_to_string(self.work.join("log").join(format!("{name}.pid")))?;
@@ -215,9 +217,9 @@ type Task = (String, u64, i64);
 struct Bench<'a> {
     flink: &'a Flink,
     job: String,
-    since: Since,
+    since: Timebase,
     watch: Watch,
-    control: Probe,
+    control: OpenLoopProbe,
 }
 
 /// Runs one case.
@@ -230,7 +232,7 @@ pub fn run(flink: &Flink, case: &str, runs: usize, load: u64, deadline: Duration
     let mut entry = Entry {
         system: system.into(),
         case: case.into(),
-        what: what(case, flink.tuned),
+        description: description(case, flink.tuned),
         tasks_restarted: Some(0),
         records_replayed: Some(0),
         ..Entry::default()
@@ -238,11 +240,11 @@ pub fn run(flink: &Flink, case: &str, runs: usize, load: u64, deadline: Duration
     let bench = Bench::open(flink, load, case, deadline + RECOVERY)?;
     for run in 0..runs {
         if started.elapsed() > deadline {
-            entry.trouble = Some(format!("ended after {} s", deadline.as_secs()));
+            entry.stop_reason = Some(format!("ended after {} s", deadline.as_secs()));
             break;
         }
         if let Err(error) = bench.fail(case, run, &mut entry) {
-            entry.trouble = Some(format!("failure {}: {error:#}", run + 1));
+            entry.stop_reason = Some(format!("failure {}: {error:#}", run + 1));
             break;
         }
         eprintln!(
@@ -261,7 +263,7 @@ pub fn run(flink: &Flink, case: &str, runs: usize, load: u64, deadline: Duration
     Ok(entry)
 }
 
-fn what(case: &str, tuned: bool) -> String {
+fn description(case: &str, tuned: bool) -> String {
     let timeouts = if tuned {
         "timeouts of 3 s"
     } else {
@@ -287,7 +289,7 @@ impl<'a> Bench<'a> {
         }
         let sql = flink.work.join("failover.sql");
         std::fs::write(&sql, script(load, load * (time.as_secs() + 60), &committed))?;
-        let since = Since::begin();
+        let since = Timebase::new();
         let logs = vec![flink.log("tm1"), flink.log("tm2")];
         let path = sql.display().to_string();
         let job = wait::until("a submitted job", RECOVERY, || {
@@ -295,22 +297,31 @@ impl<'a> Bench<'a> {
             Ok(Some(job).filter(|id| id.len() == 32))
         })?;
         let watch = Watch::start(logs, committed, PARALLELISM, since);
-        let control = Probe::start(since, EVERY, Duration::from_secs(2), || {
-            |number| -> Asked {
-                Box::pin(async move {
-                    // One after the other, beginning with another one every time.
-                    for turn in 0..2 {
-                        let at = usize::try_from(number).unwrap_or(0) + turn;
-                        let answer =
-                            send(REST[at % 2], &Call::get("/jobs/overview"), Duration::from_secs(1)).await;
-                        if answer.is_ok_and(|r| r.status.is_success()) {
-                            return true;
+        let control = OpenLoopProbe::on_thread(
+            since,
+            ProbeSchedule {
+                interval: EVERY,
+                timeout: Duration::from_secs(2),
+                in_flight_max: usize::MAX,
+            },
+            || {
+                |number| {
+                    async move {
+                        // One after the other, beginning with another one every time.
+                        for turn in 0..2 {
+                            let at = usize::try_from(number).unwrap_or(0) + turn;
+                            let answer =
+                                send(REST[at % 2], &Call::get("/jobs/overview"), Duration::from_secs(1))
+                                    .await;
+                            if answer.is_ok_and(|r| r.status.is_success()) {
+                                return true;
+                            }
                         }
+                        false
                     }
-                    false
-                })
-            }
-        });
+                }
+            },
+        );
         Ok(Self {
             flink,
             job,
@@ -359,8 +370,9 @@ impl<'a> Bench<'a> {
         Ok(tasks)
     }
 
-    /// Whether all is well, with a checkpoint after a moment (Unix ms by Flink's clock) and both TaskManagers.
-    fn calm(&self) -> Result<bool> {
+    /// Whether the job is healthy: both TaskManagers are registered, and a checkpoint is newer than a time (Unix ms by
+    /// Flink's clock).
+    fn steady(&self) -> Result<bool> {
         self.flink.revive_ended()?;
         self.tasks()?;
         let managers = self.flink.get("/taskmanagers")?;
@@ -376,12 +388,12 @@ impl<'a> Bench<'a> {
             .context("no checkpoint is complete")
     }
 
-    fn settle(&self) -> Result<()> {
-        wait::until_true("a calm Flink", RECOVERY, || self.calm())?;
+    fn wait_steady(&self) -> Result<()> {
+        wait::until_true("a steady Flink", RECOVERY, || self.steady())?;
         let before = self.completed().unwrap_or(0);
         wait::until_true("a checkpoint", RECOVERY, || Ok(self.completed()? > before + 1))?;
-        sleep(SETTLED);
-        wait::until_true("a calm Flink", RECOVERY, || self.calm())
+        sleep(STEADY_FOR);
+        wait::until_true("a steady Flink", RECOVERY, || self.steady())
     }
 
     /// The TaskManager that emitted last.
@@ -398,7 +410,7 @@ impl<'a> Bench<'a> {
     }
 
     fn fail(&self, case: &str, run: usize, entry: &mut Entry) -> Result<()> {
-        self.settle()?;
+        self.wait_steady()?;
         let victim = match case {
             "leader" => self.flink.leader()?.to_owned(),
             "blip" => self.flink.leading_zookeeper()?,
@@ -438,14 +450,14 @@ impl<'a> Bench<'a> {
                 self.flink.revive_ended()?;
                 let caught_up = self.watch.with(|seen| rows::caught_up(seen.emissions.rows(), at));
                 let bitten = case == "blip" || case == "leader" || caught_up.is_some();
-                Ok(bitten && caught_up.is_some() && self.control.served_since(at + 100_000))
+                Ok(bitten && caught_up.is_some() && self.control.first_success(at + 100_000).is_some())
             },
         );
         if case == "worker-silent" {
             self.flink.signal(&victim, Signal::SIGCONT).ok();
         }
         healed?;
-        wait::until_true("a calm Flink", RECOVERY, || self.calm())?;
+        wait::until_true("a steady Flink", RECOVERY, || self.steady())?;
         let after = self.tasks()?;
         sleep(Duration::from_secs(1));
         self.record(at, (&before, &after), entry);
@@ -455,8 +467,8 @@ impl<'a> Bench<'a> {
     fn record(&self, at: i64, (before, after): (&[Task], &[Task]), entry: &mut Entry) {
         let end = self.since.now();
         let emitted = self.watch.with(|seen| seen.emissions.rows().to_vec());
-        let silent = rows::silence(&emitted, PARALLELISM, at, end);
-        let control = self.control.gap_ms(at, end);
+        let silent = rows::output_gap(&emitted, PARALLELISM, at, end);
+        let control = millis(self.control.longest_gap_us(at, end));
         entry.write_gap_ms.push(control);
         entry.output_gap_ms.push((silent.1 - silent.0) as f64 / 1e3);
         if let Some(caught_up) = rows::caught_up(&emitted, at) {

@@ -1,9 +1,9 @@
 //! Watches a job from outside, Flink's or Holdfast's: the rows that its tasks print into the workers' output, and the files
 //! that its sink commits.
 
-use super::probe::Since;
-use super::rows::{self, Committed, Emissions};
 use anyhow::Result;
+use holdfast_drill::rows::{self, CommittedRows, EmittedRows};
+use holdfast_local::time::Timebase;
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -15,9 +15,9 @@ use std::time::Duration;
 /// What is seen of the job from outside.
 pub struct Seen {
     /// Rows that tasks printed.
-    pub emissions: Emissions,
+    pub emissions: EmittedRows,
     /// Rows in committed files.
-    pub committed: Committed,
+    pub committed: CommittedRows,
 }
 
 /// A running watch; dropped, it ends.
@@ -30,20 +30,20 @@ pub struct Watch {
 impl Watch {
     /// Watches logs and a sink's directory; `parallelism` is that of the job.
     #[must_use]
-    pub fn start(logs: Vec<PathBuf>, dir: PathBuf, parallelism: u64, since: Since) -> Self {
+    pub fn start(logs: Vec<PathBuf>, dir: PathBuf, parallelism: u64, since: Timebase) -> Self {
         Self::follow(logs, Some(dir), parallelism, since)
     }
 
     /// Watches the results that a job prints behind an exchange. It commits nothing.
     #[must_use]
-    pub fn of_results(logs: Vec<PathBuf>, since: Since) -> Self {
+    pub fn of_results(logs: Vec<PathBuf>, since: Timebase) -> Self {
         Self::follow(logs, None, 1, since)
     }
 
-    fn follow(logs: Vec<PathBuf>, dir: Option<PathBuf>, parallelism: u64, since: Since) -> Self {
+    fn follow(logs: Vec<PathBuf>, dir: Option<PathBuf>, parallelism: u64, since: Timebase) -> Self {
         let seen = Arc::new(Mutex::new(Seen {
-            emissions: Emissions::default(),
-            committed: Committed::new(parallelism),
+            emissions: EmittedRows::default(),
+            committed: CommittedRows::new(parallelism),
         }));
         let stop = Arc::new(AtomicBool::new(false));
         let (thread_seen, thread_stop) = (seen.clone(), stop.clone());
@@ -79,7 +79,7 @@ impl Watch {
         }
     }
 
-    /// Looks at what was seen.
+    /// Runs `look` on what has been observed.
     pub fn with<T>(&self, look: impl FnOnce(&mut Seen) -> T) -> T {
         look(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -94,7 +94,7 @@ impl Drop for Watch {
     }
 }
 
-/// Whole lines that were appended to a file since the last look; a file that was begun anew is read from its beginning.
+/// The complete lines appended to a file since the last poll. A truncated file is read from its beginning.
 fn appended((path, offset, rest): &mut (PathBuf, u64, Vec<u8>)) -> Result<String> {
     let length = std::fs::metadata(&*path)?.len();
     if length < *offset {
@@ -111,7 +111,7 @@ fn appended((path, offset, rest): &mut (PathBuf, u64, Vec<u8>)) -> Result<String
     Ok(String::from_utf8_lossy(&lines).into_owned())
 }
 
-fn take_files(dir: &Path, known: &mut BTreeSet<String>, committed: &mut Committed) {
+fn take_files(dir: &Path, known: &mut BTreeSet<String>, committed: &mut CommittedRows) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with(['.', '_']) || known.contains(&name) {

@@ -35,13 +35,13 @@ pub fn run(system: &str, case: &str, runs: usize, load: u64, deadline: Duration)
         stdout.read_to_string(&mut text).map(|_| text)
     });
     let started = Instant::now();
-    let mut trouble = None;
+    let mut stop_reason = None;
     let status = loop {
         if let Some(status) = child.try_wait()? {
             break status;
         }
-        if started.elapsed() > deadline && trouble.is_none() {
-            trouble = Some(format!("ended after {} s", deadline.as_secs()));
+        if started.elapsed() > deadline && stop_reason.is_none() {
+            stop_reason = Some(format!("ended after {} s", deadline.as_secs()));
             kill(Pid::from_raw(i32::try_from(child.id())?), Signal::SIGINT)?;
         }
         if started.elapsed() > deadline + STOPPING {
@@ -52,18 +52,18 @@ pub fn run(system: &str, case: &str, runs: usize, load: u64, deadline: Duration)
     let text = reader
         .join()
         .map_err(|_| anyhow::anyhow!("the reader panicked"))??;
-    if !status.success() && trouble.is_none() {
-        trouble = Some(format!("`holdfast drill {case}` ended with {status}"));
+    if !status.success() && stop_reason.is_none() {
+        stop_reason = Some(format!("`holdfast drill {case}` ended with {status}"));
     }
     if text.trim().is_empty() {
         bail!("`holdfast drill {case}` measured nothing: {status}");
     }
     let json: Value = serde_json::from_str(&text).context("the drill's answer is no JSON")?;
     let version = Command::new(&binary).arg("version").output()?;
-    let what = String::from_utf8_lossy(&version.stdout).trim().to_owned();
+    let description = String::from_utf8_lossy(&version.stdout).trim().to_owned();
     Ok(Entry {
-        what,
-        trouble,
+        description,
+        stop_reason,
         ..entry(system, case, &json)
     })
 }

@@ -7,14 +7,6 @@ pub mod flink;
 pub mod flink_watch;
 pub mod holdfast;
 pub mod page;
-pub mod probe;
-// The accounts, statistics and drawings are the drill's own: both sides are judged by one ruler.
-#[path = "../../../cli/src/drill/rows.rs"]
-pub mod rows;
-#[path = "../../../cli/src/drill/stats.rs"]
-pub mod stats;
-#[path = "../../../cli/src/drill/svg.rs"]
-pub mod svg;
 
 use crate::output::Machine;
 use anyhow::{Context, Result};
@@ -41,7 +33,8 @@ pub struct Entry {
     /// The case's name as in `holdfast drill`.
     pub case: String,
     /// Version and what exactly was done.
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
     /// The day on which it was measured.
     #[serde(default)]
     pub measured: String,
@@ -51,7 +44,7 @@ pub struct Entry {
     pub write_gap_ms: Vec<f64>,
     /// Longest time without a served linearizable read.
     pub read_gap_ms: Vec<f64>,
-    /// Longest silence of a subtask's output.
+    /// The longest output gap of a subtask.
     pub output_gap_ms: Vec<f64>,
     /// Until the failure was noticed.
     pub detect_ms: Vec<f64>,
@@ -70,7 +63,8 @@ pub struct Entry {
     /// Over all failures.
     pub rows_doubled: Option<u64>,
     /// Why there are fewer failures than wanted.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub stop_reason: Option<String>,
 }
 
 /// Reads a file of results; nothing if it is not there.
@@ -99,7 +93,7 @@ impl Results {
     /// Writes the file whole.
     ///
     /// # Errors
-    /// If the disk refuses.
+    /// If a file operation fails.
     pub fn write(&self, path: &Path) -> Result<()> {
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir)?;
@@ -115,7 +109,7 @@ impl Results {
         self.entries.iter().find(|e| e.system == system && e.case == case)
     }
 
-    /// Takes an entry in the place of an older one; they stand in the plan's order, whenever each was measured.
+    /// Adds an entry, or replaces that of the same system and case. Entries are sorted in the order of [`PLAN`].
     pub fn put(&mut self, entry: Entry) {
         self.entries
             .retain(|e| (&e.system, &e.case) != (&entry.system, &entry.case));

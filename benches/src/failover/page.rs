@@ -1,9 +1,10 @@
 //! docs/internals/failover.md and its plots, from the results alone.
 
 use super::by_size::{self, SizeResults};
-use super::svg::{self, Series};
-use super::{Entry, Results, read_json, stats};
+use super::{Entry, Results, read_json};
 use anyhow::{Context, Result};
+use holdfast_drill::stats;
+use holdfast_drill::svg::{self, ChartSeries};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -11,11 +12,11 @@ use std::path::Path;
 const CASES: [(&str, &str); 9] = [
     ("leader", "the leader dies (`kill -9`)"),
     ("leader-graceful", "the leader is asked to stop (SIGTERM)"),
-    ("pause-leader", "the leader stands still for 3 s (SIGSTOP)"),
+    ("pause-leader", "the leader is paused for 3 s (SIGSTOP)"),
     ("partition-leader", "the leader is cut off for 3 s"),
     ("follower", "a follower dies (`kill -9`)"),
     ("worker", "a worker dies (`kill -9`)"),
-    ("worker-silent", "a worker falls silent (SIGSTOP)"),
+    ("worker-silent", "a worker hangs (SIGSTOP)"),
     (
         "blip",
         "one of the leader's links is cut for 1 s (Flink: the leading ZooKeeper dies and starts again)",
@@ -35,7 +36,7 @@ fn title(system: &str) -> &str {
     }
 }
 
-/// Writes the page and its drawings into `docs`, with the results by size that lie there.
+/// Writes the page and its plots into `docs`, including the results by state size that are stored there.
 ///
 /// # Errors
 /// If a file cannot be read or written.
@@ -51,12 +52,12 @@ pub fn write(results: &Results, docs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The page and its drawings: their paths below docs/, and their contents.
+/// The page and its plots: their paths below docs/, and their contents.
 #[must_use]
 pub fn files(results: &Results, by_size: Option<&SizeResults>) -> Vec<(String, String)> {
     let mut page = head(results);
     page.push_str(
-        "\nTimes are milliseconds: median/longest.\n\n| failure | system | failures | not served | output silent | caught up | \
+        "\nTimes are milliseconds: median/longest.\n\n| failure | system | failures | unavailable | output gap | caught up | \
          restarts tasks |\n|---|---|---|---|---|---|---|\n",
     );
     for (case, about) in CASES {
@@ -67,24 +68,25 @@ pub fn files(results: &Results, by_size: Option<&SizeResults>) -> Vec<(String, S
     }
     let all = |of: fn(&Entry) -> Option<u64>| results.entries.iter().filter_map(of).sum::<u64>();
     let _ = match (all(|e| e.rows_lost), all(|e| e.rows_doubled)) {
-        (0, 0) => writeln!(page, "\nNo system lost or doubled a row."),
-        (lost, doubled) => writeln!(page, "\n**{lost} rows were lost and {doubled} doubled.**"),
+        (0, 0) => writeln!(page, "\nNo system lost or duplicated a row."),
+        (lost, doubled) => writeln!(page, "\n**{lost} rows were lost and {doubled} duplicated.**"),
     };
     page.push_str(
-        "\nOther series on such machines had longer maxima: 160 ms without a served write after a SIGTERM of the leader, and \
-         66 ms of silent output over 532 killed leaders. A new leader writes to its disk before it serves, so a disk \
+        "\nThe longest times depend on the machine. A new leader writes to its disk before it serves, so a disk \
          that stalls for a second makes a failover a second longer.\n",
     );
     page.push_str(&by_size::page::section(by_size));
-    page.push_str("\n## Every sample\n\nThe share of failures within a time: not served, output silent.\n\n");
+    page.push_str(
+        "\n## Every sample\n\nThe share of failures within a time: unavailability, output gap.\n\n",
+    );
     let mut files = Vec::new();
     for (case, _) in CASES {
         let drawn = plots().map(|(measure, name, of)| {
-            let series: Vec<Series> = results
+            let series: Vec<ChartSeries> = results
                 .entries
                 .iter()
                 .filter(|e| e.case == case && !of(e).is_empty())
-                .map(|e| Series {
+                .map(|e| ChartSeries {
                     label: e.system.clone(),
                     samples: of(e).clone(),
                 })
@@ -115,8 +117,8 @@ type Plot = (&'static str, &'static str, fn(&Entry) -> &Vec<f64>);
 
 fn plots() -> [Plot; 2] {
     [
-        ("control", "Control plane not served", |e| &e.write_gap_ms),
-        ("output", "Output silent", |e| &e.output_gap_ms),
+        ("control", "Control plane unavailable", |e| &e.write_gap_ms),
+        ("output", "Output gap", |e| &e.output_gap_ms),
     ]
 }
 
@@ -139,11 +141,11 @@ fn head(results: &Results) -> String {
             days.join(", ")
         );
     }
-    // The version stands before the colon, what was done to it behind.
+    // The version comes before the colon, the fault after it.
     let mut systems: Vec<&str> = results
         .entries
         .iter()
-        .filter_map(|e| e.what.split(':').next())
+        .filter_map(|e| e.description.split(':').next())
         .collect();
     systems.sort_unstable();
     systems.dedup();
@@ -153,16 +155,17 @@ fn head(results: &Results) -> String {
         "- **Job**: {} numbered rows a second, parallelism 2, a checkpoint every second, a committing file sink, \
          printed output and a keyed window. State is a few kilobytes; \
          [a later section](#recovery-over-the-size-of-state) has large state. \
-         Dead processes are started again at once.\n\
-         - **Not served**: the longest time between two served requests of a client that sends one every 10 ms: a \
+         Dead processes are restarted at once.\n\
+         - **Unavailable**: the longest time between two served requests of a client that sends one every 10 ms: a \
          committed write for Holdfast and etcd, for Flink a REST request that only a leading JobManager answers.\n\
-         - **Output silent**: the longest silence of one subtask's output.\n\
+         - **Output gap**: the longest time in which one subtask emits nothing.\n\
          - **Caught up**: the time until every part of the source has emitted rows beyond those from before the \
          failure. Flink's tasks run on at first when a JobManager dies and restart later, so they have caught up \
-         before their silence begins.\n\
+         before their output gap begins.\n\
          - **Flink**: with default timeouts ZooKeeper sessions end after 10 s; with timeouts of 3 s Flink tolerates \
          suspended connections. Two things count against Flink. Its generator emits the rows of a second at once, so \
-         its undisturbed output is silent for up to a second, and keeps megabytes of state. Its new JVMs warm up on the \
+         its output has gaps of up to a second without a failure. The generator also keeps megabytes of state. \
+         Flink's new JVMs warm up on the \
          job's own processors.",
         results.load
     );
@@ -174,8 +177,8 @@ fn row(page: &mut String, about: &str, e: &Entry) {
         (Some(p50), Some(max)) => format!("{}/{}", time(p50), time(max)),
         _ => "-".to_owned(),
     };
-    let failures = match (e.runs, &e.trouble) {
-        (0, Some(trouble)) => format!("none: {trouble}"),
+    let failures = match (e.runs, &e.stop_reason) {
+        (0, Some(stop_reason)) => format!("none: {stop_reason}"),
         (runs, _) => runs.to_string(),
     };
     let restarts = match e.tasks_restarted {
@@ -215,7 +218,7 @@ mod tests {
         let entry = |system: &str, gap: f64| Entry {
             system: system.into(),
             case: "leader".into(),
-            what: "version 1: killed".into(),
+            description: "version 1: killed".into(),
             measured: "2026-01-02".into(),
             runs: 2,
             write_gap_ms: vec![gap, gap * 2.0],
@@ -241,11 +244,11 @@ mod tests {
         let second = "|  | Flink, default timeouts | 2 | 11,000/22,000 |";
         assert!(page.contains(second), "{page}");
         assert!(page.contains("- **Systems**: version 1.\n"), "{page}");
-        assert!(page.contains("No system lost or doubled a row."), "{page}");
+        assert!(page.contains("No system lost or duplicated a row."), "{page}");
         assert!(!page.contains("a worker dies"), "it was not measured");
         results.put(Entry {
             runs: 0,
-            trouble: Some("it never came up".into()),
+            stop_reason: Some("it never came up".into()),
             rows_lost: Some(3),
             ..entry("etcd", 0.0)
         });
@@ -254,7 +257,7 @@ mod tests {
             page.contains("| etcd (election only) | none: it never came up |"),
             "{page}"
         );
-        assert!(page.contains("**3 rows were lost and 0 doubled.**"), "{page}");
+        assert!(page.contains("**3 rows were lost and 0 duplicated.**"), "{page}");
         assert_eq!(files[1].1.matches("<circle").count(), 4);
     }
 

@@ -1,7 +1,7 @@
 //! What was measured, round by round, and its table.
 
 use crate::output::{Machine, spread};
-use ::tests::stats::Samples;
+use holdfast_drill::stats::Samples;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -14,7 +14,7 @@ use tests::process::{self, Process};
 const REST: Duration = Duration::from_secs(12);
 const IDLE_CHECKPOINTS: u64 = 4;
 
-/// See the module. Memory and CPU are those of the two workers together.
+/// What a job's checkpoints cost. Memory and CPU are those of the two workers together.
 #[derive(Debug, Clone, Serialize)]
 pub struct CheckpointCosts {
     /// The size of a checkpoint after the state was filled.
@@ -42,7 +42,7 @@ fn cpu_seconds(workers: &[Process]) -> Result<f64> {
         .sum()
 }
 
-/// Measures so many rounds of changes.
+/// Measures the given number of rounds of changes.
 ///
 /// # Errors
 /// If the cluster or the job fails.

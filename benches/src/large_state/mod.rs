@@ -1,17 +1,17 @@
-//! A query with large state on three workers of one slot, two of which run it: what its checkpoints cost, and for how long
-//! its output is silent when a worker goes. docs/internals/large-state.md has the method.
+//! A query with large state on three workers of one slot, two of which run it: what its checkpoints cost, and how long its
+//! output pauses when a worker is lost. docs/internals/large-state.md has the method.
 
 pub mod checkpoints;
+pub mod output_gap;
 pub mod query;
 pub mod recovery;
 pub mod s3;
-pub mod silence;
 pub mod table;
 mod written;
 
 use anyhow::{Context, Result};
+use output_gap::{JobCheckpoints, STEP};
 use query::{Changes, Query};
-use silence::{JobCheckpoints, STEP};
 use std::path::PathBuf;
 use tests::cluster::{Cluster, Options};
 use tests::job::JobId;
@@ -73,7 +73,7 @@ fn checkpoints_of<'a>(cluster: &'a Cluster, job: &'a JobId) -> JobCheckpoints<'a
     }
 }
 
-/// Waits until the sources have read so many rows, and a checkpoint has them.
+/// Waits until the sources have read the given number of rows, and a checkpoint contains them.
 fn wait_for_rows(cluster: &Cluster, job: &JobId, rows: u64) -> Result<()> {
     let path = format!("/v1/jobs/{}", job.0);
     wait::until_true("the rows", STEP, || {

@@ -1,8 +1,8 @@
-//! For how long a job with large state is silent when one of its two workers is killed or stopped.
+//! The output gap of a job with large state when one of its two workers is killed or stopped.
 
+use super::output_gap::{PrintedResults, shift_phase};
 use super::query::Changes;
 use super::s3::{wait_for_loaders, wait_for_standbys};
-use super::silence::{PrintedResults, shift_phase};
 use super::{Workload, busy_workers, checkpoints_of, proc_sum};
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
@@ -27,7 +27,7 @@ pub struct Recovery {
 /// The failures of one job.
 #[derive(Debug, Clone, Serialize)]
 pub struct Recoveries {
-    /// The longest silence of a subtask without a failure.
+    /// The longest output gap of a subtask without a failure.
     pub undisturbed_ms: f64,
     /// In their order.
     pub failures: Vec<Recovery>,
@@ -43,7 +43,7 @@ pub fn fail(cluster: &Cluster, job: &JobId, output: &PrintedResults, signal: Sig
     let mut survivors = busy_workers(cluster, job)?;
     let victim = survivors.pop().context("no worker runs the job")?;
     let read_before = proc_sum(&survivors, "io", "rchar")?;
-    let silent_ms = output.silence_ms(|| {
+    let silent_ms = output.gap_ms(|| {
         checkpoints.fail(|| process::send(victim.pid, signal))?;
         let pids: Vec<i32> = cluster.workers()?.iter().map(|worker| worker.pid).collect();
         wait_for_loaders(&pids)?;
@@ -60,7 +60,7 @@ pub fn fail(cluster: &Cluster, job: &JobId, output: &PrintedResults, signal: Sig
     })
 }
 
-/// Sends each signal in turn to a worker of the job, so many times.
+/// Sends each signal in turn to a worker of the job, the given number of times.
 ///
 /// # Errors
 /// As [`fail`].

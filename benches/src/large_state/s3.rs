@@ -1,6 +1,6 @@
 //! Slow snapshot storage: a MinIO server on the loopback, behind a proxy that delays each request; and the waits it needs.
 
-use super::silence::STEP;
+use super::output_gap::STEP;
 use anyhow::{Context, Result, ensure};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -16,7 +16,7 @@ use tests::wait::{self, LATER, SOON};
 
 /// What the proxy adds to each round trip. Opening a connection takes no longer.
 const LATENCY: Duration = Duration::from_millis(20);
-/// The proxy holds so many reads of a connection, each of up to so many bytes: more than it is sent in [`LATENCY`].
+/// The proxy buffers this many reads of a connection, each of limited size: more than arrives within [`LATENCY`].
 const IN_FLIGHT: (usize, usize) = (256, 256 << 10);
 const BUCKET: &str = "holdfast";
 /// Both the access key and the secret key.

@@ -2,7 +2,7 @@
 
 use super::checkpoints::CheckpointCosts;
 use super::recovery::{Recoveries, Recovery};
-use ::tests::stats::Samples;
+use holdfast_drill::stats::Samples;
 use serde::Serialize;
 
 /// What was measured of one binary at one size.
@@ -44,7 +44,7 @@ const ROWS: [Row; 13] = [
     ("size of a checkpoint at the failures, MB", |c| {
         failures(c, "SIG", |f| mb(f.state_bytes))
     }),
-    ("output silent after `kill -9` of a worker, ms", |c| {
+    ("output gap after `kill -9` of a worker, ms", |c| {
         failures(c, "SIGKILL", |f| f.silent_ms)
     }),
     ("after SIGTERM, ms", |c| failures(c, "SIGTERM", |f| f.silent_ms)),
@@ -156,7 +156,7 @@ mod tests {
             "|  | new | old | ratio |",
             "|---|---|---|---|",
             "| size of a checkpoint at the failures, MB | 1.5 | 1.5 | 1.0 |",
-            "| output silent after `kill -9` of a worker, ms | 90 (80 to 120) | 4500 | 0.020 |",
+            "| output gap after `kill -9` of a worker, ms | 90 (80 to 120) | 4500 | 0.020 |",
             "| without a failure, ms | 4.0 | 4.0 | 1.0 |",
             "| read by the surviving worker, MB | 0 | 0 |  |",
         ];

@@ -9,7 +9,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 /// Between two listings. An object stays for three checkpoints at least.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The bytes that are written to snapshot storage while `work` runs. Those of a directory are the sizes of its new objects;
 /// those of an object store are all that the workers write.
@@ -49,7 +49,7 @@ fn in_directory(dir: &Path, work: impl FnOnce() -> Result<()>) -> Result<u64> {
         let (working, is_over) = channel::<()>();
         let seen = &mut seen;
         scope.spawn(move || {
-            while is_over.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
+            while is_over.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 list(dir, seen);
             }
             list(dir, seen);

@@ -6,7 +6,7 @@ pub mod table;
 
 use crate::failover::by_size::clusters::{FlinkCluster, HoldfastCluster, OneSlotWorkers};
 use crate::failover::by_size::input::Input;
-use crate::large_state::silence::{JobCheckpoints, PrintedResults, STEP, shift_phase};
+use crate::large_state::output_gap::{JobCheckpoints, PrintedResults, STEP, shift_phase};
 use anyhow::{Context, Result, ensure};
 use savepoint::SavepointCost;
 use serde::Serialize;
@@ -21,7 +21,7 @@ pub const WORKERS: usize = 4;
 const SMALL: u64 = 2;
 const LARGE: u64 = WORKERS as u64;
 /// Between two questions about an operation.
-const LOOK: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Flink at its quickest: it waits for nothing but the next checkpoint, and RocksDB takes its ranges of keys as whole files.
 pub const FLINK_SETTINGS: &str = "\
@@ -31,7 +31,7 @@ jobmanager.adaptive-scheduler.executing.resource-stabilization-timeout: 0 s
 state.backend.rocksdb.use-ingest-db-restore-mode: true
 state.backend.rocksdb.rescaling.use-delete-files-in-range: true";
 
-/// One system at one size. A silence is the longest time in milliseconds in which a subtask prints no result of a restored key.
+/// One system at one size. A gap is the longest time in milliseconds in which a subtask prints no result of a restored key.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Point {
     /// Its name, version and state backend.
@@ -40,7 +40,7 @@ pub struct Point {
     pub state_mb: u64,
     /// The system's checkpoint of them, before the first change.
     pub checkpoint_bytes: u64,
-    /// The silence without a change.
+    /// The gap without a change.
     pub undisturbed_ms: f64,
     /// That of each rescale from 2 to 4.
     pub up_ms: Vec<f64>,
@@ -89,9 +89,7 @@ impl<'a> Job<'a> {
 
     fn grow_to(&self, state_mb: u64) -> Result<Point> {
         self.input.grow_to(state_mb, &self.fill)?;
-        self.checkpoints()
-            .wait_state_bytes(state_mb * 1_000_000 * 95 / 100)?;
-        self.checkpoints().wait_loaded(&self.pids)?;
+        self.checkpoints().wait_filled(state_mb, &self.pids)?;
         Ok(Point {
             system: self.system.clone(),
             state_mb,
@@ -123,21 +121,21 @@ impl<'a> Job<'a> {
             .with_context(|| format!("{route}: {accepted}"))?;
         let path = format!("/v1/jobs/{}/operations/{request}", self.id);
         let operation = wait::until(&path, STEP, || {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             Ok(Some(self.rest.get(&path, SOON)?).filter(|operation| operation["ended_ms"].is_u64()))
         })?;
         ensure!(operation["status"] == "COMPLETED", "{route}: {operation}");
         Ok(operation)
     }
 
-    /// The silence from a request until the new subtasks have loaded their state.
+    /// The output gap between a request and the time when the new subtasks have loaded their state.
     fn change(
         &self,
         what: &str,
         parallelism: (u64, u64),
         request: impl FnOnce() -> Result<()>,
     ) -> Result<f64> {
-        let silent_ms = self.output.silence_across_ms(parallelism, || {
+        let silent_ms = self.output.gap_across_ms(parallelism, || {
             let restored_ms = self.checkpoints().change(request)?;
             self.checkpoints().wait_loaded(&self.pids)?;
             Ok(restored_ms)
@@ -158,7 +156,7 @@ impl<'a> Job<'a> {
     }
 }
 
-/// Measures so many rounds at each size. Savepoints and their copies are made below `work`.
+/// Measures `rounds` rounds at each size. Savepoints and their copies are made below `work`.
 ///
 /// # Errors
 /// If the cluster, the job or one of its changes fails.
@@ -197,7 +195,7 @@ pub fn holdfast(
     Ok(())
 }
 
-/// Measures so many rescales and back at each size.
+/// Measures `rounds` rescales and back at each size.
 ///
 /// # Errors
 /// If the cluster or the job fails.

@@ -18,7 +18,7 @@ const BASELINE: Duration = Duration::from_secs(2);
 pub struct SavepointCost {
     /// Of all its files.
     pub bytes: u64,
-    /// The longest silence of a subtask meanwhile.
+    /// The longest output gap of a subtask meanwhile.
     pub silent_ms: f64,
     /// From the request until it is complete, its checkpoint included.
     pub seconds: f64,
@@ -30,7 +30,7 @@ pub struct SavepointCost {
     pub copy_cpu_seconds: f64,
 }
 
-/// Copies the files of a directory one by one as `cp` does, and syncs them and their directory. The answer is their size.
+/// Copies the files of a directory one by one as `cp` does, and syncs them and their directory. Returns their size.
 fn copy_durably(from: &Path, to: &Path) -> Result<u64> {
     std::fs::create_dir(to)?;
     let mut bytes = 0;
@@ -67,7 +67,7 @@ pub(super) fn measure(job: &Job<'_>, cluster: &HoldfastCluster, work: &Path) -> 
     let request = json!({"target-directory": format!("file://{}", dir.path().display())}).to_string();
     let (mut operation, mut silent_ms) = (Value::Null, 0.0);
     let (cpu, watched_seconds) = timed(cluster, || {
-        silent_ms = job.output.silence_ms(|| {
+        silent_ms = job.output.gap_ms(|| {
             operation = job.operate("savepoints", "application/json", request)?;
             Ok(())
         })?;

@@ -14,11 +14,11 @@ fn cell(values: &[f64], digits: usize) -> String {
     }
 }
 
-/// One table of silences and one of savepoints: medians, with the least and the greatest.
+/// One table of output gaps and one of savepoints: medians, with minimum and maximum.
 #[must_use]
 pub fn markdown(points: &[Point]) -> String {
     let mut text = String::from(
-        "| output silent, ms | state | checkpoint, MB | 2 to 4 | 4 to 2 | update | savepoint | undisturbed |\n\
+        "| output gap, ms | state | checkpoint, MB | 2 to 4 | 4 to 2 | update | savepoint | undisturbed |\n\
          |---|---|---|---|---|---|---|---|\n",
     );
     let mut savepoints = String::from(

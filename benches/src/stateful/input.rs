@@ -26,7 +26,7 @@ struct Table {
     columns: &'static str,
     /// Its part of the input's rows.
     weight: u64,
-    /// Writes the row of a number, in a table of so many.
+    /// Writes one row, given its number and the size of its table.
     row: fn(&mut dyn Write, u64, u64) -> std::io::Result<()>,
 }
 
@@ -141,8 +141,8 @@ impl Input {
         })
     }
 
-    /// Writes about so many rows below `files`, and answers how many. They are on the disk afterwards, so that no
-    /// checkpoint waits for them.
+    /// Writes about `rows` rows below `files`, and returns the exact number. They are synced, so that no checkpoint waits for
+    /// them.
     ///
     /// # Errors
     /// If a file cannot be written.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const NOTE_BYTES: usize = 300;
 /// About what a key takes in a checkpoint.
 pub const KEY_BYTES: u64 = 2 * NOTE_BYTES as u64 + 50;
-/// Notes are cut from so many random letters.
+/// Notes are cut from this many random letters.
 const LETTERS: u64 = 16 << 20;
 /// Files of a phase. Flink reads each with one subtask.
 const FILES: u64 = 4;
@@ -48,7 +48,7 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// For a state of so many keys.
+    /// For a state with the given number of keys.
     #[must_use]
     pub fn new(directory: &Path, keys: u64) -> Self {
         Self {
@@ -59,7 +59,7 @@ impl Notes {
         }
     }
 
-    /// Writes so many rows. They are on the disk afterwards, so that no checkpoint waits for them.
+    /// Writes `rows` rows. They are synced, so that no checkpoint waits for them.
     ///
     /// # Errors
     /// If a file cannot be written.

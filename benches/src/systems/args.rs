@@ -1,10 +1,11 @@
 //! The arguments that choose and place the two systems of a benchmark over files.
 
 use super::{Flink, Holdfast, Setup};
+use crate::output::ResultFormat;
 use anyhow::{Context, Result};
 use std::path::PathBuf;
 
-/// See the module.
+/// Which builds of Holdfast and Flink run, and where.
 #[derive(Debug, clap::Args)]
 pub struct SystemArgs {
     /// Holdfast alone, for a profiler.
@@ -22,6 +23,9 @@ pub struct SystemArgs {
     /// Where Flink is installed, and where input, state and logs go: 6 GB, or six times the state if that is more.
     #[arg(long, default_value = "target/peers/stateful")]
     work: PathBuf,
+    /// Format of the results.
+    #[arg(long, value_enum, default_value_t)]
+    pub output: ResultFormat,
 }
 
 impl SystemArgs {
@@ -30,8 +34,7 @@ impl SystemArgs {
     /// # Errors
     /// If it cannot be made.
     pub fn work_directory(&self) -> Result<PathBuf> {
-        std::fs::create_dir_all(&self.work).with_context(|| self.work.display().to_string())?;
-        Ok(self.work.canonicalize()?)
+        holdfast_local::launcher::create_dir(&self.work).context("invalid --work")
     }
 
     /// Starts Holdfast.

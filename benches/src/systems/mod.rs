@@ -15,7 +15,7 @@ use tests::wait::{self, LATER, SOON};
 
 /// What both systems are started with.
 pub struct Setup<'a> {
-    /// Where their files lie.
+    /// The directory of their files.
     pub work: &'a Path,
     /// The interval of checkpoints, unless a script sets another.
     pub checkpoint_ms: u64,
@@ -33,16 +33,29 @@ pub trait System {
     fn worker_log(&self) -> &Path;
     /// Its REST interface.
     fn rest(&self) -> &Rest;
-    /// Submits a script of one line. The answer is the job's id.
+    /// Submits a script of one line, and returns the job's id.
     ///
     /// # Errors
-    /// If it is refused.
+    /// If it is rejected.
     fn submit(&mut self, script: &str) -> Result<String>;
     /// Cancels the job.
     ///
     /// # Errors
     /// If none runs.
     fn cancel(&mut self) -> Result<()>;
+
+    /// Whether it is Flink.
+    fn is_flink(&self) -> bool {
+        self.name().starts_with("flink")
+    }
+
+    /// `GET` of a job, or of a route below it such as `/checkpoints`. Both systems have these routes.
+    ///
+    /// # Errors
+    /// If there is no successful response within `timeout`.
+    fn get_job(&self, id: &str, route: &str, timeout: std::time::Duration) -> Result<serde_json::Value> {
+        self.rest().get(&format!("/v1/jobs/{id}{route}"), timeout)
+    }
 }
 
 /// Holdfast.

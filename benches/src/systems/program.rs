@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-/// Longest wait for an answer; above the patience of `KafkaLoad.java`, which says what is missing.
+/// Timeout of a response; longer than that of `KafkaLoad.java`, which reports what is missing.
 const ANSWER: Duration = Duration::from_secs(180);
 
 /// A running program. Dropping it kills it.
@@ -44,7 +44,7 @@ impl Program {
         Ok(Self { child, answers, log })
     }
 
-    /// Sends a line and waits for the answer.
+    /// Sends a line and waits for the response.
     ///
     /// # Errors
     /// If the program ends or stays silent.

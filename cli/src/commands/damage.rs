@@ -1,18 +1,18 @@
 //! `checkpoints fsck` and `checkpoints restore`.
 
-use super::resolve::resolve;
-use super::{print, print_json};
-use crate::args::{JobArgs, Output, Target};
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use crate::output::{Table, bytes, colours, count};
-use holdfast_rest::client::{Idempotency, RestClient, RestRequest, encode};
+use crate::args::{ClusterTarget, JobArgs, OutputFormat};
+use crate::client::connect;
+use crate::client::resolve::resolve;
+use crate::error::CliError;
+use crate::output::console::{print, print_json};
+use crate::output::{TextTable, bytes, colours, count};
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest, encode};
 use holdfast_rest::model::{FsckKind, FsckObject, FsckPage, JobIds};
-use hyper::Method;
 use serde_json::json;
 
 /// `checkpoints fsck`.
-pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failure> {
+pub(super) async fn fsck(id: Option<&str>, args: &ClusterTarget) -> Result<Exit, CliError> {
     let client = connect::connect(args)?;
     let (jobs, mut found): (Vec<String>, FsckPage) = match id {
         Some(id) => (vec![resolve(&client, id).await?], FsckPage::default()),
@@ -32,7 +32,7 @@ pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failur
     let [missing, corrupt, orphaned] =
         [FsckKind::Missing, FsckKind::Corrupt, FsckKind::Orphaned].map(of_kind);
     match args.output {
-        Output::Json => print_json(&json!({
+        OutputFormat::Json => print_json(&json!({
             "jobs": jobs.len(),
             "checked_objects": found.checked_objects,
             "checked_bytes": found.checked_bytes,
@@ -41,7 +41,7 @@ pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failur
             "orphaned": orphaned,
             "objects": found.objects,
         }))?,
-        Output::Table => print(&format!(
+        OutputFormat::Table => print(&format!(
             "{}checked {} objects ({}) of {} job{}: {missing} missing, {corrupt} corrupt, {orphaned} orphaned\n",
             table(&found.objects),
             count(found.checked_objects),
@@ -57,7 +57,7 @@ pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failur
     })
 }
 
-async fn check_job(client: &RestClient, job: &str, found: &mut FsckPage) -> Result<(), Failure> {
+async fn check_job(client: &RestClient, job: &str, found: &mut FsckPage) -> Result<(), CliError> {
     let mut query = String::new();
     loop {
         let call = RestRequest::get(format!("/v1/jobs/{job}/checkpoints/fsck{query}")).slow();
@@ -76,7 +76,7 @@ fn table(objects: &[FsckObject]) -> String {
     if objects.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&["PROBLEM", "OBJECT", "CHECKPOINTS", "NOTE"]);
+    let mut table = TextTable::new(&["PROBLEM", "OBJECT", "CHECKPOINTS", "NOTE"]);
     for object in objects {
         let kind = match object.kind {
             FsckKind::Missing => "missing",
@@ -99,7 +99,7 @@ fn table(objects: &[FsckObject]) -> String {
 }
 
 /// `checkpoints restore`.
-pub(super) async fn restore(args: &JobArgs, from: &str) -> Result<Exit, Failure> {
+pub(super) async fn restore(args: &JobArgs, from: &str) -> Result<Exit, CliError> {
     let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     let path = format!("/v1/jobs/{id}/checkpoints/restore?from={}", encode(from));
@@ -107,9 +107,9 @@ pub(super) async fn restore(args: &JobArgs, from: &str) -> Result<Exit, Failure>
         .call(&RestRequest::new(Method::POST, path, Idempotency::NotIdempotent))
         .await?;
     match args.target.output {
-        Output::Json => print_json(&json!({ "jobid": id, "from": from }))?,
-        Output::Table if from == "nothing" => print(&format!("job {id} starts from nothing\n")),
-        Output::Table => print(&format!("job {id} goes back to checkpoint {from}\n")),
+        OutputFormat::Json => print_json(&json!({ "jobid": id, "from": from }))?,
+        OutputFormat::Table if from == "nothing" => print(&format!("job {id} restarts without state\n")),
+        OutputFormat::Table => print(&format!("job {id} restores checkpoint {from}\n")),
     }
     Ok(Exit::Ok)
 }

@@ -1,14 +1,14 @@
 //! `features enable`: the last step of an upgrade.
 
-use super::print;
-use crate::args::{FeaturesCommand, Output};
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use holdfast_rest::client::{Idempotency, RestRequest};
-use hyper::Method;
+use crate::args::{FeaturesCommand, OutputFormat};
+use crate::client::connect;
+use crate::error::CliError;
+use crate::output::console::print;
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{Idempotency, Method, RestRequest};
 
 /// `features enable`.
-pub async fn features(command: &FeaturesCommand) -> Result<Exit, Failure> {
+pub async fn features(command: &FeaturesCommand) -> Result<Exit, CliError> {
     let FeaturesCommand::Enable(args) = command;
     let call = RestRequest::new(
         Method::POST,
@@ -17,9 +17,9 @@ pub async fn features(command: &FeaturesCommand) -> Result<Exit, Failure> {
     );
     let answer = connect::connect(args)?.call(&call).await?;
     print(&match args.output {
-        Output::Json => format!("{answer}\n"),
-        Output::Table => format!(
-            "feature level {} is in force: older versions are refused\n",
+        OutputFormat::Json => format!("{answer}\n"),
+        OutputFormat::Table => format!(
+            "feature level {} is enabled: older versions are rejected\n",
             answer["feature_level"]
         ),
     });

@@ -1,31 +1,28 @@
 //! `jobs`, `job`, `cancel`, `checkpoints`, `exceptions`.
 
-use super::lifecycle::operation;
-use super::resolve::resolve;
-use super::{print, show};
-use crate::args::{CheckpointsArgs, CheckpointsCommand, JobArgs, Output, ShowJobArgs, Target};
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use crate::follow::notes;
+use super::show;
+use crate::args::{CheckpointsArgs, CheckpointsCommand, ClusterTarget, JobArgs, OutputFormat, ShowJobArgs};
+use crate::client::resolve::resolve;
+use crate::client::{connect, operation};
+use crate::error::CliError;
 use crate::output::{
-    Table, bytes, colours, count, for_terminal, moment, moment_or_dash, or_dash, painted, shortened, span,
-    watermark,
+    TextTable, bytes, coloured, colours, count, for_terminal, or_dash, row_warnings, shortened, span,
+    timestamp, timestamp_or_dash, watermark,
 };
-use holdfast_rest::client::{Idempotency, RestRequest};
+use holdfast_local::exit::Exit;
 use holdfast_rest::model::{
     CheckpointInfo, CheckpointStatistics, JobDetails, JobExceptions, JobsOverview, StandbyInfo,
 };
-use hyper::Method;
 use std::fmt::Write;
 
 /// `jobs`.
-pub async fn jobs(args: &Target) -> Result<Exit, Failure> {
+pub async fn jobs(args: &ClusterTarget) -> Result<Exit, CliError> {
     let client = connect::connect(args)?;
     show(&client, args, "/v1/jobs/overview", |answer: &JobsOverview| {
         if answer.jobs.is_empty() {
             return "no jobs\n".to_owned();
         }
-        let mut table = Table::new(&["JOB", "NAME", "STATE", "STARTED", "DURATION", "TASKS", "RESTARTS"]);
+        let mut table = TextTable::new(&["JOB", "NAME", "STATE", "STARTED", "DURATION", "TASKS", "RESTARTS"]);
         let mut jobs: Vec<_> = answer.jobs.iter().collect();
         jobs.sort_by_key(|j| std::cmp::Reverse(j.start_time));
         for job in jobs {
@@ -33,7 +30,7 @@ pub async fn jobs(args: &Target) -> Result<Exit, Failure> {
                 job.jid.clone(),
                 shortened(&job.name, 32),
                 job.state.clone(),
-                moment_or_dash(job.start_time),
+                timestamp_or_dash(job.start_time),
                 span(u64::try_from(job.duration).unwrap_or(0)),
                 job.tasks.get("total").copied().unwrap_or(0).to_string(),
                 job.restarts.to_string(),
@@ -45,7 +42,7 @@ pub async fn jobs(args: &Target) -> Result<Exit, Failure> {
 }
 
 /// `job`.
-pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Exit, Failure> {
+pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Exit, CliError> {
     let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     if *timeline {
@@ -53,13 +50,13 @@ pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Ex
             &client,
             &args.target,
             &format!("/v1/jobs/{id}/timeline"),
-            super::timeline::text,
+            crate::commands::timeline::text,
         )
         .await;
     }
     let operations = match args.target.output {
-        Output::Table => operation::list(&client, &id).await?,
-        Output::Json => Vec::new(),
+        OutputFormat::Table => operation::list(&client, &id).await?,
+        OutputFormat::Json => Vec::new(),
     };
     let text = |job: &JobDetails| details(job) + &operation::table(&operations);
     show(&client, &args.target, &format!("/v1/jobs/{id}"), text).await
@@ -67,7 +64,7 @@ pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Ex
 
 fn details(job: &JobDetails) -> String {
     let state = if colours() {
-        painted(&job.state)
+        coloured(&job.state)
     } else {
         job.state.clone()
     };
@@ -75,7 +72,7 @@ fn details(job: &JobDetails) -> String {
     let _ = writeln!(
         text,
         "started {}, running for {}, attempt {}, {} restart{}{}",
-        moment_or_dash(job.start_time),
+        timestamp_or_dash(job.start_time),
         span(u64::try_from(job.duration).unwrap_or(0)),
         job.attempt,
         job.restarts,
@@ -91,14 +88,14 @@ fn details(job: &JobDetails) -> String {
         count(job.records_out),
         watermark(job.current_watermark),
     );
-    if let Some(standstill) = &job.blocked {
-        let since = moment_or_dash(i64::try_from(standstill.since).unwrap_or(-1));
-        let error = for_terminal(&standstill.error);
+    if let Some(blocked) = &job.blocked {
+        let since = timestamp_or_dash(i64::try_from(blocked.since).unwrap_or(-1));
+        let error = for_terminal(&blocked.error);
         let _ = writeln!(
             text,
-            "stands still {} since {since}: {error}\n  {}",
-            standstill.cause(),
-            standstill.advice
+            "blocked {} since {since}: {error}\n  {}",
+            blocked.cause(),
+            blocked.advice
         );
     }
     if let Some(damage) = &job.damage {
@@ -118,9 +115,9 @@ fn details(job: &JobDetails) -> String {
         )));
     }
     text.extend(job.standbys.iter().map(standby_line));
-    text.push_str(&notes::lines(&job.row_warnings, usize::MAX));
+    text.push_str(&row_warnings::lines(&job.row_warnings, usize::MAX));
     text.push('\n');
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         "VERTEX",
         "SUBTASK",
         "STATE",
@@ -150,7 +147,7 @@ fn details(job: &JobDetails) -> String {
 
 /// A table of the operators with state; nothing if there are none.
 fn state_sizes(job: &JobDetails) -> String {
-    let mut table = Table::new(&["OPERATOR", "LINE", "STATE IN MEMORY", "ON DISK"]);
+    let mut table = TextTable::new(&["OPERATOR", "LINE", "STATE IN MEMORY", "ON DISK"]);
     let mut has_state = false;
     for vertex in &job.vertices {
         let planned = job.plan.nodes.iter().find(|node| node.id == vertex.id);
@@ -196,31 +193,15 @@ fn standby_line(standby: &StandbyInfo) -> String {
     for_terminal(&text)
 }
 
-/// `cancel`.
-pub async fn cancel(args: &JobArgs) -> Result<Exit, Failure> {
-    let client = connect::connect(&args.target)?;
-    let id = resolve(&client, &args.id).await?;
-    // Cancelling twice cancels once.
-    let call = RestRequest::new(
-        Method::PATCH,
-        format!("/v1/jobs/{id}?mode=cancel"),
-        Idempotency::Idempotent,
-    );
-    client.call(&call).await?;
-    match args.target.output {
-        Output::Json => print(&format!("{{\"jobid\": \"{id}\"}}\n")),
-        Output::Table => print(&format!("cancelling job {id}\n")),
-    }
-    Ok(Exit::Ok)
-}
-
 /// `checkpoints`.
-pub async fn checkpoints(args: &CheckpointsArgs) -> Result<Exit, Failure> {
+pub async fn checkpoints(args: &CheckpointsArgs) -> Result<Exit, CliError> {
     match &args.command {
         Some(CheckpointsCommand::Fsck { id, target }) => {
-            return super::damage::fsck(id.as_deref(), target).await;
+            return crate::commands::damage::fsck(id.as_deref(), target).await;
         }
-        Some(CheckpointsCommand::Restore { from, job }) => return super::damage::restore(job, from).await,
+        Some(CheckpointsCommand::Restore { from, job }) => {
+            return crate::commands::damage::restore(job, from).await;
+        }
         None => {}
     }
     let client = connect::connect(&args.target)?;
@@ -250,19 +231,19 @@ fn checkpoint_table(answer: &CheckpointStatistics) -> String {
             .unwrap_or_default(),
     );
     if let Some(independent) = &answer.latest.independent {
-        let triggered = moment(i64::try_from(independent.trigger_timestamp).unwrap_or(0));
+        let triggered = timestamp(i64::try_from(independent.trigger_timestamp).unwrap_or(0));
         let id = independent.id;
         let _ = writeln!(
             text,
-            "checkpoint {id} of {triggered} is retained and shares no object with the newest"
+            "checkpoint {id} of {triggered} is retained and shares no object with the newest checkpoint"
         );
     }
-    let mut table = Table::new(&["ID", "STATE", "TRIGGERED", "DURATION", "SIZE", "RETAINED", "NOTE"]);
+    let mut table = TextTable::new(&["ID", "STATE", "TRIGGERED", "DURATION", "SIZE", "RETAINED", "NOTE"]);
     for checkpoint in &answer.history {
         table.row([
             checkpoint.id.to_string(),
             checkpoint.status.clone(),
-            moment(i64::try_from(checkpoint.trigger_timestamp).unwrap_or(0)),
+            timestamp(i64::try_from(checkpoint.trigger_timestamp).unwrap_or(0)),
             span(checkpoint.end_to_end_duration),
             bytes(checkpoint.state_size),
             if checkpoint.status == "COMPLETED" && !checkpoint.discarded {
@@ -289,7 +270,7 @@ fn note(checkpoint: &CheckpointInfo) -> String {
         return "damaged".to_owned();
     }
     if checkpoint.is_final {
-        return "the job's last".to_owned();
+        return "final checkpoint".to_owned();
     }
     if checkpoint.status == "IN_PROGRESS" {
         return format!(
@@ -306,7 +287,7 @@ fn note(checkpoint: &CheckpointInfo) -> String {
 }
 
 /// `exceptions`.
-pub async fn exceptions(args: &JobArgs) -> Result<Exit, Failure> {
+pub async fn exceptions(args: &JobArgs) -> Result<Exit, CliError> {
     let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     show(
@@ -320,14 +301,14 @@ pub async fn exceptions(args: &JobArgs) -> Result<Exit, Failure> {
 
 fn exception_text(answer: &JobExceptions) -> String {
     if answer.exception_history.entries.is_empty() {
-        return "nothing has gone wrong\n".to_owned();
+        return "no exceptions\n".to_owned();
     }
     let mut text = String::new();
     for entry in &answer.exception_history.entries {
         let _ = writeln!(
             text,
             "{}  attempt {}{}{}",
-            moment(i64::try_from(entry.timestamp).unwrap_or(0)),
+            timestamp(i64::try_from(entry.timestamp).unwrap_or(0)),
             entry.attempt,
             entry
                 .task_name
@@ -345,7 +326,7 @@ fn exception_text(answer: &JobExceptions) -> String {
         }
     }
     if answer.truncated {
-        text.push_str("(older ones are no longer known)\n");
+        text.push_str("(older exceptions were truncated)\n");
     }
     text
 }

@@ -1,21 +1,21 @@
 //! `members`: the set of coordinators, and who leads.
 
-use super::print;
-use crate::args::{MembersCommand, Output, Target};
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use holdfast_rest::client::{Idempotency, RestRequest, encode};
-use hyper::Method;
+use crate::args::{ClusterTarget, MembersCommand, OutputFormat};
+use crate::client::connect;
+use crate::error::CliError;
+use crate::output::console::print;
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{Idempotency, Method, RestRequest, encode};
 use serde_json::Value;
 use std::time::Duration;
 
 /// A new member first receives the whole state.
 const DEADLINE: Duration = Duration::from_secs(90);
-/// How long a coordinator that does not answer, or has not caught up, is given before that is told.
+/// How long a request is retried while a coordinator does not respond or has not caught up.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
 /// `members add`, `replace`, `remove`, `transfer`.
-pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
+pub async fn members(command: &MembersCommand) -> Result<Exit, CliError> {
     match command {
         MembersCommand::Add {
             id,
@@ -24,7 +24,7 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
             target,
         } => {
             let path = format!("/v1/members/{id}{}", query(addr, rest_addr.as_deref()));
-            let done = |_: &Value| format!("coordinator {id} is a voter now\n");
+            let done = |_: &Value| format!("coordinator {id} is now a voter\n");
             change(
                 target,
                 RestRequest::new(Method::POST, path, Idempotency::NotIdempotent),
@@ -41,12 +41,13 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
             let query = addr.as_ref().map(|addr| query(addr, rest_addr.as_deref()));
             let path = format!("/v1/members/{id}/replace{}", query.unwrap_or_default());
             let done = |answer: &Value| match answer["replaced"] == true {
-                true => format!("coordinator {id} is replaced and is a voter now\n"),
+                true => format!("coordinator {id} is replaced and is now a voter\n"),
                 false => format!(
-                    "coordinator {id} is a voter with the data directory that it has: nothing is left to replace\n"
+                    "coordinator {id} is already a voter with its current data directory: there is nothing to \
+                     replace\n"
                 ),
             };
-            // The next leader goes on where a lost one has stopped.
+            // A new leader resumes where the old one stopped.
             change(
                 target,
                 RestRequest::new(Method::POST, path, Idempotency::Idempotent),
@@ -67,7 +68,7 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
             .await
         }
         MembersCommand::Transfer { id, target } => {
-            let done = |_: &Value| format!("coordinator {id} leads now\n");
+            let done = |_: &Value| format!("coordinator {id} is now the leader\n");
             let path = format!("/v1/leader/transfer?to={id}");
             change(
                 target,
@@ -85,15 +86,15 @@ fn query(rpc: &str, rest: Option<&str>) -> String {
 }
 
 async fn change(
-    args: &Target,
+    args: &ClusterTarget,
     call: RestRequest,
     done: impl FnOnce(&Value) -> String,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CliError> {
     let client = connect::connect(args)?;
     let value = client.call(&call.deadline(DEADLINE).retry_for(RETRY_FOR)).await?;
     match args.output {
-        Output::Json => print(&format!("{value}\n")),
-        Output::Table => print(&done(&value)),
+        OutputFormat::Json => print(&format!("{value}\n")),
+        OutputFormat::Table => print(&done(&value)),
     }
     Ok(Exit::Ok)
 }

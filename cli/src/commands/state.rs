@@ -1,36 +1,36 @@
 //! `state inspect`: what a savepoint or a retained checkpoint holds. It needs no cluster.
 
-use super::{print, print_json};
-use crate::args::{InspectArgs, Output, StateCommand};
-use crate::config_file;
-use crate::exit::{Exit, Failure};
-use crate::output::{Table, colours, count, moment, or_dash};
+use crate::args::{InspectArgs, OutputFormat, StateCommand};
+use crate::error::CliError;
+use crate::output::console::{print, print_json};
+use crate::output::{TextTable, colours, count, or_dash, timestamp};
+use crate::setup::config;
+use holdfast_local::exit::Exit;
 use holdfast_storage::S3Settings;
 use holdfast_worker::inspect::{OperatorInventory, SavepointInventory, inventory};
 use serde_json::{Value, json};
 
 /// `state`.
-pub async fn state(command: &StateCommand) -> Result<Exit, Failure> {
+pub async fn state(command: &StateCommand) -> Result<Exit, CliError> {
     let StateCommand::Inspect(args) = command;
-    let loaded = config_file::load(args.settings.config.as_deref(), &args.settings.define)?;
-    let s3 = S3Settings::from_config(&loaded.config).map_err(|error| Failure::usage(error.to_string()))?;
-    let found = inventory(&location(args)?, &s3)
-        .await
-        .map_err(|error| Failure::error(error.to_string()))?;
+    let loaded = config::load(args.settings.config.as_deref(), &args.settings.define)?;
+    let s3 = S3Settings::from_config(&loaded.config).map_err(CliError::invalid)?;
+    let found = inventory(&location(args)?, &s3).await.map_err(CliError::failed)?;
     match args.output {
-        Output::Json => print_json(&as_json(&found))?,
-        Output::Table => print(&text(&found)),
+        OutputFormat::Json => print_json(&as_json(&found))?,
+        OutputFormat::Table => print(&text(&found)),
     }
     Ok(Exit::Ok)
 }
 
 /// A relative path is one of this machine.
-fn location(args: &InspectArgs) -> Result<String, Failure> {
+fn location(args: &InspectArgs) -> Result<String, CliError> {
     if args.path.contains(":/") {
         return Ok(args.path.clone());
     }
     let path = std::fs::canonicalize(&args.path).or_else(|_| std::path::absolute(&args.path));
-    let path = path.map_err(|error| Failure::usage(format!("invalid path '{}': {error}", args.path)))?;
+    let path =
+        path.map_err(|error| CliError::invalid(error).context(format!("invalid path '{}'", args.path)))?;
     Ok(path.display().to_string())
 }
 
@@ -60,7 +60,7 @@ fn text(found: &SavepointInventory) -> String {
         Some(name) => format!("savepoint of job '{name}', checkpoint {}", found.checkpoint),
         None => format!("checkpoint {}", found.checkpoint),
     };
-    let mut table = Table::new(&["OPERATOR", "UID", "LINE", "KEYS", "BYTES"]);
+    let mut table = TextTable::new(&["OPERATOR", "UID", "LINE", "KEYS", "BYTES"]);
     for operator in &found.operators {
         table.row([
             operator.name.clone(),
@@ -79,7 +79,7 @@ fn text(found: &SavepointInventory) -> String {
     };
     format!(
         "{what}, taken {}, {} key groups\n\n{}{}",
-        moment(found.triggered_ms.cast_signed()),
+        timestamp(found.triggered_ms.cast_signed()),
         found.max_parallelism,
         table.render(colours()),
         found.operators.iter().filter_map(declaration).collect::<String>()

@@ -1,15 +1,16 @@
 //! `status`: leader, members, workers, slots, as any coordinator knows them, with or without a leader.
 
 use super::show;
-use crate::args::Target;
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use crate::output::{Table, colours, or_dash, several, span};
+use crate::args::ClusterTarget;
+use crate::client::connect;
+use crate::error::CliError;
+use crate::output::{TextTable, colours, or_dash, plural, span};
+use holdfast_local::exit::Exit;
 use holdfast_rest::model::ClusterInfo;
 use std::fmt::Write;
 
 /// `status`. Fails (code 1) if no coordinator answers; a missing leader is shown, not an error.
-pub async fn status(args: &Target) -> Result<Exit, Failure> {
+pub async fn status(args: &ClusterTarget) -> Result<Exit, CliError> {
     let client = connect::connect(args)?;
     show(&client, args, "/v1/cluster", text).await
 }
@@ -27,14 +28,14 @@ fn text(cluster: &ClusterInfo) -> String {
         cluster.feature_level,
         if cluster.feature_level < cluster.supported_feature_level {
             format!(
-                " (this build has {}: run `holdfast features enable` when the upgrade is to stay)",
+                " (this build has {}: run `holdfast features enable` to finalize the upgrade)",
                 cluster.supported_feature_level
             )
         } else {
             String::new()
         },
     );
-    let mut table = Table::new(&["COORDINATOR", "ROLE", "RPC", "REST", "LAST LOG", "APPLIED"]);
+    let mut table = TextTable::new(&["COORDINATOR", "ROLE", "RPC", "REST", "LAST LOG", "APPLIED"]);
     for member in &cluster.coordinators {
         table.row([
             member.id.to_string(),
@@ -63,10 +64,10 @@ fn text(cluster: &ClusterInfo) -> String {
     let _ = writeln!(
         text,
         "\n{}, {free} of {slots} slots free",
-        several(cluster.workers.len(), "worker")
+        plural(cluster.workers.len(), "worker")
     );
     if !cluster.workers.is_empty() {
-        let mut table = Table::new(&["WORKER", "DATA", "PID", "SLOTS", "FREE", "LAST HEARTBEAT"]);
+        let mut table = TextTable::new(&["WORKER", "DATA", "PID", "SLOTS", "FREE", "LAST HEARTBEAT"]);
         for worker in &cluster.workers {
             table.row([
                 worker.resource_id.clone(),

@@ -1,6 +1,6 @@
 //! `job --timeline`: a job's failovers, updates and rescales as text, oldest first.
 
-use crate::output::{count, moment, span};
+use crate::output::{count, span, timestamp};
 use holdfast_rest::model::{TimelineEventInfo, TimelineInfo};
 use std::fmt::Write;
 
@@ -13,9 +13,9 @@ pub(super) fn text(timeline: &TimelineInfo) -> String {
 }
 
 fn event(event: &TimelineEventInfo) -> String {
-    let at = moment(i64::try_from(event.start_time).unwrap_or(0));
+    let at = timestamp(i64::try_from(event.start_time).unwrap_or(0));
     let length = if event.open {
-        "under way".to_owned()
+        "in progress".to_owned()
     } else {
         span(event.duration)
     };
@@ -27,9 +27,9 @@ fn event(event: &TimelineEventInfo) -> String {
     let lines = [
         ("cause", Some(event.cause.replace('\n', " "))),
         ("phases", Some(phases.join(", "))),
-        ("output silent", event.output_gap.map(span)),
+        ("output gap", event.output_gap.map(span)),
         ("between checkpoints", event.checkpoint_gap.map(span)),
-        ("rows worked again", event.rows_reprocessed.map(count)),
+        ("rows reprocessed", event.rows_reprocessed.map(count)),
         (
             "tasks restarted",
             event.tasks_restarted.map(|tasks| count(tasks.into())),
@@ -63,7 +63,7 @@ mod tests {
             (lines[1], lines[3]),
             (
                 "  cause                a task failed",
-                "  output silent        71 ms"
+                "  output gap           71 ms"
             )
         );
     }

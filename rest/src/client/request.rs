@@ -12,6 +12,9 @@ pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of a read on one coordinator, which responds at once, or after two seconds without a leader.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// A new leader may have to be elected, and the script planned.
+const SUBMIT_DEADLINE: Duration = Duration::from_secs(30);
+
 /// One request.
 #[derive(Debug, Clone)]
 pub struct RestRequest {
@@ -43,6 +46,16 @@ impl RestRequest {
             retry_for: Duration::MAX,
             is_slow: false,
         }
+    }
+
+    /// `POST /v1/jobs`: submits the script of one job. `query` is empty, or holds its settings and starts with `?`.
+    #[must_use]
+    pub fn submit_job(sql: &str, query: &str, idempotency_key: &str) -> Self {
+        Self::new(Method::POST, format!("/v1/jobs{query}"), Idempotency::Idempotent)
+            .header("content-type", "application/sql")
+            .header("idempotency-key", idempotency_key)
+            .body(sql.to_owned())
+            .deadline(SUBMIT_DEADLINE)
     }
 
     /// With a header.

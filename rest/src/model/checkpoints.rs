@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Answer of `/v1/jobs/:id/checkpoints`.
+/// Response of `/v1/jobs/:id/checkpoints`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CheckpointStatistics {
     /// Totals.
@@ -40,7 +40,7 @@ pub struct CheckpointSummary {
     pub state_size: StatsSummary,
     /// Milliseconds.
     pub end_to_end_duration: StatsSummary,
-    /// Flink's field. Only unaligned checkpoints hold data that were on their way, and there are none.
+    /// Flink's field; always 0, because there are no unaligned checkpoints.
     pub alignment_buffered: StatsSummary,
     /// The same.
     pub processed_data: StatsSummary,
@@ -48,7 +48,7 @@ pub struct CheckpointSummary {
     pub persisted_data: StatsSummary,
 }
 
-/// Minimum, maximum, mean and quantiles, in Flink's shape.
+/// Minimum, maximum, mean and quantiles, in Flink's format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct StatsSummary {
     /// Least.
@@ -101,7 +101,7 @@ pub struct RestoredCheckpoint {
 /// One checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointInfo {
-    /// By which Flink's clients tell the kinds of this record apart: the status in lower case.
+    /// The status in lower case. Flink's clients use it as the type discriminator.
     #[serde(rename = "className")]
     pub class_name: String,
     /// Number.
@@ -134,7 +134,7 @@ pub struct CheckpointInfo {
     pub num_subtasks: u32,
     /// Those that have acknowledged.
     pub num_acknowledged_subtasks: u32,
-    /// Where a checkpoint in flight stands.
+    /// The phase of a checkpoint in progress.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub phase: Option<String>,
     /// Why it failed.
@@ -200,7 +200,7 @@ impl CheckpointStatistics {
     }
 }
 
-/// Answer of `/v1/jobs/:id/checkpoints/config`.
+/// Response of `/v1/jobs/:id/checkpoints/config`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointConfigInfo {
     /// `exactly_once`.
@@ -217,9 +217,9 @@ pub struct CheckpointConfigInfo {
     pub externalization: Externalization,
     /// `hashmap`.
     pub state_backend: String,
-    /// Flink's name for a directory, which may lie in an object store.
+    /// Flink's name for storage in a directory, local or in an object store.
     pub checkpoint_storage: String,
-    /// Consecutive failures that are borne.
+    /// Consecutive failures that are tolerated.
     pub tolerable_failed_checkpoints: u32,
     /// Completed checkpoints that are kept.
     pub num_retained: u32,
@@ -238,7 +238,7 @@ pub struct CheckpointConfigInfo {
 /// Flink's field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Externalization {
-    /// Checkpoints always lie outside the processes.
+    /// Always true: checkpoints are always externalized.
     pub enabled: bool,
     /// Whether cancelling deletes them.
     pub delete_on_cancellation: bool,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Answer of `/v1/cluster`.
+/// Response of `/v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterInfo {
     /// The leading coordinator; null while there is none.
@@ -20,7 +20,7 @@ pub struct ClusterInfo {
     pub leader_epoch_by: Option<u64>,
     /// The features that are switched on.
     pub feature_level: u32,
-    /// Those that the answering coordinator's build supports.
+    /// Those that the responding coordinator's build supports.
     #[serde(default)]
     pub supported_feature_level: u32,
     /// Which coordinator gave this answer.
@@ -31,7 +31,7 @@ pub struct ClusterInfo {
     pub coordinators: Vec<CoordinatorInfo>,
     /// Registered workers.
     pub workers: Vec<WorkerInfo>,
-    /// The answering coordinator's certificates; left out without TLS.
+    /// The responding coordinator's certificates; left out without TLS.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateInfo>,
 }
@@ -54,11 +54,11 @@ pub struct CoordinatorInfo {
     pub id: u64,
     /// Where peers and workers reach it.
     pub rpc: String,
-    /// Where people reach it.
+    /// Its REST address.
     pub rest: String,
     /// `leader`, `follower` or `learner`.
     pub role: String,
-    /// Last entry of its log; null where the answering coordinator cannot know it.
+    /// Last entry of its log; null where the responding coordinator cannot know it.
     pub last_log: Option<u64>,
     /// Last entry that it has applied, or, seen from the leader, that it is known to hold.
     pub applied: Option<u64>,
@@ -81,13 +81,13 @@ pub struct WorkerInfo {
     pub incarnation: String,
     /// Its build.
     pub version: String,
-    /// Whether the answering coordinator hears it; null on a follower.
+    /// Whether the worker is attached to the responding coordinator; null on a follower.
     pub attached: Option<bool>,
     /// Milliseconds since its last heartbeat; null on a follower and for a worker that has not yet found this leader.
     pub heartbeat_age_ms: Option<u64>,
 }
 
-/// Answer of `/v1/overview`.
+/// Response of `/v1/overview`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct ClusterOverview {

@@ -11,16 +11,16 @@ pub struct DamageInfo {
     pub checkpoints: Vec<u64>,
     /// The first missing or corrupt objects, those of the newest checkpoint first.
     pub objects: Vec<String>,
-    /// The newest checkpoint that is whole; null if there is none.
+    /// The newest intact checkpoint; null if there is none.
     pub restorable: Option<u64>,
     /// Why going back to that one, or to nothing, would not give the exact result.
     pub obstacles: Vec<String>,
-    /// What a person can do.
+    /// What to do.
     pub advice: String,
 }
 
 impl DamageInfo {
-    /// What has happened, with up to so many objects.
+    /// A description that lists up to `objects_max` objects.
     #[must_use]
     pub fn summary(&self, objects_max: usize) -> String {
         let mut objects: Vec<&str> = self
@@ -31,11 +31,11 @@ impl DamageInfo {
             .collect();
         objects.extend((self.objects.len() > objects_max).then_some("and more"));
         let step = match self.restorable {
-            Some(checkpoint) => format!("Going back to checkpoint {checkpoint}"),
-            None => "No checkpoint is whole, and starting from nothing".to_owned(),
+            Some(checkpoint) => format!("Restoring checkpoint {checkpoint}"),
+            None => "No checkpoint is intact, and starting without state".to_owned(),
         };
         format!(
-            "waits with damaged checkpoints: {}. {step} would not give the exact result: {}",
+            "is blocked by damaged checkpoints: {}. {step} would break exactly-once results: {}",
             objects.join("; "),
             self.obstacles.join("; ")
         )
@@ -54,7 +54,7 @@ pub enum FsckKind {
     Orphaned,
 }
 
-/// One object that is not as it should be.
+/// An object that is missing, corrupt or orphaned.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FsckObject {
     /// What is wrong.
@@ -70,7 +70,7 @@ pub struct FsckObject {
     pub reason: Option<String>,
 }
 
-/// Answer of `/v1/jobs/:id/checkpoints/fsck` and `/v1/checkpoints/fsck`.
+/// Response of `/v1/jobs/:id/checkpoints/fsck` and `/v1/checkpoints/fsck`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FsckPage {
     /// Objects that were read and compared.

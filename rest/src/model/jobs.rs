@@ -1,10 +1,11 @@
 //! `/v1/jobs…`: lists, details, configuration and exceptions of jobs.
 
 use super::{BlockedInfo, DamageInfo, EventTimeStall, JobWarning, PlanInfo, RowWarning, VertexInfo};
+use holdfast_dataflow::compatibility::StateReport;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Answer of `/v1/jobs`.
+/// Response of `/v1/jobs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobIds {
     /// Every known job.
@@ -20,7 +21,7 @@ pub struct JobIdStatus {
     pub status: String,
 }
 
-/// Answer of `/v1/jobs/overview`.
+/// Response of `/v1/jobs/overview`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobsOverview {
     /// Every known job.
@@ -33,7 +34,7 @@ pub struct JobsOverview {
 pub struct JobSummary {
     /// 32 hexadecimal digits.
     pub jid: String,
-    /// For people.
+    /// Its label in reports.
     pub name: String,
     /// Always STREAMING.
     #[serde(rename = "jobType")]
@@ -58,18 +59,18 @@ pub struct JobSummary {
     pub restarts: u32,
 }
 
-/// Answer of `/v1/jobs/:id`.
+/// Response of `/v1/jobs/:id`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct JobDetails {
     /// 32 hexadecimal digits.
     pub jid: String,
-    /// For people.
+    /// Its label in reports.
     pub name: String,
     /// Flink's field; each job is an application with its own id.
     #[serde(default)]
     pub application_id: String,
-    /// Flink's field; stop-with-savepoint is not there yet.
+    /// Flink's deprecated field.
     #[serde(rename = "isStoppable")]
     pub is_stoppable: bool,
     /// Flink's job status.
@@ -85,7 +86,7 @@ pub struct JobDetails {
     /// Key groups.
     #[serde(rename = "maxParallelism")]
     pub max_parallelism: u32,
-    /// The answering coordinator's clock.
+    /// The responding coordinator's clock.
     pub now: i64,
     /// When each status was reached, 0 for those that were not (or whose time is no longer known).
     pub timestamps: BTreeMap<String, i64>,
@@ -115,10 +116,10 @@ pub struct JobDetails {
     pub late_records_dropped: u64,
     /// Rows that did not parse and were skipped by option.
     pub bad_records_skipped: u64,
-    /// What else people should know of its rows.
+    /// Warnings about its rows, such as late or skipped ones.
     #[serde(default, rename = "notes")]
     pub row_warnings: Vec<RowWarning>,
-    /// The error at which it stands still, if it does.
+    /// The error that blocks it, if any.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "standstill")]
     pub blocked: Option<BlockedInfo>,
     /// Its workers that run short of memory, and why it is isolated.
@@ -141,19 +142,19 @@ pub struct JobDetails {
     pub sql: String,
 }
 
-/// Answer of `/v1/jobs/:id/status`.
+/// Response of `/v1/jobs/:id/status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobStatusInfo {
     /// Flink's job status.
     pub status: String,
 }
 
-/// Answer of `/v1/jobs/:id/config`.
+/// Response of `/v1/jobs/:id/config`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobConfigInfo {
     /// 32 hexadecimal digits.
     pub jid: String,
-    /// For people.
+    /// Its label in reports.
     pub name: String,
     /// Flink's field.
     #[serde(rename = "execution-config")]
@@ -174,7 +175,7 @@ pub struct ExecutionConfig {
     pub user_config: BTreeMap<String, String>,
 }
 
-/// Answer of `/v1/jobs/:id/exceptions`.
+/// Response of `/v1/jobs/:id/exceptions`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobExceptions {
     /// The newest failure's text; null if there was none.
@@ -208,7 +209,7 @@ pub struct ExceptionEntry {
     pub stacktrace: String,
     /// When.
     pub timestamp: u64,
-    /// The task, as people name it; null for a failure of the job itself.
+    /// The task's name; null for a failure of the job itself.
     pub task_name: Option<String>,
     /// The worker; null if none was involved.
     pub endpoint: Option<String>,
@@ -248,4 +249,24 @@ pub fn job_idempotency_key(key: &str, number: usize) -> String {
         1 => key.to_owned(),
         _ => format!("{key}#{number}"),
     }
+}
+
+/// Response of `POST /v1/jobs`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct SubmittedJob {
+    /// Its id.
+    #[serde(rename = "jobid")]
+    pub id: String,
+    /// It had been submitted before under the same key.
+    #[serde(default)]
+    pub existing: bool,
+    /// What becomes of the state of the savepoint that it starts from.
+    #[serde(default)]
+    pub state: Option<StateReport>,
+}
+
+/// Whether a job in this state has ended.
+#[must_use]
+pub fn is_terminal_state(state: &str) -> bool {
+    matches!(state, "FINISHED" | "CANCELED" | "FAILED")
 }

@@ -3,7 +3,7 @@
 use holdfast_dataflow::compatibility::StateReport;
 use serde::{Deserialize, Serialize};
 
-/// Answer of `/v1/jobs/:id/operations`.
+/// Response of `/v1/jobs/:id/operations`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationList {
     /// Newest first.

@@ -8,7 +8,7 @@ use holdfast_dataflow::operator::OperatorSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Answer of `/v1/jobs/:id/plan`.
+/// Response of `/v1/jobs/:id/plan`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobPlanInfo {
     /// The plan.
@@ -18,7 +18,7 @@ pub struct JobPlanInfo {
 /// The plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanInfo {
-    /// The job; empty in an explanation of a script that is no job yet.
+    /// The job's id; empty for a script that is only explained.
     pub jid: String,
     /// The job's name.
     pub name: String,
@@ -60,7 +60,7 @@ pub struct PlanNode {
 /// An operator of a chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanOperator {
-    /// What people see.
+    /// The display name.
     pub name: String,
     /// Lines of the job's script, from 1.
     pub lines: Vec<u32>,
@@ -125,7 +125,7 @@ fn input(edge: &Edge) -> PlanInput {
     }
 }
 
-/// Answer of `/v1/sql/explain`.
+/// Response of `/v1/sql/explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ExplainResponse {
     /// The script's first job.
@@ -137,7 +137,7 @@ pub struct ExplainResponse {
 }
 
 impl ExplainResponse {
-    /// The answer for a script with these jobs.
+    /// The response for a script with these jobs.
     #[must_use]
     pub fn of(mut jobs: Vec<JobExplanation>) -> Self {
         let first = if jobs.len() > 1 {
@@ -160,7 +160,7 @@ pub struct JobExplanation {
     pub max_parallelism: u32,
     /// Digest of the plan.
     pub fingerprint: String,
-    /// The plan for people.
+    /// The plan as text.
     pub text: String,
     /// The plan for programs.
     pub plan: PlanInfo,

@@ -43,7 +43,7 @@ pub struct RecoverJobRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum RecoveryOutcome {
-    /// It goes on.
+    /// It resumes.
     Resumes,
     /// It was being stopped or cancelled, which is completed.
     Stops,

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Answer of `/v1/jobs/:id/result`.
+/// Response of `/v1/jobs/:id/result`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultPage {
     /// The query's columns, in every answer.
     pub columns: Vec<ResultColumn>,
-    /// Whether rows are also taken back. Older builds do not say, and have no such queries.
+    /// Whether the result is updating, so that rows may be retracted. Older versions omit it and have only append-only
+    /// queries.
     #[serde(default, rename = "changes")]
     pub is_changelog: bool,
     /// Rows behind the cursor of the request; none if none came in time.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct OperatorInfo {
-    /// What people see.
+    /// The display name.
     pub name: String,
     /// Rows that it was given; of a source, rows read from the outside.
     pub read_records: u64,
@@ -15,7 +15,7 @@ pub struct OperatorInfo {
     pub write_records: u64,
     /// Milliseconds of its own work.
     pub accumulated_busy_time: u64,
-    /// Milliseconds of waiting for room downstream, or for a database or broker.
+    /// Milliseconds of backpressure from downstream, a database or a broker.
     pub accumulated_backpressured_time: u64,
     /// Null unless it runs.
     pub rates: Option<OperatorRates>,
@@ -41,7 +41,7 @@ pub struct OperatorRates {
     pub write_records: f64,
     /// Milliseconds of its own work.
     pub busy_time: f64,
-    /// Milliseconds of waiting for room.
+    /// Milliseconds of backpressure.
     pub backpressured_time: f64,
     /// Milliseconds of waiting for input, or for the slot's thread.
     pub idle_time: f64,
@@ -79,7 +79,7 @@ pub struct IoMetrics {
     pub write_records: u64,
     /// See above.
     pub write_records_complete: bool,
-    /// Milliseconds of waiting for room downstream.
+    /// Milliseconds of backpressure.
     pub accumulated_backpressured_time: u64,
     /// Milliseconds of waiting for input.
     pub accumulated_idle_time: u64,
@@ -105,7 +105,7 @@ pub struct TaskRates {
     pub write_bytes: f64,
     /// Milliseconds of work.
     pub busy_time: f64,
-    /// Milliseconds of waiting for room downstream.
+    /// Milliseconds of backpressure.
     pub backpressured_time: f64,
     /// Milliseconds of waiting for input, or for the slot's thread.
     pub idle_time: f64,
@@ -120,7 +120,7 @@ pub struct VertexInfo {
     /// Flink's field: subtasks of one group share slots. All of a job do.
     #[serde(rename = "slotSharingGroupId")]
     pub slot_sharing_group_id: String,
-    /// What people see.
+    /// The display name.
     pub name: String,
     /// Key groups.
     #[serde(rename = "maxParallelism")]
@@ -135,7 +135,7 @@ pub struct VertexInfo {
     pub end_time: i64,
     /// Milliseconds.
     pub duration: i64,
-    /// The answering coordinator's clock.
+    /// The responding coordinator's clock.
     pub now: i64,
     /// Subtasks per state.
     pub tasks: BTreeMap<String, u32>,
@@ -146,7 +146,7 @@ pub struct VertexInfo {
     pub rates: Option<TaskRates>,
     /// Least watermark of the subtasks, milliseconds of event time; null if one has none.
     pub current_watermark: Option<i64>,
-    /// Its operators, as in the plan; empty until every subtask has told of them.
+    /// Its operators, as in the plan; empty until every subtask has reported them.
     #[serde(default)]
     pub chain: Vec<OperatorInfo>,
     /// Every subtask.

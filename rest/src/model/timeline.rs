@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The answer.
+/// Response of `/v1/timeline` and `/v1/jobs/:id/timeline`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct TimelineInfo {
-    /// The answering coordinator's clock.
+    /// The responding coordinator's clock.
     pub now: u64,
     /// Whether events go into the log. They do not while the cluster's feature level is that of the first release.
     pub replicated: bool,
@@ -16,15 +16,15 @@ pub struct TimelineInfo {
     pub events: Vec<TimelineEventInfo>,
 }
 
-/// One failover. Times are milliseconds; a figure that does not apply, or that nobody knows, is null.
+/// One failover. Times are milliseconds; a metric that does not apply or is unknown is null.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct TimelineEventInfo {
-    /// Stays the same.
+    /// A stable id.
     pub id: String,
     /// `leader-change`, `worker-lost`, `restart`, `update` or `rescale`.
     pub kind: String,
-    /// What happened, for people.
+    /// What happened, for display.
     pub title: String,
     /// Why.
     pub cause: String,

@@ -10,7 +10,7 @@ pub struct JobWarning {
     /// What is the case.
     #[serde(rename = "what")]
     pub message: String,
-    /// What happens next, and what a person can do.
+    /// What happens next, and what to do.
     pub advice: String,
 }
 
@@ -35,7 +35,7 @@ pub struct RowWarning {
 pub struct ProblemInfo {
     /// For programs, like `coordinator-unreachable`.
     pub kind: &'static str,
-    /// `error` if work stands still, else `warning`.
+    /// `error` if processing is blocked, otherwise `warning`.
     pub severity: &'static str,
     /// What is wrong.
     #[serde(rename = "what")]
@@ -60,7 +60,7 @@ pub struct EventTimeStall {
     pub subtask: u32,
     /// The partition or file; null if the subtask has none to read.
     pub split: Option<String>,
-    /// Since when the watermark stands still, in milliseconds since 1970.
+    /// When the watermark last advanced, in milliseconds since the epoch.
     pub since: u64,
     /// The watermark; null if there is none yet.
     pub watermark: Option<i64>,
@@ -71,14 +71,14 @@ pub struct EventTimeStall {
     pub advice: String,
 }
 
-/// Why a job stands still.
+/// Why a job is blocked: a permanent error, or too little memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockedInfo {
     /// Since when, in milliseconds since the epoch.
     pub since: u64,
     /// The error, with its position and script line.
     pub error: String,
-    /// What happens next, and what a person can do.
+    /// What happens next, and what to do.
     pub advice: String,
     /// It waits for workers with more memory.
     #[serde(default, rename = "out-of-memory")]
@@ -86,12 +86,12 @@ pub struct BlockedInfo {
 }
 
 impl BlockedInfo {
-    /// The words after "stands still".
+    /// The words after "is blocked".
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self.is_out_of_memory {
-            true => "for lack of memory",
-            false => "at a permanent error",
+            true => "because of insufficient memory",
+            false => "because of a permanent error",
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Answer of `/v1/taskmanagers`.
+/// Response of `/v1/taskmanagers`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TaskManagersInfo {
     /// All registered workers.
@@ -71,7 +71,7 @@ pub struct AllocatedSlot {
     pub resource: ResourceProfile,
 }
 
-/// Resources in Flink's shape. A worker's processors and memory are shared by its slots; each is told its part.
+/// Resources in Flink's format. A worker's slots share its processors and memory; each reports its share.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceProfile {
@@ -87,7 +87,7 @@ pub struct ResourceProfile {
     pub network_memory: u32,
 }
 
-/// A worker's machine in Flink's shape; 0 for what is not known, as on a follower.
+/// A worker's machine in Flink's format; 0 for what is not known, as on a follower.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HardwareDescription {
@@ -111,7 +111,7 @@ pub struct MemoryConfiguration {
     pub total_process_memory: u64,
 }
 
-/// Memory of a worker's process in Flink's shape: what stands for the heap is all of it, the rest is 0.
+/// Memory of a worker's process in Flink's format: all of it counts as heap, and the other fields are 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[expect(missing_docs, reason = "names of a JVM's parts, as Flink has them")]

@@ -154,7 +154,7 @@ impl Cluster {
         Ok(status.code())
     }
 
-    /// `kill -9` of `up` alone: its children go on.
+    /// `kill -9` of `up` alone: its children keep running.
     pub fn kill_up_alone(&mut self) {
         if let Some(mut child) = self.supervisor.take() {
             child.kill().ok();

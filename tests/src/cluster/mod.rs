@@ -1,4 +1,4 @@
-//! A cluster of real processes: started by `holdfast up`, hurt by signals, looked at through REST.
+//! A cluster of real processes: started by `holdfast up`, disturbed by signals, and observed through REST.
 //!
 //! One cluster at a time on a machine: suites measure times, and two clusters on two cores would measure each other.
 
@@ -14,6 +14,9 @@ use crate::process::{ClusterFile, Process};
 use crate::rest::{Call, Rest};
 use crate::wait::{self, LATER, SOON};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use holdfast_local::files;
+use holdfast_local::health::ClusterMonitor;
+use holdfast_rest::client::RestCredentials;
 use serde_json::Value;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -194,6 +197,10 @@ impl Cluster {
     /// If they do not come in time, or `up` has ended.
     pub fn wait_healthy(&mut self) -> Result<()> {
         let (coordinators, workers) = (self.options.coordinators as usize, self.options.workers as usize);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let monitor = ClusterMonitor::new(RestCredentials::default(), Duration::from_secs(2));
         wait::until_true("a healthy cluster", LATER, || {
             if let Some(status) = self
                 .supervisor
@@ -204,31 +211,20 @@ impl Cluster {
             {
                 bail!("`up` has ended: {status}");
             }
-            let file = self.file()?;
-            ensure!(
-                file.role("coordinator").len() >= coordinators,
-                "cluster.json lists too few coordinators"
-            );
-            self.refresh_addresses()?;
-            let view = self.rest.get("/v1/cluster", Duration::from_secs(2))?;
-            ensure!(view["leader"].as_u64().is_some(), "no leader: {view}");
-            // By pid: after a restart of everything the log still lists the workers of before.
-            let attached = attached_pids(&view);
-            let expected: Vec<i32> = file.role("worker").iter().map(|p| p.pid).collect();
-            ensure!(
-                expected.len() >= workers,
-                "cluster.json lists {} of {workers} workers",
-                expected.len()
-            );
-            ensure!(
-                expected.iter().all(|pid| attached.contains(pid)),
-                "attached are {attached:?} of {expected:?}"
-            );
-            for address in self.rest.addresses() {
-                self.rest
-                    .call_at(&address, &Call::get("/health"), Duration::from_secs(2))?
-                    .ok()?;
+            let mut processes = files::processes(&self.dir())?;
+            for process in &mut processes {
+                let name = format!("{} {}", process.role, process.id);
+                process.pid = self.pid_by_hand(&name).unwrap_or(process.pid);
             }
+            for (role, expected) in [("coordinator", coordinators), ("worker", workers)] {
+                let listed = processes.iter().filter(|process| process.role == role).count();
+                ensure!(
+                    listed >= expected,
+                    "cluster.json lists {listed} of {expected} {role}s"
+                );
+            }
+            self.refresh_addresses()?;
+            runtime.block_on(monitor.check(&processes))?;
             Ok(true)
         })
     }
@@ -274,15 +270,20 @@ impl Cluster {
         }
         let mut file = result?;
         for process in &mut file.processes {
-            let place = process.place();
-            if let Some((_, child)) = self.by_hand.iter().rev().find(|(p, _)| *p == place) {
-                process.pid = i32::try_from(child.id())?;
+            if let Some(pid) = self.pid_by_hand(&process.place()) {
+                process.pid = i32::try_from(pid)?;
             }
         }
         Ok(file)
     }
 
-    /// Reads the coordinators' REST addresses anew.
+    /// The pid of the process that a test has last started itself under this role and id.
+    fn pid_by_hand(&self, name: &str) -> Option<u32> {
+        let (_, child) = self.by_hand.iter().rfind(|(started, _)| started == name)?;
+        Some(child.id())
+    }
+
+    /// Reloads the coordinators' REST addresses.
     ///
     /// # Errors
     /// If `cluster.json` names none.
@@ -421,7 +422,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until so many workers are attached.
+    /// Waits until `count` workers are attached.
     ///
     /// # Errors
     /// If they are not in time.

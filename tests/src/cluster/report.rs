@@ -1,14 +1,13 @@
-//! What a failing test leaves behind for people: the tail of every log.
+//! What a failing test prints: the tail of every log.
 
 use super::Cluster;
 use anyhow::Result;
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use holdfast_local::logs;
+use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// Bytes of every log that a failing test prints.
-const LOG_TAIL_BYTES: u64 = 6_000;
+/// Lines of every log that a failing test prints.
+const LOG_TAIL_LINES: usize = 40;
 
 impl Cluster {
     /// Prints the tail of every log.
@@ -17,12 +16,12 @@ impl Cluster {
         if let Ok(text) = std::fs::read_to_string(self.dir().join("cluster.json")) {
             println!("---- cluster.json\n{}", text.trim_end());
         }
-        let mut logs = vec![self.home().join("up.log")];
+        let mut paths = vec![self.home().join("up.log")];
         if let Ok(file) = self.file() {
-            logs.extend(file.processes.into_iter().filter_map(|p| p.log));
+            paths.extend(file.processes.into_iter().filter_map(|p| p.log));
         }
-        for log in logs {
-            let tail = tail(&log).unwrap_or_else(|e| format!("cannot be read: {e}"));
+        for log in paths {
+            let tail = logs::tail(&log, LOG_TAIL_LINES);
             println!("---- {}\n{}", log.display(), tail.trim_end());
         }
         println!("==== end of logs");
@@ -48,13 +47,4 @@ impl Cluster {
             println!("==== {}: kept {}", self.name, home.display());
         }
     }
-}
-
-fn tail(path: &Path) -> Result<String> {
-    let mut file = File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(LOG_TAIL_BYTES)))?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

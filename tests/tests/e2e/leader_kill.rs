@@ -1,6 +1,7 @@
 //! `kill -9` of the leading coordinator under load: the others notice that without a timeout, and the data does not notice.
 
 use anyhow::{Result, anyhow, ensure};
+use holdfast_drill::stats::Samples;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tests::cluster::{Cluster, Options, with_cluster};
@@ -8,7 +9,6 @@ use tests::output::Pulse;
 use tests::probe::{Kind, Probe};
 use tests::scenario::Running;
 use tests::script::Numbers;
-use tests::stats::Samples;
 use tests::timeline::Timeline;
 use tests::wait::{self, SOON};
 
@@ -108,7 +108,7 @@ fn follower_kill_is_not_noticed() {
         running.finish(cluster)?;
         let (id, printed) = (follower.id(), cluster.printed()?);
         let died = format!("coordinator {id} (pid {}) has died (SIGKILL)", follower.pid);
-        let again = format!("coordinator {id} was started again as pid ");
+        let again = format!("coordinator {id} was restarted as pid ");
         ensure!(
             printed.matches(&died).count() == 1 && printed.matches(&again).count() == 1,
             "`up` does not say once each '{died}' and '{again}…':\n{printed}"

@@ -1,13 +1,13 @@
 //! SIGTERM of the leader: it hands leadership over before it goes, so that no follower has to notice its end.
 
 use anyhow::ensure;
+use holdfast_drill::stats::Samples;
 use nix::sys::signal::Signal;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tests::cluster::{Options, with_cluster};
 use tests::probe::{Kind, Probe};
 use tests::scenario::Running;
-use tests::stats::Samples;
 use tests::timeline::Timeline;
 use tests::wait::{self, SOON};
 

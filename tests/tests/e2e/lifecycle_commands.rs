@@ -114,7 +114,7 @@ fn a_job_is_stopped_and_continued_from_its_savepoint() {
             cluster,
             &format!("explain other.sql --from {stopped}"),
             0,
-            &["dropped", "would be refused"],
+            &["dropped", "would be rejected"],
         )?;
         cli(
             cluster,

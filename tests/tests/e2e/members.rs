@@ -240,7 +240,7 @@ fn wiped_coordinator_waits_and_one_command_replaces_it() {
         let rpc = victim.rpc.clone().context("it has no RPC")?;
         let added = cluster.cli(&["members", "add", &id, &rpc])?;
         added.expect_code(1)?.expect_text("members replace")?;
-        cluster.cli(&replace)?.expect_code(0)?.expect_text("is a voter")?;
+        cluster.cli(&replace)?.expect_code(0)?.expect_text("a voter")?;
         // The new disk is half of the majority now.
         hand_over(cluster, victim.number()?)?;
         cluster.kill_9(&cluster.followers()?.pop().context("there is no follower")?)?;

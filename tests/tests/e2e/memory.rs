@@ -93,7 +93,7 @@ fn a_growing_join_is_stopped_beside_a_healthy_job_and_goes_on_with_more_room() {
         let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
         ensure!(problems.contains("job-out-of-memory"), "{problems}");
         let said = cluster.cli(&["job", &join.0])?.stdout;
-        ensure!(said.contains("stands still for lack of memory"), "{said}");
+        ensure!(said.contains("blocked because of insufficient memory"), "{said}");
         wait::until_true("the memory is freed", LATER, || {
             Ok(!cluster
                 .rest()

@@ -81,7 +81,7 @@ fn each_insert_is_a_job_and_is_submitted_once() {
         ensure!(answer["jobid"] == answer["jobs"][0]["jobid"], "{answer}");
         let second = answer["jobs"][1]["jobid"].as_str().context("no second job")?;
         let again = piped(cluster, &["run", "-", "--idempotency-key", "key"], two)?.expect_code(0)?;
-        again.expect_text(&format!("job {second} was submitted before"))?;
+        again.expect_text(&format!("job {second} was already submitted"))?;
         again.expect_text("no effect in Holdfast: 'pipeline.object-reuse'")?;
         let longer = cluster.post_job(&format!("{TABLES}{two}{two}"), "key")?;
         ensure!(longer.status == 422, "{}", longer.text());
@@ -278,7 +278,7 @@ fn ctrl_c_ends_a_query_and_neither_the_prompt_nor_an_insert() {
         )?;
         let mut script = Terminal::open(cluster, "-i init.sql -f both.sql")?;
         script.press("", &["submitted", "| +I |"])?;
-        script.press("\x03", &["goes on"])?;
+        script.press("\x03", &["keeps running"])?;
         ensure!(script.exit_code()? == Some(130));
         expect_jobs(
             cluster,

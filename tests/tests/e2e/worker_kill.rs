@@ -1,13 +1,13 @@
 //! `kill -9` of a worker with spare slots: the job goes on from its last checkpoint, exactly and without a timeout.
 
 use anyhow::ensure;
+use holdfast_drill::stats::Samples;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tests::cluster::{Options, with_cluster};
 use tests::output::Pulse;
 use tests::scenario::Running;
 use tests::script::Numbers;
-use tests::stats::Samples;
 use tests::wait::{self, SOON};
 
 const KILLS: usize = 5;

@@ -33,7 +33,7 @@ execution.state-recovery.from-local: true
 web.refresh-interval: 100 ms
 rest.cache.checkpoint-statistics.timeout: 100 ms";
 
-/// See the module. Workers are known by their process.
+/// A cluster of workers with one slot each. Workers are identified by their process.
 pub trait OneSlotWorkers {
     /// Its name, version and state backend.
     fn name(&self) -> String;
@@ -46,7 +46,7 @@ pub trait OneSlotWorkers {
     fn logs(&self) -> Result<Vec<PathBuf>>;
     /// The workers.
     fn pids(&self) -> Result<Vec<i32>>;
-    /// Submits a script of one line. The answer is the job's id.
+    /// Submits a script of one line, and returns the job's id.
     fn submit(&mut self, script: &str) -> Result<String>;
     /// Of those that run the job, the one that started first.
     fn busy_worker(&self, job: &str) -> Result<i32>;

@@ -24,7 +24,7 @@ impl Input {
     /// Writes the files below `work`.
     ///
     /// # Errors
-    /// If the sizes do not ascend, or the disk refuses; so for all others.
+    /// If the sizes do not ascend, or a file operation fails; so for all others.
     pub fn write(work: &Path, sizes_mb: &[u64]) -> Result<Self> {
         let ascends = sizes_mb.first() > Some(&0) && sizes_mb.is_sorted_by(|a, b| a < b);
         ensure!(

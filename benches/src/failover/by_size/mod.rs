@@ -1,10 +1,11 @@
 //! Recovery over the size of state: one job of each system grows through the sizes, and loses workers at each.
 
+pub mod args;
 pub mod clusters;
 pub mod input;
 pub mod page;
 
-use crate::large_state::silence::{JobCheckpoints, PrintedResults, shift_phase};
+use crate::large_state::output_gap::{JobCheckpoints, PrintedResults, shift_phase};
 use crate::output::Machine;
 use anyhow::Result;
 use clusters::OneSlotWorkers;
@@ -41,13 +42,13 @@ pub struct Point {
     pub state_mb: u64,
     /// The system's checkpoint of them, before the first failure.
     pub checkpoint_bytes: u64,
-    /// The longest silence of a subtask without a failure.
+    /// The longest output gap of a subtask without a failure.
     pub undisturbed_ms: f64,
     /// The same for each killed worker.
     pub silent_ms: Vec<f64>,
 }
 
-/// Lets a job grow through the sizes of `input`, and kills so many of its workers at each.
+/// Lets a job grow through the sizes of `input`, and kills `kills` workers at each.
 ///
 /// # Errors
 /// If the system fails, or does not recover.
@@ -63,8 +64,7 @@ pub fn measure(cluster: &mut dyn OneSlotWorkers, input: &Input, kills: usize) ->
     let mut points = Vec::new();
     for state_mb in input.sizes_mb.iter().copied() {
         input.grow_to(state_mb, &fill)?;
-        checkpoints.wait_state_bytes(state_mb * 1_000_000 * 95 / 100)?;
-        checkpoints.wait_loaded(&cluster.pids()?)?;
+        checkpoints.wait_filled(state_mb, &cluster.pids()?)?;
         let mut point = Point {
             state_mb,
             undisturbed_ms: output.undisturbed_ms()?,
@@ -74,7 +74,7 @@ pub fn measure(cluster: &mut dyn OneSlotWorkers, input: &Input, kills: usize) ->
         for kill in 0..kills {
             shift_phase(kill);
             let victim = cluster.busy_worker(&job)?;
-            point.silent_ms.push(output.silence_ms(|| {
+            point.silent_ms.push(output.gap_ms(|| {
                 checkpoints.fail(|| cluster.kill(victim))?;
                 checkpoints.wait_loaded(&cluster.pids()?)
             })?);

@@ -2,8 +2,8 @@
 
 use super::{Curve, Point, SizeResults};
 use crate::failover::page::time;
-use crate::failover::stats;
-use crate::failover::svg::{self, Axis, COLOURS};
+use holdfast_drill::stats;
+use holdfast_drill::svg::{self, COLOURS, ChartAxis};
 use std::fmt::Write;
 
 /// The plot's file.
@@ -13,7 +13,7 @@ const HEIGHT: f64 = 320.0;
 const LEFT: f64 = 64.0;
 const TOP: f64 = 28.0;
 const BOTTOM: f64 = HEIGHT - 24.0;
-/// The systems' names stand beyond it.
+/// The legend is drawn to the right of it.
 const RIGHT: f64 = WIDTH - 150.0;
 
 const METHOD: &str = "\
@@ -21,12 +21,12 @@ const METHOD: &str = "\
 a local directory. One job of each system grows through the sizes. [large-state.md](large-state.md) measures many \
 small keys.
 - **Failure**: `kill -9` of one of the job's two workers. A third worker takes over. It has no local copy of the state.
-- **Silent**: the longest time in which a subtask prints no result of a restored key, until the state is loaded.
+- **Output gap**: the longest time in which a subtask prints no result of a restored key, until the state is loaded.
 - **Holdfast** has its default settings.
 - **Flink** has RocksDB with 512 MB, incremental checkpoints and local recovery, which the surviving TaskManager uses. It \
 notices the kill at the first failed heartbeat, sends one every 100 ms and restarts without a delay. With its defaults it \
 notices after two heartbeats, 10 s apart. Two things count against Flink. The JVM that takes over has never run the job. The \
-generator emits the rows of a second at once, so that output is silent for up to a second without a failure.
+generator emits the rows of a second at once, so its output has gaps of up to a second without a failure.
 ";
 
 /// Like `10 MB` or `1 GB`.
@@ -50,8 +50,7 @@ fn sizes_mb(results: &SizeResults) -> Vec<u64> {
 #[must_use]
 pub fn section(results: Option<&SizeResults>) -> String {
     let mut text = String::from(
-        "\n## Recovery over the size of state\n\n`holdfast drill worker --state 1gb` measures a killed worker with so much \
-         state on your machine. `cargo run --release -p benches --bin recovery-by-size` measures it from 1 MB to 4 GB beside \
+        "\n## Recovery over the size of state\n\n`holdfast drill worker --state 1gb` measures a killed worker with that much state on your machine. `cargo run --release -p benches --bin recovery-by-size` measures it from 1 MB to 4 GB beside \
          Flink, and writes this section.\n",
     );
     let Some(results) = results else {
@@ -60,9 +59,9 @@ pub fn section(results: Option<&SizeResults>) -> String {
     let machine = &results.machine;
     let _ = write!(
         text,
-        "\n![Output silent after kill -9 of a worker, over the size of state](../data/{PLOT})\n\nTimes are milliseconds: \
+        "\n![Output gap after kill -9 of a worker, over the size of state](../data/{PLOT})\n\nTimes are milliseconds: \
          median/longest. One run on {} processors ({}), one system at a time; {}.\n\n\
-         | state | system | checkpoint, MB | failures | output silent | without a failure |\n|---|---|---|---|---|---|\n",
+         | state | system | checkpoint, MB | failures | output gap | without a failure |\n|---|---|---|---|---|---|\n",
         machine.cpus, machine.model, results.measured
     );
     for state_mb in sizes_mb(results) {
@@ -91,12 +90,12 @@ fn row(text: &mut String, label: &str, system: &str, point: &Point) {
 /// Every failure as a dot, and a line through each system's medians.
 #[must_use]
 pub fn plot(results: &SizeResults) -> String {
-    let title = "Output silent after kill -9 of a worker (ms), over the size of state";
+    let title = "Output gap after kill -9 of a worker (ms), over the size of state";
     let sizes = sizes_mb(results);
-    let across = Axis::fitting(sizes.iter().map(|size| *size as f64), LEFT, RIGHT - LEFT);
+    let across = ChartAxis::fitting(sizes.iter().map(|size| *size as f64), LEFT, RIGHT - LEFT);
     let points = results.curves.iter().flat_map(|curve| &curve.points);
     // An axis of negative width runs upwards.
-    let up = Axis::fitting(
+    let up = ChartAxis::fitting(
         points.flat_map(|point| point.silent_ms.iter().copied()),
         BOTTOM,
         TOP - BOTTOM,

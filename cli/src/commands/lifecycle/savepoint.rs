@@ -1,42 +1,47 @@
 //! `savepoint`, `checkpoint`, `stop` and `cancel`, through Flink's routes.
 
-use super::absolute;
-use super::args::{CancelArgs, CheckpointArgs, SavepointArgs, StopArgs};
-use super::operation::{REQUEST_DEADLINE, Request, took};
-use crate::args::{JobArgs, Output, Target};
-use crate::commands::resolve::resolve;
-use crate::commands::{jobs, print, print_json};
-use crate::connect;
-use crate::exit::{Exit, Failure};
+use crate::args::{
+    CancelArgs, CheckpointArgs, ClusterTarget, JobArgs, OutputFormat, SavepointArgs, StopArgs,
+};
+use crate::client::connect;
+use crate::client::operation::{
+    self, PendingOperation, REQUEST_DEADLINE, duration_text, location, request_stop,
+};
+use crate::client::resolve::resolve;
+use crate::client::submit::absolute;
+use crate::error::CliError;
+use crate::output::console::{print, print_json};
 use crate::output::or_dash;
-use holdfast_rest::client::{Idempotency, RestClient, RestRequest};
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{Idempotency, Method, RestRequest};
 use holdfast_rest::model::OperationInfo;
-use hyper::Method;
 use serde_json::json;
 
-fn location(savepoint: &OperationInfo) -> String {
-    or_dash(savepoint.location.as_deref())
-}
-
 /// `savepoint`.
-pub async fn savepoint(args: &SavepointArgs) -> Result<Exit, Failure> {
+pub async fn savepoint(args: &SavepointArgs) -> Result<Exit, CliError> {
     if let Some(path) = &args.dispose {
         return dispose(&args.target, &absolute(path)).await;
     }
     let client = connect::connect(&args.target)?;
     let job = resolve(&client, args.id.as_deref().unwrap_or_default()).await?;
-    let request = Request::new(&job, "savepoint");
+    let request = PendingOperation::new(&job, "savepoint");
     let directory = args.directory.as_deref().map(absolute);
     request
         .send(&client, "savepoints", json!({ "target-directory": directory }))
         .await?;
-    let text = |done: &OperationInfo| format!("savepoint completed in {}: {}", took(done), location(done));
+    let text = |done: &OperationInfo| {
+        format!(
+            "savepoint completed in {}: {}",
+            duration_text(done),
+            location(done)
+        )
+    };
     request
         .finish(&client, args.flags.detach, args.target.output, text)
         .await
 }
 
-async fn dispose(target: &Target, path: &str) -> Result<Exit, Failure> {
+async fn dispose(target: &ClusterTarget, path: &str) -> Result<Exit, CliError> {
     let client = connect::connect(target)?;
     let call = RestRequest::new(Method::POST, "/v1/savepoint-disposal", Idempotency::Idempotent)
         .header("content-type", "application/json")
@@ -45,17 +50,17 @@ async fn dispose(target: &Target, path: &str) -> Result<Exit, Failure> {
     // Holdfast answers when the savepoint is deleted, so there is no status to poll.
     client.call(&call).await?;
     match target.output {
-        Output::Json => print_json(&json!({ "disposed": path }))?,
-        Output::Table => print(&format!("savepoint {path} deleted\n")),
+        OutputFormat::Json => print_json(&json!({ "disposed": path }))?,
+        OutputFormat::Table => print(&format!("savepoint {path} deleted\n")),
     }
     Ok(Exit::Ok)
 }
 
 /// `checkpoint`.
-pub async fn checkpoint(args: &CheckpointArgs) -> Result<Exit, Failure> {
+pub async fn checkpoint(args: &CheckpointArgs) -> Result<Exit, CliError> {
     let client = connect::connect(&args.job.target)?;
     let job = resolve(&client, &args.job.id).await?;
-    let request = Request::new(&job, "checkpoint");
+    let request = PendingOperation::new(&job, "checkpoint");
     let kind = if args.full { "FULL" } else { "CONFIGURED" };
     request
         .send(&client, "checkpoints", json!({ "checkpointType": kind }))
@@ -64,26 +69,14 @@ pub async fn checkpoint(args: &CheckpointArgs) -> Result<Exit, Failure> {
         format!(
             "checkpoint {} completed in {}",
             or_dash(done.checkpoint),
-            took(done)
+            duration_text(done)
         )
     };
     request.finish(&client, false, args.job.target.output, text).await
 }
 
-async fn request_stop(
-    client: &RestClient,
-    job: &str,
-    directory: Option<&str>,
-    drains: bool,
-) -> Result<Request, Failure> {
-    let request = Request::new(&resolve(client, job).await?, "stop");
-    let body = json!({ "targetDirectory": directory.map(absolute), "drain": drains });
-    request.send(client, "stop", body).await?;
-    Ok(request)
-}
-
 /// `stop`.
-pub async fn stop(args: &StopArgs) -> Result<Exit, Failure> {
+pub async fn stop(args: &StopArgs) -> Result<Exit, CliError> {
     let client = connect::connect(&args.job.target)?;
     let request = request_stop(&client, &args.job.id, args.directory.as_deref(), args.drain).await?;
     let verb = if args.drain { "drained" } else { "stopped" };
@@ -93,22 +86,8 @@ pub async fn stop(args: &StopArgs) -> Result<Exit, Failure> {
         .await
 }
 
-/// `STOP JOB … WITH SAVEPOINT`. Returns the savepoint's location.
-///
-/// # Errors
-/// If the stop is refused or fails.
-pub async fn stop_with_savepoint(
-    client: &RestClient,
-    job: &str,
-    directory: Option<&str>,
-    drains: bool,
-) -> Result<String, Failure> {
-    let request = request_stop(client, job, directory, drains).await?;
-    Ok(location(&request.completed(client).await?))
-}
-
 /// `cancel`.
-pub async fn cancel(args: &CancelArgs) -> Result<Exit, Failure> {
+pub async fn cancel(args: &CancelArgs) -> Result<Exit, CliError> {
     let (id, directory) = match (&args.id, &args.with_savepoint) {
         (Some(id), Some(directory)) => (id, directory.as_deref()),
         // In Flink's `cancel -s JOB` the flag has taken the job for its directory.
@@ -118,17 +97,17 @@ pub async fn cancel(args: &CancelArgs) -> Result<Exit, Failure> {
                 id: id.clone(),
                 target: args.target.clone(),
             };
-            return jobs::cancel(&job).await;
+            return operation::cancel(&job).await;
         }
         (None, _) => {
-            return Err(Failure::usage(
-                "name the job to cancel; `holdfast jobs` lists the jobs",
+            return Err(CliError::usage(
+                "specify the job to cancel; `holdfast jobs` lists the jobs",
             ));
         }
     };
     let client = connect::connect(&args.target)?;
     let job = resolve(&client, id).await?;
-    let request = Request::new(&job, "savepoint");
+    let request = PendingOperation::new(&job, "savepoint");
     let body = json!({ "target-directory": directory.map(absolute), "cancel-job": true });
     request.send(&client, "savepoints", body).await?;
     let text = |done: &OperationInfo| format!("cancelling job {job} with savepoint {}", location(done));

@@ -1,35 +1,36 @@
 //! `update`, and the steps of it that `apply` shares: the cluster explains a change, and then makes it.
 
-use super::args::{ChangeFlags, UpdateArgs};
-use super::operation::{REQUEST_DEADLINE, Request, took};
-use super::report;
-use crate::args::Output;
-use crate::commands::resolve::resolve;
-use crate::commands::{print, print_json, settings_query};
-use crate::connect;
-use crate::exit::{Exit, Failure};
-use crate::sql::Script;
+use crate::args::{ChangeFlags, OutputFormat, UpdateArgs};
+use crate::client::connect;
+use crate::client::operation::{PendingOperation, REQUEST_DEADLINE, duration_text};
+use crate::client::resolve::resolve;
+use crate::client::script::SqlScript;
+use crate::client::submit::settings_query;
+use crate::error::CliError;
+use crate::output::console::{print, print_json};
+use crate::output::state_report;
 use holdfast_dataflow::compatibility::StateReport;
-use holdfast_rest::client::{Idempotency, RestClient, RestRequest};
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
 use holdfast_rest::model::OperationInfo;
 use holdfast_sql::{JobKind, JobScript, ScriptStep};
-use hyper::Method;
 use serde::{Deserialize, Serialize};
 
 /// What the cluster says of a new script.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Preview {
+pub(super) struct UpdatePreview {
     /// Script and settings are the job's present ones.
     pub unchanged: bool,
     pub state: Option<StateReport>,
-    pub refusal: Option<String>,
+    #[serde(rename = "refusal")]
+    pub rejection: Option<String>,
 }
 
 /// What became of a job, or would in a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Action {
+pub(super) enum UpdateAction {
     Created,
     Updated,
     Unchanged,
@@ -43,26 +44,31 @@ pub(super) enum Action {
 
 /// The JSON answer about one job.
 #[derive(Debug, Serialize)]
-pub(super) struct Change {
+pub(super) struct JobUpdate {
     pub jobid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    pub action: Action,
+    pub action: UpdateAction,
     pub dry_run: bool,
     pub state: Option<StateReport>,
-    /// Why it is refused or has failed.
+    /// Why it is rejected or has failed.
     pub reason: Option<String>,
     pub operation: Option<OperationInfo>,
 }
 
-impl Change {
+impl JobUpdate {
     /// What is to happen to `job`; without one, a job is created.
-    pub(super) fn planned(job: Option<String>, preview: Preview, flags: &ChangeFlags) -> Self {
+    pub(super) fn planned(job: Option<String>, preview: UpdatePreview, flags: &ChangeFlags) -> Self {
         let action = match (&job, &preview) {
-            (_, Preview { unchanged: true, .. }) => Action::Unchanged,
-            (_, Preview { refusal: Some(_), .. }) => Action::Refused,
-            (Some(_), _) => Action::Updated,
-            (None, _) => Action::Created,
+            (_, UpdatePreview { unchanged: true, .. }) => UpdateAction::Unchanged,
+            (
+                _,
+                UpdatePreview {
+                    rejection: Some(_), ..
+                },
+            ) => UpdateAction::Refused,
+            (Some(_), _) => UpdateAction::Updated,
+            (None, _) => UpdateAction::Created,
         };
         Self {
             jobid: job,
@@ -70,15 +76,15 @@ impl Change {
             action,
             dry_run: flags.dry_run,
             state: preview.state.filter(|_| !preview.unchanged),
-            reason: preview.refusal.filter(|_| !preview.unchanged),
+            reason: preview.rejection.filter(|_| !preview.unchanged),
             operation: None,
         }
     }
 
     /// Notes how the attempt to make the change has ended.
-    pub(super) fn record(&mut self, outcome: &Result<(), Failure>) {
+    pub(super) fn record(&mut self, outcome: &Result<(), CliError>) {
         if let Err(failure) = outcome {
-            self.action = Action::Failed;
+            self.action = UpdateAction::Failed;
             self.reason = Some(failure.message.clone());
         }
     }
@@ -86,17 +92,17 @@ impl Change {
     /// The outcome in a few words.
     pub(super) fn summary(&self) -> String {
         match (self.action, self.dry_run) {
-            (Action::Created, true) => "would be created".to_owned(),
-            (Action::Created, false) => "created".to_owned(),
-            (Action::Updated, _) => match &self.operation {
-                Some(operation) => format!("updated in {}", took(operation)),
+            (UpdateAction::Created, true) => "would be created".to_owned(),
+            (UpdateAction::Created, false) => "created".to_owned(),
+            (UpdateAction::Updated, _) => match &self.operation {
+                Some(operation) => format!("updated in {}", duration_text(operation)),
                 None => "would be updated".to_owned(),
             },
-            (Action::Unchanged, _) => "unchanged".to_owned(),
-            (Action::Requested, _) => "is being updated".to_owned(),
-            (Action::Refused, _) => "refused".to_owned(),
-            (Action::Failed, _) => "failed".to_owned(),
-            (Action::Skipped, _) => "skipped".to_owned(),
+            (UpdateAction::Unchanged, _) => "unchanged".to_owned(),
+            (UpdateAction::Requested, _) => "is being updated".to_owned(),
+            (UpdateAction::Refused, _) => "refused".to_owned(),
+            (UpdateAction::Failed, _) => "failed".to_owned(),
+            (UpdateAction::Skipped, _) => "skipped".to_owned(),
         }
     }
 }
@@ -105,15 +111,15 @@ impl Change {
 ///
 /// # Errors
 /// If it has none, or a statement that only a client's session can carry out.
-pub(super) fn inserts(script: &Script) -> Result<Vec<&JobScript>, Failure> {
-    let refuse = |message: String| Err(script.locate(Failure::usage(message)));
+pub(super) fn inserts(script: &SqlScript) -> Result<Vec<&JobScript>, CliError> {
+    let refuse = |message: String| Err(script.locate(CliError::usage(message)));
     if script
         .agenda
         .steps
         .iter()
         .any(|step| matches!(step, ScriptStep::StopJob(_)))
     {
-        return refuse("STOP JOB describes no job: run it with `holdfast sql`".to_owned());
+        return refuse("STOP JOB is not supported in this command: run it with `holdfast sql`".to_owned());
     }
     let jobs: Vec<&JobScript> = script.agenda.jobs().collect();
     match jobs.iter().find(|job| matches!(job.kind, JobKind::Query { .. })) {
@@ -139,7 +145,7 @@ pub(super) async fn preview(
     job: &str,
     sql: &str,
     query: &str,
-) -> Result<Preview, Failure> {
+) -> Result<UpdatePreview, CliError> {
     Ok(client
         .read(&post(format!("/v1/jobs/{job}/updates/explain{query}"), sql))
         .await?)
@@ -148,23 +154,23 @@ pub(super) async fn preview(
 /// Updates the job, waits unless `detaches`, and notes the outcome in `change`.
 ///
 /// # Errors
-/// If the update is refused, or the job has returned to its old script.
-pub(super) async fn carry_out(
+/// If the update is rejected, or the job has returned to its old script.
+pub(super) async fn execute(
     client: &RestClient,
-    change: &mut Change,
+    change: &mut JobUpdate,
     sql: &str,
     query: &str,
     detaches: bool,
-) -> Result<(), Failure> {
-    let request = Request::new(change.jobid.as_deref().unwrap_or_default(), "update");
+) -> Result<(), CliError> {
+    let request = PendingOperation::new(change.jobid.as_deref().unwrap_or_default(), "update");
     let call =
         post(format!("/v1/jobs/{}/updates{query}", request.job), sql).header("idempotency-key", &request.id);
-    let accepted: Preview = client.read(&call).await?;
+    let accepted: UpdatePreview = client.read(&call).await?;
     if accepted.unchanged {
         // Another client has made the same change since the preview.
-        change.action = Action::Unchanged;
+        change.action = UpdateAction::Unchanged;
     } else if detaches {
-        change.action = Action::Requested;
+        change.action = UpdateAction::Requested;
     } else {
         let operation = change.operation.insert(request.ended(client).await?);
         if let Some(reason) = &operation.failure {
@@ -172,17 +178,17 @@ pub(super) async fn carry_out(
                 "the update of job {} failed, and the job keeps its old script: {reason}",
                 request.job
             );
-            return Err(Failure::error(message));
+            return Err(CliError::error(message));
         }
     }
     Ok(())
 }
 
 /// `update`.
-pub async fn update(args: &UpdateArgs) -> Result<Exit, Failure> {
-    let script = Script::with_jobs(&args.file)?;
+pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
+    let script = SqlScript::with_jobs(&args.file)?;
     let [new] = inserts(&script)?[..] else {
-        return Err(script.locate(Failure::usage(
+        return Err(script.locate(CliError::usage(
             "the script has several jobs, and an update takes one: put the INSERTs between EXECUTE STATEMENT SET BEGIN and \
              END, or use `holdfast apply`",
         )));
@@ -192,22 +198,22 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, Failure> {
     let job = resolve(&client, &args.job.id).await?;
     let previewed = preview(&client, &job, &new.sql, &query).await;
     let previewed = previewed.map_err(|failure| script.locate(failure))?;
-    let mut change = Change::planned(Some(job.clone()), previewed, &args.flags);
+    let mut change = JobUpdate::planned(Some(job.clone()), previewed, &args.flags);
     let output = args.job.target.output;
-    if let (Output::Table, Some(state)) = (output, &change.state) {
-        print(&report::text(state));
+    if let (OutputFormat::Table, Some(state)) = (output, &change.state) {
+        print(&state_report::text(state));
     }
     let mut outcome = Ok(());
     if let Some(reason) = &change.reason {
-        outcome = Err(Failure::usage(format!("job {job} is not updated: {reason}")));
-    } else if change.action == Action::Updated && !args.flags.dry_run {
-        outcome = carry_out(&client, &mut change, &new.sql, &query, args.flags.detach).await;
+        outcome = Err(CliError::usage(format!("job {job} is not updated: {reason}")));
+    } else if change.action == UpdateAction::Updated && !args.flags.dry_run {
+        outcome = execute(&client, &mut change, &new.sql, &query, args.flags.detach).await;
         change.record(&outcome);
     }
     match output {
-        Output::Json => print_json(&serde_json::json!(change))?,
-        Output::Table if outcome.is_ok() => print(&format!("job {job} {}\n", change.summary())),
-        Output::Table => {}
+        OutputFormat::Json => print_json(&serde_json::json!(change))?,
+        OutputFormat::Table if outcome.is_ok() => print(&format!("job {job} {}\n", change.summary())),
+        OutputFormat::Table => {}
     }
     outcome.map(|()| Exit::Ok)
 }

@@ -14,7 +14,7 @@ import java.util.TreeSet;
  * master goes on from there. Plans do not change once they are made.
  */
 final class Plan {
-    /** What a coordinator may do with an empty directory; cli/src/yarn.rs enforces it. */
+    /** What a coordinator may do with an empty directory; cli/src/server/yarn.rs enforces it. */
     enum Standing {
         /** Found the cluster, if snapshot storage has never seen one. */
         FOUNDER,

@@ -1,0 +1,168 @@
+//! The command line: commands, flags and help texts.
+
+mod cluster;
+mod drill;
+mod jobs;
+mod lifecycle;
+
+pub use cluster::*;
+pub use drill::*;
+pub use jobs::*;
+pub use lifecycle::*;
+
+use clap::{Args, Parser, Subcommand, ValueEnum};
+use std::path::PathBuf;
+
+/// The default directory of a local cluster.
+pub const DEFAULT_DIR: &str = "./holdfast-data";
+
+/// A highly available stream-processing cluster for Flink SQL, in one binary and without ZooKeeper
+#[derive(Debug, Parser)]
+#[command(name = "holdfast", version, max_term_width = 100, after_help = holdfast_local::exit::EXIT_CODES_HELP)]
+pub struct Cli {
+    /// What to do.
+    #[command(subcommand)]
+    pub command: CliCommand,
+}
+
+/// All commands.
+#[derive(Debug, Subcommand)]
+pub enum CliCommand {
+    /// Start a local cluster of coordinator and worker processes
+    Up(UpArgs),
+    /// Stop a local cluster: workers, then followers, then the leader
+    Down(DirArgs),
+    /// Write example scripts and their data, a year of flights, into DIR/examples
+    Example {
+        /// Target directory; created if it is missing
+        #[arg(default_value = ".")]
+        dir: PathBuf,
+    },
+    /// Generate TLS certificates and REST tokens for a cluster, or renew the certificates
+    Certificates(CertificatesArgs),
+    /// Run one coordinator
+    Coordinator(ProcessArgs),
+    /// Run one worker
+    Worker(ProcessArgs),
+    /// Submit a script's jobs and follow them until they end
+    Run(RunArgs),
+    /// Type SQL statements at a prompt, or run those of a file or of standard input
+    Sql(SqlArgs),
+    /// List jobs
+    Jobs(ClusterTarget),
+    /// Show a job
+    Job(ShowJobArgs),
+    /// Cancel a job
+    Cancel(CancelArgs),
+    /// Replace a running job's script and settings, and keep its state
+    Update(UpdateArgs),
+    /// Create or update the jobs of scripts, matched by their 'pipeline.name'
+    Apply(ApplyArgs),
+    /// Change a running job's parallelism
+    Rescale(RescaleArgs),
+    /// Take a savepoint of a job, or delete one
+    Savepoint(SavepointArgs),
+    /// Stop a job with a savepoint
+    Stop(StopArgs),
+    /// Take a checkpoint of a job now
+    Checkpoint(CheckpointArgs),
+    /// Show a job's checkpoints, verify their objects, or restore an older one if they are damaged
+    Checkpoints(CheckpointsArgs),
+    /// Show a job's exception history
+    Exceptions(JobArgs),
+    /// Show the plan of a script without running it
+    Explain(ExplainArgs),
+    /// Inspect savepoints and retained checkpoints
+    #[command(subcommand)]
+    State(StateCommand),
+    /// Show leader, coordinators, workers and slots
+    Status(ClusterTarget),
+    /// Add, replace or remove coordinators, or transfer leadership
+    #[command(subcommand)]
+    Members(MembersCommand),
+    /// Recover the jobs of a cluster whose coordinators have lost their disks, from snapshot storage
+    Recover(RecoverArgs),
+    /// Finalize an upgrade by raising the feature level
+    #[command(subcommand)]
+    Features(FeaturesCommand),
+    /// Validate a configuration, or list all configuration keys
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Inject faults into a cluster repeatedly, and measure the failover times
+    Drill(DrillArgs),
+    /// Print the version
+    Version,
+    /// The background supervisor of `up --detach`
+    #[command(hide = true)]
+    Supervise(SuperviseArgs),
+}
+
+/// The output format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OutputFormat {
+    /// Its label in reports.
+    Table,
+    /// JSON, as in the REST API
+    Json,
+}
+
+/// The cluster to connect to, and the output format.
+#[derive(Debug, Clone, Args)]
+pub struct ClusterTarget {
+    /// Directory of a cluster that `up` started [default: ./holdfast-data]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// REST addresses of coordinators, separated by commas [default: HOLDFAST_REST, if it is set]
+    #[arg(long, value_name = "URL[,URL…]", conflicts_with = "dir")]
+    pub rest: Option<String>,
+    /// Output format
+    #[arg(long, short, value_enum, default_value = "table")]
+    pub output: OutputFormat,
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_definition_is_sound() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_contracts_commands_parse() {
+        for line in [
+            "up",
+            "up --coordinators 3 --workers 3 --slots 2 --dir d --job a.sql --job b.sql --detach --config f --no-restart --relays",
+            "down --dir d",
+            "coordinator --config f -D rest.port=1",
+            "worker --config f",
+            "run a.sql --detach --dir d",
+            "run a.sql --rest http://127.0.0.1:8081,http://127.0.0.1:8082",
+            "jobs --output json",
+            "job abc --dir d --output json",
+            "cancel abc",
+            "checkpoints abc --output json",
+            "checkpoints --dir d -o json abc",
+            "checkpoints fsck",
+            "checkpoints fsck abc --dir d --output json",
+            "checkpoints restore abc --from nothing",
+            "exceptions abc",
+            "explain a.sql",
+            "status --output json",
+            "members add 4 127.0.0.1:7104",
+            "members remove 4",
+            "members transfer 2 --dir d",
+            "config docs",
+            "drill",
+            "drill worker-silent --runs 3 --load 20000 --against d --report r.html --output json",
+            "drill all --config f --set high-availability.raft.profile=fast",
+            "version",
+        ] {
+            let words = std::iter::once("holdfast").chain(line.split(' '));
+            Cli::try_parse_from(words).unwrap_or_else(|e| panic!("{line}: {e}"));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Which coordinators a command talks to: flag, directory, environment, or the default directory.
+
+use crate::args::{ClusterTarget, DEFAULT_DIR};
+use crate::error::CliError;
+use crate::setup::config::load_file;
+use holdfast_common::config::Configuration;
+use holdfast_rest::client::{
+    CLIENT_CONFIG_VARIABLE, RestClient, RestCredentials, UnreachableWarning, configured_token,
+};
+use holdfast_runtime::security::{Endpoint, read_tokens};
+use holdfast_runtime::tls::TlsContext;
+use std::path::{Path, PathBuf};
+
+/// Environment variable with REST addresses.
+pub const REST_VARIABLE: &str = "HOLDFAST_REST";
+
+/// Why the value of `--rest` is invalid.
+#[derive(Debug, thiserror::Error)]
+enum InvalidRestAddress {
+    #[error("invalid REST address '{0}'; expected http://host:port")]
+    Malformed(String),
+    #[error("no REST address was given; expected http://host:port[,…]")]
+    Empty,
+}
+
+/// Where the addresses come from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum AddressSource {
+    Addresses(String),
+    Directory(PathBuf),
+}
+
+fn source(target: &ClusterTarget, variable: Option<String>) -> AddressSource {
+    if let Some(rest) = &target.rest {
+        return AddressSource::Addresses(rest.clone());
+    }
+    if let Some(dir) = &target.dir {
+        return AddressSource::Directory(dir.clone());
+    }
+    match variable.filter(|v| !v.trim().is_empty()) {
+        Some(rest) => AddressSource::Addresses(rest),
+        None => AddressSource::Directory(PathBuf::from(DEFAULT_DIR)),
+    }
+}
+
+/// A client for the cluster that is meant.
+///
+/// # Errors
+/// If no address is found.
+pub fn connect(target: &ClusterTarget) -> Result<RestClient, CliError> {
+    match source(target, std::env::var(REST_VARIABLE).ok()) {
+        AddressSource::Addresses(text) => {
+            let addresses = parse_addresses(&text).map_err(CliError::invalid)?;
+            Ok(RestClient::new(
+                addresses,
+                environment_credentials(text.contains("https://"))?,
+            ))
+        }
+        AddressSource::Directory(dir) => Ok(holdfast_local::connect::client(&dir)?),
+    }
+    .map(|client| client.on_unreachable(warn_unreachable))
+}
+
+fn warn_unreachable(warning: UnreachableWarning<'_>) {
+    notify!(
+        "no coordinator is listening at {} ({}); retrying for up to {} s. Use --rest http://HOST:PORT, --dir DIR \
+         or {REST_VARIABLE} to select another cluster",
+        warning.endpoints.join(", "),
+        warning.reason,
+        warning.retry_for.as_secs()
+    );
+}
+
+/// `http://host:port`, `https://host:port` or `host:port`, separated by commas.
+fn parse_addresses(text: &str) -> Result<Vec<String>, InvalidRestAddress> {
+    let mut addresses = Vec::new();
+    for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
+        let bare = part
+            .strip_prefix("http://")
+            .or(part.strip_prefix("https://"))
+            .unwrap_or(part)
+            .trim_end_matches('/');
+        let port = bare
+            .rsplit_once(':')
+            .filter(|(host, _)| !host.is_empty())
+            .map(|(_, port)| port.parse::<u16>());
+        if bare.contains("//") || bare.contains('/') || !matches!(port, Some(Ok(1..))) {
+            return Err(InvalidRestAddress::Malformed(part.to_owned()));
+        }
+        addresses.push(bare.to_owned());
+    }
+    if addresses.is_empty() {
+        return Err(InvalidRestAddress::Empty);
+    }
+    Ok(addresses)
+}
+
+const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
+
+const TOKEN_FILE_VARIABLE: &str = "HOLDFAST_TOKEN_FILE";
+
+/// The credentials for a cluster that is named by its addresses.
+fn environment_credentials(is_https: bool) -> Result<RestCredentials, CliError> {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let config = match variable(CLIENT_CONFIG_VARIABLE) {
+        Some(file) => load_file(Path::new(&file))?.config,
+        None => Configuration::new(),
+    };
+    let token = match (variable(TOKEN_VARIABLE), variable(TOKEN_FILE_VARIABLE)) {
+        (Some(token), _) => Some(token.trim().to_owned()),
+        (None, Some(file)) => read_tokens(TOKEN_FILE_VARIABLE, &file)?.into_iter().next(),
+        (None, None) => configured_token(&config)?,
+    };
+    let tls = match is_https {
+        true => Some(TlsContext::load(Endpoint::Rest, &config)?),
+        false => TlsContext::if_enabled(Endpoint::Rest, &config)?,
+    };
+    Ok(RestCredentials { tls, token })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::args::OutputFormat;
+
+    fn target(dir: Option<&str>, rest: Option<&str>) -> ClusterTarget {
+        ClusterTarget {
+            dir: dir.map(PathBuf::from),
+            rest: rest.map(str::to_owned),
+            output: OutputFormat::Table,
+        }
+    }
+
+    #[test]
+    fn flags_go_before_the_environment() {
+        let variable = || Some("127.0.0.1:1".to_owned());
+        assert_eq!(
+            source(&target(None, Some("a:1")), variable()),
+            AddressSource::Addresses("a:1".into())
+        );
+        assert_eq!(
+            source(&target(Some("d"), None), variable()),
+            AddressSource::Directory("d".into())
+        );
+        assert_eq!(
+            source(&target(None, None), variable()),
+            AddressSource::Addresses("127.0.0.1:1".into())
+        );
+        assert_eq!(
+            source(&target(None, None), None),
+            AddressSource::Directory(DEFAULT_DIR.into())
+        );
+    }
+
+    #[test]
+    fn addresses_are_read_with_and_without_a_scheme() {
+        assert_eq!(parse_addresses("http://a:1/, b:2 ,").unwrap(), ["a:1", "b:2"]);
+        for bad in ["", "a", ":1", "a:0", "a:x", "ftp://a:1", "http://a:1/v1"] {
+            assert!(parse_addresses(bad).is_err(), "{bad}");
+        }
+    }
+}

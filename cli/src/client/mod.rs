@@ -1,0 +1,14 @@
+//! What the commands and the SQL shell share as clients of a cluster: finding it, reading scripts, planning and submitting
+//! jobs, and waiting for operations.
+
+pub mod connect;
+pub mod operation;
+pub mod plan;
+pub mod resolve;
+pub mod script;
+pub mod submit;
+
+use std::time::Duration;
+
+/// How long a command that waits for a job tolerates that no coordinator responds.
+pub const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);

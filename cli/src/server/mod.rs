@@ -1,0 +1,167 @@
+//! `coordinator` and `worker`: configuration, log, runtime, signals and exit code. The servers themselves are in their own
+//! crates.
+
+mod address_discovery;
+mod yarn;
+
+use crate::args::ProcessArgs;
+use crate::error::CliError;
+use crate::setup::logging::init_log;
+use crate::setup::signals::stop_signal;
+use crate::setup::{config, connectors};
+use holdfast_common::clock::SystemClock;
+use holdfast_common::config::kubernetes::{self, Pod};
+use holdfast_common::config::{Configuration, options};
+use holdfast_coordinator::CoordinatorError;
+use holdfast_local::exit::Exit;
+use holdfast_local::random::SystemRandom;
+use holdfast_raft::StartError;
+use holdfast_runtime::security::Security;
+use holdfast_worker::WorkerError;
+use std::net::ToSocketAddrs;
+use std::sync::Arc;
+use yarn::{reject_second_cluster, with_container};
+
+/// Which process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerRole {
+    /// A member of the replicated log.
+    Coordinator,
+    /// A worker.
+    Worker,
+}
+
+/// Runs until SIGTERM or SIGINT.
+///
+/// # Errors
+/// See [`crate::exit`].
+pub fn run(role: ServerRole, args: &ProcessArgs) -> Result<Exit, CliError> {
+    let loaded = config::load(args.config.as_deref(), &args.define)?;
+    let config = &match holdfast_common::config::yarn::applies(&loaded.config) {
+        true => with_container(role, &loaded.config)?,
+        false => with_pod(role, &loaded.config)?,
+    };
+    init_log(config)?;
+    if let Some(warning) = loaded.news() {
+        tracing::warn!("{warning}");
+    }
+    raise_open_files();
+    disable_huge_pages();
+    Security::install(config, role == ServerRole::Coordinator, Arc::new(SystemClock))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_name(match role {
+            ServerRole::Coordinator => "coordinator",
+            ServerRole::Worker => "worker",
+        })
+        .build()
+        .map_err(|e| CliError::failed(e).context("failed to start the runtime"))?;
+    let outcome = runtime.block_on(serve(role, config));
+    // What is left of blocking work (an upload to a storage that does not answer) must not hold the exit up.
+    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
+    Ok(match outcome {
+        Ok(exit) => {
+            tracing::info!("stopped");
+            exit
+        }
+        // Said here, in the log with its time; the caller needs the code alone.
+        Err(failure) => {
+            tracing::error!(code = failure.exit.code(), "{}", failure.message);
+            failure.exit
+        }
+    })
+}
+
+/// The allocator asks for transparent huge pages, and frees in smaller units. A process with little state so kept four times
+/// the memory, enough to be killed in a container. A worker's memory guard allows them again for large state.
+fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
+        tracing::warn!(%error, "failed to disable transparent huge pages; set MIMALLOC_ALLOW_THP=0");
+    }
+}
+
+/// The settings with what follows from the pod, if they say that there is one.
+fn with_pod(role: ServerRole, config: &Configuration) -> Result<Configuration, CliError> {
+    if !kubernetes::applies(config) {
+        return Ok(config.clone());
+    }
+    let pod = own_pod().map_err(|e| {
+        CliError::error(format!(
+            "failed to find this pod's address by its host name: {e}. Outside of Kubernetes set '{}'",
+            options::RAFT_PEERS.info.key
+        ))
+    })?;
+    let completed = match role {
+        ServerRole::Coordinator => kubernetes::for_coordinator(config, &pod),
+        ServerRole::Worker => kubernetes::for_worker(config, &pod),
+    };
+    completed.map_err(CliError::invalid)
+}
+
+/// Kubernetes names the host after the pod and writes its addresses into `/etc/hosts`.
+fn own_pod() -> std::io::Result<Pod> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")?
+        .trim()
+        .to_owned();
+    let first = (name.as_str(), 0).to_socket_addrs()?.next();
+    let address = first.ok_or(std::io::ErrorKind::NotFound)?.ip();
+    Ok(Pod { name, address })
+}
+
+/// As many open files as the system lets this process have: the usual soft limit of 1,024 is for programs that call `select`,
+/// and output files stay open until they are durable.
+fn raise_open_files() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+    if let Err(error) = raised {
+        tracing::warn!(%error, "failed to raise the limit of open files");
+    }
+}
+
+async fn serve(role: ServerRole, config: &Configuration) -> Result<Exit, CliError> {
+    let shutdown = stop_signal()?;
+    reject_second_cluster(config).await?;
+    let own_address = || {
+        own_pod()
+            .ok()
+            .map(|pod| pod.address)
+            .filter(|ip| !ip.is_loopback())
+    };
+    address_discovery::begin(config, role == ServerRole::Coordinator, own_address);
+    let registry = connectors(config);
+    let clock = Arc::new(SystemClock);
+    let random = Arc::new(SystemRandom);
+    match role {
+        ServerRole::Coordinator => {
+            holdfast_coordinator::run(config, registry, clock, random, Box::pin(shutdown))
+                .await
+                .map_err(|e| CliError::caused_by(coordinator_exit(&e), e))?
+        }
+        ServerRole::Worker => holdfast_worker::run(config, registry, clock, random, Box::pin(shutdown))
+            .await
+            .map_err(|e| CliError::caused_by(worker_exit(&e), e))?,
+    }
+    Ok(Exit::Ok)
+}
+
+/// The code for a coordinator that could not start or had to stop.
+fn coordinator_exit(error: &CoordinatorError) -> Exit {
+    match error {
+        CoordinatorError::Config(_) | CoordinatorError::Setting(_) => Exit::Usage,
+        CoordinatorError::Start(StartError::Config(_) | StartError::LogStore(_)) => Exit::Usage,
+        CoordinatorError::Start(StartError::Identity(_)) | CoordinatorError::TakenOver(_) => Exit::Refused,
+        CoordinatorError::Removed(_) => Exit::Removed,
+        _ => Exit::Error,
+    }
+}
+
+/// The code for a worker that could not start or had to stop.
+fn worker_exit(error: &WorkerError) -> Exit {
+    match error.exit_code() {
+        2 => Exit::Usage,
+        3 => Exit::Refused,
+        _ => Exit::Error,
+    }
+}

@@ -1,0 +1,89 @@
+//! Loads a process's configuration from file, environment and flags. All errors are reported at once, each with its origin.
+
+use super::logging::log_filter;
+use crate::error::CliError;
+use holdfast_common::config::file::{ParsedFile, decode, parse};
+use holdfast_common::config::load::{
+    Entry, LoadError, Loaded, assemble, from_environment, from_flag, in_order,
+};
+use holdfast_common::config::{ConfigError, Configuration, options, validation};
+use holdfast_raft::LogStoreKind;
+use std::path::Path;
+
+/// The settings of a process: file, then environment, then flags.
+///
+/// # Errors
+/// With exit code 2 and every invalid setting.
+pub fn load(file: Option<&Path>, flags: &[String]) -> Result<Loaded, CliError> {
+    let ParsedFile {
+        mut entries,
+        mut errors,
+    } = file.map(read).transpose()?.unwrap_or_default();
+    let (variables, unknown) = from_environment(variables());
+    entries.extend(variables);
+    errors.extend(unknown);
+    for flag in flags {
+        match from_flag(flag) {
+            Ok(entry) => entries.push(entry),
+            Err(error) => errors.push(error),
+        }
+    }
+    validated(&entries, errors)
+}
+
+/// The settings of a file alone.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_file(path: &Path) -> Result<Loaded, CliError> {
+    let parsed = read(path)?;
+    validated(&parsed.entries, parsed.errors)
+}
+
+fn validated(entries: &[Entry], mut errors: Vec<LoadError>) -> Result<Loaded, CliError> {
+    let (loaded, invalid) = assemble(entries);
+    // What is rejected counts as not set, and what belongs to it may only seem wrong then.
+    let family = |key: &str| key.split('.').next().unwrap_or_default().to_owned();
+    let invalid_families: Vec<String> = invalid.iter().filter_map(LoadError::key).map(family).collect();
+    let found = validation_errors(&loaded.config).into_iter();
+    let found = found.filter(|error| !invalid_families.contains(&family(error.key())));
+    errors.extend(invalid);
+    errors.extend(found.map(|error| loaded.place(error)));
+    match errors.is_empty() {
+        true => Ok(loaded),
+        false => Err(CliError::invalid(in_order(errors))),
+    }
+}
+
+/// Everything for which a start would refuse these settings, if nothing else is added.
+fn validation_errors(config: &Configuration) -> Vec<ConfigError> {
+    let mut validation_errors = validation::errors(config);
+    validation_errors.extend(holdfast_storage::check(config).err());
+    validation_errors.extend(log_filter(config).err());
+    let store = config.get(&options::RAFT_LOG_STORE).unwrap_or_default();
+    if let Err(error) = store.parse::<LogStoreKind>() {
+        validation_errors.push(ConfigError::Invalid {
+            key: options::RAFT_LOG_STORE.info.key,
+            value: store,
+            reason: error.to_string(),
+        });
+    }
+    validation_errors
+}
+
+fn variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+}
+
+fn read(path: &Path) -> Result<ParsedFile, CliError> {
+    let shown = path.display().to_string();
+    let unread =
+        |reason: String| CliError::usage(format!("failed to read configuration file {shown}: {reason}"));
+    let bytes = std::fs::read(path).map_err(|e| unread(e.to_string()))?;
+    let text = decode(&bytes).map_err(|e| unread(e.to_string()))?;
+    parse(&shown, &text).map_err(CliError::invalid)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,86 @@
+//! The log of a process: its filter and its output.
+
+use crate::error::CliError;
+use holdfast_common::config::{ConfigError, Configuration, options};
+use std::io::IsTerminal;
+use tracing_subscriber::EnvFilter;
+
+/// The filter for a level in whatever case, Flink's included: libraries that speak of every heartbeat at `info` and `warn` are
+/// held back. A filter is taken as it is. `None` for another word, which would be taken for the name of a module.
+fn directives(level: &str) -> Option<String> {
+    let libraries = ["h2", "hyper", "tonic", "object_store"];
+    if level.contains(['=', ',', '[']) {
+        return Some(level.to_owned());
+    }
+    let word = level.trim().to_ascii_lowercase();
+    Some(match word.as_str() {
+        "info" | "warn" => libraries.iter().fold(
+            format!("{word},{}", holdfast_raft::LOG_FILTER),
+            |text, library| format!("{text},{library}=warn"),
+        ),
+        "off" | "error" | "debug" | "trace" => word,
+        "fatal" => "error".to_owned(),
+        "all" => "trace".to_owned(),
+        _ => return None,
+    })
+}
+
+/// What the log takes, by the configured level.
+///
+/// # Errors
+/// If the level is invalid.
+pub fn log_filter(config: &Configuration) -> Result<EnvFilter, ConfigError> {
+    let level = config.get(&options::LOG_LEVEL)?;
+    let refuse = |reason: String| ConfigError::Invalid {
+        key: options::LOG_LEVEL.info.key,
+        value: level.clone(),
+        reason,
+    };
+    let words = "expected error, warn, info, debug, trace, or a filter like info,holdfast=debug";
+    let filter = directives(&level).ok_or_else(|| refuse(words.to_owned()))?;
+    EnvFilter::try_new(filter).map_err(|error| refuse(error.to_string()))
+}
+
+/// Logs to standard error at the configured level.
+///
+/// # Errors
+/// If the level is invalid.
+pub fn init_log(config: &Configuration) -> Result<(), CliError> {
+    let filter = log_filter(config).map_err(CliError::invalid)?;
+    let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(|| holdfast_runtime::log_tail::TailWriter(std::io::stderr()))
+        .with_ansi(ansi)
+        // On a full disk the complaint about a line that cannot be written would end the process.
+        .log_internal_errors(false)
+        .try_init()
+        .map_err(|e| CliError::failed(e).context("failed to start the log"))
+}
+
+/// Logs only errors: commands report to the user directly.
+///
+/// # Errors
+/// If the log is already initialized.
+pub fn init_quiet_log() -> Result<(), CliError> {
+    init_log(&Configuration::from_pairs([(
+        options::LOG_LEVEL.info.key,
+        "error",
+    )])?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_plain_level_is_extended() {
+        let written = |level| directives(level).unwrap_or_default();
+        assert!(written("INFO").starts_with("info,openraft=warn,"));
+        assert!(written("warn").ends_with(",object_store=warn"));
+        assert_eq!(written("DEBUG"), "debug");
+        assert_eq!(written("info,openraft=info"), "info,openraft=info");
+        assert!(EnvFilter::try_new(written("info")).is_ok());
+        assert_eq!(directives("WARNING"), None);
+    }
+}

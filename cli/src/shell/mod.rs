@@ -1,0 +1,16 @@
+//! The SQL shell, which also runs the scripts of `run` and `up --job`.
+//!
+//! `runner` executes the steps of a script. `follow` shows the progress of its jobs, and `preview` their results. `query`
+//! fetches the rows of a SELECT, and `tableau` formats them. `changelog` materializes an updating result, and `screen` draws
+//! it. `prompt` reads statements from a terminal.
+
+mod changelog;
+pub mod follow;
+mod preview;
+pub mod prompt;
+mod query;
+mod runner;
+mod screen;
+mod tableau;
+
+pub use runner::{AfterSubmit, ScriptRunner};

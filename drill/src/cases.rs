@@ -1,0 +1,308 @@
+//! What each case does, what it needs, and the time below which no implementation with the same timing can be. Pure.
+
+use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_raft::TimingProfile;
+use std::time::Duration;
+
+/// What `drill` does to a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum DrillCase {
+    /// kill -9 of the leading coordinator
+    Leader,
+    /// SIGTERM to the leading coordinator
+    LeaderGraceful,
+    /// kill -9 of a follower
+    Follower,
+    /// kill -9 of a worker that has tasks
+    Worker,
+    /// SIGTERM to a worker that has tasks
+    WorkerGraceful,
+    /// SIGSTOP to a worker that has tasks; its connections stay open
+    WorkerSilent,
+    /// The leader is cut off from all coordinators and workers for 3 s
+    PartitionLeader,
+    /// The leader is paused (SIGSTOP) for 3 s
+    PauseLeader,
+    /// All cases
+    All,
+    /// Snapshot storage fails for 5 s
+    StorageOutage,
+    /// One link is cut for 1 s: from the leader to a follower or to a worker, in turn
+    Blip,
+    /// The job is rescaled from 2 subtasks to 4 and back, in turn; an odd number of runs is rounded up
+    Rescale,
+    /// The job's script is updated with a filter that drops no row, and keeps all state
+    Update,
+}
+
+/// All cases, in the order in which `all` runs them: those that need a cluster with cuttable links last.
+pub const ALL: [DrillCase; 12] = [
+    DrillCase::Leader,
+    DrillCase::LeaderGraceful,
+    DrillCase::PauseLeader,
+    DrillCase::Follower,
+    DrillCase::Worker,
+    DrillCase::WorkerGraceful,
+    DrillCase::WorkerSilent,
+    DrillCase::StorageOutage,
+    DrillCase::Rescale,
+    DrillCase::Update,
+    DrillCase::PartitionLeader,
+    DrillCase::Blip,
+];
+
+/// The case's name on the command line.
+#[must_use]
+pub fn name(case: DrillCase) -> &'static str {
+    match case {
+        DrillCase::Leader => "leader",
+        DrillCase::LeaderGraceful => "leader-graceful",
+        DrillCase::Follower => "follower",
+        DrillCase::Worker => "worker",
+        DrillCase::WorkerGraceful => "worker-graceful",
+        DrillCase::WorkerSilent => "worker-silent",
+        DrillCase::PartitionLeader => "partition-leader",
+        DrillCase::PauseLeader => "pause-leader",
+        DrillCase::All => "all",
+        DrillCase::StorageOutage => "storage-outage",
+        DrillCase::Blip => "blip",
+        DrillCase::Rescale => "rescale",
+        DrillCase::Update => "update",
+    }
+}
+
+/// What the case does.
+#[must_use]
+pub fn about(case: DrillCase) -> &'static str {
+    match case {
+        DrillCase::Leader => "kill -9 of the leading coordinator",
+        DrillCase::LeaderGraceful => "SIGTERM to the leading coordinator",
+        DrillCase::Follower => "kill -9 of a follower",
+        DrillCase::Worker => "kill -9 of a worker that has tasks",
+        DrillCase::WorkerGraceful => "SIGTERM to a worker that has tasks",
+        DrillCase::WorkerSilent => "a worker that has tasks is paused (SIGSTOP); its connections stay open",
+        DrillCase::PartitionLeader => "the leader is cut off from all coordinators and workers for 3 s",
+        DrillCase::PauseLeader => "the leader is paused (SIGSTOP) for 3 s",
+        DrillCase::All => "all cases",
+        DrillCase::Rescale => "the job is rescaled from 2 subtasks to 4 and back, in turn",
+        DrillCase::Update => "the job is updated with a filter that drops no row, and keeps all state",
+        DrillCase::StorageOutage => "snapshot storage fails for 5 s",
+        DrillCase::Blip => "one link is cut for 1 s: from the leader to a follower or to a worker, in turn",
+    }
+}
+
+/// Whether links must be cut, which only relays can.
+#[must_use]
+pub fn needs_relays(case: DrillCase) -> bool {
+    matches!(case, DrillCase::PartitionLeader | DrillCase::Blip)
+}
+
+/// Whether it is the leader that fails.
+#[must_use]
+pub fn hits_leader(case: DrillCase) -> bool {
+    matches!(
+        case,
+        DrillCase::Leader | DrillCase::LeaderGraceful | DrillCase::PartitionLeader | DrillCase::PauseLeader
+    )
+}
+
+/// How long the fault lasts; `None` for one that is over at once.
+#[must_use]
+pub fn fault_duration(case: DrillCase, timing: &FailoverTiming) -> Option<Duration> {
+    match case {
+        DrillCase::PartitionLeader | DrillCase::PauseLeader => Some(Duration::from_secs(3)),
+        // Longer than its heartbeat timeout, so that it is replaced before it wakes.
+        DrillCase::WorkerSilent => Some(Duration::from_secs_f64(timing.worker_timeout / 1e3 + 3.0)),
+        DrillCase::StorageOutage => Some(Duration::from_secs(5)),
+        DrillCase::Blip => Some(Duration::from_secs(1)),
+        _ => None,
+    }
+}
+
+/// The settings that bound a failover from below, in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct FailoverTiming {
+    heartbeat: f64,
+    election_min: f64,
+    succession: f64,
+    leader_timeout: f64,
+    worker_interval: f64,
+    worker_timeout: f64,
+    restart_delay: f64,
+}
+
+impl FailoverTiming {
+    /// From a cluster's settings.
+    ///
+    /// # Errors
+    /// If one is wrong.
+    pub fn of(config: &Configuration) -> Result<Self, ConfigError> {
+        let profile: TimingProfile = config.get(&options::RAFT_PROFILE)?.parse().unwrap_or_default();
+        let millis = |time: Duration| time.as_secs_f64() * 1e3;
+        Ok(Self {
+            heartbeat: millis(profile.heartbeat()),
+            election_min: millis(profile.election_min()),
+            succession: millis(profile.succession()),
+            leader_timeout: millis(profile.leader_timeout()),
+            worker_interval: millis(config.get(&options::HEARTBEAT_INTERVAL)?),
+            worker_timeout: millis(config.get(&options::HEARTBEAT_TIMEOUT)?),
+            restart_delay: millis(config.get(&options::RESTART_EXP_INITIAL)?),
+        })
+    }
+}
+
+/// A bound from below for the median and the largest sample of one measure, in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct LowerBound {
+    /// Of the median.
+    pub p50: f64,
+    /// What no sample needs to exceed, on a machine that does nothing else.
+    pub max: f64,
+}
+
+/// The bounds of a case.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct LowerBounds {
+    /// The arguments of `detect_ms`.
+    pub detect: Option<LowerBound>,
+    /// The arguments of `elect_ms`.
+    pub elect: Option<LowerBound>,
+    /// The arguments of `write_gap_ms` and `read_gap_ms`.
+    pub service: Option<LowerBound>,
+    /// The arguments of `output_gap_ms`.
+    pub output: Option<LowerBound>,
+}
+
+/// The bounds: `write_ms` is the median of an undisturbed write, that is, a round trip and a flush on a majority.
+///
+/// If the leader's connection is reset and its port refuses connections, a successor stands for election after the profile's
+/// succession delay. Otherwise followers wait for the leader timeout, counted from the last heartbeat, plus a random share of
+/// `election_min`; the smaller of two such shares counts. Then come a round of votes and the leader's first entry.
+#[must_use]
+pub fn lower_bounds(case: DrillCase, timing: FailoverTiming, write_ms: f64) -> LowerBounds {
+    let succession = LowerBound {
+        p50: timing.succession,
+        max: timing.succession,
+    };
+    let plus = |bound: LowerBound, p50: f64, max: f64| LowerBound {
+        p50: bound.p50 + p50,
+        max: bound.max + max,
+    };
+    // The median of the minimum of two uniform variables is where (1 - x)^2 is one half.
+    let least_of_two = 1.0 - 0.5_f64.sqrt();
+    let draw = timing.election_min * least_of_two;
+    let silence = LowerBound {
+        p50: timing.leader_timeout - timing.heartbeat / 2.0,
+        max: timing.leader_timeout,
+    };
+    match case {
+        DrillCase::Leader => LowerBounds {
+            detect: Some(LowerBound { p50: 0.0, max: 0.0 }),
+            elect: Some(plus(succession, write_ms, write_ms)),
+            service: Some(plus(succession, 2.0 * write_ms, 2.0 * write_ms)),
+            output: Some(LowerBound { p50: 0.0, max: 0.0 }),
+        },
+        DrillCase::PauseLeader | DrillCase::PartitionLeader => LowerBounds {
+            detect: Some(plus(silence, draw, timing.election_min)),
+            elect: Some(LowerBound {
+                p50: write_ms,
+                max: write_ms,
+            }),
+            service: Some(plus(
+                silence,
+                draw + 2.0 * write_ms,
+                timing.election_min + 2.0 * write_ms,
+            )),
+            output: Some(LowerBound { p50: 0.0, max: 0.0 }),
+        },
+        DrillCase::LeaderGraceful => LowerBounds {
+            service: Some(LowerBound {
+                p50: 2.0 * write_ms,
+                max: 2.0 * write_ms,
+            }),
+            output: Some(LowerBound { p50: 0.0, max: 0.0 }),
+            ..LowerBounds::default()
+        },
+        DrillCase::Worker => LowerBounds {
+            detect: Some(LowerBound { p50: 0.0, max: 0.0 }),
+            output: Some(LowerBound {
+                p50: timing.restart_delay,
+                max: timing.restart_delay,
+            }),
+            ..LowerBounds::default()
+        },
+        DrillCase::WorkerSilent => {
+            let detect = LowerBound {
+                p50: timing.worker_timeout - timing.worker_interval / 2.0,
+                max: timing.worker_timeout,
+            };
+            LowerBounds {
+                detect: Some(detect),
+                output: Some(plus(detect, timing.restart_delay, timing.restart_delay)),
+                ..LowerBounds::default()
+            }
+        }
+        DrillCase::Follower
+        | DrillCase::WorkerGraceful
+        | DrillCase::StorageOutage
+        | DrillCase::Blip
+        | DrillCase::Rescale
+        | DrillCase::Update
+        | DrillCase::All => LowerBounds {
+            output: Some(LowerBound { p50: 0.0, max: 0.0 }),
+            ..LowerBounds::default()
+        },
+    }
+}
+
+/// The lower bound of a metric. Requests and workers wait for a leader, and a job cannot catch up before it emits rows.
+#[must_use]
+pub fn bound_of(lower_bounds: &LowerBounds, key: &str) -> Option<LowerBound> {
+    match key {
+        "detect_ms" => lower_bounds.detect,
+        "elect_ms" => lower_bounds.elect,
+        "write_gap_ms" | "read_gap_ms" => lower_bounds.service,
+        // A leader that hands over is never suspected, and serves until the handover.
+        "first_write_ms" | "first_read_ms" => lower_bounds.detect.and(lower_bounds.service),
+        "output_gap_ms" | "first_record_ms" | "caught_up_ms" => lower_bounds.output,
+        "reattach_ms" => lower_bounds
+            .detect
+            .zip(lower_bounds.elect)
+            .map(|(detect, elect)| LowerBound {
+                p50: detect.p50 + elect.p50,
+                max: detect.max + elect.max,
+            }),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn lower_bounds_follow_the_timing() {
+        let timing = FailoverTiming::of(&Configuration::new()).unwrap();
+        let leader = lower_bounds(DrillCase::Leader, timing, 1.0);
+        assert_eq!(leader.service, Some(LowerBound { p50: 59.5, max: 59.5 }));
+        let paused = lower_bounds(DrillCase::PauseLeader, timing, 1.0).service.unwrap();
+        assert!((paused.p50 - 818.8).abs() < 0.1, "{paused:?}");
+        assert!((paused.max - 902.0).abs() < 0.1, "{paused:?}");
+        let silent = lower_bounds(DrillCase::WorkerSilent, timing, 1.0).detect.unwrap();
+        assert_eq!((silent.p50, silent.max), (1900.0, 2000.0));
+        let fast = Configuration::from_pairs([("high-availability.raft.profile", "fast")]).unwrap();
+        let fast = lower_bounds(DrillCase::Leader, FailoverTiming::of(&fast).unwrap(), 1.0);
+        assert_eq!(fast.service.unwrap().p50, 44.5);
+    }
+
+    #[test]
+    fn cuttable_links_come_last_and_every_case_once() {
+        let first = ALL.iter().position(|c| needs_relays(*c)).unwrap();
+        assert!(ALL[first..].iter().all(|c| needs_relays(*c)));
+        let mut sorted = ALL.to_vec();
+        sorted.sort();
+        sorted.dedup();
+        assert_eq!(sorted.len(), 12);
+    }
+}

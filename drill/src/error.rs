@@ -1,0 +1,205 @@
+//! Why a drill cannot start or go on.
+
+use holdfast_common::config::ConfigError;
+use holdfast_local::LocalError;
+use holdfast_local::health::Unhealthy;
+use holdfast_rest::client::RestError;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// An error that ends a drill.
+#[derive(Debug, thiserror::Error)]
+pub enum DrillError {
+    /// The cluster cannot be started or found, or a file operation failed.
+    #[error(transparent)]
+    Local(#[from] LocalError),
+    /// A REST request failed.
+    #[error(transparent)]
+    Rest(#[from] RestError),
+    /// A setting is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// This cluster does not allow the case.
+    #[error(transparent)]
+    Unsupported(#[from] UnsupportedCase),
+    /// The cluster is not healthy.
+    #[error(transparent)]
+    Unhealthy(Box<Unhealthy>),
+    /// The cluster reports settings that this build does not know.
+    #[error("the cluster runs with the settings of another version: {0}")]
+    ForeignSettings(#[source] ConfigError),
+    /// A coordinator's RPC address is invalid.
+    #[error("invalid RPC address: {0}")]
+    InvalidAddress(#[from] tonic::transport::Error),
+    /// There is no slot for the job.
+    #[error("the cluster has no free slot for the drill's job")]
+    NoFreeSlot,
+    /// The cluster did not accept the job.
+    #[error("failed to submit the drill's job: {0}")]
+    Submit(#[source] RestError),
+    /// The job did not load and checkpoint its initial state.
+    #[error(
+        "the job is {state} and has no checkpoint of its {keys} keys, of which it has read about {read}: {}; try a smaller --state",
+        exception.as_deref().unwrap_or("no task has failed")
+    )]
+    FillFailed {
+        /// The job's status.
+        state: String,
+        /// The keys that it should have.
+        keys: u64,
+        /// The keys that it has read.
+        read: u64,
+        /// Its last exception.
+        exception: Option<String>,
+    },
+    /// The process that the fault should hit is not running.
+    #[error("failed to inject the fault: {victim} is not running")]
+    NoVictim {
+        /// The process or its role.
+        victim: String,
+    },
+    /// The case injects no fault.
+    #[error("case '{0}' injects no fault")]
+    NotAFault(&'static str),
+    /// A rescale or an update failed.
+    #[error("failed to change the job ({change}): {reason}")]
+    ChangeFailed {
+        /// What was requested.
+        change: String,
+        /// The cluster's reason, or the timeout.
+        reason: String,
+    },
+    /// The cluster did not reach a steady state before a fault.
+    #[error("the cluster is not in a steady state after {} s: {source}", timeout.as_secs())]
+    SteadyStateTimeout {
+        /// How long the drill waited.
+        timeout: Duration,
+        /// The result of the last check.
+        source: Box<NotSteady>,
+    },
+    /// The cluster did not recover from a fault.
+    #[error("{case}, run {run} ({victim}): not recovered {} s after the fault: {source}", timeout.as_secs())]
+    RecoveryTimeout {
+        /// The case's name.
+        case: &'static str,
+        /// The run, from 1.
+        run: u32,
+        /// What the fault hit.
+        victim: String,
+        /// How long the drill waited.
+        timeout: Duration,
+        /// The result of the last check.
+        source: Box<NotSteady>,
+    },
+    /// The sink's files contain something else than the job's rows.
+    #[error("{0} lines of the committed files are not rows of the job")]
+    UnparsableOutput(u64),
+}
+
+/// Why a case cannot run on a cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum UnsupportedCase {
+    /// The case cuts links.
+    #[error(
+        "{0} cuts links, which needs a cluster with relays: start it with `holdfast up --relays`, or omit --against"
+    )]
+    NeedsRelays(&'static str),
+    /// The case needs a follower.
+    #[error("{0} needs more than one coordinator")]
+    NeedsFollower(&'static str),
+    /// The cluster's feature level is too low.
+    #[error("rescale and update need feature level {needed}, and the cluster has level {actual}")]
+    FeatureLevel {
+        /// The level that the case needs.
+        needed: u32,
+        /// The cluster's level.
+        actual: u32,
+    },
+    /// The cluster has too few free slots.
+    #[error("rescale needs {needed} free slots, and the cluster has {free}")]
+    FreeSlots {
+        /// The slots that the case needs.
+        needed: u32,
+        /// The free slots.
+        free: u32,
+    },
+    /// Snapshot storage is not a local directory.
+    #[error("storage-outage needs snapshot storage in a local directory, and this cluster uses {url}")]
+    RemoteStorage {
+        /// Its URL.
+        url: String,
+    },
+    /// Snapshot storage is still moved aside.
+    #[error(
+        "storage-outage cannot run: an earlier drill was killed before it restored snapshot storage. Stop the cluster, delete \
+         the file {dir} if there is one, and move {aside} there"
+    )]
+    StorageStillAside {
+        /// Where it belongs.
+        dir: PathBuf,
+        /// Where it is.
+        aside: PathBuf,
+    },
+    /// Snapshot storage is outside of the cluster's directory.
+    #[error(
+        "storage-outage cannot run: {dir} is not inside the cluster's directory {cluster}, so other clusters may be using it"
+    )]
+    SharedStorage {
+        /// Its directory.
+        dir: PathBuf,
+        /// The cluster's directory.
+        cluster: PathBuf,
+    },
+    /// The directory of snapshot storage cannot be determined.
+    #[error("storage-outage cannot run: {0}")]
+    StorageUnusable(#[from] LocalError),
+}
+
+/// What keeps a cluster from counting as steady, or as recovered.
+#[derive(Debug, thiserror::Error)]
+pub enum NotSteady {
+    /// A process fails its check.
+    #[error(transparent)]
+    Unhealthy(Box<Unhealthy>),
+    /// A REST request failed.
+    #[error(transparent)]
+    Rest(#[from] RestError),
+    /// The probe of writes, or of reads, gets no response.
+    #[error("no {0} has been served")]
+    NotServed(&'static str),
+    /// The job is not fully running.
+    #[error("the job is {state}, and {tasks} of its tasks are not running")]
+    JobNotRunning {
+        /// The job's status.
+        state: String,
+        /// The tasks that neither run nor have finished.
+        tasks: usize,
+    },
+    /// No checkpoint has completed since the last restart or fault.
+    #[error("no new checkpoint has completed")]
+    NoCheckpoint,
+    /// The job restarted, or the leader changed, a moment ago.
+    #[error("the last restart or election is too recent")]
+    TooRecent,
+    /// The job has not passed the rows that it had emitted before the fault.
+    #[error("the job has not caught up")]
+    NotCaughtUp,
+    /// The committed files have gaps.
+    #[error("{0} rows are missing")]
+    RowsMissing(u64),
+    /// The sink has committed no file since the fault.
+    #[error("nothing has been committed")]
+    NothingCommitted,
+}
+
+impl From<Unhealthy> for DrillError {
+    fn from(error: Unhealthy) -> Self {
+        Self::Unhealthy(Box::new(error))
+    }
+}
+
+impl From<Unhealthy> for NotSteady {
+    fn from(error: Unhealthy) -> Self {
+        Self::Unhealthy(Box::new(error))
+    }
+}

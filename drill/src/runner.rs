@@ -1,0 +1,220 @@
+//! Runs the cases of a drill, on as few clusters as they allow, and collects the measurements.
+
+use crate::cases::{self, DrillCase, FailoverTiming};
+use crate::cluster::DrillCluster;
+use crate::format::ms;
+use crate::result::{CaseResult, Measurement};
+use crate::session::DrillSession;
+use crate::state::DrillState;
+use crate::{DrillError, change, fault};
+use holdfast_common::config::{Configuration, options};
+use holdfast_local::Console;
+use holdfast_local::exit::Exit;
+use holdfast_local::time::Timebase;
+use std::path::PathBuf;
+use tokio::sync::watch;
+
+/// What a drill does.
+#[derive(Debug, Clone)]
+pub struct DrillOptions {
+    /// The case, or [`DrillCase::All`].
+    pub case: DrillCase,
+    /// Faults per case.
+    pub runs: u32,
+    /// Rows per second of the job.
+    pub load: u64,
+    /// The approximate size of the keyed state with which the job is filled first.
+    pub state_bytes: Option<u64>,
+    /// The cluster.
+    pub target: DrillTarget,
+    /// Where progress is reported.
+    pub console: Console,
+}
+
+/// The cluster that a drill runs on.
+#[derive(Debug, Clone)]
+pub enum DrillTarget {
+    /// One that `up` has started in this canonical directory.
+    Existing(PathBuf),
+    /// One that the drill starts and removes.
+    Temporary {
+        /// The settings of all its processes.
+        settings: Configuration,
+        /// The directory below which it is created.
+        scratch: PathBuf,
+        /// Whether it uses TLS and tokens.
+        secure: bool,
+    },
+}
+
+/// What a drill has measured, including before an error or an interruption.
+#[derive(Debug)]
+pub struct DrillRun {
+    /// The cases with at least one measurement.
+    pub cases: Vec<CaseResult>,
+    /// The timing of the last cluster; `None` if none came up.
+    pub timing: Option<FailoverTiming>,
+    /// [`Exit::Ok`], [`Exit::Interrupted`], or the error that ended the drill.
+    pub outcome: Result<Exit, DrillError>,
+}
+
+/// The cases that share a cluster.
+struct CaseGroup {
+    cases: Vec<DrillCase>,
+    relays: bool,
+}
+
+fn groups(drill: &DrillOptions) -> Vec<CaseGroup> {
+    let wanted = match drill.case {
+        DrillCase::All => cases::ALL.to_vec(),
+        one => vec![one],
+    };
+    if matches!(drill.target, DrillTarget::Existing(_)) {
+        return vec![CaseGroup {
+            cases: wanted,
+            relays: false,
+        }];
+    }
+    let (cutting, plain): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|case| cases::needs_relays(*case));
+    [(plain, false), (cutting, true)]
+        .into_iter()
+        .filter(|(cases, _)| !cases.is_empty())
+        .map(|(cases, relays)| CaseGroup { cases, relays })
+        .collect()
+}
+
+/// Runs a drill until it is done, fails, or `stopping` becomes true.
+pub async fn run(drill: &DrillOptions, stopping: watch::Receiver<bool>) -> DrillRun {
+    let mut run = DrillRun {
+        cases: Vec::new(),
+        timing: None,
+        outcome: Ok(Exit::Ok),
+    };
+    for group in groups(drill) {
+        run.outcome = run_group(drill, &group, &mut run, stopping.clone()).await;
+        if !matches!(run.outcome, Ok(Exit::Ok)) {
+            break;
+        }
+    }
+    run.cases.retain(|case| !case.failures.is_empty());
+    run
+}
+
+async fn run_group(
+    drill: &DrillOptions,
+    group: &CaseGroup,
+    run: &mut DrillRun,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<Exit, DrillError> {
+    let cluster = match &drill.target {
+        DrillTarget::Existing(dir) => Some(DrillCluster::attach(dir, drill.console).await?),
+        DrillTarget::Temporary {
+            settings,
+            scratch,
+            secure,
+        } => {
+            DrillCluster::start(
+                settings,
+                scratch,
+                *secure,
+                group.relays,
+                &mut stopping,
+                drill.console,
+            )
+            .await?
+        }
+    };
+    let Some(cluster) = cluster else {
+        return Ok(Exit::Interrupted);
+    };
+    if !cluster.is_own()
+        && cluster.links.is_some()
+        && !group.cases.iter().all(|case| cases::needs_relays(*case))
+    {
+        cluster.report(
+            "this cluster's connections go through relays, which delays the detection of a dead process",
+        );
+    }
+    let mut supported = Vec::new();
+    for case in &group.cases {
+        match fault::check_supported(*case, &cluster).and(change::check_supported(*case, &cluster).await) {
+            Ok(()) => supported.push(*case),
+            Err(reason) if drill.case == DrillCase::All => cluster.report(&format!("skipped: {reason}")),
+            Err(reason) => {
+                cluster.stop(false).await;
+                return Err(reason.into());
+            }
+        }
+    }
+    let timing = *run.timing.insert(FailoverTiming::of(&cluster.settings)?);
+    let state = drill.state_bytes.map(DrillState::of_size);
+    let session = match DrillSession::open(cluster, drill.load, state, timing, Timebase::new()).await {
+        Ok(session) => session,
+        Err(failed) => {
+            let (cluster, error) = *failed;
+            cluster.stop(true).await;
+            return Err(error);
+        }
+    };
+    let outcome = measure(drill, &session, &supported, &mut run.cases, stopping).await;
+    let keep_files = outcome.is_err() || !run.cases.iter().all(CaseResult::is_exactly_once);
+    session.close(keep_files).await;
+    outcome
+}
+
+async fn measure(
+    drill: &DrillOptions,
+    session: &DrillSession,
+    wanted: &[DrillCase],
+    results: &mut Vec<CaseResult>,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<Exit, DrillError> {
+    let profile = session.cluster().settings.get(&options::RAFT_PROFILE)?;
+    tokio::select! {
+        filled = session.fill() => filled?,
+        _ = stopping.wait_for(|stop| *stop) => return Ok(Exit::Interrupted),
+    }
+    for case in wanted {
+        results.push(CaseResult {
+            case: cases::name(*case).to_owned(),
+            about: cases::about(*case).to_owned(),
+            load: drill.load,
+            profile: profile.clone(),
+            failures: Vec::new(),
+        });
+        // An even number of rescales leaves the job as the next case expects it.
+        let runs = drill
+            .runs
+            .next_multiple_of(if *case == DrillCase::Rescale { 2 } else { 1 });
+        for number in 1..=runs {
+            let measured = tokio::select! {
+                measured = session.fail(*case, number) => measured?,
+                _ = stopping.wait_for(|stop| *stop) => return Ok(Exit::Interrupted),
+            };
+            session
+                .cluster()
+                .report(&progress_line(cases::name(*case), runs, &measured));
+            if let Some(result) = results.last_mut() {
+                result.failures.push(measured);
+            }
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn progress_line(case: &str, runs: u32, measured: &Measurement) -> String {
+    format!(
+        "{case} {}/{runs}: {}: writes {} ms, reads {} ms, output {} ms (from {} ms on), \
+         restarted {}, replayed {}, lost {}, duplicated {}",
+        measured.number,
+        measured.victim,
+        ms(Some(measured.write_gap_ms)),
+        ms(Some(measured.read_gap_ms)),
+        ms(Some(measured.output_gap_ms)),
+        ms(Some(measured.output_gap_from_ms)),
+        measured.tasks_restarted,
+        measured.records_replayed,
+        measured.rows_lost,
+        measured.rows_doubled
+    )
+}

@@ -1,0 +1,154 @@
+//! `certificates`: authorities, certificates and tokens for one cluster. A second run renews the certificates and keeps the rest.
+
+use crate::{IoContext, LocalError, Result};
+use holdfast_common::clock::{Clock, SystemClock};
+use holdfast_common::config::file::yaml_lines;
+use holdfast_common::config::{Configuration, options};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use ring::rand::SecureRandom;
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+/// How long a certificate is valid unless the user says otherwise.
+pub const DEFAULT_VALIDITY_DAYS: u32 = 365;
+const CA_VALIDITY_DAYS: u32 = 30 * 365;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Fills or renews `dir`, which is absolute.
+///
+/// # Errors
+/// If a file cannot be written, a host is invalid, or a CA has lost its key.
+pub fn write(dir: &Path, hosts: &[String], days: u32) -> Result<()> {
+    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.io_context(|| format!("failed to create {}", dir.display()))?;
+    let (internal, rest) = (authority(dir, "internal")?, authority(dir, "rest")?);
+    // A renewal without --host must not lose the names.
+    let hosts = match hosts {
+        [] if dir.join("hosts").exists() => read(&dir.join("hosts"))?,
+        given => given.join("\n"),
+    };
+    let names: Vec<String> = hosts
+        .lines()
+        .chain(["localhost", "127.0.0.1", "::1"])
+        .map(str::to_owned)
+        .collect();
+    for (name, issuer, usages) in [
+        ("internal", &internal, vec![ServerAuth, ClientAuth]),
+        ("rest", &rest, vec![ServerAuth, ClientAuth]),
+        ("client", &rest, vec![ClientAuth]),
+    ] {
+        let mut params = params(name, &names, days)?;
+        params.extended_key_usages = usages;
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate()?;
+        let pem = params.signed_by(&key, issuer)?.pem() + &key.serialize_pem();
+        replace(&dir.join(format!("{name}.pem")), &pem)?;
+    }
+    replace(&dir.join("hosts"), &hosts)?;
+    let file = |name: &str| dir.join(name).display().to_string();
+    let client = Configuration::from_pairs([
+        (options::SSL_REST.info.key, "true".to_owned()),
+        (options::SSL_REST_KEYSTORE.info.key, file("client.pem")),
+        (options::SSL_REST_TRUSTSTORE.info.key, file("rest-ca.pem")),
+        (options::REST_ADMIN_TOKENS.info.key, file("change.token")),
+    ])?;
+    for (name, text) in [
+        ("look.token", token()?),
+        ("change.token", token()?),
+        ("cluster.yaml", yaml_lines(&settings(dir)?)),
+        ("client.yaml", yaml_lines(&client)),
+    ] {
+        if !dir.join(name).exists() {
+            replace(&dir.join(name), &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// The settings with which processes use the files of `dir`.
+///
+/// # Errors
+/// If a path is not a valid setting.
+pub fn settings(dir: &Path) -> Result<Configuration> {
+    let file = |name: &str| dir.join(name).display().to_string();
+    Ok(Configuration::from_pairs([
+        (options::SSL_INTERNAL.info.key, "true".to_owned()),
+        (options::SSL_INTERNAL_KEYSTORE.info.key, file("internal.pem")),
+        (options::SSL_INTERNAL_TRUSTSTORE.info.key, file("internal-ca.pem")),
+        (options::SSL_REST.info.key, "true".to_owned()),
+        (options::SSL_REST_KEYSTORE.info.key, file("rest.pem")),
+        (options::SSL_REST_TRUSTSTORE.info.key, file("rest-ca.pem")),
+        // The authority signs for no other server, and coordinators reach each other by addresses that change.
+        (options::SSL_REST_VERIFY_HOST.info.key, "false".to_owned()),
+        (options::REST_READ_ONLY_TOKENS.info.key, file("look.token")),
+        (options::REST_ADMIN_TOKENS.info.key, file("change.token")),
+    ])?)
+}
+
+fn authority(dir: &Path, endpoint: &str) -> Result<Issuer<'static, KeyPair>> {
+    let certificate = dir.join(format!("{endpoint}-ca.pem"));
+    let key_file = certificate.with_extension("key");
+    if !key_file.exists() {
+        if certificate.exists() {
+            return Err(LocalError::MissingCaKey(key_file));
+        }
+        replace(&key_file, &KeyPair::generate()?.serialize_pem())?;
+    }
+    let key = KeyPair::from_pem(&read(&key_file)?).map_err(|source| LocalError::Certificate {
+        context: format!("invalid key in {}", key_file.display()),
+        source,
+    })?;
+    let mut params = params(&format!("{endpoint} authority"), &[], CA_VALIDITY_DAYS)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    if !certificate.exists() {
+        replace(&certificate, &params.self_signed(&key)?.pem())?;
+    }
+    Ok(Issuer::new(params, key))
+}
+
+fn params(name: &str, hosts: &[String], days: u32) -> Result<CertificateParams> {
+    let mut params = CertificateParams::new(hosts).map_err(|source| LocalError::Certificate {
+        context: "invalid --host; expected a DNS name or an IP address".to_owned(),
+        source,
+    })?;
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("Holdfast {name}"));
+    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(SystemClock.now_ms());
+    // Other machines' clocks may be behind.
+    (params.not_before, params.not_after) = (now - DAY, now + DAY * days);
+    Ok(params)
+}
+
+fn token() -> Result<String> {
+    let mut bytes = [0; 16];
+    let filled = ring::rand::SystemRandom::new().fill(&mut bytes);
+    filled
+        .map_err(|_| std::io::Error::other("the system provides no random bytes"))
+        .io_context(|| "failed to generate a token")?;
+    Ok(format!("{:032x}\n", u128::from_le_bytes(bytes)))
+}
+
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).io_context(|| format!("failed to read {}", path.display()))
+}
+
+/// Writes for this user alone and in one step: running processes read the file at any moment.
+fn replace(path: &Path, text: &str) -> Result<()> {
+    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
+    let write = || {
+        let mut file = std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, path)
+    };
+    write().io_context(|| format!("failed to write {}", path.display()))
+}
