@@ -382,8 +382,7 @@ impl ExprScope<'_> {
                 "use REGEXP(text, pattern)",
             ));
         };
-        let regex =
-            like::similar_regex(text, self.escape(escape)?).map_err(|e| PlanError::new(pattern.pos, e))?;
+        let regex = like::similar_regex(text, self.escape(escape)?).map_err(|error| error.at(pattern.pos))?;
         call::by_name(
             self,
             "REGEXP",
@@ -413,7 +412,7 @@ impl ExprScope<'_> {
         }
         let escape = self.escape(escape)?;
         if let Some(text) = pattern.as_text() {
-            like::like_regex(text, escape).map_err(|e| PlanError::new(pattern.pos, e))?;
+            like::like_regex(text, escape).map_err(|error| error.at(pattern.pos))?;
         }
         let args = vec![
             operator::coerce(value, &DataType::Utf8)?.expr,

@@ -3,7 +3,7 @@
 
 use super::java_time::{self, parse_date, parse_time, parse_timestamp};
 use super::length::fit;
-use super::{BoundFunction, Invocation, KernelResult, cast_nested, string_at, time};
+use super::{BoundFunction, FunctionError, Invocation, KernelResult, cast_nested, string_at, time};
 use crate::types::{self, Length, SqlType};
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Decimal128Array, Float32Array, Float64Array,
@@ -204,7 +204,7 @@ fn arrow_cast(array: &ArrayRef, to: &DataType, safe: bool) -> KernelResult {
         safe,
         ..CastOptions::default()
     };
-    cast_with_options(array, to, &options).map_err(|e| e.to_string())
+    cast_with_options(array, to, &options).map_err(FunctionError::from)
 }
 
 /// Reads every string; an invalid one fails, or is NULL with `is_try`.
@@ -213,7 +213,7 @@ fn read<T>(
     to: &DataType,
     is_try: bool,
     f: impl Fn(&str) -> Option<T>,
-) -> Result<Vec<Option<T>>, String> {
+) -> Result<Vec<Option<T>>, FunctionError> {
     let mut out = Vec::with_capacity(array.len());
     for i in 0..array.len() {
         let Some(text) = string_at(array, i) else {
@@ -224,7 +224,10 @@ fn read<T>(
         let keeps_spaces = matches!(to, DataType::Timestamp(..) | DataType::Date32);
         let value = f(if keeps_spaces { text } else { text.trim() });
         if value.is_none() && !is_try {
-            return Err(format!("cannot cast '{text}' to {}", types::name(to)));
+            return Err(FunctionError::InvalidArgument(format!(
+                "cannot cast '{text}' to {}",
+                types::name(to)
+            )));
         }
         out.push(value);
     }
@@ -268,7 +271,12 @@ fn from_text(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Kerne
             instants(|t| Some(DateTime::UNIX_EPOCH.date_naive().and_time(parse_time(t)?)))?
         }
         DataType::Timestamp(..) => instants(parse_timestamp)?,
-        other => return Err(format!("cannot cast STRING to {}", types::name(other))),
+        other => {
+            return Err(FunctionError::Internal(format!(
+                "cannot cast STRING to {}",
+                types::name(other)
+            )));
+        }
     })
 }
 
@@ -385,7 +393,11 @@ fn to_integer(array: &ArrayRef, to: &DataType) -> KernelResult {
                 .map(|x| x.map(|x| (x / one) as i64))
                 .collect()
         }
-        other => return Err(format!("expected a number, found {other}")),
+        other => {
+            return Err(FunctionError::Internal(format!(
+                "expected a number, found {other}"
+            )));
+        }
     };
     let wide = wide.into_iter();
     Ok(match to {

@@ -1,7 +1,7 @@
 //! CAST of ROW, ARRAY and MAP: to the same kind of type, with fields matched by position, and to STRING.
 
 use super::nested::{self, Lists};
-use super::{KernelResult, cast, string_at};
+use super::{FunctionError, KernelResult, cast, string_at};
 use arrow::array::{Array, ArrayRef, StringArray, new_null_array};
 use arrow::compute::concat;
 use arrow::datatypes::DataType;
@@ -17,7 +17,7 @@ pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone)
     }
     let one = |row| strictly(&array.slice(row, 1), to, zone).unwrap_or_else(|_| new_null_array(to, 1));
     let rows: Vec<ArrayRef> = (0..array.len()).map(one).collect();
-    concat(&rows.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(|e| e.to_string())
+    concat(&rows.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(FunctionError::from)
 }
 
 fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
@@ -50,7 +50,9 @@ pub(super) fn map_inner(
             let (keys, values) = maps.entries();
             maps.with(inner(keys, key)?).maps(&inner(values, value)?, to)
         }
-        _ => Err(format!("expected a ROW, ARRAY or MAP, found {to}")),
+        _ => Err(FunctionError::Internal(format!(
+            "expected a ROW, ARRAY or MAP, found {to}"
+        ))),
     }
 }
 

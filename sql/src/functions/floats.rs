@@ -1,7 +1,7 @@
 //! FLOAT and DOUBLE as keys and for sorting. Their bits distinguish more values than SQL does: there are two zeros, and NaN has
 //! a sign that depends on the operation that made it.
 
-use super::{BoundFunction, KernelResult};
+use super::{BoundFunction, FunctionError, KernelResult};
 use crate::{level, types};
 use arrow::array::{Array, ArrayRef, AsArray, DynComparator, make_array, make_comparator};
 use arrow::compute::SortOptions;
@@ -30,9 +30,9 @@ pub(crate) fn canonical(array: &ArrayRef) -> KernelResult {
 }
 
 /// Compares the values of two arrays as Java's `compareTo` does: NaN is greater than everything else.
-pub(crate) fn comparator(a: &ArrayRef, b: &ArrayRef) -> Result<DynComparator, String> {
+pub(crate) fn comparator(a: &ArrayRef, b: &ArrayRef) -> Result<DynComparator, FunctionError> {
     let ordered = |array| map_floats(array, |x| if x.is_nan() { f64::NAN } else { x });
-    make_comparator(&ordered(a)?, &ordered(b)?, SortOptions::default()).map_err(|e| e.to_string())
+    make_comparator(&ordered(a)?, &ordered(b)?, SortOptions::default()).map_err(FunctionError::from)
 }
 
 fn map_floats(array: &ArrayRef, f: fn(f64) -> f64) -> KernelResult {
@@ -51,9 +51,9 @@ fn map_floats(array: &ArrayRef, f: fn(f64) -> f64) -> KernelResult {
                 .child_data()
                 .iter()
                 .map(child)
-                .collect::<Result<_, String>>()?;
+                .collect::<Result<_, FunctionError>>()?;
             let mapped = data.into_builder().child_data(children).build();
-            Ok(make_array(mapped.map_err(|e| e.to_string())?))
+            Ok(make_array(mapped?))
         }
         _ => Ok(Arc::clone(array)),
     }

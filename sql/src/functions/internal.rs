@@ -1,7 +1,7 @@
 //! Functions that only the planner calls, in the plans into which it rewrites statements.
 
 use super::nested::Lists;
-use super::{BoundFunction, Invocation, KernelResult, int_at};
+use super::{BoundFunction, FunctionError, Invocation, KernelResult, int_at};
 use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::datatypes::{DataType, Int64Type, TimestampMillisecondType};
 use holdfast_dataflow::nested;
@@ -11,7 +11,9 @@ use std::sync::Arc;
 pub(crate) fn not_null(ty: DataType, column: &str) -> BoundFunction {
     BoundFunction::with_parameters("NOT_NULL", ty, column.to_owned(), |call, column| {
         if call.args[0].null_count() > 0 {
-            return Err(format!("NULL for the column {column}, which is NOT NULL"));
+            return Err(FunctionError::ConstraintViolation(format!(
+                "NULL for the column {column}, which is NOT NULL"
+            )));
         }
         Ok(Arc::clone(&call.args[0]))
     })
@@ -66,9 +68,9 @@ fn check_single_row(call: &Invocation<'_>) -> KernelResult {
         .flatten()
         .find(|rows| *rows > 1)
     {
-        Some(rows) => Err(format!(
+        Some(rows) => Err(FunctionError::ConstraintViolation(format!(
             "a scalar subquery returned {rows} rows; aggregate them, or use IN"
-        )),
+        ))),
         None => Ok(Arc::clone(&call.args[0])),
     }
 }

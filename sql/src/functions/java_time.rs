@@ -1,5 +1,6 @@
 //! Java's date patterns (`yyyy-MM-dd HH:mm:ss`), and the plain forms of dates and times that CAST reads and writes.
 
+use super::FunctionError;
 use chrono::{DateTime, Datelike, Days, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
 use holdfast_dataflow::text::{self, Leniency};
 use holdfast_dataflow::zone::Zone;
@@ -64,8 +65,9 @@ pub(super) const DAYS: [&str; 7] = [
 
 impl Pattern {
     /// Compiles a pattern; the error names the letter that is not supported.
-    pub(crate) fn compile(pattern: &str, formatter: Formatter) -> Result<Pattern, String> {
-        let wrong = |what: &str| format!("invalid date pattern '{pattern}': {what}");
+    pub(crate) fn compile(pattern: &str, formatter: Formatter) -> Result<Pattern, FunctionError> {
+        let wrong =
+            |what: &str| FunctionError::InvalidPattern(format!("invalid date pattern '{pattern}': {what}"));
         let letters = match formatter {
             Formatter::New => "yuMdHhkKmsSaEDQYwXZz",
             Formatter::Simple => "yMdHhkKmsSaEDYwXZz",
@@ -102,16 +104,15 @@ impl Pattern {
     }
 
     /// The pattern, if texts can be read by it. With the year of a week Flink reads another date than the text says.
-    pub(crate) fn readable(&self) -> Result<&Self, String> {
+    pub(crate) fn readable(&self) -> Result<&Self, FunctionError> {
         if self
             .items
             .iter()
             .any(|item| matches!(item, Item::Field('Y' | 'w', _)))
         {
-            return Err(
-                "the week-based pattern letters Y and w cannot be used to parse a date; use yyyy for the year"
-                    .into(),
-            );
+            return Err(FunctionError::InvalidPattern(
+"the week-based pattern letters Y and w cannot be used to parse a date; use yyyy for the year"
+.into()));
         }
         Ok(self)
     }
@@ -135,7 +136,10 @@ impl Pattern {
     }
 }
 
-fn quoted(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, pattern: &str) -> Result<String, String> {
+fn quoted(
+    chars: &mut std::iter::Peekable<std::str::Chars<'_>>,
+    pattern: &str,
+) -> Result<String, FunctionError> {
     let mut text = String::new();
     if chars.next_if_eq(&'\'').is_some() {
         return Ok("'".into());
@@ -145,7 +149,11 @@ fn quoted(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, pattern: &str) -
             Some('\'') if chars.next_if_eq(&'\'').is_some() => text.push('\''),
             Some('\'') => return Ok(text),
             Some(c) => text.push(c),
-            None => return Err(format!("invalid date pattern '{pattern}': unclosed quote")),
+            None => {
+                return Err(FunctionError::InvalidPattern(format!(
+                    "invalid date pattern '{pattern}': unclosed quote"
+                )));
+            }
         }
     }
 }

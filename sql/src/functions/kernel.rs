@@ -1,10 +1,11 @@
 //! Kernels, which evaluate a scalar function over Arrow arrays, and [`BoundFunction`], which carries one through
 //! DataFusion's plans.
 
+use super::FunctionError;
 use crate::sqltext;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::{DataType, Int32Type, Int64Type};
-use datafusion_common::{DataFusionError, ScalarValue};
+use datafusion_common::ScalarValue;
 use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
@@ -16,7 +17,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// What a kernel returns: an array with one value for each row of its invocation.
-pub(crate) type KernelResult = std::result::Result<ArrayRef, String>;
+pub(crate) type KernelResult = std::result::Result<ArrayRef, FunctionError>;
 
 /// The arguments of a kernel for one batch.
 pub(crate) struct Invocation<'a> {
@@ -222,7 +223,7 @@ impl ScalarUDFImpl for BoundFunction {
             result: &self.result,
             zone: self.zone,
         };
-        let array = self.kernel.invoke(&call).map_err(DataFusionError::Execution)?;
+        let array = self.kernel.invoke(&call)?;
         if constant {
             ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar)
         } else {
@@ -270,7 +271,7 @@ pub(crate) fn collect_text(call: &Invocation<'_>, f: impl FnMut(usize) -> Option
 /// An array of strings, one per row, where a row can fail.
 pub(crate) fn try_text(
     call: &Invocation<'_>,
-    f: impl FnMut(usize) -> Option<Result<String, String>>,
+    f: impl FnMut(usize) -> Option<Result<String, FunctionError>>,
 ) -> KernelResult {
     Ok(Arc::new(
         (0..call.rows)

@@ -1,6 +1,6 @@
 //! The declared lengths of CHAR, VARCHAR, BINARY and VARBINARY: values are trimmed and padded to them, or checked.
 
-use super::{BoundFunction, Invocation, KernelResult};
+use super::{BoundFunction, FunctionError, Invocation, KernelResult};
 use crate::types::Length;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
 use arrow::datatypes::DataType;
@@ -59,11 +59,11 @@ fn check_lengths(call: &Invocation<'_>, allowed: &AllowedLengths) -> KernelResul
     let mut lengths = (0..call.rows).filter(|row| values.is_valid(*row)).map(length);
     match lengths.find(|length| !allowed.lengths.contains(length)) {
         None => Ok(Arc::clone(values)),
-        Some(length) => Err(format!(
+        Some(length) => Err(FunctionError::ConstraintViolation(format!(
             "a value of length {length} for the column {}, whose length is {most}; \
              SET 'table.exec.sink.type-length-enforcer' = 'TRIM_PAD' trims and pads such values",
             allowed.column
-        )),
+        ))),
     }
 }
 

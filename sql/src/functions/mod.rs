@@ -7,6 +7,7 @@
 pub(crate) mod aggregate;
 pub(crate) mod cast;
 mod cast_nested;
+mod error;
 pub(crate) mod floats;
 pub(crate) mod internal;
 mod java_parse;
@@ -22,5 +23,6 @@ mod signature;
 pub(crate) mod time;
 pub(crate) mod time_text;
 
+pub(crate) use error::FunctionError;
 pub(crate) use kernel::{BoundFunction, Invocation, Kernel, KernelResult, any_arguments};
 use kernel::{collect_text, int_at, long_at, string_at, strings, try_text};

@@ -1,6 +1,6 @@
 //! Values of ROW, ARRAY and MAP: their construction, access and comparison.
 
-use super::{Invocation, KernelResult, floats, long_at, string_at, strings};
+use super::{FunctionError, Invocation, KernelResult, floats, long_at, string_at, strings};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringArray, StructArray, UInt32Array,
     new_null_array,
@@ -22,11 +22,16 @@ pub(crate) struct Lists {
 }
 
 impl Lists {
-    pub(crate) fn of(array: &ArrayRef) -> Result<Lists, String> {
+    pub(crate) fn of(array: &ArrayRef) -> Result<Lists, FunctionError> {
         let (offsets, values): (_, ArrayRef) = match (array.as_list_opt::<i32>(), array.as_map_opt()) {
             (Some(list), _) => (list.offsets(), Arc::clone(list.values())),
             (_, Some(map)) => (map.offsets(), Arc::new(map.entries().clone())),
-            _ => return Err(format!("expected an ARRAY or MAP, found {}", array.data_type())),
+            _ => {
+                return Err(FunctionError::Internal(format!(
+                    "expected an ARRAY or MAP, found {}",
+                    array.data_type()
+                )));
+            }
         };
         let all = Lists {
             offsets: offsets.clone(),
@@ -66,14 +71,14 @@ impl Lists {
     pub(crate) fn gather(
         sources: &[&ArrayRef],
         rows: impl Iterator<Item = Option<Vec<(usize, usize)>>>,
-    ) -> Result<Lists, String> {
+    ) -> Result<Lists, FunctionError> {
         let (mut lengths, mut picks) = (Vec::new(), Vec::new());
         for row in rows {
             lengths.push(row.as_ref().map(Vec::len));
             picks.extend(row.into_iter().flatten());
         }
         let sources: Vec<&dyn Array> = sources.iter().map(|source| source.as_ref()).collect();
-        let values = interleave(&sources, &picks).map_err(|e| e.to_string())?;
+        let values = interleave(&sources, &picks)?;
         Ok(Lists::new(&lengths, values))
     }
 
@@ -105,19 +110,21 @@ impl Lists {
     /// The column of arrays.
     pub(crate) fn arrays(self, ty: &DataType) -> KernelResult {
         let DataType::List(element) = ty else {
-            return Err(format!("expected an ARRAY, found {ty}"));
+            return Err(FunctionError::Internal(format!("expected an ARRAY, found {ty}")));
         };
         let lists = ListArray::try_new(Arc::clone(element), self.offsets, self.values, self.nulls);
-        Ok(Arc::new(lists.map_err(|e| e.to_string())?))
+        Ok(Arc::new(lists?))
     }
 
     /// The column of maps from these elements to `values`. For equal keys the last value wins.
     pub(crate) fn maps(&self, values: &ArrayRef, ty: &DataType) -> KernelResult {
         let DataType::Map(entry, _) = ty else {
-            return Err(format!("expected a MAP, found {ty}"));
+            return Err(FunctionError::Internal(format!("expected a MAP, found {ty}")));
         };
         if self.values.logical_null_count() > 0 {
-            return Err("the key of a MAP is NULL; replace it with COALESCE".into());
+            return Err(FunctionError::InvalidArgument(
+                "the key of a MAP is NULL; replace it with COALESCE".into(),
+            ));
         }
         let keys = identities(&self.values)?;
         let last_of_each = |range: Range<usize>| {
@@ -144,7 +151,7 @@ impl Lists {
             kept.nulls,
             false,
         );
-        Ok(Arc::new(maps.map_err(|e| e.to_string())?))
+        Ok(Arc::new(maps?))
     }
 }
 
@@ -154,17 +161,15 @@ pub(crate) fn pick(values: &ArrayRef, indexes: impl Iterator<Item = Option<usize
     if values.is_empty() {
         return Ok(new_null_array(values.data_type(), indexes.len()));
     }
-    take(values, &indexes, None).map_err(|e| e.to_string())
+    take(values, &indexes, None).map_err(FunctionError::from)
 }
 
 /// A column of rows from the columns of their fields.
 pub(crate) fn rows(columns: Vec<ArrayRef>, nulls: Option<NullBuffer>, ty: &DataType) -> KernelResult {
     let DataType::Struct(fields) = ty else {
-        return Err(format!("expected a ROW, found {ty}"));
+        return Err(FunctionError::Internal(format!("expected a ROW, found {ty}")));
     };
-    Ok(Arc::new(
-        StructArray::try_new(fields.clone(), columns, nulls).map_err(|e| e.to_string())?,
-    ))
+    Ok(Arc::new(StructArray::try_new(fields.clone(), columns, nulls)?))
 }
 
 /// One field of rows; NULL where the row is.
@@ -175,11 +180,11 @@ pub(crate) fn field(rows: &ArrayRef, index: usize) -> KernelResult {
     }
     is_null(rows)
         .and_then(|hidden| nullif(column, &hidden))
-        .map_err(|e| e.to_string())
+        .map_err(FunctionError::from)
 }
 
 /// For each value, bytes that are equal only for equal values of its type. The order of a map's entries is ignored.
-pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
+pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, FunctionError> {
     // NULL is one byte, all else begins with its length: values in a row cannot be mistaken for others.
     let each = |bytes: &dyn Fn(usize) -> Vec<u8>| {
         let framed = |bytes: Vec<u8>| [&[1][..], &bytes.len().to_le_bytes(), &bytes].concat();
@@ -218,7 +223,7 @@ pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
         ty => {
             let width = ty
                 .primitive_width()
-                .ok_or_else(|| format!("{ty} cannot be compared"))?;
+                .ok_or_else(|| FunctionError::Internal(format!("{ty} cannot be compared")))?;
             let data = floats::canonical(array)?.to_data();
             each(&|i| data.buffers()[0][(data.offset() + i) * width..][..width].into())
         }
@@ -236,12 +241,12 @@ pub(crate) fn not_distinct(call: &Invocation<'_>) -> KernelResult {
 }
 
 /// As in Flink, a NULL field leaves open whether two rows are equal, and a NULL element equals another.
-fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray, String> {
+fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray, FunctionError> {
     if let DataType::Struct(fields) = a.data_type()
         && !null_is_value
     {
         return (0..fields.len()).try_fold(BooleanArray::from(vec![true; a.len()]), |all, i| {
-            and_kleene(&all, &same(&field(a, i)?, &field(b, i)?, false)?).map_err(|e| e.to_string())
+            and_kleene(&all, &same(&field(a, i)?, &field(b, i)?, false)?).map_err(FunctionError::from)
         });
     }
     let same = identities(a)?
@@ -256,7 +261,7 @@ fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray,
 }
 
 /// For each row, the list of its values in these columns.
-fn across<'a>(columns: impl Iterator<Item = &'a ArrayRef>, rows: usize) -> Result<Lists, String> {
+fn across<'a>(columns: impl Iterator<Item = &'a ArrayRef>, rows: usize) -> Result<Lists, FunctionError> {
     let columns: Vec<&ArrayRef> = columns.collect();
     let picks = |row| Some((0..columns.len()).map(|column| (column, row)).collect());
     Lists::gather(&columns, (0..rows).map(picks))

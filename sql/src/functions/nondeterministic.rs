@@ -3,7 +3,7 @@
 //! Each is a function without arguments. Equal calls in one expression have one value for a row, so the binder may repeat a
 //! call as it repeats a column. Two random calls differ by their positions in the script, which no plan's text shows.
 
-use super::BoundFunction;
+use super::{BoundFunction, FunctionError};
 use crate::error::Pos;
 use crate::types;
 use arrow::array::{ArrayRef, Float64Array, Int32Array, StringArray, TimestampMillisecondArray};
@@ -51,12 +51,9 @@ impl NonDeterministic {
             line_and_column: is_random.then_some((pos.line, pos.column)),
         };
         let seed = self.seed().map(|seed| seed.to_string());
-        BoundFunction::with_parameters(
-            name,
-            self.data_type(),
-            site,
-            |_, _| Err(NO_RUNTIME_CONTEXT.into()),
-        )
+        BoundFunction::with_parameters(name, self.data_type(), site, |_, _| {
+            Err(FunctionError::NotEvaluable(NO_RUNTIME_CONTEXT))
+        })
         .text(seed.unwrap_or_default())
     }
 

@@ -1,9 +1,9 @@
 //! Signatures of functions whose result type does not depend on their arguments, and the implicit casts that they allow.
 
-use super::Kernel;
 use super::registry::FunctionCall;
+use super::{FunctionError, Kernel};
 use crate::bind::{Typed, operator};
-use crate::error::{PlanError, Result};
+use crate::error::Result;
 use crate::types;
 use arrow::datatypes::DataType;
 use holdfast_dataflow::nested;
@@ -154,12 +154,12 @@ impl ArgDef {
 }
 
 /// Reports a constant string that `parse` rejects, at its position. Any other argument passes.
-pub(crate) fn check_literal<'a, T, E: ToString>(
+pub(crate) fn check_literal<'a, T>(
     arg: &'a Typed,
-    parse: impl FnOnce(&'a str) -> std::result::Result<T, E>,
+    parse: impl FnOnce(&'a str) -> std::result::Result<T, FunctionError>,
 ) -> Result<()> {
     match arg.as_text().map(parse) {
-        Some(Err(error)) => Err(PlanError::new(arg.pos, error.to_string())),
+        Some(Err(error)) => Err(error.at(arg.pos)),
         _ => Ok(()),
     }
 }

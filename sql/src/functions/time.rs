@@ -1,7 +1,7 @@
 //! Conversions between Arrow's dates, times and timestamps and `chrono`'s. A TIMESTAMP_LTZ is an instant, whose date and
 //! time of day depend on the job's time zone.
 
-use super::KernelResult;
+use super::{FunctionError, KernelResult};
 use arrow::array::{Array, ArrayRef, AsArray, Date32Array, PrimitiveArray};
 use arrow::datatypes::{
     ArrowTimestampType, DataType, Date32Type, Time32MillisecondType, TimeUnit, TimestampMicrosecondType,
@@ -130,7 +130,9 @@ pub(super) fn timestamp_array(values: Vec<Option<i64>>, ty: &DataType) -> Kernel
             Ok(timestamps::<TimestampMicrosecondType>(values, ty))
         }
         DataType::Timestamp(TimeUnit::Nanosecond, _) => Ok(timestamps::<TimestampNanosecondType>(values, ty)),
-        other => Err(format!("expected a timestamp, found {other}")),
+        other => Err(FunctionError::Internal(format!(
+            "expected a timestamp, found {other}"
+        ))),
     }
 }
 
@@ -159,15 +161,17 @@ pub(crate) fn from_instants(
             let mut out = Vec::new();
             for at in values {
                 out.push(match at {
-                    Some(at) => Some(
-                        to_ticks(at, per_second).ok_or_else(|| format!("{at} is out of range for {ty}"))?,
-                    ),
+                    Some(at) => Some(to_ticks(at, per_second).ok_or_else(|| {
+                        FunctionError::OutOfRange(format!("{at} is out of range for {ty}"))
+                    })?),
                     None => None,
                 });
             }
             timestamp_array(out, ty)
         }
-        other => Err(format!("expected a date or timestamp, found {other}")),
+        other => Err(FunctionError::Internal(format!(
+            "expected a date or timestamp, found {other}"
+        ))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::java_time::{self, Formatter, Pattern};
 use super::time::{from_instants, instant_at, split, to_instant, zone_of};
-use super::{Invocation, KernelResult, long_at, string_at, try_text};
+use super::{FunctionError, Invocation, KernelResult, long_at, string_at, try_text};
 use arrow::array::Int64Array;
 use arrow::datatypes::DataType;
 use chrono::{NaiveDateTime, NaiveTime, TimeDelta};
@@ -23,7 +23,7 @@ impl PatternCache {
         }
     }
 
-    fn get(&mut self, pattern: &str) -> Result<&Pattern, String> {
+    fn get(&mut self, pattern: &str) -> Result<&Pattern, FunctionError> {
         let entry = match self.last.take() {
             Some(entry) if entry.0 == pattern => entry,
             _ => (pattern.to_owned(), Pattern::compile(pattern, self.formatter)?),
@@ -86,7 +86,7 @@ fn parsed(
     call: &Invocation<'_>,
     formatter: Formatter,
     zone: Zone,
-) -> Result<Vec<Option<NaiveDateTime>>, String> {
+) -> Result<Vec<Option<NaiveDateTime>>, FunctionError> {
     let mut cache = PatternCache::new(formatter);
     let mut out = Vec::with_capacity(call.rows);
     for i in 0..call.rows {
@@ -149,7 +149,7 @@ fn later_instant(at: NaiveDateTime, zone: Zone) -> Option<NaiveDateTime> {
 }
 
 /// The zone of a name, or of one of Java's common abbreviations. An unknown name is an error, where Flink silently uses UTC.
-pub(crate) fn zone_named(name: &str) -> Result<Zone, String> {
+pub(crate) fn zone_named(name: &str) -> Result<Zone, FunctionError> {
     Zone::parse(match name {
         "PST" => "America/Los_Angeles",
         "CST" => "America/Chicago",
@@ -158,7 +158,7 @@ pub(crate) fn zone_named(name: &str) -> Result<Zone, String> {
         "JST" => "Asia/Tokyo",
         name => name,
     })
-    .map_err(|error| error.to_string())
+    .map_err(FunctionError::from)
 }
 
 /// `CONVERT_TZ(text, from, to)`: NULL for a string that is not a valid time.

@@ -88,9 +88,7 @@ fn pack(call: &Invocation<'_>) -> KernelResult {
         DataType::Binary => Ok(Arc::clone(column)),
         _ => cast(&cast(column, &DataType::Utf8)?, &DataType::Binary),
     });
-    let columns: Vec<_> = columns
-        .collect::<std::result::Result<_, _>>()
-        .map_err(|e| e.to_string())?;
+    let columns: Vec<_> = columns.collect::<std::result::Result<_, _>>()?;
     let packed = (0..call.rows).map(|row| {
         let mut bytes = Vec::new();
         for column in &columns {

@@ -7,7 +7,7 @@ use crate::functions::nested::{self, Lists};
 use crate::functions::registry::{Category, aggregate};
 use crate::functions::scalar::json::binding::{constructor, serialized, string};
 use crate::functions::scalar::json::write::{OnNull, braces, brackets};
-use crate::functions::{Invocation, KernelResult, collect_text, string_at};
+use crate::functions::{FunctionError, Invocation, KernelResult, collect_text, string_at};
 use arrow::array::{Array, AsArray, Int32Array, StringArray};
 use arrow::datatypes::DataType;
 use holdfast_dataflow::operator::AggregateFunction;
@@ -143,7 +143,9 @@ fn json_object(call: &Invocation<'_>, on_null: &OnNull) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
     let (keys, values) = lists.entries();
     if keys.null_count() > 0 {
-        return Err("a key of JSON_OBJECTAGG is NULL; exclude such rows with FILTER or WHERE".into());
+        return Err(FunctionError::InvalidArgument(
+            "a key of JSON_OBJECTAGG is NULL; exclude such rows with FILTER or WHERE".into(),
+        ));
     }
     let member = |index| string_at(keys, index).zip(on_null.value(values, index));
     collect_text(call, |row| {

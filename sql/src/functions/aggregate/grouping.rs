@@ -2,8 +2,8 @@
 
 use crate::bind::Typed;
 use crate::error::{PlanError, Result};
-use crate::functions::BoundFunction;
 use crate::functions::registry::{Category, FunctionCall, generic};
+use crate::functions::{BoundFunction, FunctionError};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int32Type, Int64Type};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn bind(call: &FunctionCall) -> Result<Typed> {
         return Err(PlanError::new(call.pos, message));
     }
     let function = BoundFunction::new(UNRESOLVED, DataType::Int64, |_| {
-        Err("GROUPING requires GROUP BY".to_owned())
+        Err(FunctionError::NotEvaluable("GROUPING requires GROUP BY"))
     });
     Ok(Typed::call(function, call.args.clone(), call.pos))
 }

@@ -5,7 +5,7 @@ use crate::bind::{Typed, operator};
 use crate::error::Result;
 use crate::functions::nested::{self, Lists};
 use crate::functions::registry::{Category, aggregate};
-use crate::functions::{BoundFunction, Invocation, KernelResult};
+use crate::functions::{BoundFunction, FunctionError, Invocation, KernelResult};
 use crate::types::{self, SqlType};
 use DispersionMeasure::{StandardDeviation, Variance};
 use Estimator::{Population, Sample};
@@ -144,9 +144,9 @@ fn percentile(call: &Invocation<'_>) -> KernelResult {
         lengths.push(of_row.as_ref().map(ExactSizeIterator::len));
         for fraction in of_row.unwrap_or_default().map(|index| wanted.value(index)) {
             if !(0.0..=1.0).contains(&fraction) {
-                return Err(format!(
+                return Err(FunctionError::InvalidArgument(format!(
                     "invalid percentage {fraction} for PERCENTILE; expected 0 to 1"
-                ));
+                )));
             }
             let index = fraction * (sorted.len() - 1) as f64;
             let (below, above) = (sorted[index.floor() as usize], sorted[index.ceil() as usize]);

@@ -1,7 +1,7 @@
 //! Comparisons of FLOAT and DOUBLE as Java makes them: the two zeros are equal, and NaN is neither equal to anything nor less
 //! nor greater. Arrow's kernels order all values instead, so that `-0.0 < 0` there.
 
-use crate::functions::{BoundFunction, Kernel, KernelResult};
+use crate::functions::{BoundFunction, FunctionError, Kernel, KernelResult};
 use arrow::array::{Array, ArrayRef, ArrowPrimitiveType, AsArray, BooleanArray};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::or_kleene;
@@ -27,12 +27,12 @@ pub(crate) fn floats(op: Operator) -> Option<BoundFunction> {
 pub(crate) fn float_in() -> BoundFunction {
     BoundFunction::new("IN", DataType::Boolean, |call| {
         let Some((value, items)) = call.args.split_first() else {
-            return Err("IN requires a value".to_owned());
+            return Err(FunctionError::Internal("IN requires a value".into()));
         };
         let mut any = BooleanArray::from(vec![false; call.rows]);
         for item in items {
             let equal = each(value, item, |a, b| a == b)?;
-            any = or_kleene(&any, equal.as_boolean()).map_err(|e| e.to_string())?;
+            any = or_kleene(&any, equal.as_boolean())?;
         }
         Ok(Arc::new(any))
     })
@@ -43,7 +43,9 @@ fn each(a: &ArrayRef, b: &ArrayRef, predicate: impl Fn(f64, f64) -> bool) -> Ker
     match a.data_type() {
         DataType::Float32 => typed::<Float32Type>(a, b, predicate),
         DataType::Float64 => typed::<Float64Type>(a, b, predicate),
-        other => Err(format!("expected FLOAT or DOUBLE, found {other}")),
+        other => Err(FunctionError::Internal(format!(
+            "expected FLOAT or DOUBLE, found {other}"
+        ))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Exact arithmetic on decimals, with Flink's result types and rounding. A result that does not fit is NULL, as in
 //! Flink; a division by zero fails.
 
-use crate::functions::{BoundFunction, Invocation, Kernel, KernelResult, cast, cast_nested};
+use crate::functions::{BoundFunction, FunctionError, Invocation, Kernel, KernelResult, cast, cast_nested};
 use crate::types::{self, DECIMAL_MAX, SqlType};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, Decimal128Type, i256};
@@ -136,7 +136,7 @@ fn arithmetic(call: &Invocation<'_>, op: ArithmeticOp) -> KernelResult {
     );
     let (s1, s2) = (scale_of(left.data_type()), scale_of(right.data_type()));
     let DataType::Decimal128(precision, scale) = *call.result else {
-        return Err("expected a DECIMAL result".into());
+        return Err(FunctionError::Internal("expected a DECIMAL result".into()));
     };
     let limit = 10i128.pow(u32::from(precision));
     let mut values = Vec::with_capacity(call.rows);
@@ -146,7 +146,7 @@ fn arithmetic(call: &Invocation<'_>, op: ArithmeticOp) -> KernelResult {
             continue;
         };
         if b == 0 && matches!(op, ArithmeticOp::Divide | ArithmeticOp::Modulo) {
-            return Err("division by zero".into());
+            return Err(FunctionError::DivisionByZero);
         }
         let value = compute(op, a, s1, b, s2, i32::from(scale)).and_then(i256::to_i128);
         values.push(value.filter(|v| v.unsigned_abs() < limit.unsigned_abs()));
@@ -178,7 +178,7 @@ fn saturated(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
     }
     let from_scale = scale_of(array.data_type());
     let wide = DataType::Decimal128(DECIMAL_MAX, from_scale as i8);
-    let values = arrow::compute::cast(array, &wide).map_err(|e| e.to_string())?;
+    let values = arrow::compute::cast(array, &wide)?;
     let factor = 10i128.pow((scale_of(to) - from_scale).unsigned_abs());
     let beyond = 10i128.pow(u32::from(DECIMAL_MAX));
     let scaled: Decimal128Array = values

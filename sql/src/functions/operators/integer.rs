@@ -2,7 +2,7 @@
 //! functions because the optimizer moves its own `/` and `%`, which it considers cheap, in front of the conditions that
 //! guard them.
 
-use crate::functions::{Invocation, KernelResult};
+use crate::functions::{FunctionError, Invocation, KernelResult};
 use arrow::array::{ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
 use arrow::compute::{cast, try_binary};
 use arrow::datatypes::{DataType, Int8Type, Int16Type, Int32Type, Int64Type};
@@ -16,7 +16,7 @@ pub(crate) fn divide(call: &Invocation<'_>) -> KernelResult {
 
 /// `a % b` of two integers of one type, as the divisor's own type, in which it fits.
 pub(crate) fn modulo(call: &Invocation<'_>) -> KernelResult {
-    cast(&any(call, true)?, call.result).map_err(|e| e.to_string())
+    cast(&any(call, true)?, call.result).map_err(FunctionError::from)
 }
 
 fn any(call: &Invocation<'_>, modulo: bool) -> KernelResult {
@@ -25,7 +25,9 @@ fn any(call: &Invocation<'_>, modulo: bool) -> KernelResult {
         DataType::Int16 => typed::<Int16Type>(call.args, modulo),
         DataType::Int32 => typed::<Int32Type>(call.args, modulo),
         DataType::Int64 => typed::<Int64Type>(call.args, modulo),
-        other => Err(format!("expected an integer, found {other}")),
+        other => Err(FunctionError::Internal(format!(
+            "expected an integer, found {other}"
+        ))),
     }
 }
 
@@ -37,6 +39,6 @@ fn typed<T: ArrowPrimitiveType>(args: &[ArrayRef], modulo: bool) -> KernelResult
     };
     let values: PrimitiveArray<T> =
         try_binary(args[0].as_primitive::<T>(), args[1].as_primitive::<T>(), compute)
-            .map_err(|_| "division by zero".to_owned())?;
+            .map_err(|_| FunctionError::DivisionByZero)?;
     Ok(Arc::new(values))
 }

@@ -1,7 +1,7 @@
 //! A date or time plus a constant interval.
 
 use crate::functions::time::{add_parts, from_instants, instant_at, ticks};
-use crate::functions::{BoundFunction, Invocation, KernelResult};
+use crate::functions::{BoundFunction, FunctionError, Invocation, KernelResult};
 use arrow::array::{Array, ArrayData, ArrayRef, make_array};
 use arrow::buffer::Buffer;
 use arrow::datatypes::DataType;
@@ -23,7 +23,9 @@ pub(crate) fn add(ty: DataType, interval: ConstantInterval) -> BoundFunction {
 /// `interval * n`. It has no value of its own: the binder rewrites its sum with a time to TIMESTAMPADD.
 pub(crate) fn multiple(ty: DataType) -> BoundFunction {
     BoundFunction::new("*", ty, |_| {
-        Err("a multiple of an INTERVAL can only be added to a time".into())
+        Err(FunctionError::NotEvaluable(
+            "a multiple of an INTERVAL can only be added to a time",
+        ))
     })
 }
 
@@ -58,7 +60,8 @@ fn add_interval(call: &Invocation<'_>, interval: &ConstantInterval) -> KernelRes
     for i in 0..call.rows {
         out.push(match instant_at(array, i) {
             Some(at) => Some(
-                add_parts(at, months, millis).ok_or_else(|| format!("{at} plus the interval overflows"))?,
+                add_parts(at, months, millis)
+                    .ok_or_else(|| FunctionError::OutOfRange(format!("{at} plus the interval overflows")))?,
             ),
             None => None,
         });
@@ -85,12 +88,14 @@ fn shift(array: &ArrayRef, values: &[i64], millis: i64, per_second: i64) -> Kern
             !array.is_null(i) && delta.and_then(|delta| value.checked_add(delta)).is_none()
         };
         if values.iter().enumerate().any(is_lost) {
-            return Err("a timestamp plus the interval overflows".into());
+            return Err(FunctionError::OutOfRange(
+                "a timestamp plus the interval overflows".into(),
+            ));
         }
     }
     let data = ArrayData::builder(array.data_type().clone())
         .len(out.len())
         .add_buffer(Buffer::from_vec(out))
         .nulls(array.nulls().cloned());
-    Ok(make_array(data.build().map_err(|e| e.to_string())?))
+    Ok(make_array(data.build()?))
 }

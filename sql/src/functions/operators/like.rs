@@ -1,20 +1,22 @@
 //! LIKE and SIMILAR TO.
 
 use crate::functions::scalar::regex::java::compile;
-use crate::functions::{BoundFunction, Invocation, KernelResult, string_at};
+use crate::functions::{BoundFunction, FunctionError, Invocation, KernelResult, string_at};
 use arrow::array::BooleanArray;
 use arrow::datatypes::DataType;
 use regex::Regex;
 use std::sync::Arc;
 
 /// The regular expression of a pattern of SIMILAR TO. As in Flink, a point is any character.
-pub(crate) fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String, String> {
+pub(crate) fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String, FunctionError> {
     let (mut regex, mut chars, mut classes) = (String::new(), pattern.chars(), 0usize);
     while let Some(c) = chars.next() {
         match c {
             _ if Some(c) == escape => {
                 let next = chars.next().ok_or_else(|| {
-                    format!("invalid SIMILAR TO pattern '{pattern}': it ends with its escape character")
+                    FunctionError::InvalidPattern(format!(
+                        "invalid SIMILAR TO pattern '{pattern}': it ends with its escape character"
+                    ))
                 })?;
                 regex += &regex::escape(&next.to_string());
             }
@@ -32,7 +34,7 @@ pub(crate) fn similar_regex(pattern: &str, escape: Option<char>) -> Result<Strin
 }
 
 /// The regular expression of a LIKE pattern.
-pub(crate) fn like_regex(pattern: &str, escape: Option<char>) -> Result<String, String> {
+pub(crate) fn like_regex(pattern: &str, escape: Option<char>) -> Result<String, FunctionError> {
     let mut regex = String::from("(?s)^");
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
@@ -42,9 +44,9 @@ pub(crate) fn like_regex(pattern: &str, escape: Option<char>) -> Result<String, 
                     regex += &regex::escape(&next.to_string());
                 }
                 _ => {
-                    return Err(format!(
+                    return Err(FunctionError::InvalidPattern(format!(
                         "invalid LIKE pattern '{pattern}': the escape character must be followed by %, _ or itself"
-                    ));
+                    )));
                 }
             }
         } else {
@@ -69,7 +71,7 @@ enum LikeMatcher<'p> {
 }
 
 impl<'p> LikeMatcher<'p> {
-    fn new(pattern: &'p str, escape: Option<char>) -> Result<Self, String> {
+    fn new(pattern: &'p str, escape: Option<char>) -> Result<Self, FunctionError> {
         let text = pattern.trim_matches('%');
         if text.contains(['%', '_']) || escape.is_some() {
             return Ok(LikeMatcher::Regex(compile(&like_regex(pattern, escape)?)?));

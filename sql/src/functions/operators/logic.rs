@@ -1,6 +1,6 @@
 //! AND and OR of many conditions at once. A tree of thousands would be too deep for the optimizer.
 
-use crate::functions::{BoundFunction, Invocation, KernelResult};
+use crate::functions::{BoundFunction, FunctionError, Invocation, KernelResult};
 use arrow::array::AsArray;
 use arrow::compute::kernels::boolean::{and_kleene, or_kleene};
 use arrow::datatypes::DataType;
@@ -38,12 +38,14 @@ fn any(call: &Invocation<'_>) -> KernelResult {
 
 fn fold(call: &Invocation<'_>, is_and: bool) -> KernelResult {
     let Some((first, rest)) = call.args.split_first() else {
-        return Err("AND and OR require at least one condition".to_owned());
+        return Err(FunctionError::Internal(
+            "AND and OR require at least one condition".into(),
+        ));
     };
     let kernel = if is_and { and_kleene } else { or_kleene };
     let mut result = first.as_boolean().clone();
     for next in rest {
-        result = kernel(&result, next.as_boolean()).map_err(|e| e.to_string())?;
+        result = kernel(&result, next.as_boolean())?;
     }
     Ok(Arc::new(result))
 }

@@ -5,7 +5,9 @@ use crate::error::PlanError;
 use crate::functions::registry::{Category, kernel};
 use crate::functions::signature::ArgType::{Bytes, Int, OnlyText};
 use crate::functions::signature::{ArgDef, Returns, arg, check_literal};
-use crate::functions::{Invocation, KernelResult, collect_text, int_at, string_at, strings, try_text};
+use crate::functions::{
+    FunctionError, Invocation, KernelResult, collect_text, int_at, string_at, strings, try_text,
+};
 use arrow::array::{Array, AsArray, BinaryArray, Int32Array};
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -69,7 +71,7 @@ pub(crate) const CATEGORY: Category = Category {
 
 fn check_bits(_: &[Typed], bits: &Typed) -> Result<(), PlanError> {
     if let Some(ScalarValue::Int32(Some(length))) = bits.as_literal() {
-        sha2_of(*length).map_err(|error| PlanError::new(bits.pos, error.to_string()))?;
+        sha2_of(*length).map_err(|error| error.at(bits.pos))?;
     }
     Ok(())
 }
@@ -104,16 +106,16 @@ fn digests<D: Digest>(call: &Invocation<'_>) -> KernelResult {
 }
 
 /// The digest of `SHA2(…, bits)`.
-fn sha2_of(bits: i32) -> Result<fn(&[u8]) -> String, String> {
+fn sha2_of(bits: i32) -> Result<fn(&[u8]) -> String, FunctionError> {
     Ok(match bits {
         224 => digest::<Sha224>,
         256 => digest::<Sha256>,
         384 => digest::<Sha384>,
         512 => digest::<Sha512>,
         _ => {
-            return Err(format!(
+            return Err(FunctionError::InvalidArgument(format!(
                 "invalid hash length {bits} for SHA2; expected 224, 256, 384 or 512"
-            ));
+            )));
         }
     })
 }
@@ -141,9 +143,7 @@ fn hash_code(call: &Invocation<'_>) -> KernelResult {
 
 fn from_base64(call: &Invocation<'_>) -> KernelResult {
     try_text(call, |i| {
-        let bytes = BASE64
-            .decode(bytes_at(call, i)?)
-            .map_err(|e| format!("invalid Base64: {e}"));
+        let bytes = BASE64.decode(bytes_at(call, i)?).map_err(FunctionError::from);
         Some(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     })
 }
@@ -187,7 +187,7 @@ enum JavaCharset {
 }
 
 impl JavaCharset {
-    fn parse(name: &str) -> Result<JavaCharset, String> {
+    fn parse(name: &str) -> Result<JavaCharset, FunctionError> {
         Ok(match name.to_ascii_uppercase().replace(['-', '_'], "").as_str() {
             "UTF8" => JavaCharset::Utf8,
             "USASCII" | "ASCII" => JavaCharset::Single(127),
@@ -196,10 +196,10 @@ impl JavaCharset {
             "UTF16BE" => JavaCharset::Utf16Big,
             "UTF16LE" => JavaCharset::Utf16Little,
             _ => {
-                return Err(format!(
+                return Err(FunctionError::InvalidArgument(format!(
                     "invalid character set '{name}'; expected US-ASCII, ISO-8859-1, UTF-8, UTF-16, UTF-16BE or \
                      UTF-16LE"
-                ));
+                )));
             }
         })
     }

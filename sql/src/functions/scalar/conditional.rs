@@ -3,7 +3,7 @@
 use crate::bind::{Typed, operator};
 use crate::error::Result;
 use crate::functions::registry::{Category, FunctionCall, generic};
-use crate::functions::{Invocation, Kernel, KernelResult, floats};
+use crate::functions::{FunctionError, Invocation, Kernel, KernelResult, floats};
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
@@ -100,5 +100,5 @@ fn extreme(call: &Invocation<'_>, better: Ordering) -> KernelResult {
     };
     let picks: Vec<(usize, usize)> = (0..call.rows).map(pick).collect();
     let arrays: Vec<&dyn Array> = call.args.iter().map(|a: &ArrayRef| a.as_ref()).collect();
-    arrow::compute::interleave(&arrays, &picks).map_err(|e| e.to_string())
+    arrow::compute::interleave(&arrays, &picks).map_err(FunctionError::from)
 }

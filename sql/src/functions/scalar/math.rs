@@ -7,7 +7,7 @@ use crate::functions::registry::{Category, FunctionCall, generic, kernel};
 use crate::functions::signature::ArgType::{Double, Long, TextOrLong};
 use crate::functions::signature::{ArgDef, Returns, arg};
 use crate::functions::{
-    BoundFunction, Invocation, Kernel, KernelResult, collect_text, int_at, long_at, string_at,
+    BoundFunction, FunctionError, Invocation, Kernel, KernelResult, collect_text, int_at, long_at, string_at,
 };
 use crate::types;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array, PrimitiveArray};
@@ -275,7 +275,10 @@ fn each<T: ArrowPrimitiveType>(call: &Invocation<'_>, f: impl Fn(T::Native) -> T
 }
 
 fn not_numeric(call: &Invocation<'_>) -> KernelResult {
-    Err(format!("expected a number, found {}", call.args[0].data_type()))
+    Err(FunctionError::Internal(format!(
+        "expected a number, found {}",
+        call.args[0].data_type()
+    )))
 }
 
 /// `-x` of a DECIMAL, in its own type: 0 - x would need one digit more.

@@ -7,7 +7,7 @@ use crate::functions::nondeterministic::{JavaRandom, NonDeterministic};
 use crate::functions::registry::{Category, FunctionCall, generic};
 use crate::functions::signature::ArgType::Int;
 use crate::functions::signature::{arg, coerce_arguments};
-use crate::functions::{BoundFunction, Invocation, KernelResult, int_at};
+use crate::functions::{BoundFunction, FunctionError, Invocation, KernelResult, int_at};
 use arrow::array::{AsArray, Int32Array};
 use arrow::datatypes::{DataType, Float64Type, Int32Type};
 use datafusion_common::ScalarValue;
@@ -89,11 +89,11 @@ fn bounded(call: &Invocation<'_>) -> KernelResult {
 }
 
 /// A number below a bound from 31 random bits, each as likely as the others.
-fn below(mut bits: i32, bound: i32) -> std::result::Result<i32, String> {
+fn below(mut bits: i32, bound: i32) -> std::result::Result<i32, FunctionError> {
     if bound <= 0 {
-        return Err(format!(
+        return Err(FunctionError::InvalidArgument(format!(
             "invalid bound {bound} for RAND_INTEGER; expected at least 1"
-        ));
+        )));
     }
     if bound.unsigned_abs().is_power_of_two() {
         return Ok(((i64::from(bound) * i64::from(bits)) >> 31) as i32);

@@ -4,8 +4,8 @@
 use crate::error::{self, Pos, Result};
 use crate::functions::{BoundFunction, time};
 use arrow::datatypes::DataType;
+use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::zone::Zone;
 
@@ -34,8 +34,7 @@ fn moved(expr: Expr, zone: Zone) -> datafusion_common::Result<Transformed<Expr>>
             // Binding makes such a constant only from a text, which names a time on the zone's clocks.
             (_, Expr::Literal(value, _)) if matches!(value.data_type(), DataType::Timestamp(_, Some(_))) => {
                 let local = std::iter::once(time::instant_at(&value.to_array()?, 0));
-                let instant =
-                    time::from_locals(local, &value.data_type(), zone).map_err(DataFusionError::Execution)?;
+                let instant = time::from_locals(local, &value.data_type(), zone)?;
                 Transformed::yes(Expr::Literal(ScalarValue::try_from_array(&instant, 0)?, None))
             }
             (_, e) => Transformed::no(e),

@@ -1,7 +1,7 @@
 //! The kernels of the array and map functions. Among elements, NULL is an ordinary value that equals itself.
 
 use crate::functions::nested::{self, Lists, identities, pick};
-use crate::functions::{Invocation, KernelResult, collect_text, floats, int_at, string_at};
+use crate::functions::{FunctionError, Invocation, KernelResult, collect_text, floats, int_at, string_at};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array};
 use arrow::datatypes::DataType;
 use std::cmp::Ordering;
@@ -21,16 +21,16 @@ pub(super) fn cardinality(call: &Invocation<'_>) -> KernelResult {
 pub(super) fn element(call: &Invocation<'_>) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
     if let Some(many) = lists.ranges().flatten().find(|range| range.len() > 1) {
-        return Err(format!(
+        return Err(FunctionError::InvalidArgument(format!(
             "the array has {} elements, but ELEMENT allows at most one; use array[1]",
             many.len()
-        ));
+        )));
     }
     pick(&lists.values, lists.ranges().map(|range| range?.next()))
 }
 
 /// The position of the second argument in the first, from 1; 0 if it is not found.
-fn positions(call: &Invocation<'_>) -> Result<Vec<Option<i32>>, String> {
+fn positions(call: &Invocation<'_>) -> Result<Vec<Option<i32>>, FunctionError> {
     let lists = Lists::of(&call.args[0])?;
     let (values, wanted) = (identities(&lists.values)?, identities(&call.args[1])?);
     let position = |row| {
@@ -118,7 +118,7 @@ pub(super) fn slice(call: &Invocation<'_>) -> KernelResult {
 }
 
 /// The elements of all arguments, one after the other.
-fn joined(call: &Invocation<'_>) -> Result<Lists, String> {
+fn joined(call: &Invocation<'_>) -> Result<Lists, FunctionError> {
     let all = call.args.iter().map(Lists::of).collect::<Result<Vec<_>, _>>()?;
     let picks = |row| {
         let mut picks = Vec::new();
@@ -261,7 +261,10 @@ fn entry_field(call: &Invocation<'_>, index: usize) -> KernelResult {
 
 pub(super) fn map_entries(call: &Invocation<'_>) -> KernelResult {
     let DataType::List(entry) = call.result else {
-        return Err(format!("expected an ARRAY, found {}", call.result));
+        return Err(FunctionError::Internal(format!(
+            "expected an ARRAY, found {}",
+            call.result
+        )));
     };
     let maps = Lists::of(&call.args[0])?;
     let entries = nested::rows(
@@ -289,11 +292,11 @@ pub(super) fn map_from_arrays(call: &Invocation<'_>) -> KernelResult {
         .flatten()
         .find(|(keys, values)| keys.len() != values.len())
     {
-        return Err(format!(
+        return Err(FunctionError::InvalidArgument(format!(
             "the arrays differ in length: {} keys and {} values",
             keys.len(),
             values.len()
-        ));
+        )));
     }
     let lengths: Vec<_> = pairs().map(|pair| Some(pair?.0.len())).collect();
     let all_keys = pick(&keys.values, pairs().flatten().flat_map(|pair| pair.0).map(Some))?;

@@ -3,6 +3,7 @@
 
 use super::value::{Json, deeper};
 use super::write;
+use crate::functions::FunctionError;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
@@ -43,7 +44,7 @@ const UNEQUAL: &[Ordering] = &[Ordering::Less, Ordering::Greater];
 const FOUND_MAX: usize = 1 << 20;
 
 impl JsonPath {
-    pub(super) fn parse(text: &str) -> Result<JsonPath, String> {
+    pub(super) fn parse(text: &str) -> Result<JsonPath, FunctionError> {
         let (lax, rest) = match text.trim().split_once(char::is_whitespace) {
             Some((mode, rest)) if mode.eq_ignore_ascii_case("lax") => (true, rest.trim()),
             Some((mode, rest)) if mode.eq_ignore_ascii_case("strict") => (false, rest.trim()),
@@ -57,10 +58,10 @@ impl JsonPath {
                 .map_or_else(|| format!(".{rest}"), str::to_owned),
         );
         let steps = steps.ok_or_else(|| {
-            format!(
+            FunctionError::InvalidPattern(format!(
                 "invalid JSON path '{text}'; expected $ followed by .name, ['name'], [n], [a:b], [*], ..name, \
                  [?(@.name == value)] or .length()"
-            )
+            ))
         })?;
         Ok(JsonPath {
             lax,
@@ -70,7 +71,7 @@ impl JsonPath {
     }
 
     /// The JSON at the path. A path that can find several values gives an array of them.
-    pub(super) fn find<'a>(&self, document: Json<'a>) -> Result<Option<Cow<'a, str>>, String> {
+    pub(super) fn find<'a>(&self, document: Json<'a>) -> Result<Option<Cow<'a, str>>, FunctionError> {
         let is_single = |step: &&PathStep| {
             matches!(step, PathStep::Member(_)) || matches!(step, PathStep::Indexes(all) if all.len() == 1)
         };
@@ -172,12 +173,14 @@ fn filter(condition: &str) -> Option<PathStep> {
     Some(PathStep::Filter(steps(path.trim())?, Some((orderings, constant))))
 }
 
-fn follow<'a>(steps: &[PathStep], mut values: Vec<Json<'a>>) -> Result<Vec<Json<'a>>, String> {
+fn follow<'a>(steps: &[PathStep], mut values: Vec<Json<'a>>) -> Result<Vec<Json<'a>>, FunctionError> {
     for step in steps {
         for value in std::mem::take(&mut values) {
             step.apply(value, 0, &mut values)?;
             if values.len() > FOUND_MAX {
-                return Err(format!("the JSON path matches more than {FOUND_MAX} values"));
+                return Err(FunctionError::LimitExceeded(format!(
+                    "the JSON path matches more than {FOUND_MAX} values"
+                )));
             }
         }
     }
@@ -185,7 +188,12 @@ fn follow<'a>(steps: &[PathStep], mut values: Vec<Json<'a>>) -> Result<Vec<Json<
 }
 
 impl PathStep {
-    fn apply<'a>(&self, value: Json<'a>, depth: usize, found: &mut Vec<Json<'a>>) -> Result<(), String> {
+    fn apply<'a>(
+        &self,
+        value: Json<'a>,
+        depth: usize,
+        found: &mut Vec<Json<'a>>,
+    ) -> Result<(), FunctionError> {
         let index =
             |n: i64, all: &[Json<'_>]| usize::try_from(if n < 0 { n + all.len() as i64 } else { n }).ok();
         match self {
@@ -238,7 +246,9 @@ impl PathStep {
 fn order(a: Json<'_>, b: Json<'_>) -> Option<Ordering> {
     match (a.0.parse::<f64>(), b.0.parse::<f64>()) {
         (Ok(a), Ok(b)) => a.partial_cmp(&b),
-        _ if a.0.starts_with('"') && b.0.starts_with('"') => Some(a.text().cmp(&b.text())),
+        _ if a.0.starts_with('"') && b.0.starts_with('"') => {
+            Some(a.text().map_err(drop).cmp(&b.text().map_err(drop)))
+        }
         _ => (a == b).then_some(Ordering::Equal),
     }
 }

@@ -5,7 +5,7 @@
 use super::path::JsonPath;
 use super::value::Json;
 use crate::functions::nested::Lists;
-use crate::functions::{Invocation, KernelResult, cast, string_at, strings, try_text};
+use crate::functions::{FunctionError, Invocation, KernelResult, cast, string_at, strings, try_text};
 use arrow::array::{Array, ArrayRef, BooleanArray, StringArray};
 use arrow::datatypes::DataType;
 use std::sync::Arc;
@@ -41,15 +41,14 @@ fn texts(
     call: &Invocation<'_>,
     clauses: &QueryClauses,
     wanted: &str,
-    take: impl Fn(Json<'_>) -> Option<Result<String, String>>,
+    take: impl Fn(Json<'_>) -> Option<Result<String, FunctionError>>,
 ) -> KernelResult {
-    let mut last: Option<(&str, Result<JsonPath, String>)> = None;
+    let mut cache = None;
     try_text(call, |row| {
-        let (document, text) = (string_at(&call.args[0], row)?, string_at(&call.args[1], row)?);
-        last.take_if(|(known, _)| *known != text);
-        let (_, path) = last.get_or_insert_with(|| (text, JsonPath::parse(text)));
-        let nothing = || format!("the JSON has no {wanted} at '{text}'");
-        let outcome = path.as_ref().map_err(String::clone).and_then(|path| {
+        let document = string_at(&call.args[0], row)?;
+        let text = string_at(&call.args[1], row)?;
+        let nothing = || FunctionError::InvalidArgument(format!("the JSON has no {wanted} at '{text}'"));
+        let outcome = cached_path(&mut cache, text).and_then(|path| {
             let found = match Json::parse(document) {
                 Err(_) if path.lax => None,
                 document => path.find(document?)?,
@@ -62,23 +61,50 @@ fn texts(
         match outcome {
             Ok(Some(text)) => Some(Ok(text)),
             Ok(None) => clauses.on_empty(call, row, nothing()),
-            Err(reason) => clauses.on_error(call, row, reason),
+            Err(error) => clauses.on_error(call, row, error),
         }
     })
 }
 
+/// Parses a path unless it is the previous row's.
+fn cached_path<'c, 't>(
+    cache: &'c mut Option<(&'t str, JsonPath)>,
+    text: &'t str,
+) -> Result<&'c JsonPath, FunctionError> {
+    cache.take_if(|(known, _)| *known != text);
+    let (_, path) = match cache {
+        Some(cached) => cached,
+        None => cache.insert((text, JsonPath::parse(text)?)),
+    };
+    Ok(path)
+}
+
 impl QueryClauses {
-    fn on_empty(self, call: &Invocation<'_>, row: usize, error: String) -> Option<Result<String, String>> {
+    fn on_empty(
+        self,
+        call: &Invocation<'_>,
+        row: usize,
+        error: FunctionError,
+    ) -> Option<Result<String, FunctionError>> {
         fallback(&call.args[2], row, self.error_on_empty.then_some(error))
     }
 
-    fn on_error(self, call: &Invocation<'_>, row: usize, error: String) -> Option<Result<String, String>> {
+    fn on_error(
+        self,
+        call: &Invocation<'_>,
+        row: usize,
+        error: FunctionError,
+    ) -> Option<Result<String, FunctionError>> {
         fallback(&call.args[3], row, self.error_on_error.then_some(error))
     }
 }
 
 /// The error if there is one, and otherwise the row's default.
-fn fallback(defaults: &ArrayRef, row: usize, error: Option<String>) -> Option<Result<String, String>> {
+fn fallback(
+    defaults: &ArrayRef,
+    row: usize,
+    error: Option<FunctionError>,
+) -> Option<Result<String, FunctionError>> {
     match error {
         Some(error) => Some(Err(error)),
         None => string_at(defaults, row).map(|text| Ok(text.to_owned())),
@@ -98,7 +124,10 @@ pub(super) fn value(call: &Invocation<'_>, clauses: &QueryClauses) -> KernelResu
         text => clauses.on_error(
             call,
             row,
-            format!("cannot cast '{text}' to {}", crate::types::name(call.result)),
+            FunctionError::InvalidArgument(format!(
+                "cannot cast '{text}' to {}",
+                crate::types::name(call.result)
+            )),
         ),
     })?;
     cast::convert(&replaced, call.result, false, call.zone)

@@ -2,6 +2,7 @@
 //! their digits, and objects are written with sorted keys, as in Flink.
 
 use super::write;
+use crate::functions::FunctionError;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -9,9 +10,11 @@ use std::collections::BTreeMap;
 /// Levels of a document that are written or searched: each is a call on a worker's stack, and reads all below it again.
 const DEPTH_MAX: usize = 200;
 
-pub(super) fn deeper(depth: usize) -> Result<usize, String> {
+pub(super) fn deeper(depth: usize) -> Result<usize, FunctionError> {
     if depth >= DEPTH_MAX {
-        return Err(format!("the JSON is nested more than {DEPTH_MAX} levels deep"));
+        return Err(FunctionError::LimitExceeded(format!(
+            "the JSON is nested more than {DEPTH_MAX} levels deep"
+        )));
     }
     Ok(depth + 1)
 }
@@ -22,12 +25,14 @@ pub(super) struct Json<'a>(pub &'a str);
 
 impl<'a> Json<'a> {
     /// The value with which a text begins. Flink ignores what follows an object, an array, a string or whitespace.
-    pub(super) fn parse(text: &'a str) -> Result<Self, String> {
+    pub(super) fn parse(text: &'a str) -> Result<Self, FunctionError> {
         let raw = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(text));
-        let value = raw.map_err(|e| format!("invalid JSON: {e}"))?.get();
+        let value = raw?.get();
         let rest = text.trim_start().get(value.len()..).unwrap_or_default();
         if !value.ends_with(['}', ']', '"']) && rest.starts_with(|c: char| !c.is_whitespace()) {
-            return Err("invalid JSON: unexpected characters after the value".into());
+            return Err(FunctionError::InvalidArgument(
+                "invalid JSON: unexpected characters after the value".into(),
+            ));
         }
         Ok(Json(value))
     }
@@ -65,21 +70,21 @@ impl<'a> Json<'a> {
     }
 
     /// The content of a string; any other value as JSON.
-    pub(super) fn text(self) -> Result<String, String> {
+    pub(super) fn text(self) -> Result<String, FunctionError> {
         match self.0.starts_with('"') {
-            true => serde_json::from_str(self.0).map_err(|e| e.to_string()),
+            true => serde_json::from_str(self.0).map_err(FunctionError::from),
             false => self.written(0),
         }
     }
 
     /// The value as Flink writes it.
-    pub(super) fn written(self, depth: usize) -> Result<String, String> {
+    pub(super) fn written(self, depth: usize) -> Result<String, FunctionError> {
         let inner = |child: Json<'_>| child.written(deeper(depth)?);
         if let Some(members) = self.members() {
             let members = members
                 .iter()
                 .map(|(key, value)| Ok((key.as_str(), inner(Json(value.get()))?)));
-            return Ok(write::braces(members.collect::<Result<_, String>>()?));
+            return Ok(write::braces(members.collect::<Result<_, FunctionError>>()?));
         }
         Ok(match self.0.chars().next() {
             Some('[') => write::brackets(

@@ -2,7 +2,9 @@
 
 use super::value::Json;
 use crate::functions::nested::{self, Lists};
-use crate::functions::{Invocation, KernelResult, cast, collect_text, string_at, time, try_text};
+use crate::functions::{
+    FunctionError, Invocation, KernelResult, cast, collect_text, string_at, time, try_text,
+};
 use crate::types;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
@@ -194,7 +196,9 @@ pub(crate) fn array(call: &Invocation<'_>, on_null: &OnNull) -> KernelResult {
 /// `JSON_OBJECT` of keys, and values that are JSON already.
 pub(crate) fn object(call: &Invocation<'_>, on_null: &OnNull) -> KernelResult {
     if call.args.iter().step_by(2).any(|keys| keys.null_count() > 0) {
-        return Err("a key of JSON_OBJECT is NULL".into());
+        return Err(FunctionError::InvalidArgument(
+            "a key of JSON_OBJECT is NULL".into(),
+        ));
     }
     collect_text(call, |row| {
         let members = call

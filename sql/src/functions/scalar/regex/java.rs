@@ -1,6 +1,7 @@
 //! Compiles Java's regular expressions with the `regex` crate, whose syntax differs in its classes and flags.
 
 use super::case_folding;
+use crate::functions::FunctionError;
 use regex::Regex;
 
 /// Java's names for classes of ASCII characters, and the library's, where Java's mean all of Unicode.
@@ -53,13 +54,15 @@ fn sets_u(text: &str) -> bool {
 
 /// Translates a Java pattern for the library. `\w`, `\p{Alpha}` and similar classes are ASCII in Java, and all of Unicode
 /// in the library.
-fn from_java(pattern: &str) -> Result<String, &'static str> {
+fn from_java(pattern: &str) -> Result<String, FunctionError> {
     let mut out = String::with_capacity(pattern.len());
     let mut rest = pattern;
     loop {
         let (text, escaped) = rest.split_once('\\').map_or((rest, None), |(a, b)| (a, Some(b)));
         if sets_u(text) {
-            return Err("the flag U is not supported");
+            return Err(FunctionError::InvalidPattern(format!(
+                "invalid regular expression '{pattern}': the flag U is not supported"
+            )));
         }
         out += text;
         let Some(escaped) = escaped else {
@@ -82,14 +85,12 @@ fn from_java(pattern: &str) -> Result<String, &'static str> {
 }
 
 /// Compiles a regular expression.
-pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    let invalid = |reason: &str| {
-        format!(
-            "invalid regular expression '{pattern}' ({reason}); look-around and back-references are not supported"
-        )
-    };
-    let written = case_folding::from_java(from_java(pattern).map_err(invalid)?);
-    Regex::new(&written).map_err(|e| invalid(e.to_string().lines().last().unwrap_or_default()))
+pub(crate) fn compile(pattern: &str) -> Result<Regex, FunctionError> {
+    let written = case_folding::from_java(from_java(pattern)?);
+    Regex::new(&written).map_err(|source| FunctionError::InvalidRegex {
+        pattern: pattern.to_owned(),
+        source,
+    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::functions::nested::Lists;
 use crate::functions::registry::{Category, kernel};
 use crate::functions::signature::ArgType::{Int, Text};
 use crate::functions::signature::{ArgDef, Returns, arg, check_literal};
-use crate::functions::{Invocation, KernelResult, int_at, string_at};
+use crate::functions::{FunctionError, Invocation, KernelResult, int_at, string_at};
 use arrow::array::{BooleanArray, Int32Array, StringArray};
 use java::compile;
 use regex::Regex;
@@ -70,7 +70,7 @@ pub(crate) const CATEGORY: Category = Category {
 struct RegexCache(Option<(String, Regex)>);
 
 impl RegexCache {
-    fn get(&mut self, pattern: &str) -> Result<&Regex, String> {
+    fn get(&mut self, pattern: &str) -> Result<&Regex, FunctionError> {
         let cached = match self.0.take() {
             Some(cached) if cached.0 == pattern => cached,
             _ => (pattern.to_owned(), compile(pattern)?),
@@ -104,7 +104,7 @@ fn replace_all(regex: &Regex, text: &str, with: &str) -> String {
 fn each<'a, T>(
     call: &Invocation<'a>,
     f: impl Fn(&Regex, &'a str, usize) -> Option<T>,
-) -> Result<Vec<Option<T>>, String> {
+) -> Result<Vec<Option<T>>, FunctionError> {
     let mut compiled = RegexCache::default();
     let row = |i| match string_at(&call.args[0], i).zip(string_at(&call.args[1], i)) {
         Some((text, pattern)) => Ok(f(compiled.get(pattern)?, text, i)),

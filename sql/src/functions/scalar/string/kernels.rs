@@ -1,7 +1,7 @@
 //! The kernels of the string functions. Positions count characters, not bytes.
 
 use crate::functions::nested::Lists;
-use crate::functions::{Invocation, KernelResult, collect_text, int_at, long_at, string_at};
+use crate::functions::{FunctionError, Invocation, KernelResult, collect_text, int_at, long_at, string_at};
 use arrow::array::{Array, ArrayRef, BooleanArray, Int32Array};
 use arrow::datatypes::DataType;
 use std::borrow::Cow;
@@ -117,9 +117,9 @@ pub(super) fn repeat(call: &Invocation<'_>) -> KernelResult {
         let size = string_at(&call.args[0], i).map_or(0, str::len);
         let n = int_at(&call.args[1], i).map_or(0, |n| usize::try_from(n).unwrap_or(0));
         if size.saturating_mul(n) > RESULT_LENGTH_MAX {
-            return Err(format!(
+            return Err(FunctionError::LimitExceeded(format!(
                 "the result of REPEAT exceeds the limit of {RESULT_LENGTH_MAX} bytes"
-            ));
+            )));
         }
     }
     collect_text(call, |i| {
@@ -132,10 +132,10 @@ pub(super) fn pad(call: &Invocation<'_>, side: Side) -> KernelResult {
     let at_start = side == Side::Start;
     for i in 0..call.rows {
         if int_at(&call.args[1], i).is_some_and(|n| n > RESULT_LENGTH_MAX as i32) {
-            return Err(format!(
+            return Err(FunctionError::LimitExceeded(format!(
                 "the result of {} exceeds the limit of {RESULT_LENGTH_MAX} characters",
                 if at_start { "LPAD" } else { "RPAD" }
-            ));
+            )));
         }
     }
     collect_text(call, |i| {

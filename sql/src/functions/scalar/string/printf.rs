@@ -1,7 +1,7 @@
 //! `PRINTF`: the conversions `s`, `d`, `x`, `f`, `b`, `n` and `%` of Java's formats, with the flags `-`, `0`, `+` and `,`.
 
 use crate::functions::scalar::math;
-use crate::functions::{Invocation, KernelResult, cast, string_at, try_text};
+use crate::functions::{FunctionError, Invocation, KernelResult, cast, string_at, try_text};
 use crate::types;
 use arrow::datatypes::DataType;
 use regex::{Captures, Regex};
@@ -13,16 +13,16 @@ static CONVERSION: LazyLock<Result<Regex, regex::Error>> = LazyLock::new(|| {
 });
 
 /// The conversions of a format.
-pub(super) fn conversions(format: &str) -> Result<Vec<Captures<'_>>, String> {
+pub(super) fn conversions(format: &str) -> Result<Vec<Captures<'_>>, FunctionError> {
     let all: Vec<_> = CONVERSION
         .as_ref()
-        .map_err(ToString::to_string)?
+        .map_err(|error| FunctionError::Internal(error.to_string()))?
         .captures_iter(format)
         .collect();
     if all.iter().any(|conversion| conversion.get(5).is_none()) {
-        return Err(format!(
+        return Err(FunctionError::InvalidPattern(format!(
             "the format '{format}' is not supported; PRINTF supports %s, %d, %x, %f, %b, %n and %%"
-        ));
+        )));
     }
     Ok(all)
 }

@@ -6,7 +6,7 @@ use crate::bind::{Typed, operator};
 use crate::error::{PlanError, Result};
 use crate::functions::registry::FunctionCall;
 use crate::functions::time::{add_parts, from_instants, instant_at, is_instant, local_at};
-use crate::functions::{BoundFunction, Invocation, KernelResult, long_at};
+use crate::functions::{BoundFunction, FunctionError, Invocation, KernelResult, long_at};
 use crate::types;
 use arrow::array::Int32Array;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -111,9 +111,9 @@ fn timestamp_add(call: &Invocation<'_>, unit: TimeField) -> KernelResult {
             continue;
         };
         let sum = step(unit, n).and_then(|(months, millis)| add_parts(at, months, millis));
-        out.push(Some(
-            sum.ok_or_else(|| format!("{at} plus {n} {} overflows", unit.name()))?,
-        ));
+        out.push(Some(sum.ok_or_else(|| {
+            FunctionError::OutOfRange(format!("{at} plus {n} {} overflows", unit.name()))
+        })?));
     }
     from_instants(out.into_iter(), call.result)
 }

@@ -1,14 +1,14 @@
 //! Conversions between strings or numbers and times.
 
 use crate::bind::{Typed, operator};
-use crate::error::{PlanError, Result};
+use crate::error::Result;
 use crate::functions::java_time::{Formatter, Pattern};
 use crate::functions::registry::FunctionCall;
 use crate::functions::scalar::clock;
 use crate::functions::signature::ArgType::OnlyText;
 use crate::functions::signature::{ArgDef, FixedFunction, Returns, arg, check_literal, coerce_arguments};
 use crate::functions::time::{ticks_per_second, timestamp_array};
-use crate::functions::{Invocation, Kernel, KernelResult, int_at, long_at, time_text};
+use crate::functions::{FunctionError, Invocation, Kernel, KernelResult, int_at, long_at, time_text};
 use crate::{level, types};
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Float64Type, TimeUnit};
@@ -110,7 +110,7 @@ fn bind_epoch(call: &FunctionCall) -> Result<Typed> {
         }
         let precision = operator::coerce(precision.clone(), &DataType::Int32)?;
         if let Some(ScalarValue::Int32(Some(constant))) = precision.as_literal() {
-            epoch_units(*constant).map_err(|error| PlanError::new(precision.pos, error.to_string()))?;
+            epoch_units(*constant).map_err(|error| error.at(precision.pos))?;
             digits = constant.unsigned_abs().max(3);
         }
         args.push(precision);
@@ -124,19 +124,22 @@ fn bind_epoch(call: &FunctionCall) -> Result<Typed> {
 const LTZ_MS: std::ops::RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
 /// The units in a second of a number that `TO_TIMESTAMP_LTZ` reads.
-fn epoch_units(precision: i32) -> std::result::Result<i64, String> {
+fn epoch_units(precision: i32) -> std::result::Result<i64, FunctionError> {
     match precision {
         0..=9 => Ok(10i64.pow(precision.unsigned_abs())),
-        _ => Err(format!(
+        _ => Err(FunctionError::InvalidArgument(format!(
             "invalid precision {precision} for TO_TIMESTAMP_LTZ; expected 0 (seconds) to 9 (nanoseconds)"
-        )),
+        ))),
     }
 }
 
 /// `TO_TIMESTAMP_LTZ(BIGINT or DOUBLE, precision)`
 fn from_epoch(call: &Invocation<'_>) -> KernelResult {
     let DataType::Timestamp(unit, _) = call.result else {
-        return Err(format!("expected a timestamp, found {}", call.result));
+        return Err(FunctionError::Internal(format!(
+            "expected a timestamp, found {}",
+            call.result
+        )));
     };
     let (numbers, wanted) = (&call.args[0], ticks_per_second(*unit));
     let doubles = numbers.as_primitive_opt::<Float64Type>();

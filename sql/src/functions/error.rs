@@ -1,0 +1,61 @@
+//! The errors of kernels, and of the patterns and names that they parse.
+
+use crate::error::{PlanError, Pos};
+use arrow::error::ArrowError;
+use datafusion_common::DataFusionError;
+use holdfast_dataflow::zone::ZoneError;
+
+/// Why a function cannot compute its result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FunctionError {
+    #[error("division by zero")]
+    DivisionByZero,
+    /// An argument has a value that the function does not accept.
+    #[error("{0}")]
+    InvalidArgument(String),
+    /// A date pattern, LIKE pattern, format or JSON path is malformed or not supported.
+    #[error("{0}")]
+    InvalidPattern(String),
+    #[error(
+        "invalid regular expression '{pattern}' ({}); look-around and back-references are not supported",
+        source.to_string().lines().last().unwrap_or_default()
+    )]
+    InvalidRegex { pattern: String, source: regex::Error },
+    #[error("invalid JSON: {0}")]
+    InvalidJson(#[from] serde_json::Error),
+    #[error("invalid Base64: {0}")]
+    InvalidBase64(#[from] base64::DecodeError),
+    #[error(transparent)]
+    InvalidZone(#[from] ZoneError),
+    /// The result does not fit its type.
+    #[error("{0}")]
+    OutOfRange(String),
+    /// One row would need too much memory or stack.
+    #[error("{0}")]
+    LimitExceeded(String),
+    /// A value violates a sink's NOT NULL or length, or a scalar subquery has several rows.
+    #[error("{0}")]
+    ConstraintViolation(String),
+    /// The function was called where it has no value.
+    #[error("{0}")]
+    NotEvaluable(&'static str),
+    /// The binder has given a kernel a type or a number of arguments that it cannot handle.
+    #[error("{0}")]
+    Internal(String),
+    #[error(transparent)]
+    Arrow(#[from] ArrowError),
+}
+
+impl FunctionError {
+    /// The error for a constant argument at `pos`, which is found while the job is planned.
+    pub(crate) fn at(self, pos: Pos) -> PlanError {
+        PlanError::new(pos, self.to_string()).caused_by(self)
+    }
+}
+
+/// Only the text is passed on: DataFusion would show an external error by its innermost cause.
+impl From<FunctionError> for DataFusionError {
+    fn from(error: FunctionError) -> Self {
+        DataFusionError::Execution(error.to_string())
+    }
+}
