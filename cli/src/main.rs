@@ -48,7 +48,7 @@ fn main() -> ExitCode {
         CliCommand::Certificates(args) => commands::certificates::certificates(args),
         CliCommand::Drill(args) => commands::drill::drill(args),
         CliCommand::Version => {
-            print(concat!("holdfast ", env!("CARGO_PKG_VERSION"), "\n"));
+            print(&commands::version::line());
             Ok(Exit::Ok)
         }
         command => with_runtime(command),

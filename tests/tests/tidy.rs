@@ -470,7 +470,7 @@ fn the_harness_sees_what_users_see() {
         .iter()
         .any(|folder| path.starts_with(folder));
         let ours = path.starts_with("tests/") && !links_product;
-        if ours && path != "tests/src/bin/sim.rs" && path != "tests/tests/tidy.rs" {
+        if ours && !path.starts_with("tests/src/bin/sim/") && path != "tests/tests/tidy.rs" {
             let named = insides.iter().filter(|inside| text.contains(**inside));
             findings.extend(named.map(|inside| format!("{path} names {inside}")));
         }

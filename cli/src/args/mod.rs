@@ -90,7 +90,7 @@ pub enum CliCommand {
     Config(ConfigCommand),
     /// Inject faults into a cluster repeatedly, and measure the failover times
     Drill(DrillArgs),
-    /// Print the version
+    /// Print the version, the commit, the feature level and the features
     Version,
     /// The background supervisor of `up --detach`
     #[command(hide = true)]

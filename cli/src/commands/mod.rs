@@ -17,6 +17,7 @@ pub mod state;
 pub mod status;
 mod timeline;
 pub mod up;
+pub mod version;
 
 use crate::args::{ClusterTarget, OutputFormat};
 use crate::error::CliError;

@@ -24,7 +24,7 @@ const MERGING_STRETCH: u32 = 4;
 const MERGED_ONE_IN: u64 = 20;
 const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
 
-pub(super) enum FlushRequest {
+pub(super) enum JdbcFlushRequest {
     Rows(ChangeBuffer),
     /// Answered when all rows before it are committed or dead-lettered.
     Barrier(Sender<()>),
@@ -81,7 +81,7 @@ pub(super) async fn run(
     fence: WriterFence,
     retries_max: u32,
     context: &SinkContext,
-    flushes: &mut UnboundedReceiver<FlushRequest>,
+    flushes: &mut UnboundedReceiver<JdbcFlushRequest>,
     progress: &FlushProgress,
 ) {
     let reporter = WarningReporter { table, context };
@@ -108,7 +108,7 @@ pub(super) async fn run(
 struct JdbcFlusher<'a> {
     table: &'a JdbcTable,
     context: &'a SinkContext,
-    flushes: &'a mut UnboundedReceiver<FlushRequest>,
+    flushes: &'a mut UnboundedReceiver<JdbcFlushRequest>,
     progress: &'a FlushProgress,
     writer: TableWriter<'a>,
     pending: ChangeBuffer,
@@ -159,10 +159,10 @@ impl JdbcFlusher<'_> {
         row_bytes * self.remaining() >= PENDING_BYTES_MAX
     }
 
-    fn accept(&mut self, flush: FlushRequest) {
+    fn accept(&mut self, flush: JdbcFlushRequest) {
         let mut changes = match flush {
-            FlushRequest::Rows(changes) => changes,
-            FlushRequest::Barrier(passed) => {
+            JdbcFlushRequest::Rows(changes) => changes,
+            JdbcFlushRequest::Barrier(passed) => {
                 return self
                     .barriers
                     .push_back((self.ordinal() + self.remaining() as u64, passed));

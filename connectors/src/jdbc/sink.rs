@@ -2,7 +2,7 @@
 //! has committed all rows before its barrier, so there is nothing to commit afterwards.
 
 use super::encode;
-use super::flusher::{self, FlushProgress, FlushRequest};
+use super::flusher::{self, FlushProgress, JdbcFlushRequest};
 use super::table::{self, JdbcTable, KEYS};
 use crate::buffer_limit::BufferLimit;
 use arrow::record_batch::RecordBatch;
@@ -120,13 +120,13 @@ struct JdbcWriter {
     buffer: ChangeBuffer,
     waiting_since_ms: Option<u64>,
     /// `access_order` bounds it.
-    flushes: mpsc::UnboundedSender<FlushRequest>,
+    flushes: mpsc::UnboundedSender<JdbcFlushRequest>,
     progress: Arc<FlushProgress>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl JdbcWriter {
-    fn send(&self, flush: FlushRequest) -> Result<(), ConnectorError> {
+    fn send(&self, flush: JdbcFlushRequest) -> Result<(), ConnectorError> {
         self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
         self.flushes
             .send(flush)
@@ -137,7 +137,7 @@ impl JdbcWriter {
         let empty = ChangeBuffer::new(self.sink.table.remote.columns.len());
         let changes = std::mem::replace(&mut self.buffer, empty);
         self.waiting_since_ms = None;
-        self.send(FlushRequest::Rows(changes))
+        self.send(JdbcFlushRequest::Rows(changes))
     }
 
     fn gather(&mut self, rows: &RecordBatch, deletes: impl Fn(usize) -> bool) -> Result<(), ConnectorError> {
@@ -213,7 +213,7 @@ impl SinkWriter for JdbcWriter {
     fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         self.flush()?;
         let (barrier, passed) = std::sync::mpsc::channel();
-        self.send(FlushRequest::Barrier(barrier))?;
+        self.send(JdbcFlushRequest::Barrier(barrier))?;
         let (table, progress) = (self.sink.table.clone(), self.progress.clone());
         // The wait ends: each step of the task has a deadline, and a task that ends drops the barrier.
         Ok(Box::new(move || {

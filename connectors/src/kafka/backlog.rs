@@ -18,11 +18,11 @@ pub(super) struct Backlog {
     /// A lower limit, by what the brokers take in a target time.
     limit: Option<BufferLimit>,
     is_full: bool,
-    timing: Option<Measurement>,
+    timing: Option<BacklogSample>,
 }
 
 /// The measurement that is in flight.
-enum Measurement {
+enum BacklogSample {
     /// Until a full backlog is acknowledged.
     Write {
         since: Instant,
@@ -65,12 +65,12 @@ impl Backlog {
 
     pub(super) fn add(&mut self, bytes: usize, now: Instant) {
         if self.bytes == 0 && bytes > 0 && self.wants_probe() {
-            self.timing = Some(Measurement::Probe { since: now });
+            self.timing = Some(BacklogSample::Probe { since: now });
         }
         self.bytes += bytes;
         self.is_full |= self.bytes >= self.limit_bytes();
         if self.is_full && self.timing.is_none() && !self.wants_probe() {
-            self.timing = Some(Measurement::Write {
+            self.timing = Some(BacklogSample::Write {
                 since: now,
                 bytes: self.bytes,
                 left: self.bytes,
@@ -82,14 +82,14 @@ impl Backlog {
     pub(super) fn remove(&mut self, acknowledged: usize, now: Instant) -> bool {
         self.bytes -= acknowledged;
         match (self.timing.take(), &mut self.limit) {
-            (Some(Measurement::Write { since, bytes, left }), _) if left > acknowledged => {
+            (Some(BacklogSample::Write { since, bytes, left }), _) if left > acknowledged => {
                 let left = left - acknowledged;
-                self.timing = Some(Measurement::Write { since, bytes, left });
+                self.timing = Some(BacklogSample::Write { since, bytes, left });
             }
-            (Some(Measurement::Write { since, bytes, .. }), Some(limit)) => {
+            (Some(BacklogSample::Write { since, bytes, .. }), Some(limit)) => {
                 limit.on_write(bytes, now - since)
             }
-            (Some(Measurement::Probe { since }), Some(limit)) => limit.on_probe(now - since),
+            (Some(BacklogSample::Probe { since }), Some(limit)) => limit.on_probe(now - since),
             _ => {}
         }
         // A writer that is woken for each batch would only fall asleep again.

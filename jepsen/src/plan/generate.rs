@@ -461,5 +461,4 @@ pub fn every_fault() -> Vec<&'static str> {
 }
 
 #[cfg(test)]
-#[path = "generate_tests.rs"]
 mod tests;

@@ -12,7 +12,6 @@
 //! ```
 
 // Randomness and time of a full-stack seed's process come from the seed.
-#[path = "../sim/full/symbols.rs"]
 mod symbols;
 
 use clap::Parser;
