@@ -3,7 +3,7 @@
 
 use crate::cases::{LowerBounds, bound_of};
 use crate::format::ms;
-use crate::result::{BUCKET_MS, CaseResult, EXTRA_METRICS, METRICS, Measurement};
+use crate::result::{BUCKET_MS, CaseResult, EXTRA_METRICS, FaultMeasurement, METRICS};
 use crate::stats;
 use crate::svg::{self, ChartAxis, ChartSeries, escape};
 use std::fmt::Write;
@@ -128,7 +128,7 @@ fn table(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
 }
 
 /// The moments that get a line of their own, with their short names.
-fn marks(failure: &Measurement) -> Vec<(&'static str, f64)> {
+fn marks(failure: &FaultMeasurement) -> Vec<(&'static str, f64)> {
     let m = &failure.moments;
     [
         ("detected", m.detected),
@@ -148,7 +148,7 @@ fn marks(failure: &Measurement) -> Vec<(&'static str, f64)> {
 }
 
 /// From when to when a failure is drawn: until the last thing of interest.
-fn span(failure: &Measurement) -> (f64, f64) {
+fn span(failure: &FaultMeasurement) -> (f64, f64) {
     let m = &failure.moments;
     let interesting = [
         m.elected,
@@ -165,7 +165,7 @@ fn span(failure: &Measurement) -> (f64, f64) {
 
 /// One failure: lanes for writes, reads, output, committed files, and the moments under them.
 #[must_use]
-pub fn timeline(failure: &Measurement) -> String {
+pub fn timeline(failure: &FaultMeasurement) -> String {
     let (low, high) = span(failure);
     let axis = ChartAxis::linear(low, high, LEFT, WIDTH - LEFT - 12.0);
     let marks: Vec<(&str, f64)> = marks(failure).into_iter().filter(|(_, at)| *at <= high).collect();
@@ -279,7 +279,7 @@ fn dots(
 }
 
 /// Emitted rows per bucket; those that had been emitted before in another colour.
-fn bars(svg: &mut String, axis: &ChartAxis, failure: &Measurement) {
+fn bars(svg: &mut String, axis: &ChartAxis, failure: &FaultMeasurement) {
     label(svg, 2, "output");
     let bottom = 8.0 + LANE * 3.0 - 4.0;
     let most = failure

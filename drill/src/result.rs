@@ -34,7 +34,7 @@ pub struct FailoverTimes {
 
 /// One failure.
 #[derive(Debug, Clone, Serialize)]
-pub struct Measurement {
+pub struct FaultMeasurement {
     /// Its number within the case, from 1.
     pub number: u32,
     /// What was hit.
@@ -144,7 +144,7 @@ pub struct CaseResult {
     /// Election timing.
     pub profile: String,
     /// Every failure.
-    pub failures: Vec<Measurement>,
+    pub failures: Vec<FaultMeasurement>,
 }
 
 /// A measure of a failure.
@@ -154,11 +154,11 @@ pub struct DrillMetric {
     /// Its label in reports.
     pub label: &'static str,
     /// Its value, if there is one.
-    pub of: fn(&Measurement) -> Option<f64>,
+    pub of: fn(&FaultMeasurement) -> Option<f64>,
 }
 
 /// One count of a failure.
-type CountOf = fn(&Measurement) -> u64;
+type CountOf = fn(&FaultMeasurement) -> u64;
 
 /// The counts of the JSON object: for one case, and over all of them.
 const COUNTS: [(&str, CountOf); 4] = [
@@ -250,7 +250,7 @@ impl CaseResult {
 
     /// A count over all failures.
     #[must_use]
-    pub fn sum(&self, of: fn(&Measurement) -> u64) -> u64 {
+    pub fn sum(&self, of: fn(&FaultMeasurement) -> u64) -> u64 {
         self.failures.iter().map(of).sum()
     }
 
@@ -327,7 +327,7 @@ pub mod fixture {
     /// Two leader failures.
     #[must_use]
     pub fn leader() -> CaseResult {
-        let failure = |number: u32, gap: f64| Measurement {
+        let failure = |number: u32, gap: f64| FaultMeasurement {
             number,
             victim: "coordinator 1".into(),
             moments: FailoverTimes {

@@ -3,7 +3,7 @@
 use crate::cases::{self, DrillCase, FailoverTiming};
 use crate::cluster::DrillCluster;
 use crate::format::ms;
-use crate::result::{CaseResult, Measurement};
+use crate::result::{CaseResult, FaultMeasurement};
 use crate::session::DrillSession;
 use crate::state::DrillState;
 use crate::{DrillError, change, fault};
@@ -202,7 +202,7 @@ async fn measure(
     Ok(Exit::Ok)
 }
 
-fn progress_line(case: &str, runs: u32, measured: &Measurement) -> String {
+fn progress_line(case: &str, runs: u32, measured: &FaultMeasurement) -> String {
     format!(
         "{case} {}/{runs}: {}: writes {} ms, reads {} ms, output {} ms (from {} ms on), \
          restarted {}, replayed {}, lost {}, duplicated {}",

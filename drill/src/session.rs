@@ -7,7 +7,7 @@ use crate::cluster::DrillCluster;
 use crate::events::{self, LogTimestamps};
 use crate::fault::{self, PreparedFault};
 use crate::kv_probe::{KvOperation, KvProbe};
-use crate::result::{FailoverTimes, FailoverTrace, Measurement};
+use crate::result::{FailoverTimes, FailoverTrace, FaultMeasurement};
 use crate::rows::{self, EmittedRow, SPLITS};
 use crate::state::DrillState;
 use crate::watch::OutputWatcher;
@@ -214,7 +214,7 @@ impl DrillSession {
     ///
     /// # Errors
     /// If the cluster does not become steady before the fault, or does not recover: that is a finding, not a sample.
-    pub async fn fail(&self, case: DrillCase, number: u32) -> Result<Measurement, DrillError> {
+    pub async fn fail(&self, case: DrillCase, number: u32) -> Result<FaultMeasurement, DrillError> {
         self.wait_steady().await?;
         // Any phase of heartbeats, leases and checkpoints.
         let phase_us = SystemRandom.next_u64() % (job::CHECKPOINT_MS * 1000);
@@ -434,7 +434,7 @@ impl DrillSession {
         }: Injection,
         before: &Baseline,
         (job, checkpoint_ms): (&JobDetails, i64),
-    ) -> Measurement {
+    ) -> FaultMeasurement {
         let end = self.time.now();
         let from = at - BEFORE_US;
         let (writes, reads) = (
@@ -480,7 +480,7 @@ impl DrillSession {
             healed: healed.map(since),
             ..self.stamped(timestamps, at, free)
         };
-        Measurement {
+        FaultMeasurement {
             number,
             victim,
             moments,

@@ -6,7 +6,7 @@ use super::{UNREACHABLE_TIMEOUT, connect};
 use crate::args::{JobArgs, OutputFormat};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::{TextTable, colours, or_dash, span, timestamp};
+use crate::output::{TerminalTable, colours, or_dash, span, timestamp};
 use holdfast_common::clock::Random;
 use holdfast_local::exit::Exit;
 use holdfast_local::random::SystemRandom;
@@ -207,7 +207,7 @@ pub fn table(operations: &[OperationInfo]) -> String {
     if operations.is_empty() {
         return String::new();
     }
-    let mut table = TextTable::new(&["OPERATION", "STATE", "REQUESTED", "DURATION", "RESULT"]);
+    let mut table = TerminalTable::new(&["OPERATION", "STATE", "REQUESTED", "DURATION", "RESULT"]);
     for operation in operations.iter().take(OPERATIONS_SHOWN) {
         table.row([
             operation.kind.to_lowercase(),

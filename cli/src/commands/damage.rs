@@ -5,7 +5,7 @@ use crate::client::connect;
 use crate::client::resolve::resolve;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::{TextTable, bytes, colours, count};
+use crate::output::{TerminalTable, bytes, colours, count};
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest, encode};
 use holdfast_rest::model::{FsckKind, FsckObject, FsckPage, JobIds};
@@ -76,7 +76,7 @@ fn table(objects: &[FsckObject]) -> String {
     if objects.is_empty() {
         return String::new();
     }
-    let mut table = TextTable::new(&["PROBLEM", "OBJECT", "CHECKPOINTS", "NOTE"]);
+    let mut table = TerminalTable::new(&["PROBLEM", "OBJECT", "CHECKPOINTS", "NOTE"]);
     for object in objects {
         let kind = match object.kind {
             FsckKind::Missing => "missing",

@@ -6,7 +6,7 @@ use crate::client::resolve::resolve;
 use crate::client::{connect, operation};
 use crate::error::CliError;
 use crate::output::{
-    TextTable, bytes, coloured, colours, count, for_terminal, or_dash, row_warnings, shortened, span,
+    TerminalTable, bytes, coloured, colours, count, for_terminal, or_dash, row_warnings, shortened, span,
     timestamp, timestamp_or_dash, watermark,
 };
 use holdfast_local::exit::Exit;
@@ -22,7 +22,8 @@ pub async fn jobs(args: &ClusterTarget) -> Result<Exit, CliError> {
         if answer.jobs.is_empty() {
             return "no jobs\n".to_owned();
         }
-        let mut table = TextTable::new(&["JOB", "NAME", "STATE", "STARTED", "DURATION", "TASKS", "RESTARTS"]);
+        let mut table =
+            TerminalTable::new(&["JOB", "NAME", "STATE", "STARTED", "DURATION", "TASKS", "RESTARTS"]);
         let mut jobs: Vec<_> = answer.jobs.iter().collect();
         jobs.sort_by_key(|j| std::cmp::Reverse(j.start_time));
         for job in jobs {
@@ -117,7 +118,7 @@ fn details(job: &JobDetails) -> String {
     text.extend(job.standbys.iter().map(standby_line));
     text.push_str(&row_warnings::lines(&job.row_warnings, usize::MAX));
     text.push('\n');
-    let mut table = TextTable::new(&[
+    let mut table = TerminalTable::new(&[
         "VERTEX",
         "SUBTASK",
         "STATE",
@@ -147,7 +148,7 @@ fn details(job: &JobDetails) -> String {
 
 /// A table of the operators with state; nothing if there are none.
 fn state_sizes(job: &JobDetails) -> String {
-    let mut table = TextTable::new(&["OPERATOR", "LINE", "STATE IN MEMORY", "ON DISK"]);
+    let mut table = TerminalTable::new(&["OPERATOR", "LINE", "STATE IN MEMORY", "ON DISK"]);
     let mut has_state = false;
     for vertex in &job.vertices {
         let planned = job.plan.nodes.iter().find(|node| node.id == vertex.id);
@@ -238,7 +239,7 @@ fn checkpoint_table(answer: &CheckpointStatistics) -> String {
             "checkpoint {id} of {triggered} is retained and shares no object with the newest checkpoint"
         );
     }
-    let mut table = TextTable::new(&["ID", "STATE", "TRIGGERED", "DURATION", "SIZE", "RETAINED", "NOTE"]);
+    let mut table = TerminalTable::new(&["ID", "STATE", "TRIGGERED", "DURATION", "SIZE", "RETAINED", "NOTE"]);
     for checkpoint in &answer.history {
         table.row([
             checkpoint.id.to_string(),

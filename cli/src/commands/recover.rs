@@ -5,7 +5,7 @@ use crate::client::connect;
 use crate::client::script::{SqlScript, read_script};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::{TextTable, colours, or_dash, plural, shortened, timestamp};
+use crate::output::{TerminalTable, colours, or_dash, plural, shortened, timestamp};
 use holdfast_common::{ClusterId, JobId};
 use holdfast_coordinator::recovery::{Survivor, is_original};
 use holdfast_local::exit::Exit;
@@ -152,7 +152,7 @@ async fn post<T: DeserializeOwned>(
 }
 
 fn report(cluster: ClusterId, jobs: &[RecoveredJob], is_dry_run: bool) -> String {
-    let mut table = TextTable::new(&["JOB", "NAME", "CHECKPOINT", "TAKEN", "SLOTS", "OUTCOME"]);
+    let mut table = TerminalTable::new(&["JOB", "NAME", "CHECKPOINT", "TAKEN", "SLOTS", "OUTCOME"]);
     let (ended, live): (Vec<&RecoveredJob>, Vec<&RecoveredJob>) =
         jobs.iter().partition(|job| job.outcome == RecoveryOutcome::Ended);
     for job in &live {

@@ -3,7 +3,7 @@
 use crate::args::{InspectArgs, OutputFormat, StateCommand};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::{TextTable, colours, count, or_dash, timestamp};
+use crate::output::{TerminalTable, colours, count, or_dash, timestamp};
 use crate::setup::config;
 use holdfast_local::exit::Exit;
 use holdfast_storage::S3Settings;
@@ -60,7 +60,7 @@ fn text(found: &SavepointInventory) -> String {
         Some(name) => format!("savepoint of job '{name}', checkpoint {}", found.checkpoint),
         None => format!("checkpoint {}", found.checkpoint),
     };
-    let mut table = TextTable::new(&["OPERATOR", "UID", "LINE", "KEYS", "BYTES"]);
+    let mut table = TerminalTable::new(&["OPERATOR", "UID", "LINE", "KEYS", "BYTES"]);
     for operator in &found.operators {
         table.row([
             operator.name.clone(),

@@ -4,7 +4,7 @@ use super::show;
 use crate::args::ClusterTarget;
 use crate::client::connect;
 use crate::error::CliError;
-use crate::output::{TextTable, colours, or_dash, plural, span};
+use crate::output::{TerminalTable, colours, or_dash, plural, span};
 use holdfast_local::exit::Exit;
 use holdfast_rest::model::ClusterInfo;
 use std::fmt::Write;
@@ -35,7 +35,7 @@ fn text(cluster: &ClusterInfo) -> String {
             String::new()
         },
     );
-    let mut table = TextTable::new(&["COORDINATOR", "ROLE", "RPC", "REST", "LAST LOG", "APPLIED"]);
+    let mut table = TerminalTable::new(&["COORDINATOR", "ROLE", "RPC", "REST", "LAST LOG", "APPLIED"]);
     for member in &cluster.coordinators {
         table.row([
             member.id.to_string(),
@@ -67,7 +67,7 @@ fn text(cluster: &ClusterInfo) -> String {
         plural(cluster.workers.len(), "worker")
     );
     if !cluster.workers.is_empty() {
-        let mut table = TextTable::new(&["WORKER", "DATA", "PID", "SLOTS", "FREE", "LAST HEARTBEAT"]);
+        let mut table = TerminalTable::new(&["WORKER", "DATA", "PID", "SLOTS", "FREE", "LAST HEARTBEAT"]);
         for worker in &cluster.workers {
             table.row([
                 worker.resource_id.clone(),

@@ -18,12 +18,12 @@ pub fn colours() -> bool {
 
 /// A table whose columns align.
 #[derive(Debug)]
-pub struct TextTable {
+pub struct TerminalTable {
     headers: Vec<&'static str>,
     rows: Vec<Vec<String>>,
 }
 
-impl TextTable {
+impl TerminalTable {
     /// A table without rows.
     #[must_use]
     pub fn new(headers: &[&'static str]) -> Self {
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn tables_align_and_numbers_are_right_aligned() {
-        let mut table = TextTable::new(&["ID", "STATE", "ROWS"]);
+        let mut table = TerminalTable::new(&["ID", "STATE", "ROWS"]);
         table.row(["a".into(), "RUNNING".into(), "5".into()]);
         table.row(["bcd".into(), "FAILED".into(), "1,234".into()]);
         table.row(["e".into(), "FAILED".into(), "-".into()]);
@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn colours_do_not_disturb_the_columns() {
-        let mut table = TextTable::new(&["STATE", "X"]);
+        let mut table = TerminalTable::new(&["STATE", "X"]);
         table.row(["RUNNING".into(), "a".into()]);
         assert_eq!(table.render(true), "STATE    X\n\x1b[32mRUNNING\x1b[0m  a\n");
     }

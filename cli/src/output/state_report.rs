@@ -1,6 +1,6 @@
 //! What an update or a restore does to a job's state, as text. Pure.
 
-use super::{TextTable, bytes, for_terminal, or_dash, shortened};
+use super::{TerminalTable, bytes, for_terminal, or_dash, shortened};
 use holdfast_dataflow::compatibility::{StateEntry, StateReport};
 use std::fmt::Write;
 
@@ -10,7 +10,7 @@ const NAME_CHARS: usize = 56;
 /// One row for each operator and aggregate, then the warnings and the changed settings.
 #[must_use]
 pub fn text(report: &StateReport) -> String {
-    let mut table = TextTable::new(&["OPERATOR", "LINE", "SIZE", "STATE", "NOTE"]);
+    let mut table = TerminalTable::new(&["OPERATOR", "LINE", "SIZE", "STATE", "NOTE"]);
     let mut operator = None;
     for entry in &report.entries {
         let name = match &entry.part {

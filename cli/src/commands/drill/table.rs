@@ -1,6 +1,6 @@
 //! A drill's results as a table for the terminal. Pure.
 
-use crate::output::{TextTable, bytes};
+use crate::output::{TerminalTable, bytes};
 use holdfast_drill::cases::{LowerBounds, bound_of};
 use holdfast_drill::format::ms;
 use holdfast_drill::result::{CaseResult, DrillMetric, EXTRA_METRICS, METRICS};
@@ -10,7 +10,7 @@ use std::fmt::Write;
 /// A case's table, with what it did and what it cost.
 #[must_use]
 pub fn case(result: &CaseResult, lower_bounds: &LowerBounds, colours: bool) -> String {
-    let mut table = TextTable::new(&["ms", "p50", "max", "p99", "bound p50", "bound max"]);
+    let mut table = TerminalTable::new(&["ms", "p50", "max", "p99", "bound p50", "bound max"]);
     let mut note = None;
     for measure in METRICS.iter().chain(&EXTRA_METRICS) {
         let samples = result.samples(measure);
