@@ -18,5 +18,8 @@ fn main() {
     let commit = std::env::var("SOURCE_COMMIT")
         .ok()
         .or_else(|| git(&["rev-parse", "--short=9", "HEAD"]));
-    println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    println!(
+        "cargo::rustc-env=BUILD_COMMIT={}",
+        commit.as_deref().unwrap_or("unknown")
+    );
 }

@@ -327,14 +327,14 @@ fn slots(settings: &Configuration) -> Result<u32, ConfigError> {
 
 /// A setting as `/jobmanager/config` shows it.
 #[derive(Deserialize)]
-struct ConfigEntry {
+struct ClusterSetting {
     key: String,
     value: String,
 }
 
 /// The settings of a running coordinator: only itself knows what its environment has laid over its file.
 async fn effective_settings(client: &RestClient) -> Result<Configuration, DrillError> {
-    let shown: Vec<ConfigEntry> = client.read(&RestRequest::get("/v1/jobmanager/config")).await?;
+    let shown: Vec<ClusterSetting> = client.read(&RestRequest::get("/v1/jobmanager/config")).await?;
     Configuration::from_pairs(shown.iter().map(|s| (&s.key, &s.value))).map_err(DrillError::ForeignSettings)
 }
 

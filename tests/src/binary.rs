@@ -88,10 +88,11 @@ fn build(target: &Path, binary: &Path) -> Result<()> {
     let aside = plain.with_extension("plain");
     let had_plain = std::fs::rename(&plain, &aside).is_ok();
     // With a test among its targets cargo turns on the features that tests use, and compiles no library a second time.
-let built = cargo_build(target, &["--config", ".cargo/assertions.toml", "--test", "e2e"]).and_then(|()| {
-        std::fs::create_dir_all(binary.parent().context("the binary has no directory")?)?;
-        Ok(std::fs::rename(&plain, binary)?)
-    });
+    let built =
+        cargo_build(target, &["--config", ".cargo/assertions.toml", "--test", "e2e"]).and_then(|()| {
+            std::fs::create_dir_all(binary.parent().context("the binary has no directory")?)?;
+            Ok(std::fs::rename(&plain, binary)?)
+        });
     if had_plain {
         std::fs::rename(&aside, &plain)?;
     }

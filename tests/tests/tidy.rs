@@ -247,15 +247,22 @@ fn product_lines(sources: &BTreeMap<String, String>) -> impl Iterator<Item = (&s
 fn errors_are_not_strings() {
     let sources = sources();
     let returns_string = |line: &str| {
-        let result = line.split_once("Result<").map(|(_, rest)| rest.trim_end_matches([' ', '{', ';', ',']));
+        let result = line
+            .split_once("Result<")
+            .map(|(_, rest)| rest.trim_end_matches([' ', '{', ';', ',']));
         // The depth of brackets at the last comma tells `Result<T, String>` from `Result<Map<K, String>>`.
-        let success = result.and_then(|rest| rest.split_once(", String>")).map(|(success, _)| success);
+        let success = result
+            .and_then(|rest| rest.split_once(", String>"))
+            .map(|(success, _)| success);
         success.is_some_and(|success| success.matches('<').count() == success.matches('>').count())
     };
     let findings = product_lines(&sources)
         .filter(|(.., line)| returns_string(line))
         .map(|(path, number, _)| format!("{path}:{number}"));
-    report("`Result<_, String>`: use an error type with kinds", findings.collect());
+    report(
+        "`Result<_, String>`: use an error type with kinds",
+        findings.collect(),
+    );
 }
 
 #[test]
@@ -263,12 +270,18 @@ fn a_type_name_has_one_meaning() {
     let sources = sources();
     let mut definitions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (path, _, line) in product_lines(&sources).filter(|(.., line)| !line.starts_with(' ')) {
-        let mut words = line.split([' ', '<', '(', ':', ';']).skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
+        let mut words = line
+            .split([' ', '<', '(', ':', ';'])
+            .skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
         if let (Some("struct" | "enum" | "trait" | "type"), Some(name)) = (words.next(), words.next()) {
             definitions.entry(name).or_default().insert(path);
         }
     }
-    assert!(definitions.len() > 1000, "only {} types were found", definitions.len());
+    assert!(
+        definitions.len() > 1000,
+        "only {} types were found",
+        definitions.len()
+    );
     let findings = definitions
         .iter()
         .filter(|(name, paths)| paths.len() > 1 && !["Error", "Result"].contains(name))
@@ -279,8 +292,14 @@ fn a_type_name_has_one_meaning() {
 #[test]
 fn modules_are_not_included_by_path() {
     let attribute = concat!("#[pa", "th = ");
-    let findings = sources().into_iter().filter(|(_, text)| text.contains(attribute)).map(|(path, _)| path);
-    report("modules that are included by path: depend on their crate instead", findings.collect());
+    let findings = sources()
+        .into_iter()
+        .filter(|(_, text)| text.contains(attribute))
+        .map(|(path, _)| path);
+    report(
+        "modules that are included by path: depend on their crate instead",
+        findings.collect(),
+    );
 }
 
 #[test]

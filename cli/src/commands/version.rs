@@ -15,7 +15,11 @@ const FEATURES: [(&str, bool); 5] = [
 pub fn line() -> String {
     let enabled = FEATURES.iter().filter(|(_, is_enabled)| *is_enabled);
     let names: Vec<&str> = enabled.map(|(name, _)| *name).collect();
-    let features = if names.is_empty() { "none".to_owned() } else { names.join(" ") };
+    let features = if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(" ")
+    };
     format!(
         "holdfast {} (commit {}, feature level {FEATURE_LEVEL}, features: {features})\n",
         env!("CARGO_PKG_VERSION"),
@@ -39,13 +43,21 @@ mod tests {
     fn every_feature_is_listed_and_packaged() {
         let manifest = include_str!("../../Cargo.toml");
         let section = manifest.lines().skip_while(|line| *line != "[features]").skip(1);
-        let declared = section.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once(" = "));
-        let mut names: Vec<&str> = declared.map(|(name, _)| name).filter(|name| *name != "default").collect();
+        let declared = section
+            .take_while(|line| !line.starts_with('['))
+            .filter_map(|line| line.split_once(" = "));
+        let mut names: Vec<&str> = declared
+            .map(|(name, _)| name)
+            .filter(|name| *name != "default")
+            .collect();
         names.sort_unstable();
         assert_eq!(names, FEATURES.map(|(name, _)| name));
 
         names.retain(|name| *name != "inject");
         let packaged = format!("\nFEATURES={}\n", names.join(","));
-        assert!(include_str!("../../../deploy/package").contains(&packaged), "deploy/package lacks {packaged}");
+        assert!(
+            include_str!("../../../deploy/package").contains(&packaged),
+            "deploy/package lacks {packaged}"
+        );
     }
 }

@@ -13,7 +13,7 @@ use events::SupervisorEvents;
 use holdfast_common::config::load::env_name;
 use holdfast_rest::client::{RestClient, RestRequest};
 use holdfast_rest::model::ClusterInfo;
-use policy::{ExitReason, RestartDecision, RestartHistory, can_lose, stop_order};
+use policy::{ExitReason, ProcessRestartDecision, RestartHistory, can_lose, stop_order};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -49,12 +49,12 @@ struct SupervisedChild {
     running: Option<(ProcessIdentity, Instant)>,
     history: RestartHistory,
     /// Set once the process is never restarted: it was given up, or removed.
-    final_decision: Option<RestartDecision>,
+    final_decision: Option<ProcessRestartDecision>,
 }
 
 impl SupervisedChild {
     fn is_removed(&self) -> bool {
-        self.final_decision == Some(RestartDecision::Removed)
+        self.final_decision == Some(ProcessRestartDecision::Removed)
     }
 }
 
@@ -254,16 +254,16 @@ impl LocalSupervisor {
             let _ = self.event_lines.send(event_lines);
         }
         match decision {
-            RestartDecision::Restart(delay) => {
+            ProcessRestartDecision::Restart(delay) => {
                 let child_events = self.child_events.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(delay).await;
                     let _ = child_events.send(ChildEvent::Respawn { index });
                 });
             }
-            RestartDecision::GiveUp => self.give_up(index, exit_reason),
-            RestartDecision::Removed => self.remove_from_layout(index),
-            RestartDecision::LeaveStopped => {}
+            ProcessRestartDecision::GiveUp => self.give_up(index, exit_reason),
+            ProcessRestartDecision::Removed => self.remove_from_layout(index),
+            ProcessRestartDecision::LeaveStopped => {}
         }
         self.write_process_files_or_log();
     }
@@ -273,7 +273,7 @@ impl LocalSupervisor {
         let Some(child) = self.children.get_mut(index) else {
             return;
         };
-        child.final_decision = Some(RestartDecision::GiveUp);
+        child.final_decision = Some(ProcessRestartDecision::GiveUp);
         let entry = &child.spec.entry;
         let reason = format!(
             "{} {} failed five times in a row ({exit_reason}) and is not restarted; last lines of {}:\n{}",
@@ -302,7 +302,7 @@ impl LocalSupervisor {
         let Some(child) = self.children.get_mut(index) else {
             return;
         };
-        child.final_decision = Some(RestartDecision::Removed);
+        child.final_decision = Some(ProcessRestartDecision::Removed);
         if let Err(error) = layout::remove_coordinator(&self.dir, child.spec.entry.id) {
             tracing::error!("{error}");
         }
@@ -408,17 +408,17 @@ fn describe_exit(
     id: u64,
     pid: u32,
     exit_reason: ExitReason,
-    decision: RestartDecision,
+    decision: ProcessRestartDecision,
 ) -> Option<String> {
     let what = match decision {
-        RestartDecision::Restart(_) => format!("has died ({exit_reason})"),
-        RestartDecision::LeaveStopped => {
+        ProcessRestartDecision::Restart(_) => format!("has died ({exit_reason})"),
+        ProcessRestartDecision::LeaveStopped => {
             format!("has died ({exit_reason}) and is not restarted because of --no-restart")
         }
-        RestartDecision::Removed => {
+        ProcessRestartDecision::Removed => {
             "was removed from the cluster and has exited; it is not restarted".to_owned()
         }
-        RestartDecision::GiveUp => return None,
+        ProcessRestartDecision::GiveUp => return None,
     };
     Some(format!("{role} {id} (pid {pid}) {what}"))
 }

@@ -46,7 +46,7 @@ impl std::fmt::Display for ExitReason {
 
 /// What to do about a death.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RestartDecision {
+pub enum ProcessRestartDecision {
     /// Start it again after this pause.
     Restart(Duration),
     /// It would fail the same way for ever.
@@ -72,12 +72,12 @@ impl RestartHistory {
         exit_reason: ExitReason,
         uptime: Duration,
         restart_enabled: bool,
-    ) -> (Self, RestartDecision) {
+    ) -> (Self, ProcessRestartDecision) {
         if exit_reason == ExitReason::Code(i32::from(Exit::Removed.code())) {
-            return (self, RestartDecision::Removed);
+            return (self, ProcessRestartDecision::Removed);
         }
         if !restart_enabled {
-            return (self, RestartDecision::LeaveStopped);
+            return (self, ProcessRestartDecision::LeaveStopped);
         }
         let was_stable = uptime >= STABLE_AFTER;
         let is_permanent = matches!(exit_reason, ExitReason::Code(code) if Exit::is_permanent(code));
@@ -94,10 +94,10 @@ impl RestartHistory {
             },
         };
         if next.permanent_errors >= GIVE_UP_AFTER {
-            return (next, RestartDecision::GiveUp);
+            return (next, ProcessRestartDecision::GiveUp);
         }
         let delay = RESTART_BACKOFF.delay(next.quick_exits.saturating_sub(1));
-        (next, RestartDecision::Restart(delay))
+        (next, ProcessRestartDecision::Restart(delay))
     }
 }
 
@@ -130,7 +130,11 @@ mod tests {
 
     const AT_ONCE: Duration = Duration::from_millis(50);
 
-    fn decisions_after(exit_reason: ExitReason, uptime: Duration, times: usize) -> Vec<RestartDecision> {
+    fn decisions_after(
+        exit_reason: ExitReason,
+        uptime: Duration,
+        times: usize,
+    ) -> Vec<ProcessRestartDecision> {
         let mut history = RestartHistory::default();
         let mut decisions = Vec::new();
         for _ in 0..times {
@@ -146,7 +150,7 @@ mod tests {
         let millis: Vec<u64> = decisions_after(ExitReason::Signal(9), AT_ONCE, 8)
             .into_iter()
             .map(|d| match d {
-                RestartDecision::Restart(delay) => u64::try_from(delay.as_millis()).unwrap_or(0),
+                ProcessRestartDecision::Restart(delay) => u64::try_from(delay.as_millis()).unwrap_or(0),
                 _ => 0,
             })
             .collect();
@@ -159,7 +163,7 @@ mod tests {
         assert!(
             decisions
                 .iter()
-                .all(|d| *d == RestartDecision::Restart(Duration::from_millis(100)))
+                .all(|d| *d == ProcessRestartDecision::Restart(Duration::from_millis(100)))
         );
     }
 
@@ -167,18 +171,20 @@ mod tests {
     fn permanent_errors_in_a_row_are_given_up_and_others_are_not() {
         assert_eq!(
             decisions_after(ExitReason::Code(2), AT_ONCE, 5).last(),
-            Some(&RestartDecision::GiveUp)
+            Some(&ProcessRestartDecision::GiveUp)
         );
         assert_eq!(
             decisions_after(ExitReason::Code(3), AT_ONCE, 5).last(),
-            Some(&RestartDecision::GiveUp)
+            Some(&ProcessRestartDecision::GiveUp)
         );
-        assert!(!decisions_after(ExitReason::Code(1), AT_ONCE, 20).contains(&RestartDecision::GiveUp));
-        assert!(!decisions_after(ExitReason::Signal(9), AT_ONCE, 20).contains(&RestartDecision::GiveUp));
+        assert!(!decisions_after(ExitReason::Code(1), AT_ONCE, 20).contains(&ProcessRestartDecision::GiveUp));
+        assert!(
+            !decisions_after(ExitReason::Signal(9), AT_ONCE, 20).contains(&ProcessRestartDecision::GiveUp)
+        );
         let mut history = RestartHistory::default();
         for code in [2, 2, 2, 2, 1, 2, 2, 2, 2] {
             let (next, decision) = history.decide(ExitReason::Code(code), AT_ONCE, true);
-            assert_ne!(decision, RestartDecision::GiveUp);
+            assert_ne!(decision, ProcessRestartDecision::GiveUp);
             history = next;
         }
     }
@@ -189,7 +195,7 @@ mod tests {
             RestartHistory::default()
                 .decide(ExitReason::Code(1), AT_ONCE, false)
                 .1,
-            RestartDecision::LeaveStopped
+            ProcessRestartDecision::LeaveStopped
         );
     }
 
@@ -199,7 +205,7 @@ mod tests {
         for uptime in [AT_ONCE, STABLE_AFTER] {
             assert_eq!(
                 RestartHistory::default().decide(exit_reason, uptime, true).1,
-                RestartDecision::Removed
+                ProcessRestartDecision::Removed
             );
         }
     }
