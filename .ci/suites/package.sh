@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The Debian package, installed and used in a clean root. It packs the quick profile: `dist` takes too long here.
 # seconds: 200
-# covers: deploy/package deploy/test-package deploy/debian deploy/systemd examples
+# covers: local/src deploy/package deploy/test-package deploy/debian deploy/systemd examples
 
 test_package() {
     local package
