@@ -45,7 +45,11 @@ pub(crate) const CATEGORY: Category = Category {
         generic("SECOND", "SECOND(time)", |call| bind_field(call, TimeField::Second))
             .doc("Returns the second (0 to 59) as BIGINT.")
             .example("SECOND(TIMESTAMP '2024-07-03 22:50:10')", "10"),
-        declare("TIMESTAMPADD", "TIMESTAMPADD(unit, count BIGINT, time DATE or TIMESTAMP)", FunctionBody::Syntax(arithmetic::bind_add))
+        declare(
+            "TIMESTAMPADD",
+            "TIMESTAMPADD(unit, count BIGINT, time DATE or TIMESTAMP)",
+            FunctionBody::Syntax(arithmetic::bind_add),
+        )
             .doc("Adds `count` units: YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND or MILLISECOND.")
             .example("TIMESTAMPADD(WEEK, 1, DATE '2003-01-02')", "2003-01-09"),
         declare(
