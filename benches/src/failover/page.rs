@@ -162,7 +162,9 @@ fn head(results: &Results) -> String {
          - **Caught up**: the time until every part of the source has emitted rows beyond those from before the \
          failure. Flink's tasks run on at first when a JobManager dies and restart later, so they have caught up \
          before their output gap begins.\n\
-         - **Flink**: with default timeouts ZooKeeper sessions end after 10 s; with timeouts of 3 s Flink tolerates \
+         - **Holdfast** has the build profile `release`.\n\
+         - **Flink**: ZooKeeper has `tickTime=500`. With default timeouts its sessions end after 10 s; \
+         with timeouts of 3 s Flink tolerates \
          suspended connections. Two things count against Flink. Its generator emits the rows of a second at once, so \
          its output has gaps of up to a second without a failure. The generator also keeps megabytes of state. \
          Flink's new JVMs warm up on the \

@@ -22,7 +22,7 @@ a local directory. One job of each system grows through the sizes. [large-state.
 small keys.
 - **Failure**: `kill -9` of one of the job's two workers. A third worker takes over. It has no local copy of the state.
 - **Output gap**: the longest time in which a subtask prints no result of a restored key, until the state is loaded.
-- **Holdfast** has its default settings.
+- **Holdfast** has its default settings and the build profile `release`.
 - **Flink** has RocksDB with 512 MB, incremental checkpoints and local recovery, which the surviving TaskManager uses. It \
 notices the kill at the first failed heartbeat, sends one every 100 ms and restarts without a delay. With its defaults it \
 notices after two heartbeats, 10 s apart. Two things count against Flink. The JVM that takes over has never run the job. The \
