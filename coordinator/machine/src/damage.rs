@@ -1,6 +1,6 @@
-//! Transitions of a job whose newest checkpoint is damaged ([`CheckpointDamage`]): the leader's findings, the user's acceptance, and
-//! the attempt that falls back to an older checkpoint. Sinks retract output after that attempt's entry, so the damaged
-//! checkpoints are never restored afterwards.
+//! Transitions of a job whose newest checkpoint is damaged ([`CheckpointDamage`]): the leader's findings, the user's
+//! acceptance, and the attempt that falls back to an older checkpoint. Sinks retract output after that attempt's entry, so
+//! the damaged checkpoints are never restored afterwards.
 
 use crate::apply::{ApplyResult, bounded};
 use crate::command::{Command, Rejection, Response};

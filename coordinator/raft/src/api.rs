@@ -153,7 +153,8 @@ pub enum StartError {
 /// How fast a dead leader is replaced, against how much stalling is forgiven.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TimingProfile {
-    /// Heartbeats every 25 ms, a lease of 200: one data centre, shared machines. See [`Self::succession`] and [`Self::leader_timeout`].
+    /// Heartbeats every 25 ms, a lease of 200: one data centre, shared machines. See [`Self::succession`] and
+    /// [`Self::leader_timeout`].
     #[default]
     Standard,
     /// 15 and 100 ms: one data centre, fast disks.

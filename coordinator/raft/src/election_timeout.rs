@@ -2,8 +2,8 @@
 //!
 //! openraft counts from the last message that it has processed, and its timeout is tied to the leader's lease. That is
 //! shorter than the time for which a busy disk or CPU may stall a healthy leader. So openraft's timer is suppressed until
-//! - no leader's message has arrived from the network for [`TimingProfile::leader_timeout`](crate::TimingProfile::patience) plus a
-//!   random time, and
+//! - no leader's message has arrived from the network for
+//!   [`TimingProfile::leader_timeout`](crate::TimingProfile::leader_timeout) plus a random time, and
 //! - this process was running during that time, since a descheduled process receives nothing; or
 //! - the leader's process is known to be gone, and the fast election has not succeeded ([`crate::leader_probe`]).
 //!
