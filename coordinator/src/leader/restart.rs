@@ -118,8 +118,8 @@ impl RestartStrategy {
     }
 
     /// Decides what follows a failure at `now_ms`. `earlier` has the times of the failures since the last
-    /// [reset](Self::counts_anew), oldest first; the oldest may have been evicted. `failures` is their full count, including
-    /// this one.
+    /// [reset](Self::resets_failure_count), oldest first; the oldest may have been evicted. `failures` is their full count,
+    /// including this one.
     #[must_use]
     pub fn decide(
         &self,
