@@ -13,7 +13,7 @@ class SelectSuites(unittest.TestCase):
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.root = pathlib.Path(directory.name, "clone")
-        self.environment = {**os.environ, "CARGO_TARGET_DIR": f"{directory.name}/target", "CI_BASE": ""}
+        self.environment = {**os.environ, "CARGO_TARGET_DIR": f"{directory.name}/target", "CI_BASE": "HEAD~1"}
         (self.root / ".ci/suites").mkdir(parents=True)
         self.run_program("git", "init", "-q")
         for name, seconds in [("kafka", 30), ("jdbc", 20), ("yarn", 10)]:
@@ -40,6 +40,13 @@ class SelectSuites(unittest.TestCase):
     def test_changed_suites_come_first_and_the_shortest_of_them(self) -> None:
         self.commit("kafka.rs", "jdbc.rs")
         self.assertEqual(self.listed(), ["jdbc 20 changed", "kafka 30 changed", "yarn 10 unchanged"])
+
+    def test_without_a_base_the_commits_of_the_last_hours_are_one_change(self) -> None:
+        self.environment["CI_BASE"] = ""
+        for time, name in [("08:00", "yarn.rs"), ("14:00", "kafka.rs"), ("15:00", "README.md")]:
+            self.environment["GIT_COMMITTER_DATE"] = f"2030-01-01T{time}:00Z"
+            self.commit(name)
+        self.assertEqual([line for line in self.listed() if line.endswith(" changed")], ["kafka 30 changed"])
 
     def test_a_change_counts_until_its_suite_has_passed(self) -> None:
         self.record("passed", "yarn", "jdbc", "kafka")

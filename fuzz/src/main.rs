@@ -1,6 +1,6 @@
 //! Fuzz targets for the parsers of untrusted and stored bytes. `fuzz/run` runs one under libFuzzer.
 //!
-//! `HOLDFAST_FUZZ_TARGET` names the target. Without the feature `libfuzzer` the program passes the files that its arguments name
+//! `FUZZ_TARGET` names the target. Without the feature `libfuzzer` the program passes the files that its arguments name
 //! to that target once. The test replays all seeds.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
@@ -23,11 +23,11 @@ const TARGETS: [(&str, FuzzTarget); 7] = [
 ];
 
 static SELECTED: std::sync::LazyLock<FuzzTarget> = std::sync::LazyLock::new(|| {
-    let wanted = std::env::var("HOLDFAST_FUZZ_TARGET").unwrap_or_default();
+    let wanted = std::env::var("FUZZ_TARGET").unwrap_or_default();
     match TARGETS.iter().find(|(name, _)| *name == wanted) {
         Some((_, target)) => *target,
         None => panic!(
-            "invalid HOLDFAST_FUZZ_TARGET '{wanted}'; expected one of {}",
+            "invalid FUZZ_TARGET '{wanted}'; expected one of {}",
             TARGETS.map(|(name, _)| name).join(", ")
         ),
     }
