@@ -68,7 +68,7 @@ pub struct Etcd {
     arguments: Vec<Vec<String>>,
     members: Vec<Child>,
     clients: Vec<String>,
-    home: TempDir,
+    work_dir: TempDir,
 }
 
 impl Etcd {
@@ -78,7 +78,7 @@ impl Etcd {
     /// If there is no etcd.
     pub fn start(dir: &Path) -> Result<Self> {
         let binary = std::env::var("ETCD_BIN").unwrap_or_else(|_| "etcd".to_owned());
-        let home = tempfile::Builder::new().prefix("raft-vs-etcd-").tempdir_in(dir)?;
+        let work_dir = tempfile::Builder::new().prefix("raft-vs-etcd-").tempdir_in(dir)?;
         let ports = free_ports(2 * MEMBERS)?;
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let (client_ports, peer_ports) = ports.split_at(MEMBERS);
@@ -92,7 +92,7 @@ impl Etcd {
             arguments: Vec::new(),
             members: Vec::new(),
             clients: Vec::new(),
-            home,
+            work_dir,
         };
         for (i, (client, peer)) in client_ports.iter().zip(peer_ports).enumerate() {
             etcd.arguments.push(
@@ -100,7 +100,7 @@ impl Etcd {
                     ("--name", format!("m{i}")),
                     (
                         "--data-dir",
-                        etcd.home.path().join(format!("m{i}")).display().to_string(),
+                        etcd.work_dir.path().join(format!("m{i}")).display().to_string(),
                     ),
                     ("--listen-client-urls", url(*client)),
                     ("--advertise-client-urls", url(*client)),
@@ -126,7 +126,7 @@ impl Etcd {
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.home.path().join(format!("m{member}.log")))?;
+            .open(self.work_dir.path().join(format!("m{member}.log")))?;
         Command::new(&self.binary)
             .args(&self.arguments[member])
             .env(
@@ -198,7 +198,7 @@ impl Etcd {
         }
         bail!(
             "etcd has no leader: {last:#}; logs in {}",
-            self.home.path().display()
+            self.work_dir.path().display()
         )
     }
 }

@@ -98,7 +98,7 @@ impl Session {
             seq: 0,
             named: String::new(),
         };
-        let mut last = anyhow!("nobody was asked");
+        let mut last = anyhow!("no request was sent");
         for _ in 0..OPEN_TRIES {
             match new.try_open().await {
                 Ok(session) => {

@@ -7,7 +7,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release, commit 01c8cf5 |
-//! | 2 | files are read in splits ([`FILE_PIECES`]); large state is stored in several objects ([`KEYED_OBJECTS`]) |
+//! | 2 | files are read in splits ([`FILE_SPLITS`]); large state is stored in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
 //! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]) |
 //! | 3 | expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
@@ -33,7 +33,7 @@ pub const FEATURE_LEVEL: u32 = 3;
 pub const FIRST_LEVEL: u32 = 1;
 
 /// From this level on subtasks share a source's files by splits and first lines, and store positions that say so.
-pub const FILE_PIECES: u32 = 2;
+pub const FILE_SPLITS: u32 = 2;
 
 /// From this level on a job's settings have `pipeline.plan-level`. A job without it was planned at the level before.
 pub const PLAN_LEVELS: u32 = 3;

@@ -218,9 +218,9 @@ pub const LEADER_QUEUE_MAX: usize = 8192;
 pub const LIVE_VIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages that a worker keeps for the next leader while it has none; more means that something is very wrong, and the
 /// oldest are dropped (a checkpoint then times out).
-pub const AGENT_LEDGER_MAX: usize = 65_536;
+pub const AGENT_ATTEMPTS_MAX: usize = 65_536;
 /// Messages queued for the leader: all that was kept for it must fit at once, and what happens meanwhile.
-pub const AGENT_QUEUE_MAX: usize = AGENT_LEDGER_MAX + 4096;
+pub const AGENT_QUEUE_MAX: usize = AGENT_ATTEMPTS_MAX + 4096;
 /// Deadline of one try to plan a job's script.
 pub const PLAN_DEADLINE: Duration = Duration::from_secs(60);
 /// Rows of a query that wait for the client in one subtask, beside one batch; then the subtask takes no input.

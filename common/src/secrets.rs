@@ -67,11 +67,11 @@ pub fn within(key: &str, value: &str) -> Vec<String> {
 pub fn hide_script(script: &str) -> String {
     let mut hidden = String::with_capacity(script.len());
     let mut copied = 0;
-    for place in places(script) {
-        hidden.push_str(&script[copied..place.start]);
+    for range in secret_ranges(script) {
+        hidden.push_str(&script[copied..range.start]);
         hidden.push_str(HIDDEN);
-        copied = place.end;
-        hidden.extend(script[place].matches('\n'));
+        copied = range.end;
+        hidden.extend(script[range].matches('\n'));
     }
     hidden + &script[copied..]
 }
@@ -132,7 +132,7 @@ fn is_reference(value: &str) -> bool {
 
 /// The secrets of a script, as they are written and as they are meant.
 fn values(script: &str) -> Vec<String> {
-    let written = places(script).into_iter().map(|place| &script[place]);
+    let written = secret_ranges(script).into_iter().map(|range| &script[range]);
     let mut values: Vec<String> = written
         .flat_map(|text| [text.to_owned(), text.replace("''", "'")])
         .collect();
@@ -141,9 +141,9 @@ fn values(script: &str) -> Vec<String> {
 }
 
 /// Where the secrets of a text are, in order and without overlap.
-fn places(text: &str) -> Vec<Range<usize>> {
+fn secret_ranges(text: &str) -> Vec<Range<usize>> {
     let in_key = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    let mut places: Vec<Range<usize>> = Vec::new();
+    let mut secret_ranges: Vec<Range<usize>> = Vec::new();
     let mut at = 0;
     while let Some(skipped) = text[at..].find(|c: char| c.is_ascii_alphanumeric()) {
         let start = at + skipped;
@@ -154,26 +154,26 @@ fn places(text: &str) -> Vec<Range<usize>> {
             false => is_secret(key).then(|| value_of_key(before, key, after)).flatten(),
         };
         if let Some(found) = found {
-            let place = at + found.start..at + found.end;
+            let range = at + found.start..at + found.end;
             // A value whose closing quote is missing takes in the next key, so values are searched too: of long ones the end.
-            if place.len() > LOOK_BYTES_MAX {
-                let mut tail = place.end - KEY_BYTES_MAX..place.end;
-                at = tail.find(|at| text.is_char_boundary(*at)).unwrap_or(place.end);
+            if range.len() > LOOK_BYTES_MAX {
+                let mut tail = range.end - KEY_BYTES_MAX..range.end;
+                at = tail.find(|at| text.is_char_boundary(*at)).unwrap_or(range.end);
             }
-            if !place.is_empty() && !is_reference(&text[place.clone()]) {
-                places.push(place);
+            if !range.is_empty() && !is_reference(&text[range.clone()]) {
+                secret_ranges.push(range);
             }
         }
     }
-    places.sort_by_key(|place| place.start);
-    places.dedup_by(|later, earlier| {
+    secret_ranges.sort_by_key(|range| range.start);
+    secret_ranges.dedup_by(|later, earlier| {
         let overlaps = later.start <= earlier.end;
         if overlaps {
             earlier.end = earlier.end.max(later.end);
         }
         overlaps
     });
-    places
+    secret_ranges
 }
 
 /// The password in `://user:password@host`. People leave `@` and `/` in it unescaped.

@@ -42,13 +42,17 @@ impl Addresses {
         let rest = (rest_host, config.get(&options::REST_PORT)?);
         // Without a configured REST host, the RPC host is advertised, because the default, `127.0.0.1`, would point others at
         // themselves.
-        let told_host = match config.is_set(options::REST_ADDRESS.info.key) {
+        let advertised_host = match config.is_set(options::REST_ADDRESS.info.key) {
             true => rest.0.as_str(),
             false => host_of(&own).unwrap_or_default(),
         };
-        let told = join(told_host, rest.1);
+        let advertised = join(advertised_host, rest.1);
         let address = |(peer, rpc): (NodeId, String)| {
-            let rest = if peer == id { told.clone() } else { String::new() };
+            let rest = if peer == id {
+                advertised.clone()
+            } else {
+                String::new()
+            };
             (peer, MemberAddr { rpc, rest })
         };
         let peers = validation::peers(config)?.into_iter().map(address).collect();
@@ -244,7 +248,7 @@ mod tests {
             assert!(error.contains(hint), "{bad}: {error}");
         }
         let error = read(&[("high-availability.raft.peers", "2@c2:7101")]).unwrap_err();
-        assert!(error.to_string().contains("number 1"), "{error}");
+        assert!(error.to_string().contains("id 1"), "{error}");
     }
 
     #[test]

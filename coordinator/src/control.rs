@@ -226,7 +226,7 @@ fn one(body: Body) -> Response<CoordinatorMessages> {
 
 /// Sends a worker the coordinators' addresses whenever they change, until its stream ends.
 async fn send_members(log: Arc<dyn ReplicatedLog>, worker: WeakWorkerSender) {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     loop {
         // `Welcome` must be the first message.
         tokio::time::sleep(MEMBERS_PERIOD).await;
@@ -234,7 +234,7 @@ async fn send_members(log: Arc<dyn ReplicatedLog>, worker: WeakWorkerSender) {
             return;
         };
         let members = log.members();
-        if members == told {
+        if members == reported {
             continue;
         }
         let listed = members.iter().map(|(id, rpc)| Member {
@@ -248,7 +248,7 @@ async fn send_members(log: Arc<dyn ReplicatedLog>, worker: WeakWorkerSender) {
             .try_send(Ok(CoordinatorMessage { body: Some(body) }))
             .is_ok()
         {
-            told = members;
+            reported = members;
         }
     }
 }

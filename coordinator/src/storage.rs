@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// How long a start waits for storage that does not answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Storage that is opened when it is first needed, and tried again until it opens.
 pub(crate) struct LateStorage {
@@ -37,7 +37,7 @@ impl LateStorage {
     /// For a setting that can never be right; at the first start also for storage that refuses, since that is most likely
     /// a mistake in the settings.
     pub(crate) async fn begin(&self, is_new: bool) -> Result<(), StorageError> {
-        let reason = match tokio::time::timeout(PATIENCE, self.open()).await {
+        let reason = match tokio::time::timeout(WAIT_TIMEOUT, self.open()).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) if is_new || matches!(error, StorageError::Invalid(_)) => return Err(error),
             Ok(Err(error)) => error.to_string(),

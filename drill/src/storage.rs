@@ -122,8 +122,8 @@ mod tests {
 
     #[test]
     fn storage_comes_back_as_it_was() {
-        let home = tempfile::tempdir().unwrap();
-        let dir = home.path().join("checkpoints");
+        let work_dir = tempfile::tempdir().unwrap();
+        let dir = work_dir.path().join("checkpoints");
         write(dir.join("a"), "1");
         move_aside(&dir).unwrap();
         assert!(std::fs::write(dir.join("b"), "2").is_err());
@@ -136,8 +136,8 @@ mod tests {
 
     #[test]
     fn what_is_written_before_it_is_back_is_kept() {
-        let home = tempfile::tempdir().unwrap();
-        let dir = home.path().join("checkpoints");
+        let work_dir = tempfile::tempdir().unwrap();
+        let dir = work_dir.path().join("checkpoints");
         write(aside(&dir).join("job/chk/6"), "old");
         write(dir.join("job/chk/7"), "new");
         write(dir.join("other/chk/1"), "new");
@@ -149,9 +149,9 @@ mod tests {
 
     #[test]
     fn only_a_clusters_own_directory_is_taken_away() {
-        let home = tempfile::tempdir().unwrap();
-        let home = std::fs::canonicalize(home.path()).unwrap();
-        let (cluster, shared) = (home.join("cluster"), home.join("shared"));
+        let work_dir = tempfile::tempdir().unwrap();
+        let work_dir = std::fs::canonicalize(work_dir.path()).unwrap();
+        let (cluster, shared) = (work_dir.join("cluster"), work_dir.join("shared"));
         let own = cluster.join("checkpoints");
         std::fs::create_dir_all(&own).unwrap();
         std::fs::create_dir_all(&shared).unwrap();

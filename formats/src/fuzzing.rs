@@ -211,8 +211,8 @@ fn check(table: &TableSpec, text: &[u8], step: usize) {
         return;
     }
     // Without an option that tells them apart, CSV's NULL is an empty text. An empty field is NULL where no text is asked for.
-    let is_told = table.options.contains_key("csv.null-literal") || encoder.extension() == "json";
-    let is_plain = |index| !is_told || table.schema.field(index).data_type() == &DataType::Binary;
+    let is_reported = table.options.contains_key("csv.null-literal") || encoder.extension() == "json";
+    let is_plain = |index| !is_reported || table.schema.field(index).data_type() == &DataType::Binary;
     let plain = |mut rows: Vec<Vec<Option<String>>>| {
         for (index, value) in rows.iter_mut().flat_map(|row| row.iter_mut().enumerate()) {
             *value = value.take().or_else(|| is_plain(index).then(String::new));

@@ -114,7 +114,7 @@ impl Process {
 
     /// Whether both lines mean the same role and id, whatever the pid.
     #[must_use]
-    pub fn same_place(&self, other: &Self) -> bool {
+    pub fn same_addresses(&self, other: &Self) -> bool {
         self.role == other.role && self.id == other.id
     }
 

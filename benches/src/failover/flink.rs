@@ -108,7 +108,7 @@ impl Flink {
     }
 
     fn get(&self, path: &str) -> Result<Value> {
-        let mut last = anyhow!("nobody was asked");
+        let mut last = anyhow!("no request was sent");
         for address in REST {
             let call = Call::get(path);
             match self

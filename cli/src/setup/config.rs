@@ -48,7 +48,7 @@ fn validated(entries: &[Entry], mut errors: Vec<LoadError>) -> Result<Loaded, Cl
     let found = validation_errors(&loaded.config).into_iter();
     let found = found.filter(|error| !invalid_families.contains(&family(error.key())));
     errors.extend(invalid);
-    errors.extend(found.map(|error| loaded.place(error)));
+    errors.extend(found.map(|error| loaded.locate(error)));
     match errors.is_empty() {
         true => Ok(loaded),
         false => Err(CliError::invalid(in_order(errors))),

@@ -180,7 +180,7 @@ pub struct Loaded {
 impl Loaded {
     /// A fault that was found in the whole, with the place of the setting that it is about.
     #[must_use]
-    pub fn place(&self, error: ConfigError) -> LoadError {
+    pub fn locate(&self, error: ConfigError) -> LoadError {
         LoadError {
             origin: self.origins.get(error.key()).cloned().unwrap_or(Origin::Default),
             problem: error.into(),
@@ -457,7 +457,7 @@ mod tests {
         };
         let (environment, _) = from_environment([variable("HOLDFAST_STATE__BACKEND__TYPE", "forst")]);
         let flag = from_flag("restart-strategy.type=fixed-dely").unwrap();
-        for (entry, place) in [
+        for (entry, locate) in [
             (
                 &file,
                 "h.yaml:3: 'execution.runtime-mode' is one of STREAMING, BATCH, AUTOMATIC, not 'fast'",
@@ -472,7 +472,7 @@ mod tests {
             ),
         ] {
             let error = assemble([entry]).1[0].to_string();
-            assert!(error.starts_with(place), "{error}");
+            assert!(error.starts_with(locate), "{error}");
         }
     }
 

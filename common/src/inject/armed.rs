@@ -124,7 +124,7 @@ pub(super) fn point(name: &'static str) -> io::Result<()> {
 
 pub(super) fn bug(name: &'static str) -> bool {
     static ON: OnceLock<Option<String>> = OnceLock::new();
-    static TOLD: AtomicBool = AtomicBool::new(false);
+    static LOGGED: AtomicBool = AtomicBool::new(false);
     let on = ON.get_or_init(|| {
         let name = std::env::var("HOLDFAST_BUG").ok()?;
         if !super::bugs::BUGS.iter().any(|bug| bug.name == name) {
@@ -134,7 +134,7 @@ pub(super) fn bug(name: &'static str) -> bool {
         Some(name)
     });
     let is_on = on.as_deref() == Some(name);
-    if is_on && !TOLD.swap(true, Ordering::SeqCst) {
+    if is_on && !LOGGED.swap(true, Ordering::SeqCst) {
         log(&format!("reached bug={name}"));
     }
     is_on

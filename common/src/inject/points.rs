@@ -56,7 +56,7 @@ points! {
     // Coordinators: consensus and its disk (coordinator/raft).
     RAFT_APPEND_BEFORE = "raft.append.before", Coordinator, Ends, "entries are about to be written to the log";
     RAFT_APPEND_AFTER = "raft.append.after", Coordinator, Ends, "entries are written, not yet synced";
-    RAFT_FLUSHED = "raft.append.flushed", Coordinator, Ends, "entries are durable, nobody has been told";
+    RAFT_FLUSHED = "raft.append.flushed", Coordinator, Ends, "entries are durable, not yet acknowledged";
     RAFT_VOTE_BEFORE = "raft.vote.before", Coordinator, Ends, "a vote is about to be saved";
     RAFT_VOTE_AFTER = "raft.vote.after", Coordinator, Ends, "a vote is durable, not yet answered";
     RAFT_TRUNCATE_BEFORE = "raft.truncate.before", Coordinator, Ends, "conflicting entries are about to be cut off";
@@ -74,7 +74,7 @@ points! {
 
     // Coordinators: the leader's services (coordinator/src).
     LEADER_CLAIM = "leader.claim", Coordinator, Continues, "a new leader is about to claim its epoch";
-    LEADER_CLAIMED = "leader.claimed", Coordinator, Continues, "the epoch is claimed, workers not yet greeted";
+    LEADER_CLAIMED = "leader.claimed", Coordinator, Continues, "the epoch is claimed, workers not yet registered";
     LEADER_WELCOME = "leader.welcome", Coordinator, Continues, "a worker is about to be welcomed";
     LEADER_SUBMIT = "leader.submit", Coordinator, Continues, "a submitted job is about to be proposed";
     LEADER_START_ATTEMPT = "leader.start-attempt", Coordinator, Continues, "an attempt is about to be proposed";
@@ -89,7 +89,7 @@ points! {
     LEADER_COLLECT = "leader.collect", Coordinator, Continues, "objects of retired checkpoints are about to be deleted";
     LEADER_RECORD = "leader.record", Coordinator, Continues, "the log has changed a job, its record is not in snapshot storage";
     LEADER_END_JOB = "leader.end-job", Coordinator, Continues, "a job's end is about to be proposed";
-    LEADER_CANCEL = "leader.cancel", Coordinator, Continues, "a cancellation is in the log, workers not yet told";
+    LEADER_CANCEL = "leader.cancel", Coordinator, Continues, "a cancellation is in the log, workers not yet notified";
 
     // Coordinators: savepoints, updates and rescales.
     LEADER_SAVEPOINT_OBJECT = "leader.savepoint.object", Coordinator, Continues, "one object of a savepoint is copied, and not the next";

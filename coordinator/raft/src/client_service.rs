@@ -45,9 +45,9 @@ impl LeaderWait {
     /// Whether to retry: no leader was known, and that may have changed. The request was rejected, so a retry cannot apply it
     /// twice.
     async fn has_changed<T>(&mut self, answer: &Result<T, ProposeError>) -> bool {
-        let nobody = matches!(answer, Err(ProposeError::NotLeader { leader: None }));
+        let no_leader = matches!(answer, Err(ProposeError::NotLeader { leader: None }));
         // A change that was there before the time was over would be taken after it too.
-        nobody
+        no_leader
             && Instant::now() < self.until
             && matches!(
                 timeout_at(self.until, self.leadership.changed()).await,
@@ -78,20 +78,20 @@ impl ClientService {
     }
 
     async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, RequestRejection> {
-        let mut settling = LeaderWait::new(&self.core.leadership);
+        let mut leader_wait = LeaderWait::new(&self.core.leadership);
         loop {
             let answer = self.core.propose(proposal.clone()).await;
-            if !settling.has_changed(&answer).await {
+            if !leader_wait.has_changed(&answer).await {
                 return answer.map_err(|error| self.refusal(&error));
             }
         }
     }
 
     async fn read_index(&self) -> Result<u64, RequestRejection> {
-        let mut settling = LeaderWait::new(&self.core.leadership);
+        let mut leader_wait = LeaderWait::new(&self.core.leadership);
         loop {
             let answer = self.core.read_index().await;
-            if !settling.has_changed(&answer).await {
+            if !leader_wait.has_changed(&answer).await {
                 return answer.map_err(|error| self.refusal(&error));
             }
         }
@@ -231,24 +231,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_for_a_leader_that_is_about_to_be_known() {
         let leadership = watch::Sender::new(Leadership::default());
-        let nobody: Result<(), _> = Err(ProposeError::NotLeader { leader: None });
-        let mut settling = LeaderWait::new(&leadership);
+        let no_leader: Result<(), _> = Err(ProposeError::NotLeader { leader: None });
+        let mut leader_wait = LeaderWait::new(&leadership);
         leadership.send_modify(|_| {});
-        assert!(settling.has_changed(&nobody).await);
+        assert!(leader_wait.has_changed(&no_leader).await);
 
         // Who is sent elsewhere goes at once, even if something has changed.
-        let mut settling = LeaderWait::new(&leadership);
+        let mut leader_wait = LeaderWait::new(&leadership);
         leadership.send_modify(|_| {});
         let leader = Some(NodeId(2));
         let elsewhere: Result<(), _> = Err(ProposeError::NotLeader { leader });
-        assert!(!settling.has_changed(&elsewhere).await);
-        assert!(!settling.has_changed(&Ok(())).await);
+        assert!(!leader_wait.has_changed(&elsewhere).await);
+        assert!(!leader_wait.has_changed(&Ok(())).await);
 
         // The wait is bounded, both without a change and with repeated changes.
-        let mut settling = LeaderWait::new(&leadership);
-        assert!(!settling.has_changed(&nobody).await);
-        assert!(settling.until <= Instant::now());
+        let mut leader_wait = LeaderWait::new(&leadership);
+        assert!(!leader_wait.has_changed(&no_leader).await);
+        assert!(leader_wait.until <= Instant::now());
         leadership.send_modify(|_| {});
-        assert!(!settling.has_changed(&nobody).await);
+        assert!(!leader_wait.has_changed(&no_leader).await);
     }
 }

@@ -29,7 +29,7 @@ pub(crate) trait DiskFaults: Send + Sync {
     }
 }
 
-/// Free bytes of a directory's disk; `None` if nobody can say.
+/// Free bytes of a directory's disk; `None` if that is unknown.
 pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 /// snapshot on its way does not delay them.
 const NEW_MEMBER_SILENCE: Duration = Duration::from_secs(3);
 /// A majority that is missed for a moment, after an election or in a stall, is waited for.
-const REMOVAL_PATIENCE: Duration = Duration::from_secs(1);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A new member must have the log within this time before it may vote.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(30);
 /// Entries that a member may lack and still count as caught up.
@@ -94,7 +94,7 @@ impl RaftCore {
     /// cannot be undone. A no-op entry shows whether it can write.
     async fn require_disk(&self, id: u64) -> Result<(), MembershipError> {
         let written = self.change(ChangeMembers::AddNodes(BTreeMap::new())).await?;
-        let leader_timeout = Instant::now() + REMOVAL_PATIENCE;
+        let leader_timeout = Instant::now() + REMOVAL_TIMEOUT;
         while matched(&self.raft_metrics(), id) < Some(written.index()) {
             self.require_leader()?;
             if Instant::now() > leader_timeout {
@@ -221,7 +221,7 @@ impl RaftCore {
         takes_part: impl Fn(&OpenraftMetrics, u64) -> bool,
     ) -> Result<(), MembershipError> {
         let remaining: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != leaving).collect();
-        let leader_timeout = Instant::now() + REMOVAL_PATIENCE;
+        let leader_timeout = Instant::now() + REMOVAL_TIMEOUT;
         let silent = loop {
             self.require_leader()?;
             let metrics = self.raft_metrics();

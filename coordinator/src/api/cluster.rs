@@ -73,7 +73,7 @@ pub(crate) async fn problems(State(api): ApiState) -> Json<Value> {
 /// 200 while this coordinator works and knows a leader that a majority follows.
 pub(crate) async fn health(State(api): ApiState) -> Response {
     let metrics = api.deps.handle.metrics();
-    let trouble = if let Some(fatal) = metrics.fatal {
+    let last_error = if let Some(fatal) = metrics.fatal {
         Some(format!("this coordinator has failed: {fatal}"))
     } else if metrics.leadership.is_leader && !metrics.leadership.quorum_ok {
         Some("this coordinator is the leader, but it has lost contact with a majority".to_owned())
@@ -90,7 +90,7 @@ pub(crate) async fn health(State(api): ApiState) -> Response {
         .cluster
         .as_ref()
         .map(|cluster| cluster.id.to_string());
-    match trouble {
+    match last_error {
         None => {
             let leader = metrics.leadership.leader.map(|id| id.0);
             Json(json!({ "status": "ok", "id": metrics.id.0, "leader": leader, "cluster_id": cluster_id }))

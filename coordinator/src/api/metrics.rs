@@ -300,8 +300,8 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
         cluster(&mut page, moment.cluster_snapshot());
         // A failed job is exported for only a day, or an alert would never end.
         let since_ms = moment.now_ms.saturating_sub(ENDED_MS);
-        let told = |job: &&Arc<Job>| job.ended_ms.is_none_or(|at| at >= since_ms);
-        for each in moment.state.jobs.values().filter(told) {
+        let reported = |job: &&Arc<Job>| job.ended_ms.is_none_or(|at| at >= since_ms);
+        for each in moment.state.jobs.values().filter(reported) {
             job_state(&mut page, each);
         }
         for each in moment.state.jobs.values().filter(|j| !j.status.is_terminal()) {

@@ -1,7 +1,7 @@
 //! The event of a leader change: from the former leader's last message until every job has a checkpoint under the new one.
 
 use super::builder::{TimelineInputs, completions};
-use super::{PATIENCE_MS, TimelineEvent};
+use super::{TimelineEvent, WAIT_TIMEOUT_MS};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, JobId, LeaderEpoch};
 use holdfast_machine::state::{Job, JobStatus, State};
@@ -117,7 +117,7 @@ impl LeaderChange {
                 .or(record.running_ms.filter(|_| self.had_jobs));
             record.closed = self.waiting.is_empty();
         }
-        record.closed |= inputs.now_ms > self.claimed_ms + PATIENCE_MS;
+        record.closed |= inputs.now_ms > self.claimed_ms + WAIT_TIMEOUT_MS;
     }
 
     fn observe_job(&mut self, inputs: TimelineInputs<'_>, job: &Job, waiting: &mut AwaitedJob) {
@@ -127,8 +127,8 @@ impl LeaderChange {
         {
             waiting.checkpoint_before_ms = None;
             self.last_checkpoint_ms = self.last_checkpoint_ms.max(Some(after_ms));
-            self.update(job.id, |told| {
-                (told.restarted, told.checkpoint_gap_ms) = (restarted, Some(after_ms - before_ms));
+            self.update(job.id, |reported| {
+                (reported.restarted, reported.checkpoint_gap_ms) = (restarted, Some(after_ms - before_ms));
             });
         }
         if !waiting.is_silent {
@@ -139,7 +139,7 @@ impl LeaderChange {
         let tasks = seen.into_iter().flat_map(|seen| seen.tasks.values());
         let silent_ms = tasks.filter_map(|task| task.leaderless_pause_ms).min();
         if silent_ms.is_some() {
-            self.update(job.id, |told| told.output_silent_ms = silent_ms);
+            self.update(job.id, |reported| reported.output_silent_ms = silent_ms);
         }
         // A restart has an event of its own.
         waiting.is_silent = silent_ms.is_none() && !restarted;
@@ -148,15 +148,18 @@ impl LeaderChange {
     /// Updates a job's metrics. Beyond the limit, restarted jobs and those with the longest wait are kept.
     fn update(&mut self, job: JobId, news: impl FnOnce(&mut LeaderChangeOfJob)) {
         let jobs = &mut self.event.record.jobs;
-        if let Some(told) = jobs.iter_mut().find(|told| told.job[..] == job.to_bytes()) {
-            return news(told);
+        if let Some(reported) = jobs
+            .iter_mut()
+            .find(|reported| reported.job[..] == job.to_bytes())
+        {
+            return news(reported);
         }
-        let mut told = LeaderChangeOfJob {
+        let mut reported = LeaderChangeOfJob {
             job: job.to_bytes().to_vec().into(),
             ..LeaderChangeOfJob::default()
         };
-        news(&mut told);
-        jobs.push(told);
+        news(&mut reported);
+        jobs.push(reported);
         if jobs.len() > JOBS_MAX {
             jobs.sort_by_key(|job| std::cmp::Reverse((job.restarted, job.checkpoint_gap_ms)));
             jobs.pop();

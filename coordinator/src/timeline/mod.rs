@@ -21,7 +21,7 @@ use holdfast_proto::command::Failover;
 use prost::Message;
 
 /// A phase that has not ended after this time is not waited for: a job may write or checkpoint seldom, or never.
-const PATIENCE_MS: u64 = 600_000;
+const WAIT_TIMEOUT_MS: u64 = 600_000;
 
 /// An event with its identity.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,7 +5,7 @@
 
 use super::builder::{SourcesAndSinks, TimelineInputs, WorkerLoss, completions};
 use super::collector::{AttemptProgress, SubtaskKey, TaskProgress};
-use super::{PATIENCE_MS, TimelineEvent, brief};
+use super::{TimelineEvent, WAIT_TIMEOUT_MS, brief};
 use holdfast_common::Incarnation;
 use holdfast_machine::operations::{Operation, OperationKind};
 use holdfast_machine::state::{Attempt, Job, JobStatus};
@@ -229,7 +229,7 @@ impl Restart {
             && record.checkpoint_after_ms.is_some()
             && (record.output_after_ms.is_some() || record.output_before_ms.is_none());
         let catches_up = record.rows_repeated.is_some() && record.caught_up_ms.is_none();
-        record.closed = is_complete || (!catches_up && inputs.now_ms > running_ms + PATIENCE_MS);
+        record.closed = is_complete || (!catches_up && inputs.now_ms > running_ms + WAIT_TIMEOUT_MS);
     }
 }
 

@@ -455,11 +455,11 @@ fn restarts_between_polls_and_consecutive_restarts_are_each_an_event() {
     play.at(2710).place(1);
     play.at(2720).run();
     let restarts = play.events(FailoverKind::Restart);
-    let told: Vec<_> = restarts
+    let reported: Vec<_> = restarts
         .iter()
         .map(|r| (&*r.cause, r.rows_repeated, r.closed))
         .collect();
-    assert_eq!(told, [("first", Some(40), true), ("second", Some(7), false)]);
+    assert_eq!(reported, [("first", Some(40), true), ("second", Some(7), false)]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Writes `proto/src/generated` from `proto/proto/*.proto`, with a compiler in Rust, so that nobody needs protoc.
+//! Writes `proto/src/generated` from `proto/proto/*.proto`, with a compiler in Rust, so that protoc is not needed.
 //!
 //! `cargo run --manifest-path proto/generate/Cargo.toml` writes; with `-- --check` it only says whether it would.
 

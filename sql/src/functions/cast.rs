@@ -118,8 +118,8 @@ pub(crate) fn with_source_digits(expr: Expr, digits: u64) -> Expr {
         .call(vec![value.clone()])
 }
 
-/// The texts of times as Flink writes them for a precision. A timestamp has that many digits, and no further trailing zeros. A TIME
-/// with a precision has at least one digit.
+/// The texts of times as Flink writes them for a precision. A timestamp has that many digits, and no further trailing zeros.
+/// A TIME with a precision has at least one digit.
 fn in_precision(texts: &ArrayRef, of: &DataType, digits: usize) -> ArrayRef {
     let written = |text: &str| match (of, text.split_once('.')) {
         (DataType::Time32(_), None) if digits > 0 => format!("{text}.0"),

@@ -110,7 +110,7 @@ pub(crate) fn as_columns(expr: Expr, known: &mut Vec<Expr>) -> datafusion_common
 /// Generates the values of one call in one subtask.
 pub(crate) struct ValueGenerator {
     value: NonDeterministic,
-    world: RuntimeContext,
+    runtime_context: RuntimeContext,
     sequence: Mutex<JavaRandom>,
 }
 
@@ -121,13 +121,13 @@ impl fmt::Debug for ValueGenerator {
 }
 
 impl ValueGenerator {
-    pub(crate) fn new(value: NonDeterministic, world: &RuntimeContext) -> Self {
+    pub(crate) fn new(value: NonDeterministic, runtime_context: &RuntimeContext) -> Self {
         let seed = value
             .seed()
-            .map_or_else(|| world.random.next_u64() as i64, i64::from);
+            .map_or_else(|| runtime_context.random.next_u64() as i64, i64::from);
         ValueGenerator {
             value,
-            world: world.clone(),
+            runtime_context: runtime_context.clone(),
             sequence: Mutex::new(JavaRandom::new(seed)),
         }
     }
@@ -137,11 +137,11 @@ impl ValueGenerator {
         let mut sequence = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
         match self.value {
             NonDeterministic::Now | NonDeterministic::Proctime => {
-                let now_ms = i64::try_from(self.world.clock.now_ms()).unwrap_or(i64::MAX);
+                let now_ms = i64::try_from(self.runtime_context.clock.now_ms()).unwrap_or(i64::MAX);
                 Arc::new(TimestampMillisecondArray::from_value(now_ms, rows).with_timezone(types::UTC))
             }
             NonDeterministic::Uuid => Arc::new(StringArray::from_iter_values(
-                (0..rows).map(|_| uuid(self.world.random.next_u128())),
+                (0..rows).map(|_| uuid(self.runtime_context.random.next_u128())),
             )),
             NonDeterministic::Fraction(_) => Arc::new(Float64Array::from_iter_values(
                 (0..rows).map(|_| sequence.fraction()),

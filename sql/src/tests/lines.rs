@@ -23,7 +23,7 @@ JOIN s
 GROUP BY s.name;";
     let graph = plan_after("", script).unwrap();
     let operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-    let told: Vec<String> = operators.map(|o| format!("{} {:?}", o.name, o.lines)).collect();
+    let reported: Vec<String> = operators.map(|o| format!("{} {:?}", o.name, o.lines)).collect();
     let expected = [
         "Source: o [1]",
         "Calc [8]",
@@ -35,5 +35,5 @@ GROUP BY s.name;";
         "Calc [12, 16]",
         "Sink: best [3, 10]",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
 }

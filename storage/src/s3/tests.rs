@@ -18,10 +18,10 @@ async fn store(answer: fn(usize, &str) -> (u16, &'static str)) -> (String, Seen)
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let seen = Seen::default();
-    let told = Arc::clone(&seen);
+    let reported = Arc::clone(&seen);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve(stream, Arc::clone(&told), answer));
+            tokio::spawn(serve(stream, Arc::clone(&reported), answer));
         }
     });
     (address, seen)

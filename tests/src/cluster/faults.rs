@@ -59,7 +59,7 @@ impl Cluster {
             let now = self.file()?.processes;
             Ok(now
                 .into_iter()
-                .find(|p| p.same_place(dead) && p.pid != dead.pid && p.alive()))
+                .find(|p| p.same_addresses(dead) && p.pid != dead.pid && p.alive()))
         })
     }
 

@@ -392,7 +392,7 @@ impl Cluster {
         Ok(self
             .coordinators()?
             .into_iter()
-            .filter(|p| !p.same_place(&leader))
+            .filter(|p| !p.same_addresses(&leader))
             .collect())
     }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The number of failing seeds that are reported in full. Further ones get only their replay command.
-const TOLD_MAX: usize = 5;
+const REPORTED_MAX: usize = 5;
 /// Seeds of the full stack from which on each step of keyed state, and each fault in one, must have happened.
 const SEEDS_FOR_EVERY_STEP: u64 = 100;
 /// The interval between progress reports.
@@ -183,7 +183,7 @@ fn run_all(command: &Command, options: &Options, seeds: Range<u64>, stop: &Atomi
     let next = AtomicU64::new(seeds.start);
     let tally = Mutex::new(Tally::default());
     let began = Instant::now();
-    let told = Mutex::new(began);
+    let reported = Mutex::new(began);
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
@@ -195,12 +195,12 @@ fn run_all(command: &Command, options: &Options, seeds: Range<u64>, stop: &Atomi
                     let result = run_seed(command, options, seed);
                     let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
                     take(command, &mut tally, result);
-                    if tally.broken.len() > TOLD_MAX || (command.first && tally.failures > 0) {
+                    if tally.broken.len() > REPORTED_MAX || (command.first && tally.failures > 0) {
                         stop.store(true, Ordering::Relaxed);
                     }
-                    let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-                    if told.elapsed() >= PROGRESS && command.output == Output::Text {
-                        *told = Instant::now();
+                    let mut reported = reported.lock().unwrap_or_else(PoisonError::into_inner);
+                    if reported.elapsed() >= PROGRESS && command.output == Output::Text {
+                        *reported = Instant::now();
                         let seconds = began.elapsed().as_secs_f64();
                         let (done, failures) = (tally.done, tally.failures);
                         println!("{done} seeds in {seconds:.0} s, {failures} failed, the last was {seed}");
@@ -256,7 +256,7 @@ fn take(command: &Command, tally: &mut Tally, result: Result<Outcome, String>) {
     }
     if !outcome.violations.is_empty() {
         tally.failures += 1;
-        let in_full = tally.failed.len() < TOLD_MAX;
+        let in_full = tally.failed.len() < REPORTED_MAX;
         if command.output == Output::Text {
             if in_full {
                 tell(command, &outcome);

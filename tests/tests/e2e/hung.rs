@@ -72,7 +72,7 @@ fn hung_leader_is_replaced_and_returns_as_a_follower_that_knows_its_place() {
 fn others(cluster: &Cluster, but: &Process) -> Result<tests::rest::Rest> {
     let rest = tests::rest::Rest::new()?;
     let all = cluster.coordinators()?;
-    let others = all.into_iter().filter(|p| !p.same_place(but));
+    let others = all.into_iter().filter(|p| !p.same_addresses(but));
     rest.set_addresses(others.filter_map(|p| p.rest).collect());
     Ok(rest)
 }

@@ -124,7 +124,7 @@ fn remove_one_of_up(cluster: &Cluster) -> Result<Process> {
 /// `up` takes a removed coordinator out of `cluster.json` when its process has ended.
 fn has_ended(cluster: &Cluster, one: &Process) -> Result<bool> {
     let all = cluster.coordinators()?;
-    Ok(!one.alive() && !all.iter().any(|p| p.same_place(one)))
+    Ok(!one.alive() && !all.iter().any(|p| p.same_addresses(one)))
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn removed_coordinator_is_not_waited_for_at_the_next_start() {
         cluster.cli(&["up", "--detach"])?.expect_code(0)?;
         let left = cluster.coordinators()?;
         ensure!(
-            left.len() == 2 && !left.iter().any(|p| p.same_place(&removed)),
+            left.len() == 2 && !left.iter().any(|p| p.same_addresses(&removed)),
             "cluster.json lists {left:?}"
         );
         cluster.down()

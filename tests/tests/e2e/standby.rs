@@ -211,8 +211,14 @@ fn a_standby_takes_the_slot_over_with_its_own_copies() {
                 remove_keyed_objects(cluster)?;
             }
             job.restart(cluster, signal)?;
-            ensure!(job.worker_of(cluster, 0)?.same_place(&standby), "after {signal}");
-            ensure!(job.worker_of(cluster, 1)?.same_place(&survivor), "after {signal}");
+            ensure!(
+                job.worker_of(cluster, 0)?.same_addresses(&standby),
+                "after {signal}"
+            );
+            ensure!(
+                job.worker_of(cluster, 1)?.same_addresses(&survivor),
+                "after {signal}"
+            );
             job.count_again(cluster)?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! after a leader change. Pure: no IO, no clock.
 
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::limits::{ACTIVE_JOBS_MAX, AGENT_LEDGER_MAX};
+use holdfast_common::limits::{ACTIVE_JOBS_MAX, AGENT_ATTEMPTS_MAX};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch, VertexId};
 use holdfast_proto::control::worker_message::Body;
 use std::collections::BTreeMap;
@@ -203,7 +203,7 @@ impl FencingState {
         if over || (is_idle && matches!(topic, ResendKey::Commit(_))) {
             return;
         }
-        if self.kept.len() >= AGENT_LEDGER_MAX {
+        if self.kept.len() >= AGENT_ATTEMPTS_MAX {
             self.kept.pop_first();
         }
         self.kept.insert((job, attempt, topic), body.clone());

@@ -147,7 +147,7 @@ impl RankOutput {
             return Ok(());
         }
         // Without the row, each rank from its own on holds the next row instead.
-        let by_place = self.row_numbers.is_some();
+        let by_rank = self.row_numbers.is_some();
         let mut change = |with, without, index, updates| {
             if adds {
                 self.replace(without, with, index, updates)
@@ -155,7 +155,7 @@ impl RankOutput {
                 self.replace(with, without, index, updates)
             }
         };
-        if !by_place {
+        if !by_rank {
             let (with, without) = (rows.get(first), rows.get(shown.end));
             return change(with, without, first, shown.len() == 1);
         }

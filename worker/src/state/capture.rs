@@ -203,7 +203,7 @@ impl TableCapture {
 
     fn group_chunks(&mut self, group: u32, write: WriteChunk<'_>) -> Result<(), StateError> {
         let (name, clock_ms, mut data) = (self.name, self.clock_ms, StateWriter::default());
-        let mut end_piece = |data: &mut StateWriter| {
+        let mut end_chunk = |data: &mut StateWriter| {
             write(KeyGroupState {
                 table: name.to_owned(),
                 key_group: group,
@@ -212,7 +212,7 @@ impl TableCapture {
         };
         self.visit_state(group, &mut |record| {
             if data.out.len() >= STATE_CHUNK_BYTES {
-                end_piece(&mut data)?;
+                end_chunk(&mut data)?;
             }
             if data.out.is_empty() {
                 data.u8(STATE_CHUNK_VERSION);
@@ -233,7 +233,7 @@ impl TableCapture {
         if data.out.is_empty() {
             Ok(())
         } else {
-            end_piece(&mut data)
+            end_chunk(&mut data)
         }
     }
 }

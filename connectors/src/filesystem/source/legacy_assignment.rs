@@ -5,12 +5,12 @@ use super::position::FilePosition;
 use super::segments;
 use super::split::FileSplit;
 use super::text_reader::TextFileReader;
-use holdfast_common::features::FILE_PIECES;
+use holdfast_common::features::FILE_SPLITS;
 
 impl TextFileReader {
     /// Whether files are shared whole, by their names alone.
     pub(super) fn assigns_by_name(&self) -> bool {
-        self.context.feature_level < FILE_PIECES
+        self.context.feature_level < FILE_SPLITS
     }
 
     /// The subtask that reads a segment.

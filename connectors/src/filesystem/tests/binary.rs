@@ -169,15 +169,15 @@ fn restarts_anywhere_and_with_any_parallelism_give_each_row_once() {
 #[test]
 fn a_watched_file_is_read_once_however_it_arrives_and_is_renamed() {
     for format in FORMATS {
-        let (dir, world) = (tempfile::tempdir().unwrap(), SourceHarness::new());
+        let (dir, fixture) = (tempfile::tempdir().unwrap(), SourceHarness::new());
         let source = source(
             dir.path(),
             &[("format", format), ("source.monitor-interval", "1 s")],
         );
-        let mut reader = world.open(&source, (0, 1), &[]).unwrap();
+        let mut reader = fixture.open(&source, (0, 1), &[]).unwrap();
         let (path, mut read) = (dir.path().join("a"), Vec::new());
         let mut look = || {
-            world.pass_ms(1000);
+            fixture.pass_ms(1000);
             read.extend(ids(&mut *reader));
         };
         let mut growing = std::fs::File::create(&path).unwrap();
@@ -190,7 +190,9 @@ fn a_watched_file_is_read_once_however_it_arrives_and_is_renamed() {
         look();
         assert_eq!(read, (0..40).collect::<Vec<_>>(), "{format}");
         std::fs::rename(&path, dir.path().join("older")).unwrap();
-        let mut again = world.open(&source, (0, 1), &reader.snapshot().unwrap()).unwrap();
+        let mut again = fixture
+            .open(&source, (0, 1), &reader.snapshot().unwrap())
+            .unwrap();
         assert_eq!(ids(&mut *again), [0; 0]);
     }
 }

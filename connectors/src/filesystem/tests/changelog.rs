@@ -50,12 +50,12 @@ fn one_subtask_reads_all_changes_in_their_order_also_after_a_restart() {
     for (name, ids) in [("part-9", [1, 2]), ("part-10", [3, 4]), ("part-011", [5, 6])] {
         append(&dir.path().join(name), &ids.map(update).concat());
     }
-    let (world, source) = (SourceHarness::new(), source(dir.path(), &[DEBEZIUM]).cut_at(10));
-    let mut first = world.open(&source, (0, 2), &[]).unwrap();
+    let (fixture, source) = (SourceHarness::new(), source(dir.path(), &[DEBEZIUM]).cut_at(10));
+    let mut first = fixture.open(&source, (0, 2), &[]).unwrap();
     let mut all = changes(&mut *first, 6);
     let states = first.snapshot().unwrap();
     for subtask in [2, 1, 0] {
-        let mut reader = world.open(&source, (subtask, 3), &states).unwrap();
+        let mut reader = fixture.open(&source, (subtask, 3), &states).unwrap();
         let rest = changes(&mut *reader, 99);
         assert_eq!(rest.is_empty(), subtask > 0);
         all.extend(rest);
@@ -66,15 +66,15 @@ fn one_subtask_reads_all_changes_in_their_order_also_after_a_restart() {
 #[test]
 fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
     let options = [DEBEZIUM, ("sink.partition-commit.policy.kind", "success-file")];
-    let world = SinkHarness::of(Some("memory://"), &options, &COLUMNS, &[1]);
-    assert_eq!(world.sink.changelog(), Changelog::Retract);
+    let fixture = SinkHarness::of(Some("memory://"), &options, &COLUMNS, &[1]);
+    assert_eq!(fixture.sink.changelog(), Changelog::Retract);
     let (ids, folders) = (
         Int64Array::from(vec![1, 2, 3]),
         StringArray::from(vec!["b", "a", "b"]),
     );
     let schema = test_table("x", &[], &COLUMNS).schema;
     let rows = RecordBatch::try_new(schema, vec![Arc::new(ids), Arc::new(folders)]).unwrap();
-    let mut writer = world.writer(1, 0);
+    let mut writer = fixture.writer(1, 0);
     writer.write(&rows.slice(0, 1)).unwrap();
     writer
         .write_changelog(
@@ -82,11 +82,11 @@ fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
             &[RowKind::UpdateBefore, RowKind::Delete, RowKind::UpdateAfter],
         )
         .unwrap();
-    world
+    fixture
         .sink
         .commit(CheckpointId(1), &prepare(&mut *writer, 1))
         .unwrap();
-    let files = objects(&world.path);
+    let files = objects(&fixture.path);
     let texts = files.iter().filter(|(path, _)| path.ends_with(".json"));
     let adds = |id| format!(r#"{{"before":null,"after":{{"id":{id}}},"op":"c"}}"#) + "\n";
     let deletes = |id| format!(r#"{{"before":{{"id":{id}}},"after":null,"op":"d"}}"#) + "\n";
@@ -121,12 +121,12 @@ fn snapshot_rows_that_could_count_twice_are_reported() {
         let options = [("path", path.to_str().unwrap()), ("format", format)];
         let mut table = test_table("filesystem", &options, &[("id", DataType::Int64)]);
         table.repeated_rows = RepeatedRows::Count;
-        let world = SourceHarness::new();
-        let mut reader = world
+        let fixture = SourceHarness::new();
+        let mut reader = fixture
             .open(&FileSource::new(&table).unwrap(), (0, 1), &[])
             .unwrap();
         assert_eq!(changes(&mut *reader, 9).len(), 3);
-        let warnings = world.warnings.list();
+        let warnings = fixture.warnings.list();
         assert!(
             matches!(&warnings[..], [entry] if entry.count == 2 && entry.example.contains("PRIMARY KEY")),
             "{format}: {warnings:?}"

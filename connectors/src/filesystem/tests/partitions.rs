@@ -32,13 +32,13 @@ fn rows(first_id: i64, values: &[&str]) -> RecordBatch {
 }
 
 /// Files whose names begin so, each as its folder and its content.
-fn files(world: &SinkHarness, beginning: &str) -> Vec<String> {
-    let scheme = if world.path.starts_with('/') {
+fn files(fixture: &SinkHarness, beginning: &str) -> Vec<String> {
+    let scheme = if fixture.path.starts_with('/') {
         "file://"
     } else {
         ""
     };
-    let all = objects(&format!("{scheme}{}", world.path));
+    let all = objects(&format!("{scheme}{}", fixture.path));
     let wanted = all
         .iter()
         .filter(|(path, _)| split_folder(path).1.starts_with(beginning));
@@ -48,40 +48,40 @@ fn files(world: &SinkHarness, beginning: &str) -> Vec<String> {
 }
 
 /// Commits in slices of `slice` records, each twice.
-fn checkpoint(world: &SinkHarness, writers: &mut [Box<dyn SinkWriter>], id: u64, slice: usize) {
+fn checkpoint(fixture: &SinkHarness, writers: &mut [Box<dyn SinkWriter>], id: u64, slice: usize) {
     let all: Vec<_> = writers
         .iter_mut()
         .flat_map(|writer| prepare(&mut **writer, id))
         .collect();
     for slice in all.chunks(slice).flat_map(|slice| [slice, slice]) {
-        world.sink.commit(CheckpointId(id), slice).unwrap();
+        fixture.sink.commit(CheckpointId(id), slice).unwrap();
     }
 }
 
 #[test]
 fn values_name_folders_and_recovery_reaches_all_of_them() {
-    for world in both(&[POLICY]) {
-        let mut writers = [world.writer(1, 0), world.writer(1, 1)];
+    for fixture in both(&[POLICY]) {
+        let mut writers = [fixture.writer(1, 0), fixture.writer(1, 1)];
         writers[0].write(&rows(0, &["a", "../b:%", " ", "a"])).unwrap();
-        checkpoint(&world, &mut writers, 1, 99);
+        checkpoint(&fixture, &mut writers, 1, 99);
         let first = ["s=..%2Fb%3A%25/1", "s=__DEFAULT_PARTITION__/2", "s=a/0\n3"];
-        assert_eq!(files(&world, "part"), first);
+        assert_eq!(files(&fixture, "part"), first);
         writers[1].write(&rows(4, &["a", "c"])).unwrap();
-        checkpoint(&world, &mut writers, 2, 99);
+        checkpoint(&fixture, &mut writers, 2, 99);
         writers[0].write(&rows(6, &["d"])).unwrap();
         prepare(&mut *writers[0], 3);
         assert_eq!(
-            (files(&world, "part").len(), files(&world, "_SUCCESS").len()),
+            (files(&fixture, "part").len(), files(&fixture, "_SUCCESS").len()),
             (5, 4)
         );
-        world.recover(2, Some(1));
-        assert_eq!(files(&world, "part"), first);
+        fixture.recover(2, Some(1));
+        assert_eq!(files(&fixture, "part"), first);
         assert_eq!(
-            files(&world, "_SUCCESS"),
+            files(&fixture, "_SUCCESS"),
             ["s=..%2Fb%3A%25/", "s=__DEFAULT_PARTITION__/"]
         );
-        world.recover(3, None);
-        assert_eq!(files(&world, ""), [""; 0]);
+        fixture.recover(3, None);
+        assert_eq!(files(&fixture, ""), [""; 0]);
     }
 }
 
@@ -93,49 +93,49 @@ fn a_partition_is_marked_when_all_subtasks_have_passed_it_even_after_a_restart()
         ("sink.partition-commit.delay", "1 d"),
     ];
     for slice in [1, 99] {
-        for world in both(&options) {
-            let mut writers = [world.writer(1, 0), world.writer(1, 1)];
+        for fixture in both(&options) {
+            let mut writers = [fixture.writer(1, 0), fixture.writer(1, 1)];
             writers[0].write(&rows(0, &["1970-01-01", "1970-01-02"])).unwrap();
             writers[0].watermark(9 * DAY_MS);
             writers[1].watermark(DAY_MS);
-            checkpoint(&world, &mut writers, 1, slice);
-            assert_eq!(files(&world, "_SUCCESS").len(), 0);
-            world.recover(2, Some(1));
-            let mut writers = [world.writer(2, 0), world.writer(2, 1)];
+            checkpoint(&fixture, &mut writers, 1, slice);
+            assert_eq!(files(&fixture, "_SUCCESS").len(), 0);
+            fixture.recover(2, Some(1));
+            let mut writers = [fixture.writer(2, 0), fixture.writer(2, 1)];
             for (id, watermark_ms, marked) in [(2, DAY_MS + 1, 1), (3, i64::MAX, 2)] {
                 writers
                     .iter_mut()
                     .for_each(|writer| writer.watermark(watermark_ms));
-                checkpoint(&world, &mut writers, id, slice);
+                checkpoint(&fixture, &mut writers, id, slice);
                 assert_eq!(
-                    files(&world, "_SUCCESS"),
+                    files(&fixture, "_SUCCESS"),
                     ["s=1970-01-01/", "s=1970-01-02/"][..marked]
                 );
             }
-            assert_eq!(files(&world, "folder_").len(), 0);
+            assert_eq!(files(&fixture, "folder_").len(), 0);
         }
     }
 }
 
 #[test]
 fn a_delay_by_the_clock_ends_with_the_input() {
-    for world in both(&[POLICY, ("sink.partition-commit.delay", "1 d")]) {
-        let mut writers = [world.writer(1, 0), world.writer(1, 1)];
+    for fixture in both(&[POLICY, ("sink.partition-commit.delay", "1 d")]) {
+        let mut writers = [fixture.writer(1, 0), fixture.writer(1, 1)];
         writers[0].write(&rows(0, &["a"])).unwrap();
-        checkpoint(&world, &mut writers, 1, 99);
-        assert_eq!(files(&world, "_SUCCESS").len(), 0);
+        checkpoint(&fixture, &mut writers, 1, 99);
+        assert_eq!(files(&fixture, "_SUCCESS").len(), 0);
         writers.iter_mut().for_each(|writer| writer.watermark(i64::MAX));
-        checkpoint(&world, &mut writers, 2, 99);
-        assert_eq!(files(&world, "_SUCCESS"), ["s=a/"]);
+        checkpoint(&fixture, &mut writers, 2, 99);
+        assert_eq!(files(&fixture, "_SUCCESS"), ["s=a/"]);
     }
 }
 
 #[test]
 fn many_partitions_have_one_file_each_and_few_descriptors() {
-    let [world, _] = both(&[]);
+    let [fixture, _] = both(&[]);
     let values: Vec<String> = (0..20_001).map(|n| n.to_string()).collect();
     let values: Vec<&str> = values.iter().map(String::as_str).collect();
-    let mut writer = world.writer(1, 0);
+    let mut writer = fixture.writer(1, 0);
     for round in 0..3 {
         writer.write(&rows(round * 200, &values[..200])).unwrap();
     }
@@ -144,12 +144,12 @@ fn many_partitions_have_one_file_each_and_few_descriptors() {
         .unwrap()
         .flatten()
         .flat_map(|fd| std::fs::read_link(fd.path()));
-    assert_eq!(open.filter(|path| path.starts_with(&world.path)).count(), 64);
-    world.sink.commit(CheckpointId(1), &job().unwrap()).unwrap();
-    let files = files(&world, "part");
+    assert_eq!(open.filter(|path| path.starts_with(&fixture.path)).count(), 64);
+    fixture.sink.commit(CheckpointId(1), &job().unwrap()).unwrap();
+    let files = files(&fixture, "part");
     assert_eq!((files.len(), files[199].as_str()), (200, "s=99/99\n299\n499"));
     for values in [&values[..], &[&"x".repeat(300)]] {
-        let error = world
+        let error = fixture
             .writer(2, 0)
             .write(&rows(0, values))
             .unwrap_err()

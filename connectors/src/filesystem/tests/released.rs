@@ -38,15 +38,15 @@ fn files_are_shared_and_stored_as_the_first_release_does_until_features_are_enab
     for (n, name) in names.iter().enumerate() {
         append(&dir.path().join(name), &format!("{n},x\n{n},y\n{n},z\n"));
     }
-    let mut world = SourceHarness::new();
-    world.feature_level = holdfast_common::features::FIRST_LEVEL;
+    let mut fixture = SourceHarness::new();
+    fixture.feature_level = holdfast_common::features::FIRST_LEVEL;
     for options in [&[][..], &[("source.monitor-interval", "1 s")]] {
         let source = source(dir.path(), options).cut_at(4);
         for subtask in 0..3 {
             let is_mine =
                 |name: &&String| xxhash_rust::xxh3::xxh3_64(name.as_bytes()) % 3 == u64::from(subtask);
             let mine: Vec<&String> = names.iter().filter(is_mine).collect();
-            let mut reader = world.open(&source, (subtask, 3), &[]).unwrap();
+            let mut reader = fixture.open(&source, (subtask, 3), &[]).unwrap();
             assert_eq!(ids(&mut *reader).len(), 3 * mine.len());
             let states = reader.snapshot().unwrap();
             assert_eq!(
@@ -95,19 +95,19 @@ fn committable(data: &str) -> Committable {
 
 #[test]
 fn a_prepared_file_becomes_visible() {
-    let world = SinkHarness::new(None, &[]);
-    std::fs::create_dir(&world.path).unwrap();
+    let fixture = SinkHarness::new(None, &[]);
+    std::fs::create_dir(&fixture.path).unwrap();
     let record =
-        include_str!("../../../released/01c8cf5/file.json").replace("/tmp/idfix.ieCu/out", &world.path);
+        include_str!("../../../released/01c8cf5/file.json").replace("/tmp/idfix.ieCu/out", &fixture.path);
     let hidden = ".part-f36662168baf4a12-75b88589-7-0-53-c54.pending";
-    std::fs::write(format!("{}/{hidden}", world.path), ROWS).unwrap();
+    std::fs::write(format!("{}/{hidden}", fixture.path), ROWS).unwrap();
     for _ in 0..2 {
-        world
+        fixture
             .sink
             .commit(CheckpointId(54), &[committable(&record)])
             .unwrap();
     }
-    let visible = world.visible();
+    let visible = fixture.visible();
     assert_eq!(visible.len(), 1);
     assert_eq!(visible["part-f36662168baf4a12-75b88589-00000054-7-0-0.csv"], ROWS);
 }
@@ -115,15 +115,15 @@ fn a_prepared_file_becomes_visible() {
 /// The upload was completed before the coordinator could note it.
 #[test]
 fn a_prepared_upload_is_known_again() {
-    let world = SinkHarness::new(Some("memory://"), &[]);
-    let location = ObjectLocation::open(&world.path, &S3Settings::default()).unwrap();
+    let fixture = SinkHarness::new(Some("memory://"), &[]);
+    let location = ObjectLocation::open(&fixture.path, &S3Settings::default()).unwrap();
     let path = location
         .join("part-f36662168baf4a12-b4438f11-00000054-7-0-0.csv")
         .unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(location.store.put(&path, ROWS.into())).unwrap();
     let record = include_str!("../../../released/01c8cf5/upload.json");
-    world
+    fixture
         .sink
         .commit(CheckpointId(54), &[committable(record)])
         .unwrap();

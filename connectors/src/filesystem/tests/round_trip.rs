@@ -13,15 +13,15 @@ use holdfast_storage::object_store::ObjectStoreExt as _;
 use holdfast_storage::{ObjectLocation, S3Settings};
 
 /// Writes 30 rows within three checkpoints, in several files each.
-fn write(world: &SinkHarness) {
-    let mut writer = world.writer(1, 0);
+fn write(fixture: &SinkHarness) {
+    let mut writer = fixture.writer(1, 0);
     for checkpoint in 0..3u32 {
         let first = i64::from(checkpoint) * 10;
         writer.write(&rows(first..first + 10)).unwrap();
         let committables = prepare(&mut *writer, checkpoint.into());
         assert!(committables.len() > 1);
         let checkpoint = CheckpointId(checkpoint.into());
-        world.sink.commit(checkpoint, &committables).unwrap();
+        fixture.sink.commit(checkpoint, &committables).unwrap();
     }
 }
 
@@ -32,9 +32,9 @@ fn a_table_with_headers_reads_what_it_wrote() {
         ("csv.null-literal", ""),
         ("sink.rolling-policy.file-size", "40 b"),
     ];
-    let world = SinkHarness::new(None, &options);
-    write(&world);
-    let mut all = vec![("path", world.path.as_str()), ("format", "csv")];
+    let fixture = SinkHarness::new(None, &options);
+    write(&fixture);
+    let mut all = vec![("path", fixture.path.as_str()), ("format", "csv")];
     all.extend(options);
     let source = FileSource::new(&test_table("filesystem", &all, &COLUMNS)).unwrap();
     let mut reader = SourceHarness::new().open(&source, (0, 1), &[]).unwrap();
@@ -57,9 +57,9 @@ fn objects_have_headers_too_and_none_has_nothing_else() {
         // Reached by the header alone.
         ("sink.rolling-policy.file-size", "1 b"),
     ];
-    let world = SinkHarness::new(Some("memory://"), &options);
-    write(&world);
-    let visible = world.visible();
+    let fixture = SinkHarness::new(Some("memory://"), &options);
+    write(&fixture);
+    let visible = fixture.visible();
     assert_eq!(visible.len(), 30);
     for (name, text) in visible {
         assert!(
@@ -71,8 +71,8 @@ fn objects_have_headers_too_and_none_has_nothing_else() {
 
 #[test]
 fn recovery_finds_what_is_abandoned_among_many_objects_of_several_sinks() {
-    let world = SinkHarness::new(Some("memory://"), &[]);
-    let location = ObjectLocation::open(&world.path, &S3Settings::default()).unwrap();
+    let fixture = SinkHarness::new(Some("memory://"), &[]);
+    let location = ObjectLocation::open(&fixture.path, &S3Settings::default()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let put = |name: &str| {
         let path = location.join(name).unwrap();
@@ -86,10 +86,10 @@ fn recovery_finds_what_is_abandoned_among_many_objects_of_several_sinks() {
     }
     let foreign = ["a/b.csv", "part-00000000-00000000-00000299-1-0-0.csv", "zzz.csv"];
     foreign.iter().for_each(|name| put(name));
-    world.recover(2, Some(290));
-    let left = world.visible();
+    fixture.recover(2, Some(290));
+    let left = fixture.visible();
     assert_eq!(left.len(), 3 * 290 + foreign.len());
     assert!(left.keys().all(|name| !name.contains("-00000291-")));
-    world.recover(3, None);
-    assert_eq!(world.visible().len(), foreign.len());
+    fixture.recover(3, None);
+    assert_eq!(fixture.visible().len(), foreign.len());
 }

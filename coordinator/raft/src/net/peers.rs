@@ -102,15 +102,15 @@ impl Peers {
     /// minute. The connection is dropped, because the name may resolve to the right process by now.
     pub(crate) fn refused(&self, target: u64, addr: &str, lane: ConnectionKind, reason: &str) {
         self.discard_old(addr, lane, KEEPALIVE);
-        let mut told = self.refusals.lock();
-        let is_told = |(said, at): &(String, Instant)| said == reason && at.elapsed() < REFUSAL_REPEATED;
-        if !told.get(&target).is_some_and(is_told) {
+        let mut reported = self.refusals.lock();
+        let is_reported = |(said, at): &(String, Instant)| said == reason && at.elapsed() < REFUSAL_REPEATED;
+        if !reported.get(&target).is_some_and(is_reported) {
             tracing::warn!(
                 target_node = target,
                 reason,
                 "a coordinator rejects this coordinator's requests"
             );
-            told.insert(target, (reason.to_owned(), Instant::now()));
+            reported.insert(target, (reason.to_owned(), Instant::now()));
         }
     }
 

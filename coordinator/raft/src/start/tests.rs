@@ -88,11 +88,11 @@ async fn a_disk_that_fails_stops_the_coordinator_for_good() {
     let dir = tempfile::tempdir().unwrap();
     let (config, listener) = alone(dir.path());
     let failing = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&failing);
+    let reported = Arc::clone(&failing);
     let between = move |log: LogStore| {
         LogStore::new(FailingDisk {
             below: log.backend(),
-            failing: told,
+            failing: reported,
         })
     };
     let routes = tonic::service::Routes::default();

@@ -433,7 +433,7 @@ mod tests {
     fn a_stalled_disk_blocks_writers_and_loses_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let backend = Arc::new(RaftLogBackend::open(dir.path()).unwrap());
-        let (told, who_was_told) = channel();
+        let (reported, notified_callers) = channel();
         let (go_on, is_in_standstill) = channel();
         let (synced, first_synced) = channel();
         // On the writer's own thread: nothing is written or synced while it waits here.
@@ -449,8 +449,8 @@ mod tests {
             let (backend, appended) = (Arc::clone(&backend), Arc::clone(&appended));
             std::thread::spawn(move || {
                 for index in 1..ENTRIES {
-                    let told = told.clone();
-                    let flushed = Flushed::new(move |result| told.send((index, result.is_ok())).unwrap());
+                    let reported = reported.clone();
+                    let flushed = Flushed::new(move |result| reported.send((index, result.is_ok())).unwrap());
                     backend.append(vec![large(index)], flushed).unwrap();
                     appended.fetch_add(1, Ordering::SeqCst);
                 }
@@ -466,12 +466,12 @@ mod tests {
         }
         // 64 entries and their frames are 64 MiB. The log is read while the next one waits.
         assert_eq!(backend.bounds().unwrap().last.next_index(), 64);
-        assert!(appended.load(Ordering::SeqCst) < 64 && who_was_told.try_recv().is_err());
+        assert!(appended.load(Ordering::SeqCst) < 64 && notified_callers.try_recv().is_err());
 
         go_on.send(()).unwrap();
         writer.join().unwrap();
         for index in 1..ENTRIES {
-            assert_eq!(who_was_told.recv_timeout(DEADLINE).unwrap(), (index, true));
+            assert_eq!(notified_callers.recv_timeout(DEADLINE).unwrap(), (index, true));
         }
         drop(backend);
         let again = RaftLogBackend::open(dir.path()).unwrap();

@@ -66,13 +66,13 @@ async fn a_change_of_members_waits_for_the_lease() {
         }
         tokio::time::sleep(PROFILE.election_max() + PROFILE.heartbeat() * 2).await;
         let core = &cluster.node(leader).core;
-        let mend = async {
+        let heal = async {
             tokio::time::sleep(PROFILE.heartbeat()).await;
             core.peers.late.send_modify(std::collections::BTreeSet::clear);
             others.iter().for_each(|to| cut(&cluster, leader, *to, false));
         };
         let nothing = openraft::ChangeMembers::AddNodes(std::collections::BTreeMap::new());
-        borne = tokio::join!(core.change(nothing), mend).0.is_ok();
+        borne = tokio::join!(core.change(nothing), heal).0.is_ok();
         if borne {
             break;
         }

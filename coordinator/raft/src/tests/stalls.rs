@@ -129,11 +129,11 @@ async fn start(count: u64, dir: &std::path::Path) -> Vec<(RaftHandle, Stall)> {
             incarnation: Incarnation(u128::from(id)),
         };
         let stall = Stall::default();
-        let told = stall.clone();
+        let reported = stall.clone();
         let between = move |log: LogStore| {
             LogStore::new(StallingDisk {
                 below: log.backend(),
-                stall: told,
+                stall: reported,
             })
         };
         let routes = tonic::service::Routes::default();

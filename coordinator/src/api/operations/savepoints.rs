@@ -198,8 +198,11 @@ pub(super) async fn savepoint_status(
 
 /// The id of a disposal that has completed. Its second half shows that its first was given out as one, so that every leader can
 /// answer for it without a record.
-fn disposal_id(drawn: u64) -> String {
-    format!("{drawn:016x}{:016x}", keygroup::key_hash(&drawn.to_be_bytes()))
+fn disposal_id(generated: u64) -> String {
+    format!(
+        "{generated:016x}{:016x}",
+        keygroup::key_hash(&generated.to_be_bytes())
+    )
 }
 
 /// `POST /savepoint-disposal`. It answers when the savepoint is deleted, and can be repeated until then.
@@ -225,8 +228,8 @@ pub(super) async fn dispose(State(api): ApiState, body: Bytes) -> Result<Json<Va
 
 /// `GET /savepoint-disposal/:request`.
 pub(super) async fn disposal_status(Path(id): Path<String>) -> Result<Json<Value>, ApiError> {
-    let drawn = id.get(..16).and_then(|half| u64::from_str_radix(half, 16).ok());
-    match drawn.is_some_and(|drawn| disposal_id(drawn) == id) {
+    let generated = id.get(..16).and_then(|half| u64::from_str_radix(half, 16).ok());
+    match generated.is_some_and(|generated| disposal_id(generated) == id) {
         true => Ok(Json(json!({ "status": { "id": "COMPLETED" }, "operation": {} }))),
         false => Err(ApiError::not_found(format!(
             "there is no savepoint disposal {id}"

@@ -108,13 +108,13 @@ mod tests {
             operators: vec![operator(100, 50, None), operator(40, 200, Some(9))],
             ..TaskReport::default()
         };
-        let told = |o: &OperatorInfo| {
+        let reported = |o: &OperatorInfo| {
             let rates = o
                 .rates
                 .map(|r| [r.read_records, r.write_records, r.busy_time, r.idle_time]);
             json!([o.read_records, o.write_records, o.current_watermark, rates])
         };
-        let chain: Vec<_> = of_subtask(&vertex, &report, true).iter().map(told).collect();
+        let chain: Vec<_> = of_subtask(&vertex, &report, true).iter().map(reported).collect();
         assert_eq!(
             chain,
             [

@@ -18,21 +18,22 @@ pub fn warnings(
     graph: &JobGraph,
     vertices: &[VertexInfo],
 ) -> Vec<RowWarning> {
-    let told = match cluster_snapshot.live.jobs.get(&job.id) {
+    let reported = match cluster_snapshot.live.jobs.get(&job.id) {
         _ if job.status.is_terminal() => warnings_from_log(&job.last_reports),
         Some(live) if Some(live.attempt) == job.attempt.as_ref().map(|a| a.id) => warnings_of(&live.tasks),
         _ => Vec::new(),
     };
     let bad = vertices.iter().map(|v| v.metrics.bad_records_skipped).sum();
     let late = vertices.iter().map(|v| v.metrics.late_records_dropped).sum();
-    let untold = untold(&told, bad);
-    let told = told.into_iter().map(|note| RowWarning {
+    let untold = untold(&reported, bad);
+    let reported = reported.into_iter().map(|note| RowWarning {
         message: note.message,
         count: note.count,
         first_example: note.example,
         advice: String::new(),
     });
-    told.chain(untold)
+    reported
+        .chain(untold)
         .chain((late > 0).then(|| RowWarning {
             message: "late rows, left out since their window had closed".to_owned(),
             count: late,
@@ -43,9 +44,9 @@ pub fn warnings(
 }
 
 /// Bad rows of a connector that counts them without reporting a warning.
-fn untold(told: &[TaskWarning], bad: u64) -> Option<RowWarning> {
-    let told = told.iter().map(|note| note.count).sum();
-    (bad > told).then(|| RowWarning {
+fn untold(reported: &[TaskWarning], bad: u64) -> Option<RowWarning> {
+    let reported = reported.iter().map(|note| note.count).sum();
+    (bad > reported).then(|| RowWarning {
         message: "rows with errors, which were left out or have NULL for what could not be read".to_owned(),
         count: bad,
         first_example: String::new(),

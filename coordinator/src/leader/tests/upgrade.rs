@@ -103,9 +103,9 @@ fn a_job_without_a_plan_waits_for_one() {
     (0..2).for_each(|i| harness.start_worker(i));
     harness.advance(10_000);
     assert_eq!(harness.status(), JobStatus::Restarting);
-    let told = &harness.job().exceptions;
-    let told = told.iter().filter(|e| e.message.contains("does not fit"));
-    assert_eq!(told.count(), 1, "{:#?}", harness.job().exceptions);
+    let reported = &harness.job().exceptions;
+    let reported = reported.iter().filter(|e| e.message.contains("does not fit"));
+    assert_eq!(reported.count(), 1, "{:#?}", harness.job().exceptions);
     assert!(
         harness.job().latest_restorable().is_some(),
         "its checkpoints are kept"

@@ -39,7 +39,7 @@ impl Simulation {
             .is_some_and(|l| self.has_quorum(l) && self.nodes[l].leads == term);
         if healthy {
             self.log.healthy_us = self.now_us;
-        } else if self.now_us >= self.log.healthy_us + self.log.patience_us {
+        } else if self.now_us >= self.log.healthy_us + self.log.election_timeout_us {
             let able: Vec<usize> = (0..self.nodes.len()).filter(|n| self.has_quorum(*n)).collect();
             if !able.is_empty() {
                 let winner = able[self.rng.index(able.len())];
@@ -82,7 +82,7 @@ impl Simulation {
         let term = self.log.term;
         self.log.leader = Some(winner);
         self.log.healthy_us = self.now_us;
-        self.log.patience_us = self.rng.range((60_000, 400_000));
+        self.log.election_timeout_us = self.rng.range((60_000, 400_000));
         self.trace_event(1, winner as u64, term, || {
             format!("node {winner} leads term {term}; of its predecessor's entries {survive} survive, {lost} do not")
         });

@@ -290,7 +290,11 @@ impl Simulation {
             return;
         };
         let ((job, attempt), (vertex, subtask)) = captured.id;
-        if self.workers[worker].ledger.require_current(job, attempt).is_err() {
+        if self.workers[worker]
+            .fencing
+            .require_current(job, attempt)
+            .is_err()
+        {
             let reason = "its attempt is over".to_owned();
             return self.decline(worker, captured.id, checkpoint, (reason, false));
         }

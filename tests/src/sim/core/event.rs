@@ -65,7 +65,7 @@ pub(super) enum Event {
         op: u64,
     },
     /// The caller gets the result.
-    Told {
+    Reported {
         op: u64,
         result: Box<OpResult>,
     },

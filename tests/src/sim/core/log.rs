@@ -57,7 +57,7 @@ pub(super) struct Log {
     /// When the leader was last seen with a quorum.
     pub(super) healthy_us: u64,
     /// How long consensus waits before it elects another.
-    pub(super) patience_us: u64,
+    pub(super) election_timeout_us: u64,
 }
 
 impl Log {

@@ -89,7 +89,7 @@ impl Simulation {
             ops: BTreeMap::new(),
             plan,
         };
-        simulation.log.patience_us = 10_000;
+        simulation.log.election_timeout_us = 10_000;
         for i in 0..simulation.plan.nodes {
             let wall = simulation.rng.below(400);
             simulation.nodes.push(Node::new(wall));
@@ -255,7 +255,7 @@ impl Simulation {
                 dials,
             } => self.redial(node, run, incarnation, dials),
             Event::Effect { op } => self.take_effect(op),
-            Event::Told { op, result } => self.told(op, *result),
+            Event::Reported { op, result } => self.reported(op, *result),
             Event::Attach { stream, register } => self.attach(stream, *register),
             Event::Down { stream, body } => self.down(stream, body),
             Event::Up { stream, said } => self.up(stream, said),
@@ -358,10 +358,10 @@ impl Simulation {
         // It has taken effect, but the caller may crash before it gets the result.
         self.ops.insert(op, (flight, super::ops::Op::Pause { us: 0 }));
         let result = Box::new(result);
-        self.push(self.now_us + wait, Some(owner), Event::Told { op, result });
+        self.push(self.now_us + wait, Some(owner), Event::Reported { op, result });
     }
 
-    fn told(&mut self, op: u64, result: OpResult) {
+    fn reported(&mut self, op: u64, result: OpResult) {
         let Some((flight, _)) = self.ops.remove(&op) else {
             return;
         };

@@ -57,7 +57,7 @@ pub(super) struct Worker {
     pub(super) held: Vec<Queued>,
     pub(super) link: Link,
     asks: BTreeMap<usize, (u64, u64)>,
-    pub(super) ledger: FencingState,
+    pub(super) fencing: FencingState,
     pub(super) cluster: Option<ClusterId>,
     pub(super) engine: BTreeMap<AttemptKey, Local>,
     deploying: BTreeSet<AttemptKey>,
@@ -81,7 +81,7 @@ impl Worker {
             held: Vec::new(),
             link: Link::Seeking,
             asks: BTreeMap::new(),
-            ledger: FencingState::default(),
+            fencing: FencingState::default(),
             cluster: None,
             engine: BTreeMap::new(),
             deploying: BTreeSet::new(),
@@ -158,7 +158,7 @@ impl Simulation {
             version: "simulated".to_owned(),
             pid: w.generation,
             attempts: self.reports(worker),
-            leader_epoch_seen: w.ledger.epoch().0,
+            leader_epoch_seen: w.fencing.epoch().0,
             leaving: w.leaving,
             feature_level: holdfast_common::features::FEATURE_LEVEL,
             ..Register::default()
@@ -220,7 +220,7 @@ impl Simulation {
         let now_us = self.now_us;
         let w = &mut self.workers[worker];
         let cluster = ClusterId::from_bytes(&welcome.cluster_id).ok();
-        if epoch < w.ledger.epoch() || w.ledger.accept_epoch(epoch).is_err() || cluster.is_none() {
+        if epoch < w.fencing.epoch() || w.fencing.accept_epoch(epoch).is_err() || cluster.is_none() {
             return self.close_up(stream);
         }
         w.cluster = cluster;
@@ -245,7 +245,7 @@ impl Simulation {
             Some(Proc::Worker(worker)),
             Event::Beat { worker, stream },
         );
-        let again: Vec<Said> = self.workers[worker].ledger.to_resend().cloned().collect();
+        let again: Vec<Said> = self.workers[worker].fencing.to_resend().cloned().collect();
         for said in again {
             self.send_up(stream, said);
         }
@@ -308,7 +308,7 @@ impl Simulation {
 
     /// Sends a message that must be resent to the next leader if this one misses it.
     pub(super) fn say(&mut self, worker: usize, said: Said) {
-        self.workers[worker].ledger.keep(&said);
+        self.workers[worker].fencing.keep(&said);
         self.send(worker, said);
     }
 
@@ -391,7 +391,7 @@ impl Simulation {
             Body::Commit(m) => self.commit_sinks(worker, m),
             Body::Start(m) => {
                 if let Some(key) = self.current(worker, m.leader_epoch, &m.job_id, m.attempt) {
-                    self.workers[worker].ledger.started(key.0, key.1);
+                    self.workers[worker].fencing.started(key.0, key.1);
                     self.start_tasks(worker, key);
                 }
             }
@@ -403,7 +403,7 @@ impl Simulation {
                         return;
                     }
                     w.triggered.insert(key, checkpoint);
-                    w.ledger.checkpoints_decided(key.0, key.1, checkpoint);
+                    w.fencing.checkpoints_decided(key.0, key.1, checkpoint);
                     if let Some(local) = w.engine.get_mut(&key) {
                         local.held |= m.pause_sources;
                     }
@@ -414,7 +414,7 @@ impl Simulation {
                 if let Some(key) = self.current(worker, m.leader_epoch, &m.job_id, m.attempt) {
                     let next = CheckpointId(m.checkpoint + 1);
                     self.workers[worker]
-                        .ledger
+                        .fencing
                         .checkpoints_decided(key.0, key.1, next);
                     self.check_abort(worker, key.0, m.checkpoint);
                     self.abort_checkpoint(worker, key, CheckpointId(m.checkpoint));
@@ -424,7 +424,7 @@ impl Simulation {
                 if let Some(key) = self.current(worker, m.leader_epoch, &m.job_id, m.attempt) {
                     let next = CheckpointId(m.checkpoint + 1);
                     self.workers[worker]
-                        .ledger
+                        .fencing
                         .checkpoints_decided(key.0, key.1, next);
                     self.notify_tasks_complete(worker, key, CheckpointId(m.checkpoint));
                 }
@@ -434,11 +434,11 @@ impl Simulation {
                 let Ok(job) = JobId::from_bytes(&m.job_id) else {
                     return;
                 };
-                if w.ledger.accept_epoch(LeaderEpoch(m.leader_epoch)).is_err() {
+                if w.fencing.accept_epoch(LeaderEpoch(m.leader_epoch)).is_err() {
                     return;
                 }
                 let key = (job, AttemptId(m.attempt));
-                let older = w.ledger.cancel(key.0, key.1);
+                let older = w.fencing.cancel(key.0, key.1);
                 w.triggered.retain(|(j, a), _| *j != key.0 || *a > key.1);
                 self.check_epoch(worker, m.leader_epoch);
                 for over in older.into_iter().chain([key.1]) {
@@ -455,8 +455,8 @@ impl Simulation {
         let job = JobId::from_bytes(job).ok()?;
         let key = (job, AttemptId(attempt));
         let w = &mut self.workers[worker];
-        w.ledger.accept_epoch(LeaderEpoch(epoch)).ok()?;
-        w.ledger.require_current(key.0, key.1).ok()?;
+        w.fencing.accept_epoch(LeaderEpoch(epoch)).ok()?;
+        w.fencing.require_current(key.0, key.1).ok()?;
         self.check_epoch(worker, epoch);
         self.check_attempt(worker, key.0, key.1);
         Some(key)
@@ -468,10 +468,10 @@ impl Simulation {
         };
         let key = (job, AttemptId(command.attempt));
         let w = &mut self.workers[worker];
-        if w.ledger.accept_epoch(LeaderEpoch(command.leader_epoch)).is_err() {
+        if w.fencing.accept_epoch(LeaderEpoch(command.leader_epoch)).is_err() {
             return;
         }
-        let Ok(old) = w.ledger.deploy(job, key.1) else {
+        let Ok(old) = w.fencing.deploy(job, key.1) else {
             return;
         };
         w.triggered.retain(|(j, _), _| *j != job);
@@ -488,8 +488,8 @@ impl Simulation {
         };
         let attempt = AttemptId(command.attempt);
         let w = &mut self.workers[worker];
-        if w.ledger.accept_epoch(LeaderEpoch(command.leader_epoch)).is_err()
-            || w.ledger.require_not_over(job, attempt).is_err()
+        if w.fencing.accept_epoch(LeaderEpoch(command.leader_epoch)).is_err()
+            || w.fencing.require_not_over(job, attempt).is_err()
         {
             return;
         }
@@ -516,7 +516,7 @@ impl Simulation {
         });
         let w = &mut self.workers[worker];
         w.deploying.remove(&key);
-        if w.ledger.require_current(key.0, key.1).is_err() {
+        if w.fencing.require_current(key.0, key.1).is_err() {
             return self.cancel_tasks(worker, key);
         }
         let job_id = key.0.to_bytes().to_vec().into();

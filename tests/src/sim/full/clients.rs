@@ -29,7 +29,7 @@ pub struct Shared {
 /// One answer to one message.
 enum Answer {
     Session(u64),
-    Told(KvResponse),
+    Reported(KvResponse),
     /// Ask this one.
     Elsewhere(String),
     /// The session is gone.
@@ -93,14 +93,14 @@ impl Client {
             .borrow_mut()
             .invoke(self.number, &key, asked.clone(), value.clone());
         self.seq += 1;
-        let told = self.until_answered(&key, &asked, &value).await;
+        let reported = self.until_answered(&key, &asked, &value).await;
         if let KvResponse::Written(revision) | KvResponse::Differs(revision) | KvResponse::Saw(revision, _) =
-            &told
+            &reported
         {
             self.seen.insert(key, *revision);
         }
-        if told != KvResponse::Unknown {
-            self.shared.history.borrow_mut().complete(number, told);
+        if reported != KvResponse::Unknown {
+            self.shared.history.borrow_mut().complete(number, reported);
         }
     }
 
@@ -118,7 +118,7 @@ impl Client {
                 KvRequest::Cas(expected) => self.write(key, value, Some(*expected)).await,
             };
             match answer {
-                Answer::Told(told) => return told,
+                Answer::Reported(reported) => return reported,
                 Answer::NoSession => {
                     trace::count("sessions lost", 1);
                     self.session = 0;
@@ -170,12 +170,12 @@ impl Client {
         let mut channel = self.channel();
         match tokio::time::timeout(DEADLINE, channel.execute(request)).await {
             Ok(Ok(response)) => match response.into_inner().result {
-                Some(Wire::Applied(applied)) => Answer::Told(KvResponse::Written(applied.revision)),
+                Some(Wire::Applied(applied)) => Answer::Reported(KvResponse::Written(applied.revision)),
                 Some(Wire::NotLeader(not_leader)) => Answer::Elsewhere(not_leader.leader_rpc),
                 Some(Wire::Rejected(rejected)) => match rejected.kind() {
-                    pb::rejected::Kind::Revision => Answer::Told(KvResponse::Differs(rejected.revision)),
+                    pb::rejected::Kind::Revision => Answer::Reported(KvResponse::Differs(rejected.revision)),
                     pb::rejected::Kind::Session | pb::rejected::Kind::Forgotten => Answer::NoSession,
-                    _ => Answer::Told(KvResponse::NotDone),
+                    _ => Answer::Reported(KvResponse::NotDone),
                 },
                 None => Answer::Nothing,
             },
@@ -194,7 +194,7 @@ impl Client {
         match tokio::time::timeout(DEADLINE, channel.read(request)).await {
             Ok(Ok(response)) => match response.into_inner().result {
                 Some(Wire::Value(value)) => {
-                    Answer::Told(KvResponse::Saw(value.revision, value.value.to_vec()))
+                    Answer::Reported(KvResponse::Saw(value.revision, value.value.to_vec()))
                 }
                 Some(Wire::NotLeader(not_leader)) => Answer::Elsewhere(not_leader.leader_rpc),
                 None => Answer::Nothing,

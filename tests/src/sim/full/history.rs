@@ -49,7 +49,7 @@ pub struct Operation {
     /// When the answer came.
     pub completed: Option<u64>,
     /// The answer.
-    pub told: KvResponse,
+    pub reported: KvResponse,
 }
 
 /// All operations.
@@ -70,17 +70,17 @@ impl History {
             value,
             invoked: self.clock,
             completed: None,
-            told: KvResponse::Unknown,
+            reported: KvResponse::Unknown,
         });
         self.operations.len() - 1
     }
 
     /// An operation is answered.
-    pub fn complete(&mut self, number: usize, told: KvResponse) {
+    pub fn complete(&mut self, number: usize, reported: KvResponse) {
         self.clock += 1;
         if let Some(operation) = self.operations.get_mut(number) {
             operation.completed = Some(self.clock);
-            operation.told = told;
+            operation.reported = reported;
         }
     }
 
@@ -99,7 +99,10 @@ impl History {
     /// Operations that had an answer.
     #[must_use]
     pub fn answered(&self) -> usize {
-        let answered = self.operations.iter().filter(|o| o.told != KvResponse::Unknown);
+        let answered = self
+            .operations
+            .iter()
+            .filter(|o| o.reported != KvResponse::Unknown);
         answered.count()
     }
 
@@ -108,7 +111,7 @@ impl History {
     pub fn newest(&self) -> BTreeMap<String, u64> {
         let mut newest: BTreeMap<String, u64> = BTreeMap::new();
         for operation in &self.operations {
-            if let KvResponse::Written(revision) = operation.told {
+            if let KvResponse::Written(revision) = operation.reported {
                 let known = newest.entry(operation.key.clone()).or_default();
                 *known = revision.max(*known);
             }
@@ -142,7 +145,7 @@ fn violation(what: &str, detail: String) -> Violation {
 
 /// The revision that an operation saw or made.
 fn revision(operation: &Operation) -> Option<u64> {
-    match operation.told {
+    match operation.reported {
         KvResponse::Written(revision) | KvResponse::Differs(revision) | KvResponse::Saw(revision, _) => {
             Some(revision)
         }
@@ -154,7 +157,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
     // Revision to writer, for acknowledged writes and for those that a read has observed.
     let mut writers: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in operations {
-        if let KvResponse::Written(revision) = operation.told
+        if let KvResponse::Written(revision) = operation.reported
             && let Some(other) = writers.insert(revision, operation)
         {
             let text = format!("{key}: revision {revision} was given to {other:?} and to {operation:?}");
@@ -162,7 +165,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
         }
     }
     for read in operations {
-        let KvResponse::Saw(revision, value) = &read.told else {
+        let KvResponse::Saw(revision, value) = &read.reported else {
             continue;
         };
         if *revision == 0 {
@@ -173,12 +176,12 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
             .copied()
             .find(|o| o.asked != KvRequest::Read && o.value == *value);
         let fits = writer.is_some_and(|w| {
-            let told = match w.told {
-                KvResponse::Written(told) => told == *revision,
+            let reported = match w.reported {
+                KvResponse::Written(reported) => reported == *revision,
                 KvResponse::Unknown => true,
                 _ => false,
             };
-            told && read.completed.is_some_and(|at| w.invoked < at)
+            reported && read.completed.is_some_and(|at| w.invoked < at)
         });
         match writer.filter(|_| fits) {
             Some(writer) => {
@@ -211,7 +214,7 @@ fn check_key(key: &str, operations: &[&Operation], found: &mut Vec<Violation>) {
 /// An operation that completed before another began is not newer than it. Across keys this holds only for writes, because a
 /// read's revision implies nothing about other keys.
 fn check_real_time(operations: &[Operation], writes_only: bool, what: &str, found: &mut Vec<Violation>) {
-    let is_write = |o: &Operation| matches!(o.told, KvResponse::Written(_));
+    let is_write = |o: &Operation| matches!(o.reported, KvResponse::Written(_));
     let relevant = |o: &&Operation| revision(o).is_some() && (!writes_only || is_write(o));
     let mut by_start: Vec<&Operation> = operations.iter().filter(relevant).collect();
     let mut by_end = by_start.clone();
@@ -245,9 +248,9 @@ mod tests {
 
     fn run(steps: &[(KvRequest, &str, KvResponse)]) -> Vec<String> {
         let mut history = History::default();
-        for (asked, value, told) in steps {
+        for (asked, value, reported) in steps {
             let number = history.invoke(0, "k", asked.clone(), value.as_bytes().to_vec());
-            history.complete(number, told.clone());
+            history.complete(number, reported.clone());
         }
         history.check().into_iter().map(|v| v.invariant).collect()
     }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 /// Between an answer and the next try.
 const PAUSE_MS: u64 = 100;
 /// A leader that does not answer for this long is left to itself, and the next one is asked.
-const PATIENCE_MS: u64 = 2_000;
+const WAIT_TIMEOUT_MS: u64 = 2_000;
 
 /// One replacement.
 pub(super) struct Replacing {
@@ -64,7 +64,7 @@ impl Replacing {
                 leadership.is_leader.then_some((leadership.term, node))
             });
             if let Some((_, leader)) = leading.max_by_key(|(term, _)| *term) {
-                (self.asked, self.next_ms) = (Some(leader.replace(self.id)), now_ms + PATIENCE_MS);
+                (self.asked, self.next_ms) = (Some(leader.replace(self.id)), now_ms + WAIT_TIMEOUT_MS);
             }
         }
         Step::Wait

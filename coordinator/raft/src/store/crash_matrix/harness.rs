@@ -18,7 +18,7 @@ const CHILD: &str = "store::crash_matrix::the_process_that_is_killed";
 /// Longer than any run takes, so that only one that hangs meets it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a store that is known to hang.
-const SHORT_PATIENCE: Duration = Duration::from_secs(4);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// sled 0.34 stops responding after one of its writes has failed, and cannot be closed. A coordinator on it then hangs
 /// instead of exiting, which is a known drawback of sled.
@@ -79,7 +79,7 @@ pub(super) fn run(kind: LogStoreKind, dir: &Path, settings: &[(&str, String)]) -
     let (status, hung) = wait(
         child,
         if hangs_on_errors(kind) {
-            SHORT_PATIENCE
+            SHORT_TIMEOUT
         } else {
             WAIT_TIMEOUT
         },
