@@ -221,7 +221,7 @@ fn a_job_is_applied_updated_and_rescaled_by_its_name() {
             0,
             &["rescaled from 1 to 2"],
         )?;
-        cli(cluster, "rescale sums -p 2", 0, &["has parallelism 2 already"])?;
+        cli(cluster, "rescale sums -p 2", 0, &["already has parallelism 2"])?;
         cli(
             cluster,
             "update sums other.sql -n",

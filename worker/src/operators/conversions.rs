@@ -66,7 +66,7 @@ impl AggregateConversions {
             let stored = running.get_mut(*stored).ok_or_else(layout_mismatch)?;
             Ok(match layout[index + 1..].contains(from) {
                 true => stored.clone(),
-                false => std::mem::replace(stored, RetractableAccumulator::default()),
+                false => std::mem::take(stored),
             })
         };
         *running =

@@ -236,6 +236,13 @@ impl ConnectorRegistry for TestConnectors {
     fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
         const CONNECTORS: &[ConnectorDescriptor] = &[
             ConnectorDescriptor {
+                is_source: true,
+                is_lookup: true,
+                sink: Some(SinkKind::Upsert),
+                location_options: &[LocationOption::Path("path")],
+                ..ConnectorDescriptor::new("rows")
+            },
+            ConnectorDescriptor {
                 sink: Some(SinkKind::Append),
                 location_options: &[LocationOption::List("topic")],
                 ..ConnectorDescriptor::new("kafka")
