@@ -64,7 +64,7 @@ struct Seen {
 /// that takes: losing a leader costs latency here as it costs users.
 ///
 /// # Errors
-/// If a write fails for [`GIVE_UP`].
+/// If a write fails for `GIVE_UP`.
 pub async fn run<W: Writer>(writers: Vec<W>, warm_up: Duration, time: Duration) -> Result<Measured> {
     let clients = writers.len();
     let phase = Arc::new(AtomicU8::new(WARMING));

@@ -224,7 +224,7 @@ pub enum Command {
         /// What was found.
         reason: String,
     },
-    /// What the leader has found in the checkpoints of a job with [`crate::state::Damage`]. From feature level 3 on.
+    /// What the leader has found in the checkpoints of a job with [`crate::state::CheckpointDamage`]. From feature level 3 on.
     RecordDamage {
         /// Current leader's epoch.
         epoch: LeaderEpoch,
@@ -234,9 +234,9 @@ pub enum Command {
         damaged: Vec<CheckpointId>,
         /// Damaged checkpoints whose objects are back.
         restorable: Vec<CheckpointId>,
-        /// See [`crate::state::Damage::objects`].
+        /// See [`crate::state::CheckpointDamage::objects`].
         objects: Vec<String>,
-        /// See [`crate::state::Damage::obstacles`].
+        /// See [`crate::state::CheckpointDamage::obstacles`].
         obstacles: Vec<String>,
     },
     /// A user lets a job that waits with damaged checkpoints go back. From feature level 3 on.

@@ -1,7 +1,7 @@
 //! The leader: worker registry, scheduling, checkpoint coordination and dispatch. It runs only while this coordinator is the
 //! leader, has claimed its epoch in the log and reaches a quorum.
 //!
-//! A pure core ([`core::Core`]) makes the decisions, and the other modules execute them. State that must survive a leader
+//! A pure core ([`core::LeaderCore`]) makes the decisions, and the other modules execute them. State that must survive a leader
 //! change is in the log. A new leader learns the rest from the workers.
 //!
 //! ```text

@@ -419,7 +419,8 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 0usize..3,
             prop::sample::select(b"\"\\{}[],: 01.eE-+tu\xc3\x28".to_vec())), 0..4),
     ) {
-        let mut fields = JsonObjectReader::new(NAMES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), index)).collect());
+        let names = NAMES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), index));
+        let mut fields = JsonObjectReader::new(names.collect());
         let mut documents: Vec<Vec<u8>> = objects.iter().map(|object| object.clone().into_bytes()).collect();
         // Sound ones first: what was learnt from them must not let others pass.
         documents.extend(documents.clone());

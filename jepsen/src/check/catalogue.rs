@@ -1,7 +1,7 @@
 //! The catalogue of completed checkpoints: numbers go strictly up, the newest never goes back, what is listed can be read
 //! whole, epochs and attempts never go back, and a new attempt starts from no older checkpoint than the newest complete one.
 //!
-//! An answer of `checkpoints` has `completed`: [{`id`, `attempt`, `path`, `discarded`, `damaged`}], `failed`: [id],
+//! An answer of `checkpoints` has `completed`: [{`id`, `attempt`, `path`, `discarded`, `damaged`}], `failed`: a list of ids,
 //! `in_progress`: id or
 //! null, `latest`: id of the newest completed, `restored`: id or null, `done`: number of completed ones so far.
 

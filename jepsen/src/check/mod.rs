@@ -1,6 +1,6 @@
 //! Judges of a finished history. Pure: no IO, no clock; a stored history can be judged again.
 //!
-//! What each reads is in [`words`]; every one answers [`Verdict::Unknown`] when nothing happened that could have
+//! What each reads is in [`events`]; every one answers [`Verdict::Unknown`] when nothing happened that could have
 //! broken its promise, so that an empty run never counts as a proof.
 
 pub mod attempts;

@@ -132,7 +132,7 @@ pub fn ops<'h>(history: &'h [Event], workload: &str) -> Vec<Op<'h>> {
     found
 }
 
-/// One observation with an order: used by [`Sweep`].
+/// One observation with an order.
 pub trait Timed {
     /// When it began.
     fn start(&self) -> Nanos;

@@ -1,4 +1,4 @@
-//! Keeps the processes of a local cluster alive, and `cluster.json` true. Executes what [`super::policy`] decides.
+//! Keeps the processes of a local cluster alive, and `cluster.json` true. Executes what `policy.rs` decides.
 
 pub mod events;
 pub mod policy;

@@ -1,7 +1,7 @@
 //! Reads a checkpoint: the manifest by its digest, parts and keyed objects by their checksums. What is missing or does not
 //! match is damage; unavailable storage is not. Keyed objects are read while the tasks are built.
 //!
-//! State is found by operators' uids alone ([`remap`]).
+//! State is found by operators' uids alone (`engine/remap.rs`).
 
 use super::local::LocalCopies;
 use super::ranges::RangeReader;
