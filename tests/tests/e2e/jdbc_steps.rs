@@ -325,7 +325,7 @@ fn an_absent_server_holds_the_writer_back(server: &mut Server) -> Result<()> {
         taken += 1;
         assert!(taken < 10_000, "the writer takes rows without a limit");
     }
-    refused(put(&mut hasty, &[(1, "a")]), &["away for 1s"]);
+    refused(put(&mut hasty, &[(1, "a")]), &["unreachable for 1s"]);
     server.restart()?;
     put(&mut patient, &[])?;
     assert_eq!(
