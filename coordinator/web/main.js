@@ -96,7 +96,7 @@ function connectionBanner() {
   if (error) return notice('bad', sentence(error.message), loaded && 'Showing the last known state. The page keeps retrying.');
   const isExplained = shown.view instanceof ClusterView;
   return shared.cluster?.leader === null && !isExplained &&
-    notice('warn', 'No coordinator is the leader', 'Showing one coordinator's last known state. Running jobs continue.');
+    notice('warn', 'No coordinator is the leader', "Showing one coordinator's last known state. Running jobs continue.");
 }
 
 function themeButton() {

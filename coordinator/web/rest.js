@@ -102,7 +102,7 @@ async function logIn(refused, reason) {
   asking ??= ask({
     title: 'This cluster needs a token',
     body: [
-      h('p', reason || 'Ask the cluster's operator for one. This tab keeps the token until it is closed.'),
+      h('p', reason || "Ask the cluster's operator for one. This tab keeps the token until it is closed."),
       h('input', {name: 'token', type: 'password', 'aria-label': 'Token', required: true, pattern: '\\s*[!-~]+\\s*'}),
     ],
     confirm: 'Log in',
