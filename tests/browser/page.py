@@ -176,7 +176,7 @@ def failovers(browser):
 
         link(page, "Cluster", "#bar")
         cluster.kill(cluster.leader())
-        shows(page, "No coordinator is the leader")
+        shows(page, "There is no leader")
         shows(page, "LeaderNone", ".figures")
         shows(page, "sales per shop")
         picture(page, "no-leader")
