@@ -59,6 +59,7 @@ pub fn resolve_for_job(key: &str, value: &str) -> Result<Resolution, ConfigError
         options::TM_MANAGED_MEMORY.info.key,
         options::LOCAL_BACKUP_DIR.info.key,
         options::LOCAL_BACKUP_SIZE.info.key,
+        options::LOCAL_BACKUP_FREE_PERCENT.info.key,
         options::ROCKSDB_DIR.info.key,
         options::ROCKSDB_WRITE_BUFFER_RATIO.info.key,
         options::ROCKSDB_THREADS.info.key,

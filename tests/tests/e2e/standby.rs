@@ -21,7 +21,10 @@ fn options(workers: u32) -> Options {
         slots: 1,
         ..Options::default()
     };
-    options.set("execution.checkpointing.data-inline-threshold", "10 kb")
+    options
+        .set("execution.checkpointing.data-inline-threshold", "10 kb")
+        // The result must not depend on how full this machine's disk is.
+        .set("execution.checkpointing.local-backup.min-free-percent", "0")
 }
 
 /// A job that counts each key, and writes how many keys have each count.

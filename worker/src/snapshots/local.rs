@@ -28,8 +28,6 @@ const PREFIX: &str = "holdfast-local-state-";
 const RECORD_SUFFIX: &str = ".checkpoint";
 /// Directories below one root: more than a machine has workers.
 const DIRECTORIES_MAX: u32 = 1024;
-/// Copies leave one part in so many of the disk to state backends, sinks and logs.
-const FREE_ONE_IN: u64 = 10;
 /// A checkpoint waits for a copy no longer than this.
 const WRITE_THROUGH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -38,6 +36,11 @@ const WRITE_THROUGH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum LocalCopyError {
     #[error("failed to write a local copy in {} ({}): {source}", root.display(), options::LOCAL_BACKUP_DIR.info.key)]
     Io { root: PathBuf, source: io::Error },
+    #[error(
+        "less than {free_percent_min} % of the disk of {} would stay free; free some space, or lower {key}",
+        root.display(), key = options::LOCAL_BACKUP_FREE_PERCENT.info.key
+    )]
+    LowDiskSpace { root: PathBuf, free_percent_min: u32 },
     #[error("local copies would take more than {0} bytes; raise {key}", key = options::LOCAL_BACKUP_SIZE.info.key)]
     SizeLimit(u64),
     #[error("'{0}' is not an object of a checkpoint")]
@@ -103,9 +106,10 @@ impl Directory {
         Err(io::Error::other("failed to lock any directory in it"))
     }
 
-    fn has_space(&self, bytes: u64) -> io::Result<bool> {
+    fn has_space(&self, bytes: u64, free_percent_min: u32) -> io::Result<bool> {
         let disk = rustix::fs::fstatvfs(&self.lock)?;
-        let spare_blocks = disk.f_bavail.saturating_sub(disk.f_blocks / FREE_ONE_IN);
+        let reserved_blocks = disk.f_blocks.saturating_mul(free_percent_min.into()) / 100;
+        let spare_blocks = disk.f_bavail.saturating_sub(reserved_blocks);
         Ok(spare_blocks.saturating_mul(disk.f_frsize) >= bytes)
     }
 }
@@ -153,6 +157,8 @@ impl CopyIndex {
 pub struct LocalCopies {
     root: PathBuf,
     bytes_max: u64,
+    /// What copies leave of the disk to state backends, sinks and logs.
+    free_percent_min: u32,
     /// Made when the first copy is.
     directory: Mutex<Option<Arc<Directory>>>,
     index: Mutex<CopyIndex>,
@@ -196,6 +202,7 @@ impl LocalCopies {
         Ok(Self {
             root,
             bytes_max: settings.get(&options::LOCAL_BACKUP_SIZE)?.0,
+            free_percent_min: settings.get(&options::LOCAL_BACKUP_FREE_PERCENT)?,
             directory: Mutex::new(directory.map(Arc::new)),
             index: Mutex::new(index),
         })
@@ -255,9 +262,9 @@ impl LocalCopies {
         if self.index.lock().bytes + bytes > self.bytes_max {
             return Err(self.too_large());
         }
-        match self.directory().and_then(|directory| directory.has_space(bytes)) {
+        match self.directory().and_then(|directory| directory.has_space(bytes, self.free_percent_min)) {
             Ok(true) => Ok(()),
-            Ok(false) => Err(self.failed(io::Error::other("less than a tenth of the disk is free"))),
+            Ok(false) => Err(LocalCopyError::LowDiskSpace { root: self.root.clone(), free_percent_min: self.free_percent_min }),
             Err(error) => Err(self.failed(error)),
         }
     }

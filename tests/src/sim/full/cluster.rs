@@ -189,6 +189,7 @@ impl Cluster {
             config.set("taskmanager.data.port", &DATA_PORT.to_string())?;
             config.set("taskmanager.numberOfTaskSlots", &shape.slots.to_string())?;
             config.set("taskmanager.resource-id", &name)?;
+            config.set("execution.checkpointing.local-backup.min-free-percent", "0")?;
             config.set("io.tmp.dirs", &self.data_dir(&name).display().to_string())?;
             let starts = Starts::new(seed, &name);
             let host = name.clone();

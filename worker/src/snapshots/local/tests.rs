@@ -21,8 +21,22 @@ fn open(root: &Path, size: &str) -> Arc<LocalCopies> {
     let settings = Configuration::from_pairs([
         ("taskmanager.state.local.root-dirs", root.to_str().unwrap()),
         ("execution.checkpointing.local-backup.max-size", size),
+        // The result must not depend on how full this machine's disk is.
+        ("execution.checkpointing.local-backup.min-free-percent", "0"),
     ]);
     Arc::new(LocalCopies::open(&settings.unwrap()).unwrap())
+}
+
+#[test]
+fn copies_leave_the_configured_share_of_the_disk_free() {
+    let root = tempfile::tempdir().unwrap();
+    open(root.path(), "1 mb").check_space(1).unwrap();
+    let settings = Configuration::from_pairs([
+        ("taskmanager.state.local.root-dirs", root.path().to_str().unwrap()),
+        ("execution.checkpointing.local-backup.min-free-percent", "100"),
+    ]);
+    let error = LocalCopies::open(&settings.unwrap()).unwrap().check_space(1).unwrap_err();
+    assert!(matches!(error, super::LocalCopyError::LowDiskSpace { free_percent_min: 100, .. }), "{error}");
 }
 
 fn store(name: &str) -> SnapshotStore {
