@@ -25,6 +25,7 @@
 //! | 3 | one retained checkpoint is independent of the newest; a job with damaged checkpoints may wait ([`DAMAGE_RECOVERY`]) |
 //! | 3 | the log has savepoints, updates and rescales; manifests describe their state ([`OPERATIONS`]) |
 //! | 3 | snapshot storage has job records, from which another cluster recovers ([`JOB_RECORDS`]) |
+//! | 3 | the log has ZooKeeper's data tree ([`ZOOKEEPER`]); key-value writes share entries ([`KV_BATCHES`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -65,6 +66,12 @@ pub const OPERATIONS: u32 = 3;
 
 /// From this level on the leader stores job records, and the log can take a lost cluster over.
 pub const JOB_RECORDS: u32 = 3;
+
+/// From this level on the log has ZooKeeper's data tree.
+pub const ZOOKEEPER: u32 = 3;
+
+/// From this level on one log entry may hold many key-value writes.
+pub const KV_BATCHES: u32 = 3;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;

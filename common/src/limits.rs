@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const RPC_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Largest entry of the replicated log. Larger metadata goes to snapshot storage, with its digest in the log.
 pub const LOG_ENTRY_BYTES_MAX: usize = 1 << 20;
+/// An entry of ZooKeeper's data tree: its clients' largest request, 1 MiB, with their identities.
+pub const ZOOKEEPER_ENTRY_BYTES_MAX: usize = (1 << 20) + (256 << 10);
 /// Largest SQL script that is accepted: half a log entry, since the script is stored in one.
 pub const SQL_TEXT_BYTES_MAX: usize = 512 << 10;
 /// Jobs of one script: fewer than [`ENDED_JOBS_MAX`], so that a repeated submission still finds the first.

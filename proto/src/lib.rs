@@ -48,3 +48,12 @@ pub mod client {
     }
     pub use v1::*;
 }
+
+/// ZooKeeper's data tree in the log and in snapshots, and between its servers and the leader.
+pub mod zookeeper {
+    /// First version.
+    pub mod v1 {
+        include!("generated/holdfast.zookeeper.v1.rs");
+    }
+    pub use v1::*;
+}

@@ -72,6 +72,21 @@ options! {
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "Interval of the workers' heartbeats to the leader. Flink: 10 s.";
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
 
+    // ZooKeeper's protocol
+    ZOOKEEPER_PORT: u16 = "zookeeper.port", None, Process, "Port at which a coordinator serves ZooKeeper's clients without TLS. Off unless it is set. ZooKeeper: `clientPort`.", Numbers(1, 65_535);
+    ZOOKEEPER_SECURE_PORT: u16 = "zookeeper.secure-port", None, Process, "Port at which a coordinator serves ZooKeeper's clients with TLS (`security.ssl.zookeeper.*`). Off unless it is set. ZooKeeper: `secureClientPort`.", Numbers(1, 65_535);
+    ZOOKEEPER_BIND_ADDRESS: String = "zookeeper.bind-address", Some("127.0.0.1"), Process, "Address that the ZooKeeper ports bind: `0.0.0.0` for all of the machine's. ZooKeeper: `clientPortAddress`, all of them by default.";
+    ZOOKEEPER_TIMEOUT_MIN: Duration = "zookeeper.session-timeout.min", Some("4 s"), Process, "The shortest session timeout that a client is granted. ZooKeeper: `minSessionTimeout`, or 2 times `tickTime`.";
+    ZOOKEEPER_TIMEOUT_MAX: Duration = "zookeeper.session-timeout.max", Some("40 s"), Process, "The longest session timeout that a client is granted. ZooKeeper: `maxSessionTimeout`, or 20 times `tickTime`.";
+    ZOOKEEPER_SWEEP_INTERVAL: Duration = "zookeeper.container.check-interval", Some("10 s"), Process, "Interval at which the leader deletes empty containers and expired TTL nodes. ZooKeeper: `znode.container.checkIntervalMs`, 1 min.";
+    ZOOKEEPER_CONNECTIONS_MAX: u32 = "zookeeper.max-connections", Some("10000"), Process, "Connections that one coordinator or gateway accepts; 0 for no limit. ZooKeeper: `maxCnxns`, no limit.";
+    ZOOKEEPER_CLIENT_CONNECTIONS_MAX: u32 = "zookeeper.max-client-connections", Some("1000"), Process, "Connections that one coordinator or gateway accepts from one IP address; 0 for no limit. ZooKeeper: `maxClientCnxns`, 60.";
+    ZOOKEEPER_WATCHES_MAX: u32 = "zookeeper.max-watches", Some("1000000"), Process, "Watches of all connections of one coordinator or gateway. Past the limit, the connection with the most watches is closed.", Numbers(1, u32::MAX as u64);
+    ZOOKEEPER_WORDS: String = "zookeeper.four-letter-words", Some("ruok,isro,srvr,mntr,envi,conf"), Process, "The four-letter words that are answered, separated by commas; `*` adds `stat`, `cons` and `wchs`. `srvr` is always answered. ZooKeeper: `4lw.commands.whitelist`.";
+    ZOOKEEPER_JAAS_FILE: String = "zookeeper.sasl.jaas-file", None, Process, "A JAAS file whose section `Server` lists the users of SASL DIGEST-MD5 as `user_NAME=\"password\"`. ZooKeeper: `java.security.auth.login.config`.";
+    ZOOKEEPER_SASL_REQUIRED: bool = "zookeeper.sasl.required", Some("false"), Process, "Whether a client must authenticate with SASL before its first request. ZooKeeper: `sessionRequireClientSASLAuth`.";
+    ZOOKEEPER_SUPER_DIGEST: String = "zookeeper.super-user.secret", None, Process, "`user:base64(sha1(user:password))` of the `digest` user whom no ACL restricts. ZooKeeper: `DigestAuthenticationProvider.superDigest`.";
+
     // YARN; `holdfast-yarn` reads them
     YARN_COORDINATORS: u32 = "yarn.coordinators", Some("3"), Process, "Coordinators that `holdfast-yarn` starts, each on a node of its own; fixed at the first start. With `high-availability.raft.peers` it starts none.", Words(&["1", "3", "5", "7"], "");
     YARN_WORKERS: u32 = "yarn.workers", Some("3"), Process, "Workers with which `holdfast-yarn` starts.";
@@ -193,6 +208,14 @@ options! {
     SSL_REST_FINGERPRINT: String = "security.ssl.rest.cert.fingerprint", None, Process, "SHA-1 or SHA-256 fingerprints, separated by commas: of the trusted certificates only these are accepted.";
     SSL_REST_MUTUAL: bool = "security.ssl.rest.authentication-enabled", Some("false"), Process, "Clients of REST must present a certificate that the truststore trusts.";
     SSL_REST_VERIFY_HOST: bool = "security.ssl.rest.verify-hostname", Some("true"), Process, "Whether commands and coordinators check that a REST certificate names the host that they connect to. Without a truststore they always do.";
+    SSL_ZOOKEEPER_KEYSTORE: String = "security.ssl.zookeeper.keystore", None, Process, "The certificate and key of `zookeeper.secure-port`: PEM, PKCS#12 or JKS. ZooKeeper: `ssl.keyStore.location`.";
+    SSL_ZOOKEEPER_KEYSTORE_PASSWORD: String = "security.ssl.zookeeper.keystore-password", None, Process, "Password of the keystore.";
+    SSL_ZOOKEEPER_KEY_FILE: String = "security.ssl.zookeeper.key-file", None, Process, "A PEM file with the key, if the keystore has only certificates.";
+    SSL_ZOOKEEPER_KEY_PASSWORD: String = "security.ssl.zookeeper.key-password", None, Process, "Password of the key; otherwise the keystore's.";
+    SSL_ZOOKEEPER_TRUSTSTORE: String = "security.ssl.zookeeper.truststore", None, Process, "The certificate authorities or certificates that are trusted for ZooKeeper's clients. Do not reuse the internal authority: its certificates give full control of the cluster.";
+    SSL_ZOOKEEPER_TRUSTSTORE_PASSWORD: String = "security.ssl.zookeeper.truststore-password", None, Process, "Password of the truststore.";
+    SSL_ZOOKEEPER_FINGERPRINT: String = "security.ssl.zookeeper.cert.fingerprint", None, Process, "SHA-1 or SHA-256 fingerprints, separated by commas: of the trusted certificates only these are accepted.";
+    SSL_ZOOKEEPER_MUTUAL: bool = "security.ssl.zookeeper.authentication-enabled", Some("true"), Process, "Clients of `zookeeper.secure-port` must present a certificate that the truststore trusts. Its subject becomes their `x509` identity. ZooKeeper: `ssl.clientAuth`.";
     REST_READ_ONLY_TOKENS: String = "security.rest.read-only-token-file", None, Process, "A file of read-only tokens, one per line. They allow reading over REST, except for the results of queries.";
     REST_ADMIN_TOKENS: String = "security.rest.admin-token-file", None, Process, "A file of admin tokens, one per line. They allow every REST request. With either file set, only `/health` answers without a token.";
 

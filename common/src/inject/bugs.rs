@@ -28,6 +28,11 @@ bugs! {
     CAS_IGNORES_VERSION = "cas-ignores-version", "a compare-and-set writes whatever it finds";
     APPLY_TWICE = "apply-twice", "after a restart an old entry is applied again behind a new one, without the request number that would show it";
     LOST_TAIL_ACCEPTED = "lost-tail-accepted", "a damaged log (of raft-log) is cut off silently before the damage although it was acknowledged";
+    // ZooKeeper's protocol (coordinator/tree, coordinator/zookeeper).
+    ZOOKEEPER_REPEAT_APPLIED = "zookeeper-repeat-applied", "a submission that is sent again after a leader change is applied again";
+    ZOOKEEPER_WRITE_OVERTAKES_READ = "zookeeper-write-overtakes-read", "a session's write is submitted before its earlier read is answered";
+    ZOOKEEPER_REPLY_BEFORE_EVENT = "zookeeper-reply-before-event", "replies are sent before the watch events of the changes that they show";
+    ZOOKEEPER_PING_WITHOUT_LEADER = "zookeeper-ping-without-leader", "a server answers sessions that the leader has not renewed";
     // The leader's services (coordinator/src).
     COMPLETE_BEFORE_ALL_ACKS = "complete-before-all-acks", "a checkpoint is completed when all subtasks but one have acknowledged";
     COMMIT_BEFORE_ENTRY = "commit-before-entry", "sinks are told to commit before the checkpoint's entry is in the log";

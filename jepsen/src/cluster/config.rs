@@ -105,6 +105,7 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &NodeAddresses, ids: &Ids, relayed:
             set("taskmanager.numberOfTaskSlots", swarm.slots.to_string());
             set("taskmanager.resource-id", place.name.clone());
             set("io.tmp.dirs", env.data_dir(&place.name).display().to_string());
+            set("execution.checkpointing.local-backup.min-free-percent", "0".into());
             if let Some(kb) = swarm.inline_threshold_kb {
                 set(
                     "execution.checkpointing.data-inline-threshold",

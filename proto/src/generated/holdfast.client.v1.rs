@@ -87,6 +87,41 @@ pub mod execute_response {
         Rejected(super::Rejected),
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExecuteRequests {
+    #[prost(message, repeated, tag = "1")]
+    pub requests: ::prost::alloc::vec::Vec<ExecuteRequest>,
+}
+/// Results in the order of the stream's requests, however those were grouped.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExecuteResults {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<ExecuteResult>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExecuteResult {
+    #[prost(oneof = "execute_result::Outcome", tags = "1, 2")]
+    pub outcome: ::core::option::Option<execute_result::Outcome>,
+}
+/// Nested message and enum types in `ExecuteResult`.
+pub mod execute_result {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Response(super::ExecuteResponse),
+        /// What Execute would have failed with.
+        #[prost(message, tag = "2")]
+        Failure(super::CallFailure),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallFailure {
+    /// A gRPC status code.
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Applied {
     /// Log index.
@@ -361,6 +396,31 @@ pub mod client_client {
                 .insert(GrpcMethod::new("holdfast.client.v1.Client", "Execute"));
             self.inner.unary(req, path, codec).await
         }
+        /// As Execute, for a client with many writes at a time: they share messages and system calls.
+        pub async fn execute_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ExecuteRequests>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ExecuteResults>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.client.v1.Client/ExecuteStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.client.v1.Client", "ExecuteStream"));
+            self.inner.streaming(req, path, codec).await
+        }
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -409,6 +469,20 @@ pub mod client_server {
             &self,
             request: tonic::Request<super::ExecuteRequest>,
         ) -> std::result::Result<tonic::Response<super::ExecuteResponse>, tonic::Status>;
+        /// Server streaming response type for the ExecuteStream method.
+        type ExecuteStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ExecuteResults, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// As Execute, for a client with many writes at a time: they share messages and system calls.
+        async fn execute_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ExecuteRequests>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ExecuteStreamStream>,
+            tonic::Status,
+        >;
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
@@ -574,6 +648,54 @@ pub mod client_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/holdfast.client.v1.Client/ExecuteStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExecuteStreamSvc<T: Client>(pub Arc<T>);
+                    impl<
+                        T: Client,
+                    > tonic::server::StreamingService<super::ExecuteRequests>
+                    for ExecuteStreamSvc<T> {
+                        type Response = super::ExecuteResults;
+                        type ResponseStream = T::ExecuteStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ExecuteRequests>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Client>::execute_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExecuteStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

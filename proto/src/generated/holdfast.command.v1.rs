@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -78,6 +78,34 @@ pub mod proposal {
         TakeOver(super::TakeOver),
         #[prost(message, tag = "81")]
         RecoverJob(::prost::alloc::boxed::Box<super::Job>),
+        /// An encoded holdfast.zookeeper.v1.Batch.
+        #[prost(bytes, tag = "90")]
+        ZookeeperBatch(::prost::bytes::Bytes),
+        #[prost(message, tag = "91")]
+        KvBatch(super::KvBatch),
+    }
+}
+/// Key-value writes that share one entry. Each has its own session, and no two have the same key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KvBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<KvWrite>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvWrite {
+    #[prost(message, optional, tag = "1")]
+    pub session: ::core::option::Option<SessionSeq>,
+    #[prost(oneof = "kv_write::Command", tags = "2, 3")]
+    pub command: ::core::option::Option<kv_write::Command>,
+}
+/// Nested message and enum types in `KvWrite`.
+pub mod kv_write {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Command {
+        #[prost(message, tag = "2")]
+        Put(super::KvPut),
+        #[prost(message, tag = "3")]
+        Delete(super::KvDelete),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -717,7 +745,7 @@ pub mod rejection {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRecord {
-    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 10")]
+    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 10, 20")]
     pub body: ::core::option::Option<snapshot_record::Body>,
 }
 /// Nested message and enum types in `SnapshotRecord`.
@@ -740,6 +768,9 @@ pub mod snapshot_record {
         End(super::End),
         #[prost(message, tag = "10")]
         Timeline(super::TimelineEntry),
+        /// An encoded holdfast.zookeeper.v1.TreeRecord. From feature level 3 on.
+        #[prost(bytes, tag = "20")]
+        Zookeeper(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
