@@ -16,7 +16,7 @@ use holdfast_coordinator::CoordinatorError;
 use holdfast_local::exit::Exit;
 use holdfast_local::random::SystemRandom;
 use holdfast_raft::StartError;
-use holdfast_runtime::security::Security;
+use holdfast_runtime::security::{Endpoint, Security};
 use holdfast_worker::WorkerError;
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
@@ -47,7 +47,11 @@ pub fn run(role: ServerRole, args: &ProcessArgs) -> Result<Exit, CliError> {
     }
     raise_open_files();
     disable_huge_pages();
-    Security::install(config, role == ServerRole::Coordinator, Arc::new(SystemClock))?;
+    let for_clients: &[Endpoint] = match role {
+        ServerRole::Coordinator => &[Endpoint::Rest, Endpoint::ZooKeeper],
+        ServerRole::Worker => &[],
+    };
+    Security::install(config, for_clients, Arc::new(SystemClock))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name(match role {

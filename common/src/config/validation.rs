@@ -22,6 +22,9 @@ pub fn errors(config: &Configuration) -> Vec<ConfigError> {
         advertised(config, &options::TM_HOST, &options::TM_BIND_HOST).err(),
         cluster_name(config).err(),
         tls(config).err(),
+        zookeeper_ports(config).err(),
+        zookeeper_session_timeouts(config).err(),
+        zookeeper_sasl(config).err(),
     ];
     let mut errors: Vec<ConfigError> = checks.into_iter().flatten().collect();
     errors.retain(|error| !is_missing(error));
@@ -48,6 +51,74 @@ fn tls(config: &Configuration) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Refuses one number for both ZooKeeper ports, and a secure port without its certificates.
+fn zookeeper_ports(config: &Configuration) -> Result<(), ConfigError> {
+    let option = &options::ZOOKEEPER_SECURE_PORT;
+    let Some(port) = config.get_optional(option)? else {
+        return Ok(());
+    };
+    let reason = if config.get_optional(&options::ZOOKEEPER_PORT)? == Some(port) {
+        "'zookeeper.port' has the same number; a port serves either TLS or plaintext"
+    } else if !config.is_set(options::SSL_ZOOKEEPER_KEYSTORE.info.key) {
+        "'security.ssl.zookeeper.keystore' must be set too"
+    } else if config.get(&options::SSL_ZOOKEEPER_MUTUAL)?
+        && !config.is_set(options::SSL_ZOOKEEPER_TRUSTSTORE.info.key)
+    {
+        "'security.ssl.zookeeper.truststore' must be set too, unless 'security.ssl.zookeeper.authentication-enabled' is false"
+    } else {
+        return Ok(());
+    };
+    Err(invalid(option, &port.to_string(), reason.to_owned()))
+}
+
+/// Refuses bounds between which no session timeout fits. The protocol counts milliseconds in 31 bits.
+fn zookeeper_session_timeouts(config: &Configuration) -> Result<(), ConfigError> {
+    let (min_option, max_option) = (&options::ZOOKEEPER_TIMEOUT_MIN, &options::ZOOKEEPER_TIMEOUT_MAX);
+    let (min, max) = (config.get(min_option)?, config.get(max_option)?);
+    for (option, bound) in [(min_option, min), (max_option, max)] {
+        if !i32::try_from(bound.as_millis()).is_ok_and(|ms| ms > 0) {
+            let reason = "expected a duration from 1 ms to 24 d".to_owned();
+            return Err(invalid(option, &format_duration(bound), reason));
+        }
+    }
+    if min <= max {
+        return Ok(());
+    }
+    let (min, max) = (format_duration(min), format_duration(max));
+    // The one that is set is the one to change.
+    Err(match config.is_set(max_option.info.key) {
+        true => invalid(
+            max_option,
+            &max,
+            format!("it must be at least {}, which is {min}", min_option.info.key),
+        ),
+        false => invalid(
+            min_option,
+            &min,
+            format!("it must be at most {}, which is {max}", max_option.info.key),
+        ),
+    })
+}
+
+/// Refuses to require SASL without a user who could pass it.
+fn zookeeper_sasl(config: &Configuration) -> Result<(), ConfigError> {
+    let (required, users) = (
+        &options::ZOOKEEPER_SASL_REQUIRED,
+        options::ZOOKEEPER_JAAS_FILE.info.key,
+    );
+    match config.get(required)? && !config.is_set(users) {
+        true => Err(invalid(required, "true", format!("'{users}' must be set too"))),
+        false => Ok(()),
+    }
+}
+
+/// Whether a coordinator with these settings serves ZooKeeper's clients and has no snapshot storage, so that it runs no jobs.
+#[must_use]
+pub fn is_zookeeper_only(config: &Configuration) -> bool {
+    let ports = [&options::ZOOKEEPER_PORT, &options::ZOOKEEPER_SECURE_PORT];
+    ports.iter().any(|port| config.is_set(port.info.key)) && !config.is_set(options::CHECKPOINT_DIR.info.key)
+}
+
 /// Keys without which no coordinator starts; a worker needs all but the first.
 #[must_use]
 pub fn missing(config: &Configuration) -> Vec<&'static str> {
@@ -55,7 +126,9 @@ pub fn missing(config: &Configuration) -> Vec<&'static str> {
     if !kubernetes::applies(config) && !yarn::applies(config) {
         required.extend([options::RAFT_ID.info.key, options::RAFT_PEERS.info.key]);
     }
-    required.push(options::CHECKPOINT_DIR.info.key);
+    if !is_zookeeper_only(config) {
+        required.push(options::CHECKPOINT_DIR.info.key);
+    }
     required.into_iter().filter(|key| !config.is_set(key)).collect()
 }
 
@@ -222,6 +295,35 @@ mod tests {
         assert_eq!(
             found(&[listed, ("high-availability.raft.id", "3")]),
             ["high-availability.raft.peers"]
+        );
+    }
+
+    #[test]
+    fn zookeeper_settings_that_cannot_work_are_found() {
+        let secure = ("zookeeper.secure-port", "2281");
+        let keystore = ("security.ssl.zookeeper.keystore", "/k");
+        let anonymous = ("security.ssl.zookeeper.authentication-enabled", "false");
+        for pairs in [
+            &[secure][..],
+            &[secure, keystore],
+            &[secure, keystore, anonymous, ("zookeeper.port", "2281")],
+            &[("zookeeper.session-timeout.min", "0 ms")],
+            &[("zookeeper.session-timeout.min", "1 min")],
+            &[("zookeeper.session-timeout.max", "1 s")],
+            &[("zookeeper.session-timeout.max", "25 d")],
+            &[("zookeeper.sasl.required", "true")],
+        ] {
+            assert_eq!(found(pairs), [pairs[0].0]);
+        }
+        assert!(found(&[secure, keystore, anonymous, ("zookeeper.port", "2181")]).is_empty());
+    }
+
+    #[test]
+    fn an_ensemble_needs_no_snapshot_storage() {
+        let config = Configuration::from_pairs([("zookeeper.port", "2181")]).unwrap();
+        assert_eq!(
+            missing(&config),
+            ["high-availability.raft.id", "high-availability.raft.peers"]
         );
     }
 

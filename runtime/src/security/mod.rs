@@ -31,6 +31,8 @@ pub enum Endpoint {
     Internal,
     /// A coordinator's REST interface.
     Rest,
+    /// The port at which a coordinator or a gateway serves ZooKeeper's clients with TLS.
+    ZooKeeper,
 }
 
 impl Endpoint {
@@ -40,6 +42,7 @@ impl Endpoint {
         match self {
             Self::Internal => "internal",
             Self::Rest => "rest",
+            Self::ZooKeeper => "zookeeper",
         }
     }
 }
@@ -117,7 +120,7 @@ impl SecurityError {
     }
 }
 
-/// The certificates and tokens of a coordinator or a worker.
+/// The certificates and tokens of a coordinator, a worker or a gateway.
 pub struct Security {
     contexts: Vec<Arc<TlsContext>>,
     tokens: Option<Tokens>,
@@ -127,23 +130,27 @@ pub struct Security {
 
 impl Security {
     /// Loads the certificates and tokens that the configuration names, if any. Call it once, outside of a runtime.
+    /// `for_clients` lists the endpoints that the process serves besides the internal one, which every process has.
     ///
     /// # Errors
     /// If a file cannot be used.
     pub fn install(
         config: &Configuration,
-        serves_rest: bool,
+        for_clients: &[Endpoint],
         clock: SharedClock,
     ) -> Result<(), SecurityError> {
         let mut contexts = Vec::from_iter(TlsContext::if_enabled(Endpoint::Internal, config)?);
         let mut tokens = None;
-        if serves_rest {
+        if for_clients.contains(&Endpoint::Rest) {
             // Not checked with the settings' file: `up --secure` adds the second key later.
             if config.get(&options::SSL_REST_MUTUAL)? && !config.get(&options::SSL_REST)? {
                 return Err(SecurityError::AuthenticationWithoutTls);
             }
             contexts.extend(TlsContext::if_enabled(Endpoint::Rest, config)?);
             tokens = Tokens::load(config)?;
+        }
+        if for_clients.contains(&Endpoint::ZooKeeper) {
+            contexts.extend(TlsContext::if_enabled(Endpoint::ZooKeeper, config)?);
         }
         if contexts.is_empty() && tokens.is_none() {
             return Ok(());
@@ -244,7 +251,10 @@ pub(crate) fn warn_if_open(endpoint: Endpoint, address: SocketAddr) {
     let tls = tls(endpoint);
     let mut keys = Vec::new();
     if tls.is_none() {
-        keys.push(format!("'security.ssl.{}.enabled'", endpoint.name()));
+        keys.push(match endpoint {
+            Endpoint::ZooKeeper => format!("'{}'", options::ZOOKEEPER_SECURE_PORT.info.key),
+            Endpoint::Internal | Endpoint::Rest => format!("'security.ssl.{}.enabled'", endpoint.name()),
+        });
     }
     if endpoint == Endpoint::Rest && tokens().is_none() && !tls.is_some_and(|tls| tls.is_mutual) {
         keys.push(format!("'{}'", options::REST_ADMIN_TOKENS.info.key));

@@ -27,7 +27,6 @@ const HANDSHAKE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 type StringOption = &'static ConfigOption<String>;
 
 struct SslOptions {
-    enabled: &'static ConfigOption<bool>,
     keystore: StringOption,
     keystore_password: StringOption,
     key_file: StringOption,
@@ -40,7 +39,6 @@ struct SslOptions {
 fn keys(endpoint: Endpoint) -> SslOptions {
     match endpoint {
         Endpoint::Internal => SslOptions {
-            enabled: &options::SSL_INTERNAL,
             keystore: &options::SSL_INTERNAL_KEYSTORE,
             keystore_password: &options::SSL_INTERNAL_KEYSTORE_PASSWORD,
             key_file: &options::SSL_INTERNAL_KEY_FILE,
@@ -50,7 +48,6 @@ fn keys(endpoint: Endpoint) -> SslOptions {
             fingerprint: &options::SSL_INTERNAL_FINGERPRINT,
         },
         Endpoint::Rest => SslOptions {
-            enabled: &options::SSL_REST,
             keystore: &options::SSL_REST_KEYSTORE,
             keystore_password: &options::SSL_REST_KEYSTORE_PASSWORD,
             key_file: &options::SSL_REST_KEY_FILE,
@@ -58,6 +55,15 @@ fn keys(endpoint: Endpoint) -> SslOptions {
             truststore: &options::SSL_REST_TRUSTSTORE,
             truststore_password: &options::SSL_REST_TRUSTSTORE_PASSWORD,
             fingerprint: &options::SSL_REST_FINGERPRINT,
+        },
+        Endpoint::ZooKeeper => SslOptions {
+            keystore: &options::SSL_ZOOKEEPER_KEYSTORE,
+            keystore_password: &options::SSL_ZOOKEEPER_KEYSTORE_PASSWORD,
+            key_file: &options::SSL_ZOOKEEPER_KEY_FILE,
+            key_password: &options::SSL_ZOOKEEPER_KEY_PASSWORD,
+            truststore: &options::SSL_ZOOKEEPER_TRUSTSTORE,
+            truststore_password: &options::SSL_ZOOKEEPER_TRUSTSTORE_PASSWORD,
+            fingerprint: &options::SSL_ZOOKEEPER_FINGERPRINT,
         },
     }
 }
@@ -218,7 +224,11 @@ impl TlsContext {
     /// # Errors
     /// If one cannot be used, or the own certificate is not valid now.
     pub fn load(endpoint: Endpoint, config: &Configuration) -> Result<Arc<Self>, SecurityError> {
-        let is_mutual = endpoint == Endpoint::Internal || config.get(&options::SSL_REST_MUTUAL)?;
+        let is_mutual = match endpoint {
+            Endpoint::Internal => true,
+            Endpoint::Rest => config.get(&options::SSL_REST_MUTUAL)?,
+            Endpoint::ZooKeeper => config.get(&options::SSL_ZOOKEEPER_MUTUAL)?,
+        };
         let stores = StoreFiles::read(config, &keys(endpoint))?;
         Ok(Arc::new(Self {
             endpoint,
@@ -237,10 +247,12 @@ impl TlsContext {
         endpoint: Endpoint,
         config: &Configuration,
     ) -> Result<Option<Arc<Self>>, SecurityError> {
-        config
-            .get(keys(endpoint).enabled)?
-            .then(|| Self::load(endpoint, config))
-            .transpose()
+        let is_enabled = match endpoint {
+            Endpoint::Internal => config.get(&options::SSL_INTERNAL)?,
+            Endpoint::Rest => config.get(&options::SSL_REST)?,
+            Endpoint::ZooKeeper => config.is_set(options::ZOOKEEPER_SECURE_PORT.info.key),
+        };
+        is_enabled.then(|| Self::load(endpoint, config)).transpose()
     }
 
     /// Compares contents: Kubernetes renews a Secret by swapping links.

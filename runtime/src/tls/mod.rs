@@ -8,6 +8,7 @@ mod context;
 pub mod keystore;
 mod legacy_certificate;
 pub(crate) mod listener;
+mod subject;
 mod verifier;
 
 pub use client::{ClientTls, ClientTlsError, StoreSource};
