@@ -1,0 +1,235 @@
+//! ZooKeeper's protocol in a coordinator: the leader's side always, and a server if a port is configured.
+
+use crate::leader::{EnsembleGrpc, EnsembleService, FEED_CAPACITY, LeaderContext};
+use crate::port::{ClientPorts, SessionEnd};
+use crate::server::{ServerCore, ServerMode};
+use crate::settings::ServerSettings;
+use crate::shared::{ServerThread, SharedServer};
+use crate::uplink::{AttachError, AttachRetries, LeaderLink};
+use crate::{ServerStats, ZooKeeperError};
+use holdfast_common::clock::{SharedClock, SharedRandom};
+use holdfast_common::config::{Configuration, options};
+use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
+use holdfast_common::{Incarnation, NodeId};
+use holdfast_proto::zookeeper as pb;
+use holdfast_raft::{Leadership, RaftHandle};
+use pb::ensemble_server::EnsembleServer;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// For metrics and `status`.
+#[derive(Clone, Default)]
+pub struct ZooKeeperHandle {
+    server: Option<(Arc<SharedServer>, String)>,
+}
+
+impl ZooKeeperHandle {
+    /// `None` if this coordinator has no port open.
+    #[must_use]
+    pub fn stats(&self) -> Option<ServerStats> {
+        self.server.as_ref().map(|(server, _)| server.stats())
+    }
+
+    /// `host:port` of the plain port, or else of the secure one.
+    #[must_use]
+    pub fn address(&self) -> Option<String> {
+        self.server.as_ref().map(|(_, address)| address.clone())
+    }
+}
+
+/// What the coordinator has once consensus runs.
+pub struct EmbeddedDeps {
+    /// Consensus.
+    pub raft: RaftHandle,
+    /// Stamps the entries.
+    pub clock: SharedClock,
+    /// Makes session ids and passwords.
+    pub random: SharedRandom,
+    /// This process, as its claim of leadership names it.
+    pub incarnation: Incarnation,
+}
+
+/// The settings are read and the ports bound, before consensus starts.
+pub struct EmbeddedZooKeeper {
+    cluster_name: String,
+    sweep_interval: Duration,
+    service: Arc<EnsembleService>,
+    server: Option<(ServerSettings, ClientPorts)>,
+}
+
+/// Dropping it closes the ports and ends all tasks.
+pub struct RunningZooKeeper {
+    /// For metrics and `status`.
+    pub handle: ZooKeeperHandle,
+    leader_side: oneshot::Receiver<()>,
+    thread: Option<ServerThread>,
+}
+
+impl EmbeddedZooKeeper {
+    /// Reads the settings and binds the ports.
+    ///
+    /// # Errors
+    /// If a setting is invalid, or a port is in use.
+    pub async fn bind(
+        config: &Configuration,
+        id: NodeId,
+        cluster_name: &str,
+    ) -> Result<Self, ZooKeeperError> {
+        let settings = ServerSettings::read(config, id.0)?;
+        let ports = match settings.has_port() {
+            true => Some(ClientPorts::bind(&settings).await?),
+            false => None,
+        };
+        Ok(Self {
+            cluster_name: cluster_name.to_owned(),
+            sweep_interval: config.get(&options::ZOOKEEPER_SWEEP_INTERVAL)?,
+            service: EnsembleService::new(cluster_name),
+            server: ports.map(|ports| (settings, ports)),
+        })
+    }
+
+    /// Adds the leader's service to those of the RPC port.
+    #[must_use]
+    pub fn add_service(&self, routes: tonic::service::Routes) -> tonic::service::Routes {
+        let service = EnsembleServer::new(EnsembleGrpc(Arc::clone(&self.service)));
+        routes.add_service(service.max_decoding_message_size(RPC_MESSAGE_BYTES_MAX))
+    }
+
+    /// Starts the tasks.
+    ///
+    /// # Errors
+    /// If the server's thread cannot be started.
+    pub fn start(self, deps: EmbeddedDeps) -> Result<RunningZooKeeper, ZooKeeperError> {
+        let context = Arc::new(LeaderContext {
+            raft: deps.raft.clone(),
+            clock: deps.clock,
+            incarnation: deps.incarnation,
+            sweep_interval: self.sweep_interval,
+        });
+        let (mut is_running, leader_side) = oneshot::channel();
+        let leading = Arc::clone(&self.service).run(context);
+        deps.raft.spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = is_running.closed() => {}
+                () = leading => {}
+            }
+        }));
+        let mut running = RunningZooKeeper {
+            handle: ZooKeeperHandle::default(),
+            leader_side,
+            thread: None,
+        };
+        let Some((settings, ports)) = self.server else {
+            return Ok(running);
+        };
+        tracing::info!(address = ports.address, "serving ZooKeeper clients");
+        let server = SharedServer::new(ServerCore::new(settings, deps.random));
+        running.handle.server = Some((Arc::clone(&server), ports.address.clone()));
+        let member = EnsembleMember {
+            raft: deps.raft,
+            service: self.service,
+            hello: pb::Hello {
+                cluster_name: self.cluster_name,
+                subscription: None,
+            },
+            server: Arc::clone(&server),
+        };
+        running.thread = Some(ServerThread::spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = member.follow_log() => ZooKeeperError::Stopped,
+                () = member.follow_leader() => ZooKeeperError::Stopped,
+                error = ports.serve(server, SessionEnd::Timeout) => error,
+            }
+        }))?);
+        Ok(running)
+    }
+}
+
+impl RunningZooKeeper {
+    /// Returns when a task has failed. The process must end then, or it could lead without expiring any session.
+    pub async fn failure(&mut self) -> ZooKeeperError {
+        let server = async {
+            match &mut self.thread {
+                Some(thread) => thread.failure().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            error = server => error,
+            _ = &mut self.leader_side => ZooKeeperError::Stopped,
+        }
+    }
+}
+
+/// Connects a coordinator's server to its log and to the leader.
+struct EnsembleMember {
+    raft: RaftHandle,
+    service: Arc<EnsembleService>,
+    hello: pb::Hello,
+    server: Arc<SharedServer>,
+}
+
+impl EnsembleMember {
+    async fn follow_log(&self) {
+        loop {
+            let (tree, mut batches) = self.raft.subscribe_tree(FEED_CAPACITY);
+            self.server.with(|core| core.on_tree_replaced(tree));
+            while let Some(applied) = batches.recv().await {
+                self.server
+                    .with(|core| core.on_batch(applied.tree.clone(), &applied.outcome));
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn follow_leader(&self) {
+        let mut leadership = self.raft.watch_leadership();
+        loop {
+            let known = leadership.borrow_and_update().clone();
+            let changed = leadership.wait_for(|now| now.leader != known.leader || now.term != known.term);
+            tokio::select! {
+                biased;
+                true = async { changed.await.is_ok() } => {}
+                () = self.stay_attached(&known) => {}
+            }
+            self.server.with(ServerCore::on_detached);
+        }
+    }
+
+    /// Never returns.
+    async fn stay_attached(&self, known: &Leadership) {
+        let mut retries = AttachRetries::new();
+        loop {
+            let address = known
+                .leader
+                .and_then(|leader| self.raft.member_addr(leader))
+                .map(|addr| addr.rpc);
+            let hello = self.hello.clone();
+            let link = match &address {
+                _ if known.is_leader => {
+                    LeaderLink::open(hello, |outgoing| async { Ok(self.service.attach(outgoing)) }).await
+                }
+                Some(address) => LeaderLink::dial(address, hello).await,
+                None => Err(AttachError::NoLeader),
+            };
+            match link {
+                Ok(link) => {
+                    let mode = match known.is_leader {
+                        true if self.raft.metrics().members.len() == 1 => ServerMode::Standalone,
+                        true => ServerMode::Leader,
+                        false => ServerMode::Follower,
+                    };
+                    link.run(&self.server, mode, |_| false).await;
+                    retries = AttachRetries::new();
+                    self.server.with(ServerCore::on_detached);
+                }
+                Err(error) => retries.on_failure(address.as_deref().unwrap_or("none"), &error),
+            }
+            tokio::time::sleep(retries.retry_delay()).await;
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Why a ZooKeeper server does not start, or has stopped.
+
+use crate::jaas::JaasError;
+use holdfast_common::config::ConfigError;
+use std::io;
+use std::path::PathBuf;
+
+/// Why a ZooKeeper server does not start, or has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum ZooKeeperError {
+    /// A setting is missing or invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The JAAS file cannot be used.
+    #[error("invalid JAAS file {} (zookeeper.sasl.jaas-file): {source}", path.display())]
+    Jaas {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: JaasError,
+    },
+    /// No client could ever authenticate.
+    #[error("'zookeeper.sasl.required' is set, but there are no users: set 'zookeeper.sasl.jaas-file'")]
+    SaslWithoutUsers,
+    /// The secure port would be served without TLS.
+    #[error(
+        "'zookeeper.secure-port' is set, but no certificate is loaded: set 'security.ssl.zookeeper.keystore'"
+    )]
+    NoCertificate,
+    /// A port is in use, or the address is not this machine's.
+    #[error(
+        "failed to listen for ZooKeeper clients at {address} ({key}): {source}; if ZooKeeper still runs there, stop it or \
+         configure another port"
+    )]
+    Listen {
+        /// `host:port`.
+        address: String,
+        /// The key that names the port.
+        key: &'static str,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The server's thread cannot be started.
+    #[error("failed to start the ZooKeeper server's thread: {0}")]
+    Thread(#[source] io::Error),
+    /// The coordinators belong to another cluster.
+    #[error("{0}")]
+    WrongCluster(String),
+    /// One of its tasks has panicked.
+    #[error("the ZooKeeper server has stopped unexpectedly; the log has the cause")]
+    Stopped,
+}

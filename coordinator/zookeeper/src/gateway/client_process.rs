@@ -1,0 +1,105 @@
+//! Ends a session as soon as its client's process has exited.
+//!
+//! A closed connection proves nothing: its client may live on and believe in its locks for two thirds of the timeout. The
+//! proof is the exit of every process that held the client's socket, together with the end of the connection. Without it the
+//! session waits for its timeout.
+
+use super::socket_table;
+use crate::server::ConnectionId;
+use crate::shared::SharedServer;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::Once;
+use std::time::Duration;
+use tokio::net::unix::pipe;
+use tokio::sync::{Semaphore, oneshot};
+
+/// The kernel closes a process's sockets before it reports the exit. A connection that is open this long afterwards is held by
+/// a child process, which may be the client now.
+const CLOSE_WAIT: Duration = Duration::from_millis(250);
+
+/// A search reads the descriptors of all processes, so a storm of connections gets one thread.
+static SEARCHES: Semaphore = Semaphore::const_new(1);
+static WARNED: Once = Once::new();
+
+/// `closed` completes when the connection has ended.
+pub(crate) async fn end_session_at_exit(
+    server: &SharedServer,
+    connection: ConnectionId,
+    (session, timeout_ms): (i64, i32),
+    (client, local): (SocketAddr, SocketAddr),
+    mut closed: oneshot::Receiver<()>,
+) {
+    let searching = async {
+        let _turn = SEARCHES.acquire().await;
+        holdfast_runtime::blocking(move || find_processes(client, local))
+            .await
+            .ok()
+            .flatten()
+    };
+    let processes = tokio::select! {
+        biased;
+        _ = &mut closed => return,
+        processes = searching => processes,
+    };
+    let Some(processes) = processes else {
+        if tokio::time::timeout(CLOSE_WAIT, closed).await.is_err() {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    %client,
+                    "a client's process is not visible, so its session ends only by timeout; run the gateway on Linux as \
+                     the client's user or as root, in the client's network and PID namespaces"
+                );
+            });
+        }
+        return;
+    };
+    let mut exited = std::pin::pin!(have_exited(processes));
+    let timeout = Duration::from_millis(timeout_ms.unsigned_abs().into());
+    let is_proved = tokio::select! {
+        biased;
+        _ = &mut closed => tokio::time::timeout(timeout, &mut exited).await.unwrap_or(false),
+        has_exited = &mut exited => has_exited && tokio::time::timeout(CLOSE_WAIT, closed).await.is_ok(),
+    };
+    if is_proved && server.with(|core| core.end_session(session, connection)) {
+        let session = format_args!("{session:#x}");
+        tracing::info!(%session, %client, "the client's process has exited; closing its session");
+    }
+}
+
+/// A descriptor for each process that holds the client's socket.
+fn find_processes(client: SocketAddr, local: SocketAddr) -> Option<Vec<OwnedFd>> {
+    let inode = socket_table::socket_inode(client, local).filter(|_| socket_table::is_own_pid_namespace())?;
+    let holders = socket_table::holders(inode).into_iter();
+    // The second look shows that the number was not given to another process before the descriptor was opened.
+    let processes: Option<Vec<OwnedFd>> = holders
+        .map(|pid| open_process(pid).filter(|_| socket_table::holds(pid, inode)))
+        .collect();
+    processes.filter(|processes| !processes.is_empty())
+}
+
+/// A descriptor that becomes readable when the process has exited.
+#[cfg(target_os = "linux")]
+fn open_process(pid: i32) -> Option<OwnedFd> {
+    use rustix::process::{Pid, PidfdFlags, pidfd_open};
+    pidfd_open(Pid::from_raw(pid)?, PidfdFlags::empty()).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_process(_pid: i32) -> Option<OwnedFd> {
+    None
+}
+
+/// Waits for all of them. False if one cannot be watched.
+async fn have_exited(processes: Vec<OwnedFd>) -> bool {
+    for process in processes {
+        // It is no pipe, and is never read: this is tokio's safe way to wait for a descriptor.
+        let Ok(process) = pipe::Receiver::from_owned_fd_unchecked(process) else {
+            return false;
+        };
+        if process.readable().await.is_err() {
+            return false;
+        }
+    }
+    true
+}

@@ -1,0 +1,187 @@
+//! The gateway: a server beside the clients, on their own machine. It has no log, and keeps its copy of the tree from the
+//! leader's batches. Its clients stay connected when any coordinator dies, and it can see their processes exit.
+
+pub(crate) mod client_process;
+mod socket_table;
+
+use crate::ZooKeeperError;
+use crate::port::{ClientPorts, SessionEnd};
+use crate::server::{ServerCore, ServerMode};
+use crate::settings::ServerSettings;
+use crate::shared::{ServerThread, SharedServer};
+use crate::uplink::{AttachError, AttachRetries, LeaderLink};
+use futures::StreamExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use holdfast_common::clock::{SharedClock, SharedRandom};
+use holdfast_common::config::{Configuration, validation};
+use holdfast_proto::zookeeper as pb;
+use holdfast_tree::{DataTree, TreeLoadError, TreeLoader};
+use pb::from_leader::Body;
+use std::sync::Arc;
+use std::time::Duration;
+
+const DEFAULT_PORT: u16 = 2181;
+/// Coordinators that were added after the gateway was configured, and that it has learnt of.
+const LEARNT_MAX: usize = 16;
+
+/// Runs a gateway until `shutdown` completes. The sessions of its clients outlive it.
+///
+/// # Errors
+/// Why it does not start, or had to stop.
+pub fn run_gateway<'a>(
+    config: &'a Configuration,
+    _clock: SharedClock,
+    random: SharedRandom,
+    shutdown: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, Result<(), ZooKeeperError>> {
+    Box::pin(async move {
+        let mut settings = ServerSettings::read(config, 0)?;
+        if !settings.has_port() {
+            settings.port = Some(DEFAULT_PORT);
+        }
+        let configured: Vec<String> = validation::peers(config)?.into_values().collect();
+        let cluster_name = validation::cluster_name(config)?;
+        let ports = ClientPorts::bind(&settings).await?;
+        tracing::info!(address = ports.address, "the ZooKeeper gateway is up");
+        let server = SharedServer::new(ServerCore::new(settings, random));
+        let mut gateway = GatewayUplink {
+            server: Arc::clone(&server),
+            cluster_name,
+            configured_count: configured.len(),
+            coordinators: configured,
+            tree: None,
+        };
+        let mut thread = ServerThread::spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                error = gateway.follow_leader() => error,
+                error = ports.serve(server, SessionEnd::ProcessExit) => error,
+            }
+        }))?;
+        tokio::select! {
+            biased;
+            () = shutdown => Ok(()),
+            error = thread.failure() => Err(error),
+        }
+    })
+}
+
+struct GatewayUplink {
+    server: Arc<SharedServer>,
+    cluster_name: String,
+    /// RPC addresses: the configured ones, then the learnt ones.
+    coordinators: Vec<String>,
+    configured_count: usize,
+    tree: Option<DataTree>,
+}
+
+impl GatewayUplink {
+    async fn follow_leader(&mut self) -> ZooKeeperError {
+        let server = Arc::clone(&self.server);
+        let mut last_leader = String::new();
+        loop {
+            let (leader, link) = match self.attach().await {
+                Ok(attached) => attached,
+                Err(error) => return error,
+            };
+            if leader != last_leader {
+                tracing::info!(leader, "attached to the leader");
+                last_leader = leader;
+            }
+            let mut loader = TreeLoader::default();
+            let on_message = |body| {
+                let applied = self.apply(body, &mut loader);
+                applied
+                    .inspect_err(
+                        |error| tracing::error!(%error, "failed to load the leader's tree; retrying"),
+                    )
+                    .is_ok()
+            };
+            link.run(&server, ServerMode::Observer, on_message).await;
+            server.with(ServerCore::on_detached);
+            tokio::time::sleep(AttachRetries::new().retry_delay()).await;
+        }
+    }
+
+    /// Asks all coordinators at once, since any of them may be frozen.
+    async fn attach(&mut self) -> Result<(String, LeaderLink), ZooKeeperError> {
+        let subscription = self.tree.as_ref().map(|tree| pb::Subscription {
+            position: tree.position(),
+            digest: tree.digest(),
+        });
+        let hello = pb::Hello {
+            cluster_name: self.cluster_name.clone(),
+            subscription: Some(subscription.unwrap_or_default()),
+        };
+        let dial = |address: String, delay: Duration| {
+            let hello = hello.clone();
+            async move {
+                tokio::time::sleep(delay).await;
+                (LeaderLink::dial(&address, hello).await, address)
+            }
+        };
+        let mut attempts: FuturesUnordered<_> = self
+            .coordinators
+            .iter()
+            .map(|address| dial(address.clone(), Duration::ZERO))
+            .collect();
+        let mut retries = AttachRetries::new();
+        while let Some((result, address)) = attempts.next().await {
+            let error = match result {
+                Ok(link) => return Ok((address, link)),
+                Err(error) => error,
+            };
+            match &error {
+                // A learnt address may belong to another cluster by now.
+                AttachError::Rpc(status)
+                    if status.code() == tonic::Code::PermissionDenied
+                        && self.tree.is_none()
+                        && self.is_configured(&address) =>
+                {
+                    return Err(ZooKeeperError::WrongCluster(status.message().to_owned()));
+                }
+                AttachError::NotLeader {
+                    leader_rpc: Some(leader),
+                } if !self.coordinators.contains(leader) => {
+                    if self.coordinators.len() >= self.configured_count + LEARNT_MAX {
+                        self.coordinators.remove(self.configured_count);
+                    }
+                    self.coordinators.push(leader.clone());
+                    attempts.push(dial(leader.clone(), Duration::ZERO));
+                }
+                _ => {}
+            }
+            retries.on_failure(&address, &error);
+            attempts.push(dial(address, retries.retry_delay()));
+        }
+        Err(ZooKeeperError::Stopped)
+    }
+
+    fn is_configured(&self, address: &str) -> bool {
+        self.coordinators[..self.configured_count]
+            .iter()
+            .any(|known| known == address)
+    }
+
+    fn apply(&mut self, body: Body, loader: &mut TreeLoader) -> Result<(), TreeLoadError> {
+        match (body, &mut self.tree) {
+            (Body::Batch(logged), Some(tree)) => {
+                let outcome = tree.apply(&logged.batch, logged.now_ms);
+                self.server.with(|core| core.on_batch(tree.clone(), &outcome));
+            }
+            (Body::Tree(chunk), _) => {
+                chunk
+                    .records
+                    .into_iter()
+                    .try_for_each(|record| loader.push(record))?;
+                if chunk.is_last {
+                    let tree = self.tree.insert(std::mem::take(loader).finish()?);
+                    self.server.with(|core| core.on_tree_replaced(tree.clone()));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

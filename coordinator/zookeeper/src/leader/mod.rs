@@ -1,0 +1,79 @@
+//! The leader's side: it puts the servers' submissions into the log, renews and expires sessions, deletes containers and TTL
+//! nodes, and sends the batches to gateways. Every coordinator runs it, whether or not its own port is open.
+//!
+//! Its tasks are light, and run on the consensus runtime.
+
+mod deadlines;
+mod history;
+mod stream;
+mod term;
+
+use history::BatchHistory;
+use holdfast_common::Incarnation;
+use holdfast_common::clock::SharedClock;
+use holdfast_raft::RaftHandle;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use term::LeaderTerm;
+use tokio::sync::watch;
+
+/// How many batches a reader of the log may fall behind: seconds of a lone writer's.
+pub(crate) const FEED_CAPACITY: usize = 8_192;
+
+/// What the leader's tasks need of their coordinator.
+pub(crate) struct LeaderContext {
+    pub(crate) raft: RaftHandle,
+    pub(crate) clock: SharedClock,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) sweep_interval: Duration,
+}
+
+/// The gRPC service, and what it shares with the leader's tasks.
+pub(crate) struct EnsembleService {
+    cluster_name: String,
+    /// Set once consensus runs, which needs the service first. Weak, because the service is dropped only with consensus.
+    context: OnceLock<std::sync::Weak<LeaderContext>>,
+    /// `None` unless this coordinator leads.
+    term: watch::Sender<Option<LeaderTerm>>,
+    history: watch::Sender<BatchHistory>,
+}
+
+impl EnsembleService {
+    pub(crate) fn new(cluster_name: &str) -> Arc<Self> {
+        Arc::new(Self {
+            cluster_name: cluster_name.to_owned(),
+            context: OnceLock::new(),
+            term: watch::Sender::new(None),
+            history: watch::Sender::new(BatchHistory::default()),
+        })
+    }
+
+    /// Never returns.
+    pub(crate) async fn run(self: Arc<Self>, context: Arc<LeaderContext>) {
+        let _ = self.context.set(Arc::downgrade(&context));
+        tokio::join!(
+            self.follow_log(&context.raft),
+            term::lead_when_elected(&self, &context)
+        );
+    }
+
+    async fn follow_log(&self, raft: &RaftHandle) {
+        loop {
+            let (tree, mut batches) = raft.subscribe_tree(FEED_CAPACITY);
+            if let Some(term) = &*self.term.borrow() {
+                term.sessions.renew_all(&tree);
+            }
+            self.history.send_replace(BatchHistory::starting_at(tree));
+            while let Some(applied) = batches.recv().await {
+                if let Some(term) = &*self.term.borrow() {
+                    term.sessions.follow(&applied);
+                }
+                self.history.send_modify(|history| history.push(&applied));
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Implements the generated trait.
+pub(crate) struct EnsembleGrpc(pub(crate) Arc<EnsembleService>);

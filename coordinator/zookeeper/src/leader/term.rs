@@ -1,0 +1,275 @@
+//! What the leader does while it leads: one entry at a time, of all submissions that have waited for the one before.
+//!
+//! An expiry is proposed under the leader's epoch. So it is void once another leader may have renewed the session.
+
+use super::deadlines::SessionDeadlines;
+use super::{EnsembleService, LeaderContext};
+use crate::server::SUBMISSION_BYTES;
+use holdfast_common::LeaderEpoch;
+use holdfast_common::features::ZOOKEEPER;
+use holdfast_machine::{AppliedBatch, Command, Proposal, Response};
+use holdfast_proto::zookeeper as pb;
+use holdfast_tree::DataTree;
+use parking_lot::{Mutex, MutexGuard};
+use pb::operation::Kind;
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior};
+
+/// The interval at which sessions are expired.
+const TICK: Duration = Duration::from_millis(100);
+/// Submissions that wait for the next entry. When it is full, the streams are not read.
+const QUEUE_MAX: usize = 256;
+/// Sessions that one entry expires.
+const EXPIRIES_MAX: usize = 1_000;
+/// After a failed proposal.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// What the streams use while this coordinator leads.
+#[derive(Clone)]
+pub(super) struct LeaderTerm {
+    pub(super) epoch: LeaderEpoch,
+    /// It is closed when a submission may have been lost.
+    pub(super) submissions: mpsc::Sender<pb::Submission>,
+    pub(super) sessions: Arc<LeaderSessions>,
+}
+
+/// The deadlines, with their clock.
+pub(super) struct LeaderSessions {
+    started: Instant,
+    deadlines: Mutex<SessionDeadlines>,
+}
+
+impl LeaderSessions {
+    fn lock(&self) -> MutexGuard<'_, SessionDeadlines> {
+        let mut deadlines = self.deadlines.lock();
+        deadlines.set_time(u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
+        deadlines
+    }
+
+    /// Returns those that are not renewed.
+    pub(super) fn renew(&self, tree: &DataTree, sessions: &[i64]) -> Vec<i64> {
+        let mut deadlines = self.lock();
+        let is_too_late = |id: &i64| {
+            !tree
+                .session(*id)
+                .is_some_and(|session| deadlines.renew(*id, session.timeout_ms))
+        };
+        sessions.iter().copied().filter(is_too_late).collect()
+    }
+
+    pub(super) fn renew_all(&self, tree: &DataTree) {
+        let mut deadlines = self.lock();
+        for (id, session) in tree.sessions() {
+            deadlines.renew(id, session.timeout_ms);
+        }
+    }
+
+    pub(super) fn follow(&self, applied: &AppliedBatch) {
+        let outcome = &applied.outcome;
+        if !outcome.opened_sessions.is_empty() || !outcome.closed_sessions.is_empty() {
+            self.renew(&applied.tree, &outcome.opened_sessions);
+            let mut deadlines = self.lock();
+            outcome
+                .closed_sessions
+                .iter()
+                .for_each(|id| deadlines.remove(*id));
+        }
+    }
+}
+
+/// This coordinator's epoch, if it leads a cluster that has the tree.
+fn own_epoch(context: &LeaderContext) -> Option<LeaderEpoch> {
+    let state = context.raft.state();
+    let claim = state
+        .leader
+        .as_ref()
+        .filter(|claim| claim.incarnation == context.incarnation)?;
+    (state.feature_level >= ZOOKEEPER).then_some(claim.epoch)
+}
+
+/// Never returns.
+pub(super) async fn lead_when_elected(service: &EnsembleService, context: &LeaderContext) {
+    let (mut leadership, mut applied) = (context.raft.watch_leadership(), context.raft.watch_applied());
+    loop {
+        let elected = leadership.wait_for(|now| now.is_leader).await.map(|now| now.term);
+        let Ok(raft_term) = elected else {
+            return std::future::pending().await;
+        };
+        let leading = async {
+            loop {
+                applied.mark_unchanged();
+                if let Some(epoch) = own_epoch(context) {
+                    lead(service, context, epoch).await;
+                } else if applied.changed().await.is_err() {
+                    return std::future::pending::<()>().await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = async { leadership.wait_for(|now| !now.is_leader || now.term != raft_term).await.is_ok() } => {}
+            () = leading => {}
+        }
+        service.term.send_replace(None);
+    }
+}
+
+/// Returns when the epoch is over.
+async fn lead(service: &EnsembleService, context: &LeaderContext, epoch: LeaderEpoch) {
+    let sessions = Arc::new(LeaderSessions {
+        started: Instant::now(),
+        deadlines: Mutex::default(),
+    });
+    let mut next_sweep = Instant::now() + context.sweep_interval;
+    while own_epoch(context) == Some(epoch) {
+        let (submissions, queue) = mpsc::channel(QUEUE_MAX);
+        service.term.send_replace(Some(LeaderTerm {
+            epoch,
+            submissions,
+            sessions: Arc::clone(&sessions),
+        }));
+        // After the term is published, so that a session is either in this tree or in a batch that the term follows. After a
+        // failed proposal too, because no session could be renewed while there was no quorum.
+        sessions.renew_all(&context.raft.state().zookeeper);
+        let mut proposer = BatchProposer {
+            context,
+            epoch,
+            sessions: &sessions,
+            queue,
+            next_sweep: &mut next_sweep,
+        };
+        proposer.run().await;
+        service.term.send_replace(None);
+        drop(proposer);
+        if own_epoch(context) == Some(epoch) {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+struct BatchProposer<'a> {
+    context: &'a LeaderContext,
+    epoch: LeaderEpoch,
+    sessions: &'a LeaderSessions,
+    queue: mpsc::Receiver<pb::Submission>,
+    next_sweep: &'a mut Instant,
+}
+
+impl BatchProposer<'_> {
+    /// Returns when a proposal has failed, or the epoch is over.
+    async fn run(&mut self) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let leadership = self.context.raft.watch_leadership();
+        let mut left_over = None;
+        loop {
+            let next = async {
+                match left_over.take() {
+                    Some(submission) => Some(submission),
+                    None => self.queue.recv().await,
+                }
+            };
+            let first = tokio::select! {
+                biased;
+                _ = ticks.tick() => None,
+                first = next => first,
+            };
+            let submissions = match first {
+                Some(first) => self.gather(first, &mut left_over),
+                None if own_epoch(self.context) != Some(self.epoch) => return,
+                None if !leadership.borrow().quorum_ok => {
+                    self.sessions.renew_all(&self.context.raft.state().zookeeper);
+                    continue;
+                }
+                None => match self.own_operations() {
+                    operations if operations.is_empty() => continue,
+                    operations => vec![pb::Submission {
+                        origin: 0,
+                        sequence: 0,
+                        operations,
+                    }],
+                },
+            };
+            if !self.propose(submissions).await {
+                return;
+            }
+        }
+    }
+
+    fn gather(
+        &mut self,
+        first: pb::Submission,
+        left_over: &mut Option<pb::Submission>,
+    ) -> Vec<pb::Submission> {
+        let mut bytes = first.encoded_len();
+        let mut submissions = vec![first];
+        while let Ok(next) = self.queue.try_recv() {
+            bytes += next.encoded_len();
+            if bytes > SUBMISSION_BYTES {
+                *left_over = Some(next);
+                break;
+            }
+            submissions.push(next);
+        }
+        submissions
+    }
+
+    /// The expiries and deletions that are due.
+    fn own_operations(&mut self) -> Vec<pb::Operation> {
+        let state = self.context.raft.state();
+        let mut deadlines = self.sessions.lock();
+        let expired: Vec<i64> = deadlines.expired().take(EXPIRIES_MAX).collect();
+        let mut kinds = Vec::new();
+        for session in expired {
+            match state.zookeeper.session(session) {
+                Some(stored) => {
+                    let id = format_args!("{session:#x}");
+                    tracing::info!(session = %id, timeout_ms = stored.timeout_ms, "expiring a ZooKeeper session");
+                    kinds.push(Kind::ExpireSession(session));
+                }
+                None => deadlines.remove(session),
+            }
+        }
+        drop(deadlines);
+        if Instant::now() >= *self.next_sweep {
+            *self.next_sweep = Instant::now() + self.context.sweep_interval;
+            let mut bytes = 0;
+            for path in state
+                .zookeeper
+                .due_for_deletion(state.now_ms.max(self.context.clock.now_ms()))
+            {
+                kinds.push(Kind::DeleteIfDue(path.to_owned()));
+                bytes += path.len() + 16;
+                if bytes > SUBMISSION_BYTES / 2 {
+                    *self.next_sweep = Instant::now();
+                    break;
+                }
+            }
+        }
+        kinds
+            .into_iter()
+            .map(|kind| pb::Operation { kind: Some(kind) })
+            .collect()
+    }
+
+    /// Returns whether the batch was applied.
+    async fn propose(&self, submissions: Vec<pb::Submission>) -> bool {
+        let batch = pb::Batch { submissions }.encode_to_vec().into();
+        let proposal = Proposal {
+            proposed_ms: self.context.clock.now_ms(),
+            session: None,
+            command: Command::ZooKeeper {
+                epoch: Some(self.epoch),
+                batch,
+            },
+        };
+        let result = self.context.raft.propose(proposal).await;
+        if let Err(error) = &result {
+            tracing::debug!(%error, "failed to propose ZooKeeper writes; the servers send them again");
+        }
+        result.is_ok_and(|applied| !matches!(applied.response, Response::Rejected(_)))
+    }
+}

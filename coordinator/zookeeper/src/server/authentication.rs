@@ -1,0 +1,96 @@
+//! The requests that add an identity to a connection: `addAuth` and SASL.
+
+use super::ServerContext;
+use super::connection::{ClientConnection, identity};
+use crate::sasl;
+use bytes::Bytes;
+use holdfast_proto::zookeeper as pb;
+use holdfast_tree::acl;
+use holdfast_tree::wire::{self, ErrorCode, Reply};
+
+/// Every write carries its connection's identities into the log.
+const IDENTITIES_MAX: usize = 256;
+const IDENTITY_BYTES_MAX: usize = 512;
+
+impl ServerContext {
+    /// A wrong `digest` password is no error: it only gives an identity that no ACL names.
+    pub(super) fn add_auth(
+        &mut self,
+        connection: &mut ClientConnection,
+        xid: i32,
+        scheme: &str,
+        credentials: &[u8],
+    ) {
+        let is_accepted = match scheme {
+            "digest" => {
+                let digest = acl::digest_identity(credentials);
+                let super_digest = self.settings.super_digest.as_ref();
+                let is_super = super_digest
+                    .is_some_and(|known| sasl::is_same_secret(known.as_bytes(), digest.id.as_bytes()));
+                (!is_super || add_identity(connection, identity("super", String::new())))
+                    && add_identity(connection, digest)
+            }
+            "ip" | "x509" => connection.has_identity(scheme),
+            _ => false,
+        };
+        if is_accepted {
+            return self.reply(connection, xid, &Ok(Reply::Empty));
+        }
+        self.reply(connection, xid, &Err(ErrorCode::AuthFailed));
+        let scheme: String = scheme.chars().take(32).collect();
+        self.refuse(
+            connection,
+            format_args!("authentication with the scheme {scheme:?} has failed"),
+        );
+    }
+
+    pub(super) fn continue_sasl(&mut self, connection: &mut ClientConnection, xid: i32, token: &[u8]) {
+        // As a ZooKeeper without a JAAS file answers. The Java client then reports AuthFailed.
+        if self.settings.sasl_users.is_empty() {
+            if self.may_warn() {
+                tracing::warn!(client = %connection.address, "a ZooKeeper client asks for SASL; set 'zookeeper.sasl.jaas-file'");
+            }
+            return self.reply(connection, xid, &Ok(Reply::Token(None)));
+        }
+        let answer = match connection.sasl_nonce.take() {
+            None if token.is_empty() => {
+                let nonce = connection
+                    .sasl_nonce
+                    .insert(format!("{:032x}", self.random.next_u128()));
+                Some(sasl::challenge(nonce))
+            }
+            // Kerberos sends a token first.
+            None => None,
+            Some(nonce) => sasl::verify(&self.settings.sasl_users, &nonce, token)
+                .filter(|login| add_identity(connection, identity("sasl", login.user.clone())))
+                .map(|login| login.answer),
+        };
+        match answer {
+            Some(answer) => self.reply(connection, xid, &Ok(Reply::Token(Some(Bytes::from(answer))))),
+            None => self.fail_sasl(connection, xid),
+        }
+    }
+
+    fn fail_sasl(&mut self, connection: &mut ClientConnection, xid: i32) {
+        let code = match self.settings.requires_sasl {
+            true => ErrorCode::SessionClosedRequireSasl,
+            false => ErrorCode::AuthFailed,
+        };
+        wire::encode_sasl_error(xid, code, &mut connection.output);
+        self.counters.packets_sent += 1;
+        let reason = "SASL authentication has failed: the user or password is wrong, or the mechanism is not DIGEST-MD5";
+        self.refuse(connection, format_args!("{reason}"));
+    }
+}
+
+/// Returns false at a limit.
+fn add_identity(connection: &mut ClientConnection, identity: pb::Identity) -> bool {
+    if connection.identities.contains(&identity) {
+        return true;
+    }
+    let fits = connection.identities.len() < IDENTITIES_MAX && identity.id.len() <= IDENTITY_BYTES_MAX;
+    if fits {
+        connection.identities.push(identity);
+    }
+    fits
+}

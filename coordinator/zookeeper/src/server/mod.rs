@@ -1,0 +1,400 @@
+//! What a server decides: a state machine over the clients' bytes, the applied batches and the leader's answers. It has no IO,
+//! and its time is an argument.
+//!
+//! It keeps ZooKeeper's order. A connection's replies follow the order of its requests. A read sees the connection's earlier
+//! writes and none of its later ones. A watch event precedes every reply that shows its change.
+
+mod authentication;
+mod batches;
+mod connection;
+mod handshake;
+mod heartbeats;
+mod outbox;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod words;
+
+pub(crate) use connection::{ClientPeer, ConnectionId};
+pub(crate) use outbox::SUBMISSION_BYTES;
+
+use crate::settings::ServerSettings;
+use bytes::{Bytes, BytesMut};
+use connection::{ClientConnection, ConnectionPhase};
+use heartbeats::ServerHeartbeats;
+use holdfast_common::clock::SharedRandom;
+use holdfast_proto::zookeeper as pb;
+use holdfast_tree::wire::CLOSE_SESSION;
+use holdfast_tree::{DataTree, WatchTable};
+use outbox::SubmissionOutbox;
+use pb::to_leader::Body;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+
+/// How long a client may take to send its connect request, or to read its last replies.
+const CLIENT_TIMEOUT_MS: u64 = 10_000;
+/// At most one warning about clients is logged in this time, so that they cannot flood the log.
+const WARNING_INTERVAL_MS: u64 = 5_000;
+
+/// The counters of one server.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ServerStats {
+    /// Open connections.
+    pub connections: u64,
+    /// Their watches.
+    pub watches: u64,
+    /// Writes that are submitted and not answered.
+    pub outstanding_requests: u64,
+    /// Requests since the start.
+    pub packets_received: u64,
+    /// Replies and events since the start.
+    pub packets_sent: u64,
+    /// Connections that were refused or closed at a limit since the start.
+    pub refused_connections: u64,
+}
+
+/// The role that the four-letter words report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerMode {
+    Standalone,
+    Leader,
+    Follower,
+    /// A gateway.
+    Observer,
+}
+
+/// What a connection's task must attend to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConnectionSignal {
+    /// Its socket may be read again.
+    Readable,
+    /// It has output, or is closing.
+    Writable,
+    /// Its socket must be closed at once.
+    Aborted,
+}
+
+/// The time from a request's start to its reply.
+#[derive(Default)]
+struct RequestLatency {
+    requests: u64,
+    total_ms: u64,
+    min_ms: Option<u64>,
+    max_ms: u64,
+}
+
+pub(crate) struct ServerCore {
+    connections: BTreeMap<ConnectionId, ClientConnection>,
+    by_address: BTreeMap<IpAddr, u32>,
+    context: ServerContext,
+}
+
+/// All that connections share. It is apart from them, so that both can be borrowed at once.
+struct ServerContext {
+    settings: ServerSettings,
+    random: SharedRandom,
+    now_ms: u64,
+    /// `None` without a stream to the leader.
+    mode: Option<ServerMode>,
+    tree: DataTree,
+    watches: WatchTable,
+    /// The open connections.
+    by_session: BTreeMap<i64, ConnectionId>,
+    outbox: SubmissionOutbox,
+    heartbeats: ServerHeartbeats,
+    /// They wait for a heartbeat.
+    awaiting_heartbeat: BTreeSet<ConnectionId>,
+    /// They wait for space in the outbox, and get it in turn.
+    awaiting_space: VecDeque<ConnectionId>,
+    signals: Vec<(ConnectionId, ConnectionSignal)>,
+    counters: ServerStats,
+    latency: RequestLatency,
+    warned_ms: Option<u64>,
+}
+
+impl ServerCore {
+    pub(crate) fn new(settings: ServerSettings, random: SharedRandom) -> Self {
+        let context = ServerContext {
+            outbox: SubmissionOutbox::new(random.next_u64()),
+            settings,
+            random,
+            now_ms: 0,
+            mode: None,
+            tree: DataTree::default(),
+            watches: WatchTable::default(),
+            by_session: BTreeMap::new(),
+            heartbeats: ServerHeartbeats::default(),
+            awaiting_heartbeat: BTreeSet::new(),
+            awaiting_space: VecDeque::new(),
+            signals: Vec::new(),
+            counters: ServerStats::default(),
+            latency: RequestLatency::default(),
+            warned_ms: None,
+        };
+        Self {
+            connections: BTreeMap::new(),
+            by_address: BTreeMap::new(),
+            context,
+        }
+    }
+
+    /// Call it before each input, with a monotonic clock.
+    pub(crate) fn set_time(&mut self, now_ms: u64) {
+        self.context.now_ms = now_ms;
+    }
+
+    pub(crate) fn take_signals(&mut self) -> impl Iterator<Item = (ConnectionId, ConnectionSignal)> {
+        self.context.signals.drain(..)
+    }
+
+    pub(crate) fn stats(&self) -> ServerStats {
+        ServerStats {
+            connections: self.connections.len() as u64,
+            watches: self.context.watches.len() as u64,
+            outstanding_requests: self
+                .connections
+                .values()
+                .map(|connection| connection.writes.len() as u64)
+                .sum(),
+            ..self.context.counters
+        }
+    }
+
+    /// A client has connected. `None` if it is over a limit.
+    pub(crate) fn on_accepted(&mut self, peer: ClientPeer) -> Option<ConnectionId> {
+        let context = &mut self.context;
+        let from_address = self.by_address.get(&peer.address.ip()).copied().unwrap_or(0);
+        let limits = [
+            (
+                self.connections.len(),
+                context.settings.connections_max,
+                "zookeeper.max-connections",
+            ),
+            (
+                from_address as usize,
+                context.settings.client_connections_max,
+                "zookeeper.max-client-connections",
+            ),
+        ];
+        if let Some((_, limit, key)) = limits
+            .into_iter()
+            .find(|(open, limit, _)| *limit > 0 && *open >= *limit as usize)
+        {
+            context.counters.refused_connections += 1;
+            if context.may_warn() {
+                tracing::warn!(client = %peer.address, limit, "too many ZooKeeper connections; refusing one ({key})");
+            }
+            return None;
+        }
+        let id = context.random.next_u64();
+        self.by_address.insert(peer.address.ip(), from_address + 1);
+        self.connections.insert(
+            id,
+            ClientConnection::new(id, peer, context.now_ms + CLIENT_TIMEOUT_MS),
+        );
+        Some(id)
+    }
+
+    /// Bytes have arrived. Returns whether to read more before [`ConnectionSignal::Readable`].
+    pub(crate) fn on_input(&mut self, id: ConnectionId, bytes: BytesMut) -> bool {
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return false;
+        };
+        // Unread input would reset the connection when it closes, and the client could lose its last reply.
+        if connection.is_closing() {
+            return true;
+        }
+        connection.input.unsplit(bytes);
+        if connection.is_open() {
+            self.context
+                .heartbeats
+                .on_activity(connection, self.context.now_ms);
+        }
+        self.advance(id);
+        self.connections.get_mut(&id).is_some_and(|connection| {
+            connection.is_paused = !connection.wants_input();
+            !connection.is_paused
+        })
+    }
+
+    /// Swaps the connection's output into the empty `buffer`. Returns false if there is none and never will be.
+    pub(crate) fn take_output(&mut self, id: ConnectionId, buffer: &mut Vec<u8>) -> bool {
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return false;
+        };
+        std::mem::swap(&mut connection.output, buffer);
+        let is_over = buffer.is_empty() && connection.is_closing();
+        if buffer.len() >= requests::REPLY_BYTES_MAX {
+            self.advance(id);
+        }
+        !is_over
+    }
+
+    /// The socket is closed. The session lives on.
+    pub(crate) fn on_closed(&mut self, id: ConnectionId) {
+        let Some(mut connection) = self.connections.remove(&id) else {
+            return;
+        };
+        self.context.close(&mut connection);
+        let ip = connection.address.ip();
+        match self.by_address.get_mut(&ip) {
+            Some(open) if *open > 1 => *open -= 1,
+            _ => drop(self.by_address.remove(&ip)),
+        }
+    }
+
+    pub(crate) fn is_closing(&self, id: ConnectionId) -> bool {
+        self.connections
+            .get(&id)
+            .is_some_and(ClientConnection::is_closing)
+    }
+
+    /// The session of an open connection, with its timeout in milliseconds.
+    pub(crate) fn session_of(&self, id: ConnectionId) -> Option<(i64, i32)> {
+        let connection = self
+            .connections
+            .get(&id)
+            .filter(|connection| connection.is_open())?;
+        Some((connection.session, connection.timeout_ms))
+    }
+
+    /// Closes a session on behalf of its client, unless it has moved to another connection. Returns whether it is tried.
+    pub(crate) fn end_session(&mut self, session: i64, connection: ConnectionId) -> bool {
+        let is_owner = self
+            .context
+            .tree
+            .session(session)
+            .is_some_and(|stored| stored.connection == connection);
+        if is_owner {
+            let requests = vec![Bytes::copy_from_slice(&CLOSE_SESSION.to_be_bytes())];
+            let close = pb::ClientWrites {
+                session,
+                connection,
+                identities: Vec::new(),
+                requests,
+            };
+            self.context
+                .outbox
+                .push(connection, pb::operation::Kind::Writes(close));
+        }
+        is_owner
+    }
+
+    /// Closes the connections that have waited too long. Call it several times a second.
+    pub(crate) fn on_tick(&mut self) {
+        let context = &mut self.context;
+        for connection in self.connections.values_mut() {
+            if !connection.is_open() {
+                if context.now_ms >= connection.deadline_ms {
+                    context.abort(connection);
+                }
+            } else if context.is_unconfirmed_for_too_long(connection) {
+                if context.may_warn() {
+                    let client = connection.address;
+                    tracing::warn!(%client, "the leader has not renewed a ZooKeeper session in time; closing its connection");
+                }
+                context.close(connection);
+            }
+        }
+    }
+
+    /// There is a new stream to the leader, on which all that is unapplied is sent again.
+    pub(crate) fn on_attached(&mut self, mode: ServerMode) {
+        self.context.mode = Some(mode);
+        self.context.outbox.resend();
+        self.context.heartbeats.resend();
+    }
+
+    pub(crate) fn on_detached(&mut self) {
+        self.context.mode = None;
+    }
+
+    pub(crate) fn has_message(&self) -> bool {
+        self.context.outbox.has_unsent() || self.context.heartbeats.is_due(self.context.now_ms)
+    }
+
+    pub(crate) fn awaits_leader(&self) -> bool {
+        self.context.heartbeats.is_unanswered()
+    }
+
+    /// The next message for the leader.
+    pub(crate) fn next_message(&mut self) -> Option<pb::ToLeader> {
+        let context = &mut self.context;
+        let body = if context.heartbeats.is_due(context.now_ms) {
+            Body::Heartbeat(context.heartbeats.send(context.now_ms, |id| {
+                let connection = self.connections.get_mut(&id)?;
+                connection.is_due = false;
+                Some(connection.session)
+            }))
+        } else {
+            Body::Submission(context.outbox.next_unsent()?)
+        };
+        Some(pb::ToLeader { body: Some(body) })
+    }
+
+    /// Does all that a connection can do now.
+    fn advance(&mut self, id: ConnectionId) {
+        if let Some(word) = self.connections.get(&id).and_then(words::word_of) {
+            return self.answer_word(id, word);
+        }
+        let Some(connection) = self.connections.get_mut(&id) else {
+            return;
+        };
+        let had_output = !connection.output.is_empty();
+        self.context.advance_handshake(connection);
+        self.context.advance_requests(connection);
+        if !had_output && !connection.output.is_empty() {
+            self.context.signals.push((id, ConnectionSignal::Writable));
+        }
+        if connection.is_paused && connection.wants_input() {
+            connection.is_paused = false;
+            self.context.signals.push((id, ConnectionSignal::Readable));
+        }
+        self.enforce_watch_limit();
+    }
+}
+
+impl ServerContext {
+    /// Ends a connection after its output.
+    fn close(&mut self, connection: &mut ClientConnection) {
+        if connection.is_closing() {
+            return;
+        }
+        if self.by_session.get(&connection.session) == Some(&connection.id) {
+            self.by_session.remove(&connection.session);
+        }
+        self.watches.remove_connection(connection.id);
+        self.awaiting_heartbeat.remove(&connection.id);
+        self.awaiting_space.retain(|id| *id != connection.id);
+        connection.phase = ConnectionPhase::Closing;
+        connection.deadline_ms = self.now_ms + CLIENT_TIMEOUT_MS;
+        connection.input = BytesMut::new();
+        self.signals.push((connection.id, ConnectionSignal::Writable));
+    }
+
+    /// Ends a connection without its output.
+    fn abort(&mut self, connection: &mut ClientConnection) {
+        self.close(connection);
+        connection.output = Vec::new();
+        self.signals.push((connection.id, ConnectionSignal::Aborted));
+    }
+
+    /// Closes a connection that is over a limit.
+    fn refuse(&mut self, connection: &mut ClientConnection, reason: std::fmt::Arguments<'_>) {
+        self.counters.refused_connections += 1;
+        if self.may_warn() {
+            tracing::warn!(client = %connection.address, "closing a ZooKeeper connection: {reason}");
+        }
+        self.close(connection);
+    }
+
+    fn may_warn(&mut self) -> bool {
+        let is_due = self
+            .warned_ms
+            .is_none_or(|at_ms| self.now_ms >= at_ms + WARNING_INTERVAL_MS);
+        if is_due {
+            self.warned_ms = Some(self.now_ms);
+        }
+        is_due
+    }
+}
