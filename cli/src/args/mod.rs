@@ -100,7 +100,7 @@ pub enum CliCommand {
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
-    /// Its label in reports.
+    /// Text and tables
     Table,
     /// JSON, as in the REST API
     Json,

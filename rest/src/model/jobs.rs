@@ -34,7 +34,7 @@ pub struct JobsOverview {
 pub struct JobSummary {
     /// 32 hexadecimal digits.
     pub jid: String,
-    /// Its label in reports.
+    /// The job's name.
     pub name: String,
     /// Always STREAMING.
     #[serde(rename = "jobType")]
@@ -65,7 +65,7 @@ pub struct JobSummary {
 pub struct JobDetails {
     /// 32 hexadecimal digits.
     pub jid: String,
-    /// Its label in reports.
+    /// The job's name.
     pub name: String,
     /// Flink's field; each job is an application with its own id.
     #[serde(default)]
@@ -154,7 +154,7 @@ pub struct JobStatusInfo {
 pub struct JobConfigInfo {
     /// 32 hexadecimal digits.
     pub jid: String,
-    /// Its label in reports.
+    /// The job's name.
     pub name: String,
     /// Flink's field.
     #[serde(rename = "execution-config")]
