@@ -34,7 +34,7 @@ enum ReferenceError {
         "invalid reference; expected ${{env:NAME}} or ${{file:/absolute/path}}; write $${{ for the text ${{"
     )]
     Malformed,
-    #[error("this worker has no variable {0}, or it is not UTF-8; start every worker with it")]
+    #[error("this worker has no environment variable {0}, or it is not UTF-8; start every worker with it")]
     Variable(String),
     #[error("this worker cannot read {path}: {source}; every worker needs the file")]
     File { path: String, source: std::io::Error },
@@ -547,7 +547,9 @@ mod tests {
         };
         let error = kafka("t").unwrap().commit(CheckpointId(1), &[]).unwrap_err();
         assert!(
-            error.to_string().contains("no variable NOBODY_SETS_THIS"),
+            error
+                .to_string()
+                .contains("no environment variable NOBODY_SETS_THIS"),
             "{error}"
         );
         let error = kafka(unset).err().unwrap();

@@ -98,7 +98,7 @@ fn unknown(table: &TableSpec) -> ConnectorError {
         .map(|name| format!("; did you mean '{name}'?"))
         .unwrap_or_default();
     ConnectorError::Definition(format!(
-        "table '{}': unknown connector '{}'{hint} (there are {})",
+        "table '{}': unknown connector '{}'{hint} (available connectors: {})",
         table.name,
         table.connector,
         names.join(", ")

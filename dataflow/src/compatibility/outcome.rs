@@ -119,7 +119,7 @@ fn entries(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> 
             ..entry.clone()
         };
         entries.extend(match (is_kept && stored.is_none(), part.aggregate.is_some()) {
-            (true, true) => Some(added("it counts the rows that come from now on")),
+            (true, true) => Some(added("it aggregates only rows from now on")),
             (true, false) => Some(added("the stored rows have NULL in this column")),
             (false, true) => Some(entry.clone()),
             (false, false) => None,

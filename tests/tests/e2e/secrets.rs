@@ -137,7 +137,10 @@ fn secrets_are_shown_nowhere() {
         // The connector refuses the file's text as an address, and would quote it.
         for (servers, cause) in [
             (reference.as_str(), reference.as_str()),
-            ("${env:NOBODY_SETS_THIS}", "no variable NOBODY_SETS_THIS"),
+            (
+                "${env:NOBODY_SETS_THIS}",
+                "no environment variable NOBODY_SETS_THIS",
+            ),
         ] {
             let job = cluster.submit(&script(servers, WRITTEN))?;
             wait::until_true(cause, LATER, || {

@@ -184,7 +184,7 @@ public final class Client {
             return;
         }
         if ((settings.get(Settings.DATA_DIR) + "/").startsWith("/tmp/")) {
-            System.err.println("warning: '" + Settings.DATA_DIR + "' lies in /tmp, where a reboot may wipe the cluster");
+            System.err.println("warning: '" + Settings.DATA_DIR + "' is in /tmp, where a reboot may wipe the cluster");
         }
         Plan plan = folder.plan();
         if (plan != null && plan.hosts.size() != settings.coordinators) {
