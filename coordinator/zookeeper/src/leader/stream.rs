@@ -4,7 +4,7 @@ use super::term::LeaderTerm;
 use super::{EnsembleGrpc, EnsembleService, LeaderContext};
 use crate::uplink::LeaderMessages;
 use futures::{Stream, StreamExt};
-use holdfast_common::features::ZOOKEEPER;
+use holdfast_common::features::{FIRST_LEVEL, ZOOKEEPER};
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::DataTree;
 use pb::from_leader::Body;
@@ -119,8 +119,11 @@ impl EnsembleService {
                 self.cluster_name, hello.cluster_name
             )));
         }
-        let level = context.raft.state().feature_level;
-        if (1..ZOOKEEPER).contains(&level) {
+        let (is_founded, level) = {
+            let state = context.raft.state();
+            (state.cluster.is_some(), state.feature_level.max(FIRST_LEVEL))
+        };
+        if is_founded && level < ZOOKEEPER {
             return Err(Status::failed_precondition(format!(
                 "ZooKeeper's protocol needs feature level {ZOOKEEPER}, and the cluster has level {level}: run `holdfast \
                  features enable`"
