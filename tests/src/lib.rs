@@ -6,9 +6,11 @@
 pub mod back_pressure;
 pub mod binary;
 pub mod cluster;
+pub mod daemon;
 pub mod database;
 pub mod disk;
 pub mod flights;
+pub mod flink;
 pub mod job;
 pub mod kafka;
 pub mod operations;
@@ -23,3 +25,4 @@ pub mod script;
 pub mod sim;
 pub mod timeline;
 pub mod wait;
+pub mod zookeeper;

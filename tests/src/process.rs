@@ -29,6 +29,9 @@ pub struct Process {
     /// Address of its REST interface.
     #[serde(default)]
     pub rest: Option<String>,
+    /// Address at which it serves ZooKeeper's protocol.
+    #[serde(default)]
+    pub zookeeper: Option<String>,
     /// Where its data lies.
     #[serde(default)]
     pub data_dir: Option<PathBuf>,
@@ -81,6 +84,15 @@ impl ClusterFile {
 }
 
 impl Process {
+    /// The address at which this coordinator serves ZooKeeper's protocol.
+    ///
+    /// # Errors
+    /// If `cluster.json` names none.
+    pub fn zookeeper_address(&self) -> Result<String> {
+        let address = self.zookeeper.clone();
+        address.with_context(|| format!("cluster.json has no ZooKeeper address for {}", self.name()))
+    }
+
     /// Its id as text.
     #[must_use]
     pub fn id(&self) -> String {

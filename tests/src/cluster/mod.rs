@@ -39,6 +39,10 @@ pub struct Options {
     pub restart: bool,
     /// Another build that `up` is to run.
     pub program: Option<PathBuf>,
+    /// Whether the coordinators serve ZooKeeper's protocol.
+    pub zookeeper: bool,
+    /// Whether connections to coordinators go through relays, which a test can cut.
+    pub relays: bool,
 }
 
 impl Default for Options {
@@ -50,6 +54,8 @@ impl Default for Options {
             config: Vec::new(),
             restart: true,
             program: None,
+            zookeeper: false,
+            relays: false,
         }
     }
 }
@@ -67,6 +73,29 @@ impl Options {
     pub fn no_restart(mut self) -> Self {
         self.restart = false;
         self
+    }
+
+    /// `up --relays`.
+    #[must_use]
+    pub fn with_relays(mut self) -> Self {
+        self.relays = true;
+        self
+    }
+
+    /// `up --zookeeper`.
+    #[must_use]
+    pub fn with_zookeeper(mut self) -> Self {
+        self.zookeeper = true;
+        self
+    }
+
+    /// `up --zookeeper --workers 0`: three coordinators and nothing else.
+    #[must_use]
+    pub fn ensemble() -> Self {
+        Self {
+            workers: 0,
+            ..Self::default().with_zookeeper()
+        }
     }
 }
 
@@ -187,6 +216,12 @@ impl Cluster {
         if !self.options.restart {
             command.arg("--no-restart");
         }
+        if self.options.relays {
+            command.arg("--relays");
+        }
+        if self.options.zookeeper {
+            command.arg("--zookeeper");
+        }
         self.supervisor = Some(command.spawn().context("cannot start `holdfast up`")?);
         Ok(())
     }
@@ -300,6 +335,15 @@ impl Cluster {
     /// As [`Self::file`].
     pub fn coordinators(&self) -> Result<Vec<Process>> {
         Ok(self.file()?.role("coordinator"))
+    }
+
+    /// The addresses at which the coordinators serve ZooKeeper's protocol. Joined by commas, they are the connect string.
+    ///
+    /// # Errors
+    /// As [`Self::file`], or if the cluster was started without [`Options::zookeeper`].
+    pub fn zookeeper_addresses(&self) -> Result<Vec<String>> {
+        let coordinators = self.coordinators()?;
+        coordinators.iter().map(Process::zookeeper_address).collect()
     }
 
     /// The workers as `cluster.json` has them now.
