@@ -3,9 +3,9 @@
 
 use crate::command::{Command, Proposal, Rejection, Response};
 use crate::state::State;
-use crate::{checkpoints, damage, jobs, kv, sessions, workers};
+use crate::{checkpoints, damage, jobs, kv, sessions, workers, zookeeper};
 use holdfast_common::LeaderEpoch;
-use holdfast_common::inject::{self, bugs};
+use holdfast_tree::BatchOutcome;
 
 /// What carrying a command out gives: an answer, or the reason why nothing was done.
 pub(crate) type ApplyResult = Result<Response, Rejection>;
@@ -15,18 +15,40 @@ impl State {
     ///
     /// `index` must be greater than that of the last entry; an older one changes nothing.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Response {
+        self.apply_with_outcome(index, proposal).0
+    }
+
+    /// As [`Self::apply`]. Also returns what happened in ZooKeeper's data tree, if the entry reached it.
+    pub fn apply_with_outcome(
+        &mut self,
+        index: u64,
+        proposal: &Proposal,
+    ) -> (Response, Option<BatchOutcome>) {
         if index <= self.applied {
             let text = format!("entry {index} comes after entry {}", self.applied);
-            return Response::Rejected(Rejection::Conflict(text));
+            return (Response::Rejected(Rejection::Conflict(text)), None);
         }
         self.applied = index;
         self.now_ms = self.now_ms.max(proposal.proposed_ms);
-        match &proposal.session {
-            Some(request) if !inject::bug(bugs::NO_DEDUP) => {
-                sessions::apply_once(self, index, *request, &proposal.command)
+        let value = match &proposal.command {
+            Command::ZooKeeper { epoch, batch } => {
+                return match self.fence(*epoch).and_then(|()| zookeeper::apply(self, batch)) {
+                    Ok(outcome) => (Response::Done, Some(outcome)),
+                    Err(rejection) => (Response::Rejected(rejection), None),
+                };
             }
-            _ => self.execute(index, &proposal.command),
-        }
+            Command::KvBatch { writes } => {
+                let result = kv::write_batch(self, index, writes);
+                return (result.unwrap_or_else(Response::Rejected), None);
+            }
+            Command::KvPut { value, .. } => Some(value),
+            _ => None,
+        };
+        let response = sessions::apply_once(self, index, proposal.session, value, |state| {
+            state.fence(proposal.command.epoch())?;
+            state.dispatch(index, &proposal.command)
+        });
+        (response, None)
     }
 
     /// Advances over an entry at `index` that has no command (a blank entry or a membership).
@@ -40,17 +62,26 @@ impl State {
         self.leader.as_ref().map_or(LeaderEpoch(0), |l| l.epoch)
     }
 
-    pub(crate) fn execute(&mut self, index: u64, command: &Command) -> Response {
-        let fenced = match command.epoch() {
+    /// Refuses what an earlier leader has decided.
+    fn fence(&self, epoch: Option<LeaderEpoch>) -> Result<(), Rejection> {
+        match epoch {
             Some(given) if given != self.epoch() || given.0 == 0 => Err(Rejection::StaleEpoch {
                 given,
                 current: self.epoch(),
             }),
             _ => Ok(()),
-        };
-        fenced
-            .and_then(|()| self.dispatch(index, command))
-            .unwrap_or_else(Response::Rejected)
+        }
+    }
+
+    /// Refuses `what` below the feature level that introduces it.
+    pub(crate) fn require_level(&self, level: u32, what: &str) -> Result<(), Rejection> {
+        if self.feature_level >= level {
+            return Ok(());
+        }
+        Err(Rejection::Conflict(format!(
+            "{what} needs feature level {level}, and the cluster is at level {}: run `holdfast features enable`",
+            self.feature_level
+        )))
     }
 
     fn dispatch(&mut self, index: u64, command: &Command) -> ApplyResult {
@@ -86,6 +117,9 @@ impl State {
             Command::TakeOver { .. } | Command::RecoverJob { .. } => crate::recovery::dispatch(self, command),
             Command::KvDelete { key } => kv::delete(self, key),
             Command::RecordTimeline { entries, .. } => crate::timeline::record(self, entries),
+            Command::KvBatch { .. } | Command::ZooKeeper { .. } => {
+                unreachable!("batches are applied outside of the proposal's session")
+            }
         }
     }
 }

@@ -319,6 +319,76 @@ pub enum Command {
         /// The key.
         key: String,
     },
+    /// Key-value writes that share an entry; answered with [`Response::KvBatch`]. [`Proposal::session`] is ignored, since
+    /// each write has its own. From feature level 3 on.
+    KvBatch {
+        /// Applied in this order. The proposer ensures that no two have the same key, so that a key's revision identifies
+        /// one write.
+        writes: Vec<KvWrite>,
+    },
+    /// Changes ZooKeeper's data tree. [`Proposal::session`] is ignored, since the tree deduplicates submissions itself. From
+    /// feature level 3 on.
+    ZooKeeper {
+        /// Current leader's epoch, if the batch depends on its decisions, such as the expiry of a session. The log
+        /// stores `None` as epoch 0, which no leader has.
+        epoch: Option<LeaderEpoch>,
+        /// An encoded [`holdfast_proto::zookeeper::Batch`].
+        batch: Bytes,
+    },
+}
+
+/// One write of a [`Command::KvBatch`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KvWrite {
+    /// As [`Proposal::session`].
+    pub session: Option<SessionSeq>,
+    /// The key.
+    pub key: String,
+    /// What happens to it.
+    pub change: KvChange,
+}
+
+/// What a [`KvWrite`] does to its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KvChange {
+    /// As [`Command::KvPut`].
+    Put {
+        /// The value.
+        value: Bytes,
+        /// Only if the entry's revision is this (0: only if absent).
+        if_revision: Option<u64>,
+    },
+    /// As [`Command::KvDelete`].
+    Delete,
+}
+
+impl KvWrite {
+    /// The value that a put writes.
+    #[must_use]
+    pub fn value(&self) -> Option<&Bytes> {
+        match &self.change {
+            KvChange::Put { value, .. } => Some(value),
+            KvChange::Delete => None,
+        }
+    }
+
+    /// The write as an entry of its own, which every feature level has.
+    #[must_use]
+    pub fn into_proposal(self, proposed_ms: UnixMillis) -> Proposal {
+        let key = self.key;
+        Proposal {
+            proposed_ms,
+            session: self.session,
+            command: match self.change {
+                KvChange::Put { value, if_revision } => Command::KvPut {
+                    key,
+                    value,
+                    if_revision,
+                },
+                KvChange::Delete => Command::KvDelete { key },
+            },
+        }
+    }
 }
 
 /// What a submission may ask for from feature level 3 on.
@@ -363,6 +433,8 @@ pub enum Response {
     Checkpoints(CheckpointId),
     /// The key after a put.
     Kv(KvEntry),
+    /// The response to each write of a [`Command::KvBatch`], in order.
+    KvBatch(Vec<Response>),
     /// Not done, and why. The state is unchanged but for its time.
     Rejected(Rejection),
 }

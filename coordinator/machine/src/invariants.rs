@@ -265,12 +265,13 @@ pub const INVARIANTS: &[Invariant] = &[
 pub const STEP_INVARIANTS: &[StepInvariant] = &[
     StepInvariant {
         name: "time-and-log-go-forward",
-        sentence: "the applied index, the time, the epoch and the feature level never go back",
+        sentence: "the applied index, the time, the epoch, the feature level and the zxid never go back",
         check: |a, b| {
             let back = b.applied < a.applied
                 || b.now_ms < a.now_ms
                 || b.epoch() < a.epoch()
-                || b.feature_level < a.feature_level;
+                || b.feature_level < a.feature_level
+                || b.zookeeper.zxid() < a.zookeeper.zxid();
             back.then(|| format!("from {} to {}", a.applied, b.applied))
         },
     },

@@ -1,8 +1,10 @@
 //! The small key-value store.
 
 use crate::apply::ApplyResult;
-use crate::command::{Rejection, Response};
+use crate::command::{KvChange, KvWrite, Rejection, Response};
+use crate::sessions;
 use crate::state::{KvEntry, State};
+use holdfast_common::features::KV_BATCHES;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{KV_BYTES_MAX, KV_ENTRIES_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use prost::bytes::Bytes;
@@ -72,6 +74,20 @@ pub(crate) fn delete(state: &mut State, key: &str) -> ApplyResult {
         state.kv_bytes -= key.len() + entry.value.len();
     }
     Ok(Response::Done)
+}
+
+/// Applies writes that share an entry. Each is deduplicated, and succeeds or fails, as in an entry of its own.
+pub(crate) fn write_batch(state: &mut State, index: u64, writes: &[KvWrite]) -> ApplyResult {
+    state.require_level(KV_BATCHES, "a batch of key-value writes")?;
+    let responses = writes.iter().map(|write| {
+        sessions::apply_once(state, index, write.session, write.value(), |state| {
+            match &write.change {
+                KvChange::Put { value, if_revision } => put(state, index, &write.key, value, *if_revision),
+                KvChange::Delete => delete(state, &write.key),
+            }
+        })
+    });
+    Ok(Response::KvBatch(responses.collect()))
 }
 
 #[cfg(test)]

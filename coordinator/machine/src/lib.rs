@@ -19,7 +19,9 @@ mod sessions;
 pub mod state;
 mod timeline;
 mod workers;
+mod zookeeper;
 
 pub use codec::{CodecError, StateDigest};
-pub use command::{Command, Proposal, Rejection, Response, SessionSeq};
+pub use command::{Command, KvChange, KvWrite, Proposal, Rejection, Response, SessionSeq};
 pub use state::State;
+pub use zookeeper::AppliedBatch;

@@ -1,8 +1,9 @@
 //! Client sessions deduplicate requests: a request is applied once, however often it is proposed.
 
-use crate::apply::bounded;
-use crate::command::{Command, Rejection, Response, SessionSeq};
+use crate::apply::{ApplyResult, bounded};
+use crate::command::{Rejection, Response, SessionSeq};
 use crate::state::{ClientSession, KvEntry, State};
+use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{NAME_BYTES_MAX, SESSION_WINDOW, SESSIONS_MAX};
 use prost::bytes::Bytes;
 
@@ -28,14 +29,24 @@ pub(crate) fn open(state: &mut State, index: u64, client: &str) -> Response {
     Response::Session(index)
 }
 
-/// Applies a session's request unless it was applied before; then its first answer is given again.
-pub(crate) fn apply_once(state: &mut State, index: u64, request: SessionSeq, command: &Command) -> Response {
+/// Applies a session's request unless it was applied before; then its first answer is given again. A request without a
+/// session is always applied. `value` is that of a put.
+pub(crate) fn apply_once(
+    state: &mut State,
+    index: u64,
+    request: Option<SessionSeq>,
+    value: Option<&Bytes>,
+    execute: impl FnOnce(&mut State) -> ApplyResult,
+) -> Response {
+    let Some(request) = request.filter(|_| !inject::bug(bugs::NO_DEDUP)) else {
+        return execute(state).unwrap_or_else(Response::Rejected);
+    };
     match admit(state, index, request) {
         Ok(None) => {}
-        Ok(Some(earlier)) => return recalled(earlier, command),
+        Ok(Some(earlier)) => return recalled(earlier, value),
         Err(rejection) => return Response::Rejected(rejection),
     }
-    let response = state.execute(index, command);
+    let response = execute(state).unwrap_or_else(Response::Rejected);
     // The command itself may have evicted the session (a flood of OpenSession); then no retry is possible.
     if let Some(session) = state.sessions.get_mut(&request.session) {
         session.responses.insert(request.seq, remembered(&response));
@@ -97,9 +108,9 @@ fn remembered(response: &Response) -> Response {
     }
 }
 
-fn recalled(earlier: Response, command: &Command) -> Response {
-    match (earlier, command) {
-        (Response::Kv(entry), Command::KvPut { value, .. }) => Response::Kv(KvEntry {
+fn recalled(earlier: Response, value: Option<&Bytes>) -> Response {
+    match (earlier, value) {
+        (Response::Kv(entry), Some(value)) => Response::Kv(KvEntry {
             value: value.clone(),
             revision: entry.revision,
         }),

@@ -3,6 +3,7 @@
 use crate::operations::{EncodedStateMapping, Operation, ParallelismBounds, ReplacedScript};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
+use holdfast_tree::DataTree;
 use imbl::OrdMap;
 use prost::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +43,8 @@ pub struct State {
     pub kv_bytes: usize,
     /// The last failovers by their ids.
     pub timeline: OrdMap<String, TimelineEntry>,
+    /// The znodes and sessions of ZooKeeper's clients. Only [`crate::Command::ZooKeeper`] reads or changes it.
+    pub zookeeper: DataTree,
 }
 
 /// An event of the failover timeline.
@@ -377,7 +380,7 @@ pub struct ClientSession {
 pub struct KvEntry {
     /// The value.
     pub value: Bytes,
-    /// Log index of the write.
+    /// Log index of the write. Writes of other keys may have the same.
     pub revision: u64,
 }
 

@@ -2,15 +2,17 @@
 
 use crate::api::{AppliedProposal, Leadership, ProposeError};
 use crate::core::RaftCore;
+use crate::kv_queue::{KvQueue, KvResult, QueuedWrite};
+use futures::stream::{BoxStream, StreamExt};
 use holdfast_common::limits::NAME_BYTES_MAX;
-use holdfast_machine::{Command, Proposal, Rejection, Response as Answer, SessionSeq};
+use holdfast_machine::{Command, KvChange, KvWrite, Proposal, Rejection, Response as Answer, SessionSeq};
 use holdfast_proto::client as pb;
 use holdfast_proto::client::client_server::Client;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 /// How long a request waits while no leader is known: about the duration of an election or a leadership transfer. After that
 /// the client should try another coordinator.
@@ -19,7 +21,8 @@ const WITHOUT_LEADER: Duration = Duration::from_millis(50);
 /// The service.
 #[derive(Clone)]
 pub(crate) struct ClientService {
-    pub(crate) core: Arc<RaftCore>,
+    core: Arc<RaftCore>,
+    pub(crate) queue: Arc<KvQueue>,
 }
 
 /// Why a request was not executed.
@@ -57,6 +60,11 @@ impl LeaderWait {
 }
 
 impl ClientService {
+    pub(crate) fn new(core: Arc<RaftCore>) -> Self {
+        let queue = Arc::new(KvQueue::new(Arc::clone(&core)));
+        Self { core, queue }
+    }
+
     fn refusal(&self, error: &ProposeError) -> RequestRejection {
         match error {
             ProposeError::NotLeader { leader } => {
@@ -77,14 +85,29 @@ impl ClientService {
         }
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, RequestRejection> {
-        let mut leader_wait = LeaderWait::new(&self.core.leadership);
-        loop {
-            let answer = self.core.propose(proposal.clone()).await;
-            if !leader_wait.has_changed(&answer).await {
-                return answer.map_err(|error| self.refusal(&error));
-            }
-        }
+    /// The response to a write; `result` is `None` if the queue has dropped it.
+    pub(crate) fn response_to(&self, result: Option<KvResult>) -> Result<pb::ExecuteResponse, Status> {
+        use pb::execute_response::Result as Wire;
+        let dropped = || {
+            Err(ProposeError::Unknown(
+                "consensus stopped during the write".to_owned(),
+            ))
+        };
+        let result = match result.unwrap_or_else(dropped) {
+            Ok(AppliedProposal { index, response }) => match response {
+                Answer::Rejected(rejection) => Wire::Rejected(rejected(&rejection)),
+                Answer::Kv(entry) => Wire::Applied(pb::Applied {
+                    index,
+                    revision: entry.revision,
+                }),
+                _ => Wire::Applied(pb::Applied { index, revision: 0 }),
+            },
+            Err(error) => match self.refusal(&error) {
+                RequestRejection::NotLeader(not_leader) => Wire::NotLeader(not_leader),
+                RequestRejection::Status(status) => return Err(status),
+            },
+        };
+        Ok(pb::ExecuteResponse { result: Some(result) })
     }
 
     async fn read_index(&self) -> Result<u64, RequestRejection> {
@@ -96,14 +119,44 @@ impl ClientService {
             }
         }
     }
+}
 
-    fn proposal(&self, session: Option<SessionSeq>, command: Command) -> Proposal {
-        Proposal {
-            proposed_ms: self.core.clock.now_ms(),
-            session,
-            command,
+/// Proposes an entry, and waits briefly for a leader if none is known.
+pub(crate) async fn propose_at_leader(
+    core: &RaftCore,
+    proposal: &Proposal,
+) -> Result<AppliedProposal, ProposeError> {
+    let mut leader_wait = LeaderWait::new(&core.leadership);
+    loop {
+        let answer = core.propose(proposal).await;
+        if !leader_wait.has_changed(&answer).await {
+            return answer;
         }
     }
+}
+
+/// The write that a request asks for.
+pub(crate) fn write_of(request: pb::ExecuteRequest) -> Result<KvWrite, Status> {
+    use pb::execute_request::Command as Wanted;
+    let session = (request.session != 0).then_some(SessionSeq {
+        session: request.session,
+        seq: request.seq,
+        acked_up_to: request.acked_up_to,
+    });
+    let (key, change) = match request.command {
+        Some(Wanted::KvPut(pb::KvPut {
+            key,
+            value,
+            if_revision,
+        })) => (key, KvChange::Put { value, if_revision }),
+        Some(Wanted::KvDelete(delete)) => (delete.key, KvChange::Delete),
+        None => {
+            return Err(Status::invalid_argument(
+                "the request's command is missing or not supported by this version",
+            ));
+        }
+    };
+    Ok(KvWrite { session, key, change })
 }
 
 fn rejected(rejection: &Rejection) -> pb::Rejected {
@@ -126,6 +179,8 @@ fn rejected(rejection: &Rejection) -> pb::Rejected {
 
 #[tonic::async_trait]
 impl Client for ClientService {
+    type ExecuteStreamStream = BoxStream<'static, Result<pb::ExecuteResults, Status>>;
+
     async fn open_session(
         &self,
         request: Request<pb::OpenSessionRequest>,
@@ -137,8 +192,13 @@ impl Client for ClientService {
                 "the client name is too long; the limit is {NAME_BYTES_MAX} bytes"
             )));
         }
-        let proposal = self.proposal(None, Command::OpenSession { client });
-        let result = match self.propose(proposal).await {
+        let proposal = Proposal {
+            proposed_ms: self.core.clock.now_ms(),
+            session: None,
+            command: Command::OpenSession { client },
+        };
+        let answer = propose_at_leader(&self.core, &proposal).await;
+        let result = match answer.map_err(|error| self.refusal(&error)) {
             Ok(applied) => match applied.response {
                 Answer::Session(session) => Wire::Session(session),
                 other => return Err(Status::internal(format!("unexpected response {other:?}"))),
@@ -153,44 +213,17 @@ impl Client for ClientService {
         &self,
         request: Request<pb::ExecuteRequest>,
     ) -> Result<Response<pb::ExecuteResponse>, Status> {
-        use pb::execute_request::Command as Wanted;
-        use pb::execute_response::Result as Wire;
-        let request = request.into_inner();
-        let session = (request.session != 0).then_some(SessionSeq {
-            session: request.session,
-            seq: request.seq,
-            acked_up_to: request.acked_up_to,
-        });
-        let command = match request.command {
-            Some(Wanted::KvPut(put)) => Command::KvPut {
-                key: put.key,
-                value: put.value,
-                if_revision: put.if_revision,
-            },
-            Some(Wanted::KvDelete(delete)) => Command::KvDelete { key: delete.key },
-            None => {
-                return Err(Status::invalid_argument(
-                    "the request's command is missing or not supported by this version",
-                ));
-            }
-        };
-        let proposal = self.proposal(session, command);
-        let result = match self.propose(proposal).await {
-            Ok(applied) => match applied.response {
-                Answer::Rejected(rejection) => Wire::Rejected(rejected(&rejection)),
-                Answer::Kv(entry) => Wire::Applied(pb::Applied {
-                    index: applied.index,
-                    revision: entry.revision,
-                }),
-                _ => Wire::Applied(pb::Applied {
-                    index: applied.index,
-                    revision: 0,
-                }),
-            },
-            Err(RequestRejection::NotLeader(not_leader)) => Wire::NotLeader(not_leader),
-            Err(RequestRejection::Status(status)) => return Err(status),
-        };
-        Ok(Response::new(pb::ExecuteResponse { result: Some(result) }))
+        let (queued, result) = QueuedWrite::new(write_of(request.into_inner())?);
+        self.queue.submit([queued]);
+        self.response_to(result.await.ok()).map(Response::new)
+    }
+
+    async fn execute_stream(
+        &self,
+        request: Request<Streaming<pb::ExecuteRequests>>,
+    ) -> Result<Response<Self::ExecuteStreamStream>, Status> {
+        let incoming = request.into_inner().boxed();
+        Ok(Response::new(crate::kv_stream::execute(self.clone(), incoming)))
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> Result<Response<pb::ReadResponse>, Status> {

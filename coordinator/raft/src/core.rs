@@ -30,6 +30,8 @@ pub(crate) struct RaftCore {
     pub(crate) peers: Arc<Peers>,
     pub(crate) clock: SharedClock,
     pub(crate) random: SharedRandom,
+    /// Spawns on consensus's runtime, and does not keep it alive.
+    pub(crate) spawner: tokio::runtime::Handle,
     pub(crate) leadership: watch::Sender<Leadership>,
     /// One permit per proposal that may be pending.
     pub(crate) proposals: Semaphore,
@@ -55,6 +57,7 @@ pub(crate) struct RaftCore {
 }
 
 impl RaftCore {
+    /// Within consensus's runtime.
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn new(
         config: Arc<RaftConfig>,
@@ -73,6 +76,7 @@ impl RaftCore {
             peers,
             clock,
             random,
+            spawner: tokio::runtime::Handle::current(),
             leadership: watch::Sender::new(Leadership::default()),
             proposals: Semaphore::new(PROPOSALS_PENDING_MAX),
             changing: tokio::sync::Mutex::new(()),

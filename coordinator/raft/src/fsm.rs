@@ -6,6 +6,7 @@ use crate::replica::{Published, Replica};
 use crate::snapshot_policy::SnapshotPolicy;
 use crate::snapshots::SnapshotDir;
 use crate::store::entry_bytes;
+use crate::tree_feed::TreeFeed;
 use crate::types::{LogId, RaftEntry, RaftPayload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use arc_swap::ArcSwap;
 use futures::{Stream, StreamExt};
@@ -20,6 +21,8 @@ use tokio::sync::watch;
 
 /// Entries that are applied before readers see them and their proposers are answered.
 const PUBLISH_ENTRIES: usize = 512;
+/// Or this many bytes of entries, which stay in memory until then, with the versions of the data tree that they made.
+const PUBLISH_BYTES: u64 = 4 << 20;
 /// A digest is taken at the first entry of every such span of the log's own time. All coordinators see the same log
 /// time, so that they take it at the same entries, whatever the rate.
 const DIGEST_PERIOD_MS: u64 = 2_000;
@@ -32,6 +35,7 @@ const DIGEST_KEYS: usize = 1 << 14;
 #[derive(Clone)]
 pub(crate) struct StateView {
     pub(crate) state: Published,
+    pub(crate) tree_feed: Arc<TreeFeed>,
     pub(crate) membership: Arc<ArcSwap<StoredMembership>>,
     pub(crate) digests: Digests,
     pub(crate) applied: watch::Sender<u64>,
@@ -54,6 +58,7 @@ impl StateMachine {
         let replica = Replica::new();
         let view = StateView {
             state: replica.published(),
+            tree_feed: replica.feed(),
             membership: Arc::new(ArcSwap::from_pointee(StoredMembership::default())),
             digests: Arc::default(),
             applied: watch::Sender::new(0),
@@ -142,6 +147,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         inject::point(points::RAFT_APPLY_BEFORE)?;
         let mut answers = Vec::new();
         let mut unpublished = 0;
+        let mut published_bytes = 0;
         let (mut applied, mut bytes) = (0, 0);
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
@@ -150,9 +156,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let response = self.apply_entry(entry)?;
             answers.extend(responder.map(|responder| (responder, response)));
             unpublished += 1;
-            if unpublished == PUBLISH_ENTRIES {
+            if unpublished == PUBLISH_ENTRIES || bytes - published_bytes >= PUBLISH_BYTES {
                 self.publish(&mut answers);
                 unpublished = 0;
+                published_bytes = bytes;
             }
         }
         self.publish(&mut answers);

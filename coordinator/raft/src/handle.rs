@@ -11,9 +11,10 @@ use crate::types::{LogCommand, OpenraftMetrics, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::limits::{LOG_ENTRY_BYTES_MAX, RPC_DEADLINE};
-use holdfast_machine::{Proposal, State};
+use holdfast_common::limits::{LOG_ENTRY_BYTES_MAX, RPC_DEADLINE, ZOOKEEPER_ENTRY_BYTES_MAX};
+use holdfast_machine::{AppliedBatch, Command, Proposal, State};
 use holdfast_runtime::BoxFuture;
+use holdfast_tree::DataTree;
 use openraft::ReadPolicy;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -21,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 /// How long consensus may take to stop.
@@ -70,6 +71,22 @@ impl RaftHandle {
     #[must_use]
     pub fn state(&self) -> Arc<State> {
         self.core.view.state.load_full()
+    }
+
+    /// ZooKeeper's data tree now, and every batch that is applied after it, without a gap. A batch is sent after
+    /// [`Self::state`] shows it, and before its proposer is answered.
+    ///
+    /// The channel is closed when a snapshot is installed, or when the subscriber is more than `capacity` batches behind: the
+    /// state machine never waits. Subscribe again then.
+    #[must_use]
+    pub fn subscribe_tree(&self, capacity: usize) -> (DataTree, mpsc::Receiver<Arc<AppliedBatch>>) {
+        self.core.view.tree_feed.subscribe(capacity)
+    }
+
+    /// Runs a light task on consensus's runtime, which saves a proposer two thread changes per entry. The task ends with
+    /// consensus. If it owns a handle, only [`Self::shutdown`] ends consensus.
+    pub fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.core.spawner.spawn(task);
     }
 
     /// The last entry applied; changes after [`Self::state`] shows it.
@@ -206,15 +223,23 @@ pub(crate) fn lacks_lease(error: &ClientWriteRaftError) -> bool {
 }
 
 impl RaftCore {
-    pub(crate) async fn propose(&self, proposal: Proposal) -> Result<AppliedProposal, ProposeError> {
+    pub(crate) async fn propose(
+        &self,
+        proposal: impl std::borrow::Borrow<Proposal>,
+    ) -> Result<AppliedProposal, ProposeError> {
         if let Some(reason) = self.fatal() {
             return Err(ProposeError::Stopped(reason.to_string()));
         }
+        let proposal: &Proposal = proposal.borrow();
+        let limit = match proposal.command {
+            Command::ZooKeeper { .. } => ZOOKEEPER_ENTRY_BYTES_MAX,
+            _ => LOG_ENTRY_BYTES_MAX,
+        };
         let bytes = proposal.encode();
-        if bytes.len() > LOG_ENTRY_BYTES_MAX {
+        if bytes.len() > limit {
             return Err(ProposeError::TooLarge {
                 bytes: bytes.len(),
-                limit: LOG_ENTRY_BYTES_MAX,
+                limit,
             });
         }
         let _pending = self.proposals.try_acquire().map_err(|_| ProposeError::Busy)?;

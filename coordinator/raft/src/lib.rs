@@ -18,6 +18,8 @@ mod handle;
 mod heartbeat;
 mod identity;
 mod joining;
+mod kv_queue;
+mod kv_stream;
 mod leader_probe;
 mod leadership;
 mod snapshot_policy;
@@ -41,6 +43,7 @@ mod succession;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod tree_feed;
 mod types;
 
 pub use api::{

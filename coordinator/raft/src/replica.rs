@@ -3,10 +3,15 @@
 //! Entries are applied to the spare copy, which is then published. The previously published copy becomes the spare and gets
 //! the same entries later. Nothing is cloned, and applying costs twice the CPU time. The writer clones the state only if a
 //! reader keeps an old one for long.
+//!
+//! ZooKeeper's data tree is the exception. Its subscribers keep a clone after every batch anyway, so a batch is applied once
+//! and the spare copy gets a clone of the result.
 
+use crate::tree_feed::TreeFeed;
 use arc_swap::ArcSwap;
+use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
-use holdfast_machine::{Command, Proposal, Response, State};
+use holdfast_machine::{AppliedBatch, Command, KvChange, Proposal, Response, State};
 use std::sync::Arc;
 
 /// What readers hold.
@@ -15,6 +20,11 @@ pub(crate) type Published = Arc<ArcSwap<State>>;
 enum SpareState {
     Proposal(u64, Arc<Proposal>),
     Skip(u64),
+    /// An entry that has changed the data tree and the time, and nothing else.
+    Tree {
+        index: u64,
+        now_ms: UnixMillis,
+    },
     /// Of the seeded bug [`bugs::APPLY_TWICE`].
     Again(u64, Box<Proposal>),
 }
@@ -29,6 +39,9 @@ pub(crate) struct Replica {
     /// What was applied to the spare state in the present batch.
     batch: Vec<SpareState>,
     in_batch: bool,
+    feed: Arc<TreeFeed>,
+    /// What the feed is sent when the present batch is published.
+    unsent: Vec<AppliedBatch>,
     /// Of the seeded bug [`bugs::APPLY_TWICE`].
     repeat: PendingReplay,
 }
@@ -49,6 +62,8 @@ impl Replica {
             behind: Vec::new(),
             batch: Vec::new(),
             in_batch: false,
+            feed: Arc::default(),
+            unsent: Vec::new(),
             repeat: PendingReplay::default(),
         }
     }
@@ -57,10 +72,26 @@ impl Replica {
         Arc::clone(&self.published)
     }
 
+    pub(crate) fn feed(&self) -> Arc<TreeFeed> {
+        Arc::clone(&self.feed)
+    }
+
     /// Applies an entry; readers see it after [`Self::publish`].
     pub(crate) fn apply(&mut self, index: u64, proposal: Proposal) -> Response {
         let state = self.writable();
-        let response = state.apply(index, &proposal);
+        let (response, outcome) = state.apply_with_outcome(index, &proposal);
+        if let (Some(outcome), Command::ZooKeeper { batch, .. }) = (outcome, &proposal.command) {
+            let now_ms = state.now_ms;
+            let tree = state.zookeeper.clone();
+            self.batch.push(SpareState::Tree { index, now_ms });
+            self.unsent.push(AppliedBatch {
+                tree,
+                now_ms,
+                batch: batch.clone(),
+                outcome,
+            });
+            return response;
+        }
         let proposal = Arc::new(proposal);
         self.batch
             .push(SpareState::Proposal(index, Arc::clone(&proposal)));
@@ -82,8 +113,17 @@ impl Replica {
         };
         let mut again = Proposal::clone(&last);
         again.session = None;
-        if let Command::KvPut { if_revision, .. } = &mut again.command {
-            *if_revision = None;
+        match &mut again.command {
+            Command::KvPut { if_revision, .. } => *if_revision = None,
+            Command::KvBatch { writes } => {
+                for write in writes {
+                    write.session = None;
+                    if let KvChange::Put { if_revision, .. } = &mut write.change {
+                        *if_revision = None;
+                    }
+                }
+            }
+            _ => {}
         }
         let state = self.writable();
         state.applied = index.saturating_sub(1);
@@ -107,7 +147,7 @@ impl Replica {
         self.writable()
     }
 
-    /// Shows readers everything applied so far.
+    /// Shows readers everything applied so far, and then sends it to the subscribers of the data tree.
     pub(crate) fn publish(&mut self) {
         if !self.in_batch {
             return;
@@ -115,12 +155,17 @@ impl Replica {
         self.spare = self.published.swap(Arc::clone(&self.spare));
         self.behind = std::mem::take(&mut self.batch);
         self.in_batch = false;
+        for batch in self.unsent.drain(..) {
+            self.feed.send(batch);
+        }
     }
 
     /// Replaces everything, as an installed snapshot does.
     pub(crate) fn replace(&mut self, state: State) {
         self.spare = Arc::new(state.clone());
         self.published.store(Arc::new(state));
+        self.feed.reset(&self.spare.zookeeper);
+        self.unsent.clear();
         self.behind.clear();
         self.batch.clear();
         self.in_batch = false;
@@ -142,6 +187,11 @@ impl Replica {
                         state.apply(index, &proposal);
                     }
                     SpareState::Skip(index) => state.skip(index),
+                    SpareState::Tree { index, now_ms } => {
+                        state.skip(index);
+                        state.now_ms = now_ms;
+                        state.zookeeper = self.published.load().zookeeper.clone();
+                    }
                     SpareState::Again(index, proposal) => {
                         state.applied = index.saturating_sub(1);
                         state.apply(index, &proposal);
@@ -157,9 +207,39 @@ impl Replica {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::tests::tree::open_session;
+    use holdfast_common::features::FEATURE_LEVEL;
     use proptest::prelude::*;
 
-    fn put(n: u8) -> Proposal {
+    fn current_level() -> State {
+        State {
+            feature_level: FEATURE_LEVEL,
+            ..State::default()
+        }
+    }
+
+    #[test]
+    fn subscribers_see_published_batches_until_a_snapshot_is_installed() {
+        let mut replica = Replica::new();
+        replica.replace(current_level());
+        replica.apply(1, open_session(1));
+        let (tree, mut batches) = replica.feed().subscribe(8);
+        assert_eq!(tree.position(), 0);
+        assert!(batches.is_empty());
+        replica.publish();
+        assert_eq!(batches.try_recv().unwrap().outcome.opened_sessions, [1]);
+
+        let mut installed = current_level();
+        installed.apply(9, &open_session(2));
+        replica.replace(installed.clone());
+        assert!(batches.is_closed() && batches.is_empty());
+        assert_eq!(replica.feed().subscribe(8).0, installed.zookeeper);
+    }
+
+    fn proposal(n: u8) -> Proposal {
+        if n.is_multiple_of(3) {
+            return open_session(i64::from(n));
+        }
         Proposal {
             proposed_ms: u64::from(n),
             session: None,
@@ -180,7 +260,8 @@ mod tests {
         ) {
             let mut replica = Replica::new();
             let published = replica.published();
-            let mut plain = State::default();
+            replica.replace(current_level());
+            let mut plain = current_level();
             let mut kept: Vec<(Arc<State>, State)> = Vec::new();
             let mut index = 0;
             for (batch, keep) in batches {
@@ -190,8 +271,8 @@ mod tests {
                         replica.skip(index);
                         plain.skip(index);
                     } else {
-                        let answer = replica.apply(index, put(n));
-                        prop_assert_eq!(answer, plain.apply(index, &put(n)));
+                        let answer = replica.apply(index, proposal(n));
+                        prop_assert_eq!(answer, plain.apply(index, &proposal(n)));
                     }
                 }
                 replica.publish();

@@ -268,6 +268,7 @@ async fn open(
         identity: Arc::clone(&identity),
         peers: Arc::clone(&peers),
         asked_for: Arc::default(),
+        followers_have_clients: view.tree_feed.has_sessions(),
     };
     let raft = Raft::new(
         config.id.0,
@@ -340,11 +341,9 @@ fn serve(
     })
     .max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
     .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX);
-    let client = ClientServer::new(ClientService {
-        core: Arc::clone(core),
-    })
-    .max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
-    .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX);
+    let client = ClientServer::new(ClientService::new(Arc::clone(core)))
+        .max_decoding_message_size(RPC_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX);
     let router = tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))

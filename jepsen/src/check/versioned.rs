@@ -189,9 +189,9 @@ fn judge_applied(case: &mut Case, all: &[Op<'_>]) {
     );
 }
 
-/// No two writes share a log index, and a repeated request keeps its first answer.
+/// Writes share a log index only if they are concurrent and of different keys. A repeated request keeps its first answer.
 fn judge_indexes(case: &mut Case, all: &[Op<'_>]) {
-    let mut owner: HashMap<u64, u64> = HashMap::new();
+    let mut sharing: HashMap<u64, Vec<&Op<'_>>> = HashMap::new();
     for op in all.iter().filter(|op| op.is_ok()) {
         let Some(revision) = op.done.and_then(|d| d.number("revision")) else {
             continue;
@@ -199,12 +199,18 @@ fn judge_indexes(case: &mut Case, all: &[Op<'_>]) {
         match op.f {
             "write" | "cas" => {
                 case.count("writes");
-                if let Some(other) = owner.insert(revision, op.id) {
+                let others = sharing.entry(revision).or_default();
+                let conflict = others.iter().find(|other| {
+                    other.text("key") == op.text("key") || other.end < op.start || op.end < other.start
+                });
+                if let Some(other) = conflict {
                     case.violation(format!(
-                        "operation #{other} has the same revision: {}",
+                        "operation #{} has the same revision: {}",
+                        other.id,
                         op.describe()
                     ));
                 }
+                others.push(op);
             }
             "repeat" => {
                 case.count("repeats");

@@ -5,7 +5,9 @@ use super::state::{
     checkpoint_from, checkpoint_to, failure_from, failure_to, slot_from, slot_to, worker_from, worker_to,
 };
 use super::{CodecError, Result, malformed, status_from, status_to, timeline, unknown, wide, wide_bytes};
-use crate::command::{CheckpointDetails, Command, FailureCause, Proposal, SessionSeq, SubmitOptions};
+use crate::command::{
+    CheckpointDetails, Command, FailureCause, KvChange, KvWrite, Proposal, SessionSeq, SubmitOptions,
+};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
 use pb::proposal::Command as Wire;
@@ -18,11 +20,7 @@ impl Proposal {
         let (epoch, command) = command_to(&self.command);
         pb::Proposal {
             proposed_ms: self.proposed_ms,
-            session: self.session.map(|s| pb::SessionSeq {
-                session: s.session,
-                seq: s.seq,
-                acked_up_to: s.acked_up_to,
-            }),
+            session: self.session.map(session_seq_to),
             command: Some(command),
             epoch: epoch.0,
         }
@@ -37,11 +35,7 @@ impl Proposal {
         let wire = pb::Proposal::decode(bytes).map_err(malformed("log entry"))?;
         Ok(Self {
             proposed_ms: wire.proposed_ms,
-            session: wire.session.map(|s| SessionSeq {
-                session: s.session,
-                seq: s.seq,
-                acked_up_to: s.acked_up_to,
-            }),
+            session: wire.session.map(session_seq_from),
             command: command_from(LeaderEpoch(wire.epoch), wire.command.ok_or(unknown("command"))?)?,
         })
     }
@@ -63,7 +57,9 @@ impl Command {
             | Self::TakeOver { .. }
             | Self::RecoverJob { .. }
             | Self::KvPut { .. }
-            | Self::KvDelete { .. } => None,
+            | Self::KvDelete { .. }
+            | Self::KvBatch { .. } => None,
+            Self::ZooKeeper { epoch, .. } => *epoch,
             Self::SetFeatureLevel { epoch, .. }
             | Self::RegisterWorker { epoch, .. }
             | Self::RemoveWorker { epoch, .. }
@@ -83,6 +79,54 @@ impl Command {
             | Self::EndJob { epoch, .. } => Some(*epoch),
         }
     }
+}
+
+fn session_seq_to(request: SessionSeq) -> pb::SessionSeq {
+    pb::SessionSeq {
+        session: request.session,
+        seq: request.seq,
+        acked_up_to: request.acked_up_to,
+    }
+}
+
+fn session_seq_from(wire: pb::SessionSeq) -> SessionSeq {
+    SessionSeq {
+        session: wire.session,
+        seq: wire.seq,
+        acked_up_to: wire.acked_up_to,
+    }
+}
+
+fn kv_write_to(write: &KvWrite) -> pb::KvWrite {
+    let key = write.key.clone();
+    let command = match &write.change {
+        KvChange::Put { value, if_revision } => pb::kv_write::Command::Put(pb::KvPut {
+            key,
+            value: value.clone(),
+            if_revision: *if_revision,
+        }),
+        KvChange::Delete => pb::kv_write::Command::Delete(pb::KvDelete { key }),
+    };
+    pb::KvWrite {
+        session: write.session.map(session_seq_to),
+        command: Some(command),
+    }
+}
+
+fn kv_write_from(wire: pb::KvWrite) -> Result<KvWrite> {
+    let (key, change) = match wire.command.ok_or(unknown("key-value write"))? {
+        pb::kv_write::Command::Put(pb::KvPut {
+            key,
+            value,
+            if_revision,
+        }) => (key, KvChange::Put { value, if_revision }),
+        pb::kv_write::Command::Delete(delete) => (delete.key, KvChange::Delete),
+    };
+    Ok(KvWrite {
+        session: wire.session.map(session_seq_from),
+        key,
+        change,
+    })
 }
 
 fn job(id: JobId) -> prost::bytes::Bytes {
@@ -143,6 +187,10 @@ fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
             entries: entries.iter().map(timeline::entry_to).collect(),
         }),
         Command::KvDelete { key } => Wire::KvDelete(pb::KvDelete { key: key.clone() }),
+        Command::KvBatch { writes } => Wire::KvBatch(pb::KvBatch {
+            writes: writes.iter().map(kv_write_to).collect(),
+        }),
+        Command::ZooKeeper { batch, .. } => Wire::ZookeeperBatch(batch.clone()),
         other => job_command_to(other),
     };
     (command.epoch().unwrap_or_default(), wire)
@@ -397,6 +445,13 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
                 .collect::<Result<_>>()?,
         },
         Wire::KvDelete(c) => Command::KvDelete { key: c.key },
+        Wire::KvBatch(c) => Command::KvBatch {
+            writes: c.writes.into_iter().map(kv_write_from).collect::<Result<_>>()?,
+        },
+        Wire::ZookeeperBatch(batch) => Command::ZooKeeper {
+            epoch: Some(epoch).filter(|epoch| epoch.0 != 0),
+            batch,
+        },
         Wire::SubmitJob(c) => Command::SubmitJob {
             job: job_from(&c.job)?,
             name: c.name,

@@ -24,6 +24,7 @@ pub(super) fn response_to(response: &Response) -> pb::Response {
             value: entry.value.clone(),
             revision: entry.revision,
         }),
+        Response::KvBatch(_) => unreachable!("a session caches the responses to single writes only"),
         Response::Rejected(rejection) => Wire::Rejected(pb::Rejection {
             body: Some(rejection_to(rejection)),
         }),

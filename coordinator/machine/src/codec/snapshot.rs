@@ -1,8 +1,11 @@
 //! A snapshot of the state as one checksummed byte string, and the digest by which coordinators compare theirs.
 //!
 //! Layout, little-endian: magic (8 bytes), format version (u32), records (u32 length + protobuf each, the last one
-//! being `End` with the number of records before it), the state's digest (16 bytes), crc32c of everything before it (u32).
-//! Knows no files.
+//! being `End` with the number of records before it), the digest of the records (16 bytes), crc32c of everything before it
+//! (u32). Knows no files.
+//!
+//! ZooKeeper's data tree has no records until it is used, so a state without it keeps the bytes and the digest that earlier
+//! releases compute.
 
 use super::state::{
     cluster_from, cluster_to, job_from, job_to, leader_from, leader_to, session_from, session_to,
@@ -13,6 +16,8 @@ use crate::state::{KvEntry, State};
 use holdfast_common::JobId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_proto::command as pb;
+use holdfast_proto::zookeeper::TreeRecord;
+use holdfast_tree::{TreeLoadError, TreeLoader};
 use pb::snapshot_record::Body;
 use prost::Message;
 use std::fmt;
@@ -42,6 +47,15 @@ impl fmt::Debug for StateDigest {
     }
 }
 
+/// How ZooKeeper's data tree is represented among the records.
+#[derive(Clone, Copy)]
+enum TreeForm {
+    /// In full, as a snapshot stores it.
+    Records,
+    /// By the digest that it maintains, which costs nothing whatever its size.
+    Digest,
+}
+
 impl State {
     /// The whole state: versioned, checksummed, and with its digest.
     #[must_use]
@@ -50,7 +64,7 @@ impl State {
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&VERSION.to_le_bytes());
         let mut hash = Xxh3::new();
-        self.for_each_record(|record| {
+        self.for_each_record(TreeForm::Records, |record| {
             hash.update(record);
             bytes.extend_from_slice(record);
         });
@@ -70,7 +84,7 @@ impl State {
             .split_last_chunk()
             .ok_or_else(|| damaged("it has no digest"))?;
         let state = Self::from_records(records)?;
-        let read = state.digest();
+        let read = state.digest_with(TreeForm::Records);
         if read != StateDigest(*written) {
             return Err(damaged(format!(
                 "digest mismatch: the state was written with digest {} and reads back with {read}",
@@ -92,6 +106,7 @@ impl State {
     fn from_records(rest: &[u8]) -> Result<Self> {
         let mut reader = SnapshotRecordReader { rest };
         let mut state = None;
+        let mut tree: Option<TreeLoader> = None;
         let mut records = 0_u64;
         loop {
             let body = reader.next()?;
@@ -103,24 +118,37 @@ impl State {
                     }
                     break;
                 }
+                (Body::Zookeeper(bytes), Some(_)) => {
+                    // From a slice, so that a node's data does not keep its whole record in memory.
+                    let record = TreeRecord::decode(&bytes[..]).map_err(malformed("data tree record"))?;
+                    tree.get_or_insert_default().push(record).map_err(invalid_tree)?;
+                }
                 (body, Some(state)) => insert(state, body)?,
                 (_, None) => return Err(damaged("it does not begin with a header")),
             }
             records += 1;
         }
-        state.ok_or_else(|| damaged("it is empty"))
+        let mut state = state.ok_or_else(|| damaged("it is empty"))?;
+        if let Some(tree) = tree {
+            state.zookeeper = tree.finish().map_err(invalid_tree)?;
+        }
+        Ok(state)
     }
 
     /// The digest of the whole state.
     #[must_use]
     pub fn digest(&self) -> StateDigest {
+        self.digest_with(TreeForm::Digest)
+    }
+
+    fn digest_with(&self, tree: TreeForm) -> StateDigest {
         let mut hash = Xxh3::new();
-        self.for_each_record(|record| hash.update(record));
+        self.for_each_record(tree, |record| hash.update(record));
         StateDigest(hash.digest128().to_be_bytes())
     }
 
     /// Every record with its length before it, in the one order that equal states have.
-    fn for_each_record(&self, mut sink: impl FnMut(&[u8])) {
+    fn for_each_record(&self, tree: TreeForm, mut sink: impl FnMut(&[u8])) {
         let mut buffer = Vec::with_capacity(1024);
         let mut records = 0_u64;
         let mut put = |body: Body| {
@@ -178,6 +206,18 @@ impl State {
         for entry in self.timeline.values() {
             written = put(Body::Timeline(timeline::entry_to(entry)));
         }
+        match tree {
+            _ if self.zookeeper.position() == 0 => {}
+            TreeForm::Records => {
+                for record in self.zookeeper.records() {
+                    written = put(Body::Zookeeper(record.encode_to_vec().into()));
+                }
+            }
+            TreeForm::Digest => {
+                let digest = self.zookeeper.digest().to_le_bytes();
+                written = put(Body::Zookeeper(digest.to_vec().into()));
+            }
+        }
         put(Body::End(pb::End { records: written }));
     }
 }
@@ -185,6 +225,13 @@ impl State {
 fn damaged(reason: impl Into<String>) -> CodecError {
     CodecError::Damaged {
         reason: reason.into(),
+    }
+}
+
+fn invalid_tree(error: TreeLoadError) -> CodecError {
+    CodecError::Invalid {
+        what: "ZooKeeper's data tree",
+        reason: error.to_string(),
     }
 }
 
@@ -289,6 +336,6 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
             let entry = timeline::entry_from(entry)?;
             once(state.timeline.insert(entry.id.clone(), entry))
         }
-        Body::Header(_) | Body::End(_) => Err(damaged("it contains a misplaced header or end record")),
+        Body::Header(_) | Body::End(_) | Body::Zookeeper(_) => Err(damaged("it contains a misplaced record")),
     }
 }

@@ -12,6 +12,7 @@ use crate::core::caller;
 use crate::identity::IdentityFile;
 use crate::types::{NodeInfo, Snapshot, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
+use holdfast_common::markers::VOTES_REQUESTED;
 use holdfast_proto::raft as pb;
 use holdfast_proto::raft::raft_client::RaftClient;
 use openraft::OptionalSend;
@@ -25,7 +26,7 @@ use openraft::raft::{
 use prost::bytes::Bytes;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -47,13 +48,15 @@ pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
     /// The newest term for which this coordinator has asked to be elected.
     pub(crate) asked_for: Arc<AtomicU64>,
+    /// Set while clients may wait for what followers apply: see [`Piggyback`].
+    pub(crate) followers_have_clients: Arc<AtomicBool>,
 }
 
 impl NetworkFactory {
     /// Stamps the beginning of a candidacy, once per term: the moment at which the leader is taken for dead.
     fn log_candidacy(&self, term: u64) {
         if self.asked_for.fetch_max(term, Ordering::Relaxed) < term {
-            tracing::info!(term, "asks for votes");
+            tracing::info!(term, "{VOTES_REQUESTED}");
         }
     }
 
@@ -220,7 +223,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 term: first.vote.leader_id.term,
                 sent: self.factory.peers.confirmations.moment(),
             });
-            let input = futures::stream::iter([first]).chain(Piggyback::new(input));
+            let rest = Piggyback::new(input, Arc::clone(&self.factory.followers_have_clients));
+            let input = futures::stream::iter([first]).chain(rest);
             let mut client = self.client()?;
             let sent = Arc::new(AtomicU64::new(0));
             let (requests, ends) = outgoing(input, self.caller(), self.lane, Arc::clone(&sent));

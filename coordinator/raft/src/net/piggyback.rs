@@ -3,6 +3,8 @@
 //! openraft sends a new commit index in a separate message unless it has entries to send. With sequential writes each write
 //! would cost every follower two messages, and the second would take CPU time from the next write. So a message without
 //! entries is delayed briefly, and dropped if entries follow that carry the same commit index.
+//!
+//! ZooKeeper's clients get their replies and watch events from followers. So nothing is delayed while they have sessions.
 
 use crate::types::TypeConfig;
 use futures::Stream;
@@ -10,12 +12,13 @@ use futures::stream::{Fuse, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// How long a message without entries waits for entries. If none follow, followers apply that much later, which delays no
-/// client.
+/// How long a message without entries waits for entries. If none follow, followers apply that much later.
 const WAIT: Duration = Duration::from_millis(10);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
@@ -26,13 +29,15 @@ pub(super) struct Piggyback<S> {
     input: Fuse<S>,
     /// A request without entries, and until when it waits.
     held: Option<(AppendRequest, Pin<Box<Sleep>>)>,
+    followers_have_clients: Arc<AtomicBool>,
 }
 
 impl<S: Stream<Item = AppendRequest> + Unpin> Piggyback<S> {
-    pub(super) fn new(input: S) -> Self {
+    pub(super) fn new(input: S, followers_have_clients: Arc<AtomicBool>) -> Self {
         Self {
             input: input.fuse(),
             held: None,
+            followers_have_clients,
         }
     }
 
@@ -63,6 +68,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> Stream for Piggyback<S> {
             }
         }
         let due = match &mut this.held {
+            Some(_) if this.followers_have_clients.load(Ordering::Relaxed) => true,
             Some((_, timer)) => timer.as_mut().poll(cx).is_ready(),
             None => false,
         };
@@ -104,7 +110,7 @@ mod tests {
         Piggyback<UnboundedReceiver<AppendRequest>>,
     ) {
         let (sender, receiver) = unbounded();
-        (sender, Piggyback::new(receiver))
+        (sender, Piggyback::new(receiver, Arc::default()))
     }
 
     fn commit_of(request: Option<AppendRequest>) -> u64 {
@@ -120,6 +126,20 @@ mod tests {
         let only = sent.next().await.unwrap();
         assert_eq!((only.entries.len(), only.leader_commit), (1, Some(log_id(7))));
         assert!(sent.next().await.is_none(), "nothing else was sent");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_commit_is_not_held_while_followers_have_clients() {
+        let (sender, mut sent) = stream();
+        sent.followers_have_clients.store(true, Ordering::Relaxed);
+        let start = Instant::now();
+        sender.unbounded_send(request(7, None)).unwrap();
+        assert_eq!(commit_of(sent.next().await), 7);
+        assert_eq!(start.elapsed(), Duration::ZERO);
+        sender.unbounded_send(request(8, None)).unwrap();
+        sender.unbounded_send(request(8, Some(9))).unwrap();
+        let next = sent.next().await.unwrap();
+        assert_eq!(next.entries.len(), 1, "entries that are ready still carry it");
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,9 @@
 
 mod cluster;
 pub(crate) mod harness;
+mod kv_batches;
 mod partitions;
 mod released;
 mod services;
 mod stalls;
+pub(crate) mod tree;

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tonic::Code;
 use tonic::transport::Channel;
 
-async fn channel(cluster: &Cluster, id: NodeId) -> Channel {
+pub(super) async fn channel(cluster: &Cluster, id: NodeId) -> Channel {
     let uri = format!("http://{}", cluster.addr(id).rpc);
     Channel::from_shared(uri).unwrap().connect().await.unwrap()
 }

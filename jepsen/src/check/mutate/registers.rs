@@ -182,7 +182,8 @@ pub(super) fn shared_index(history: &mut Vec<Event>, draw: RandomSource<'_>) -> 
     let (Some(one), Some(other)) = (pick(&writes, draw), pick(&writes, draw)) else {
         return false;
     };
-    one.op != other.op && set(history, one.op, &[("revision", other.revision.into())])
+    let may_share = one.key != other.key && one.start <= other.end && other.start <= one.end;
+    one.op != other.op && !may_share && set(history, one.op, &[("revision", other.revision.into())])
 }
 
 pub(super) fn old_state(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {

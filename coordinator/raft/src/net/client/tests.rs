@@ -26,6 +26,7 @@ fn network(dir: &std::path::Path, rpc: &str) -> Network {
         identity: Arc::new(IdentityFile::open(&config, DirId(1)).unwrap()),
         peers: Arc::new(Peers::new(config.peers.clone())),
         asked_for: Arc::default(),
+        followers_have_clients: Arc::default(),
         config,
     };
     factory.network(2, &NodeInfo::default(), ConnectionKind::Append)

@@ -1,0 +1,26 @@
+//! ZooKeeper's data tree as a part of the state. Its rules are in `holdfast-tree`.
+
+use crate::command::Rejection;
+use crate::state::State;
+use holdfast_common::clock::UnixMillis;
+use holdfast_common::features::ZOOKEEPER;
+use holdfast_tree::{BatchOutcome, DataTree};
+use prost::bytes::Bytes;
+
+/// A batch that has reached the tree, as the servers of ZooKeeper's clients learn of it.
+#[derive(Debug)]
+pub struct AppliedBatch {
+    /// The tree after it.
+    pub tree: DataTree,
+    /// The log's time, with which it was applied.
+    pub now_ms: UnixMillis,
+    /// As it was proposed.
+    pub batch: Bytes,
+    /// Its results and changes.
+    pub outcome: BatchOutcome,
+}
+
+pub(crate) fn apply(state: &mut State, batch: &Bytes) -> Result<BatchOutcome, Rejection> {
+    state.require_level(ZOOKEEPER, "ZooKeeper's protocol")?;
+    Ok(state.zookeeper.apply(batch, state.now_ms))
+}
