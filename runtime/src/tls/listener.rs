@@ -22,7 +22,8 @@ use tokio::task::{AbortHandle, JoinSet};
 const HANDSHAKE_RECORD: u8 = 22;
 /// What is read of a refused peer: closing with unread bytes resets the connection, and the peer would not learn the reason.
 const DRAINED_BYTES_MAX: u64 = 64 << 10;
-const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{\"errors\":[\"this port speaks TLS: use https://\"]}";
+const USE_HTTPS: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{\"errors\":[\"this port requires TLS: use https://\"]}";
 
 /// A socket with its handshakes.
 pub struct TlsListener {

@@ -15,14 +15,7 @@ impl KeyStoreContents {
         password: &str,
         key_password: Option<&str>,
     ) -> Result<(), KeyStoreError> {
-        let (mut rest, checksum) = bytes
-            .split_last_chunk::<SHA1_BYTES>()
-            .ok_or(KeyStoreError::Damaged)?;
-        // The two words are part of the format. Java, too, reads certificates without a password.
-        if !password.is_empty() && jks_hash(password, &[b"Mighty Aphrodite", rest].concat()) != checksum {
-            return Err(KeyStoreError::Password);
-        }
-        let rest = &mut rest;
+        let rest = &mut &*bytes;
         let _magic_and_version = take(rest, 8)?;
         for _ in 0..number(rest, 4)? {
             let has_key = number(rest, 4)? == 1;
@@ -39,6 +32,13 @@ impl KeyStoreContents {
                 let _kind = sized(rest, 2)?;
                 self.certificates.push(sized(rest, 4)?.to_vec().into());
             }
+        }
+        // As in Java, what follows the checksum is ignored.
+        let entries = &bytes[..bytes.len() - rest.len()];
+        let checksum = take(rest, SHA1_BYTES)?;
+        // The two words are part of the format. Java, too, reads certificates without a password.
+        if !password.is_empty() && jks_hash(password, &[b"Mighty Aphrodite", entries].concat()) != checksum {
+            return Err(KeyStoreError::Password);
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 //! is usually PKCS#12.
 
 mod asn1;
+mod ec;
 mod jks;
 mod pem;
 mod pkcs12;
@@ -9,14 +10,20 @@ mod pkcs12;
 use asn1::descend;
 use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode, Encode};
+use ec::IncompleteEcKey;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A store with all public authorities has some 200 KiB.
 const STORE_BYTES_MAX: u64 = 16 << 20;
 const JKS_MAGIC: &[u8] = b"\xfe\xed\xfe\xed";
+const JCEKS_MAGIC: &[u8] = b"\xce\xce\xce\xce";
+/// The index of a certificate's public key, for [`certificate_field`].
+const PUBLIC_KEY_FIELD: usize = 5;
 
 /// Why a store does not open.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -24,21 +31,28 @@ pub enum KeyStoreError {
     /// Its bytes make no sense.
     #[error("it is damaged, or not in PEM, JKS or PKCS#12 format")]
     Damaged,
+    /// It is in Java's format for secret keys.
+    #[error(
+        "the JCEKS format is not supported; convert the store with `keytool -importkeystore -deststoretype PKCS12`"
+    )]
+    Jceks,
     /// It does not decrypt.
     #[error("its password is wrong or missing")]
     Password,
     /// It uses a cipher such as RC4, or is PEM that is not encrypted with AES in PKCS#8.
     #[error(
         "it is encrypted with an unsupported cipher; encrypt it with AES by a current \
-         `keytool -importkeystore` or `openssl pkcs8 -topk8`"
+         `keytool -importkeystore`, `openssl pkcs12 -export` or `openssl pkcs8 -topk8`"
     )]
     Cipher,
     /// A keystore has no key.
     #[error("it has no private key")]
     NoKey,
     /// The key is of a type that rustls cannot sign with.
-    #[error(transparent)]
-    UnsupportedKey(rustls::Error),
+    #[error(
+        "the type or size of its private key is not supported; use RSA with 2048 to 4096 bits, EC on P-256 or P-384, or Ed25519"
+    )]
+    UnsupportedKey,
     /// No certificate matches the key.
     #[error("it has no certificate for its key")]
     NoCertificate,
@@ -87,6 +101,8 @@ pub fn open(
     let text = String::from_utf8_lossy(bytes);
     if bytes.starts_with(JKS_MAGIC) {
         contents.read_jks(bytes, password, key_password)?;
+    } else if bytes.starts_with(JCEKS_MAGIC) {
+        return Err(KeyStoreError::Jceks);
     } else if text.contains("-----BEGIN ") {
         contents.read_pem(&text, key_password)?;
     } else {
@@ -101,9 +117,7 @@ impl KeyStoreContents {
     /// # Errors
     /// What the store lacks.
     pub fn identity(&self) -> Result<CertifiedKey, KeyStoreError> {
-        let key = self.key.as_ref().ok_or(KeyStoreError::NoKey)?;
-        let key =
-            rustls::crypto::ring::sign::any_supported_type(key).map_err(KeyStoreError::UnsupportedKey)?;
+        let key = self.signing_key()?;
         let chain = key
             .public_key()
             .map(|public| self.chain(&public))
@@ -112,6 +126,20 @@ impl KeyStoreContents {
             return Err(KeyStoreError::NoCertificate);
         }
         Ok(CertifiedKey::new(chain, key))
+    }
+
+    fn signing_key(&self) -> Result<Arc<dyn SigningKey>, KeyStoreError> {
+        let key = self.key.as_ref().ok_or(KeyStoreError::NoKey)?;
+        let Some(incomplete) = IncompleteEcKey::parse(key.secret_der()) else {
+            // The error of rustls is the same for every key, and names no reason.
+            return any_supported_type(key).map_err(|_| KeyStoreError::UnsupportedKey);
+        };
+        self.certificates
+            .iter()
+            .find_map(|certificate| {
+                any_supported_type(&incomplete.with_public_key_of(certificate).ok()?).ok()
+            })
+            .ok_or(KeyStoreError::NoCertificate)
     }
 
     fn set_key(&mut self, der: Vec<u8>) -> Result<(), KeyStoreError> {
@@ -126,9 +154,9 @@ impl KeyStoreContents {
                 .iter()
                 .find(|c| certificate_field(c, field).is_some_and(|found| found == wanted))
         };
-        let (issuer, subject, key) = (2, 4, 5);
+        let (issuer, subject) = (2, 4);
         let mut chain = Vec::new();
-        let mut next = find(key, public_key);
+        let mut next = find(PUBLIC_KEY_FIELD, public_key);
         while let Some(certificate) = next.filter(|c| !chain.contains(*c)) {
             chain.push(certificate.clone());
             next = certificate_field(certificate, issuer).and_then(|name| find(subject, &name));

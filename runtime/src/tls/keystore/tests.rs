@@ -57,8 +57,11 @@ fn fixture(
     password: &str,
     key_password: Option<&str>,
 ) -> Result<KeyStoreContents, KeyStoreError> {
-    let bytes = read(&format!("{}/testdata/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    open(&bytes, password, key_password)
+    open(&bytes_of(name), password, key_password)
+}
+
+fn bytes_of(name: &str) -> Vec<u8> {
+    read(&format!("{}/testdata/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
 fn certificate(name: &str) -> CertificateDer<'static> {
@@ -134,8 +137,79 @@ fn a_truststore_needs_no_password_for_its_keys() {
 
 #[test]
 fn an_unsupported_cipher_is_named() {
+    for (name, key_password) in [
+        ("openssl-rc4.p12", None),
+        ("openssl-pbes2-3des-certificates.p12", None),
+        ("openssl-pbes2-3des-key.p12", Some("secret")),
+    ] {
+        assert_eq!(
+            fixture(name, "secret", key_password).err(),
+            Some(KeyStoreError::Cipher),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn an_ec_key_of_keytool_takes_its_public_key_from_its_certificate() {
+    for name in [
+        "keytool-p256.p12",
+        "keytool-p384.p12",
+        "keytool-p256.jks",
+        "keytool-p384.jks",
+    ] {
+        let mut contents = fixture(name, "secret", Some("secret")).unwrap();
+        let own = contents.certificates.clone();
+        // Another key on P-256 comes first.
+        contents.certificates.insert(0, certificate("ca.pem"));
+        let identity = contents.identity().unwrap();
+        assert_eq!(identity.cert, own, "{name}");
+        identity.keys_match().unwrap();
+        contents.certificates.truncate(1);
+        assert_eq!(
+            contents.identity().err(),
+            Some(KeyStoreError::NoCertificate),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn an_unsupported_key_is_named() {
+    for name in ["keytool-p521.p12", "keytool-rsa1024.p12"] {
+        let contents = fixture(name, "secret", Some("secret")).unwrap();
+        assert_eq!(
+            contents.identity().err(),
+            Some(KeyStoreError::UnsupportedKey),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn a_trailing_newline_is_ignored() {
+    for name in KEYSTORES {
+        let bytes = [bytes_of(name), b"\r\n".to_vec()].concat();
+        let identity = open(&bytes, "secret", Some("secret"))
+            .unwrap()
+            .identity()
+            .unwrap();
+        assert_eq!(identity.cert, ["leaf.pem", "ca.pem"].map(certificate), "{name}");
+    }
+}
+
+#[test]
+fn the_checksum_of_jks_is_verified() {
     assert_eq!(
-        fixture("openssl-rc4.p12", "secret", None).err(),
-        Some(KeyStoreError::Cipher)
+        fixture("keytool.jks", "wrong", None).err(),
+        Some(KeyStoreError::Password)
+    );
+}
+
+#[test]
+fn jceks_is_named() {
+    assert_eq!(
+        fixture("keytool.jceks", "secret", Some("secret")).err(),
+        Some(KeyStoreError::Jceks)
     );
 }
