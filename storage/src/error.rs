@@ -43,6 +43,9 @@ impl StorageError {
         use object_store::Error as E;
         let text = with_advice(describe(error));
         match error {
+            _ if is_missing_bucket(error) => Self::Unavailable(format!(
+                "cannot {action} '{path}': the bucket does not exist; create it, or correct the path ({text})"
+            )),
             E::NotFound { .. } => Self::NotFound(path.to_owned()),
             E::AlreadyExists { .. } | E::Precondition { .. } => {
                 Self::Conflict(format!("cannot {action} '{path}': {text}"))
@@ -56,14 +59,31 @@ impl StorageError {
     }
 }
 
+/// Whether the store's response has one of these marks. `object_store` has one kind for every "not found" and passes S3's error
+/// code on only as text, so this is the one place that decides by that text.
+fn mentions(error: &object_store::Error, marks: &[&str]) -> bool {
+    let text = describe(error);
+    marks.iter().any(|mark| text.contains(mark))
+}
+
 /// Whether "not found" comes from the store itself. Whatever precedes an object store may say so too, and that passes;
 /// only the store names its reason: S3's code, what the one in memory says, a file system's error.
 #[must_use]
 pub fn is_confirmed_not_found(error: &object_store::Error) -> bool {
-    let text = describe(error);
-    ["NoSuchKey", "No data in memory", "os error"]
-        .iter()
-        .any(|known| text.contains(known))
+    mentions(error, &["NoSuchKey", "No data in memory", "os error"])
+}
+
+/// Whether S3 reports that the bucket does not exist.
+#[must_use]
+pub fn is_missing_bucket(error: &object_store::Error) -> bool {
+    mentions(error, &["NoSuchBucket"])
+}
+
+/// Whether the store does not know a multipart upload, now or ever: S3's code, or what the store in memory says. "Not found"
+/// alone may come from whatever precedes the store, and pass.
+#[must_use]
+pub fn is_missing_upload(error: &object_store::Error) -> bool {
+    mentions(error, &["NoSuchUpload", "MultipartUpload not found"])
 }
 
 /// The text of an error, with what to do where the text does not tell it.
@@ -102,6 +122,27 @@ fn describe(error: &dyn std::error::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_bucket_is_not_a_missing_object() {
+        let from_code = |code: &str| {
+            let error = object_store::Error::NotFound {
+                path: "o".to_owned(),
+                source: format!("<Error><Code>{code}</Code></Error>").into(),
+            };
+            StorageError::from_store("s3://b/o", "write", &error)
+        };
+        assert_eq!(
+            from_code("NoSuchKey"),
+            StorageError::NotFound("s3://b/o".to_owned())
+        );
+        let error = from_code("NoSuchBucket");
+        let expected = "cannot write 's3://b/o': the bucket does not exist; create it";
+        assert!(
+            matches!(&error, StorageError::Unavailable(text) if text.starts_with(expected)),
+            "{error}"
+        );
+    }
 
     #[test]
     fn a_clock_that_is_off_is_named() {

@@ -1,7 +1,7 @@
 //! The snapshot store: create once, read checked, list, delete. Every call has a deadline. Knows no layout.
 
 use crate::location::ObjectLocation;
-use crate::{S3Settings, StorageError, fault_injection, is_confirmed_not_found, staged};
+use crate::{S3Settings, StorageError, fault_injection, is_confirmed_not_found, is_missing_bucket, staged};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::Configuration;
@@ -358,7 +358,7 @@ impl SnapshotStore {
         self.with_timeout(deadline(size_hint), "read", path, get)
             .await?
             .map_err(|e| match &e {
-                object_store::Error::NotFound { .. } if !is_confirmed_not_found(&e) => {
+                object_store::Error::NotFound { .. } if !is_confirmed_not_found(&e) && !is_missing_bucket(&e) => {
                     StorageError::Unavailable(format!(
                         "'{path}' was reported as not found, but by a proxy or gateway rather than by the store: \
                          {e}"

@@ -112,7 +112,10 @@ impl ObjectTarget {
             return Ok(());
         }
         match reason {
-            Some(error) if upload_is_gone(&error) && self.is_missing(&path, prepared).await? => {
+            Some(error)
+                if holdfast_storage::is_missing_upload(&error)
+                    && self.is_missing(&path, prepared).await? =>
+            {
                 let gone = format!(
                     "upload '{}' of {}/{} no longer exists and neither does the object",
                     prepared.upload, self.location.url, prepared.name
@@ -181,16 +184,6 @@ impl ObjectTarget {
             ))),
         }
     }
-}
-
-/// Whether a failed completion means that the store does not know the upload, now or ever. "Not found" alone may come from
-/// whatever precedes the store, and pass.
-fn upload_is_gone(error: &object_store::Error) -> bool {
-    let text = error.to_string();
-    // S3's code, and what the store in memory says.
-    ["NoSuchUpload", "MultipartUpload not found"]
-        .iter()
-        .any(|known| text.contains(known))
 }
 
 #[cfg(test)]

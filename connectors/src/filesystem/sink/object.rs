@@ -275,7 +275,7 @@ impl ObjectTarget {
         let is_retriable = match error {
             E::Generic { .. } | E::JoinError { .. } | E::AlreadyExists { .. } => true,
             // From whatever precedes the store, unless it says that there is no such bucket.
-            E::NotFound { .. } => !error.to_string().contains("NoSuchBucket"),
+            E::NotFound { .. } => !holdfast_storage::is_missing_bucket(error),
             _ => false,
         };
         match self.failed(action, name, error) {
