@@ -8,16 +8,25 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| text.trim().to_owned())
 }
 
-fn main() {
-    println!("cargo::rerun-if-env-changed=SOURCE_COMMIT");
+/// The commit of Holdfast's own clone. An archive that is unpacked inside another repository has none.
+fn commit_of_clone() -> Option<String> {
+    git(&["ls-files", "--full-name", "build.rs"]).filter(|path| path == "cli/build.rs")?;
     // Git appends to this file whenever HEAD moves, whichever branch it is on.
     let reflog = git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"]);
     if let Some(reflog) = reflog.filter(|path| std::path::Path::new(path).exists()) {
         println!("cargo::rerun-if-changed={reflog}");
     }
-    let commit = std::env::var("SOURCE_COMMIT")
-        .ok()
-        .or_else(|| git(&["rev-parse", "--short=9", "HEAD"]));
+    git(&["rev-parse", "--short=9", "HEAD"])
+}
+
+fn main() {
+    println!("cargo::rerun-if-env-changed=SOURCE_COMMIT");
+    // Build systems pass a variable that has no value as an empty one.
+    let given = std::env::var("SOURCE_COMMIT").unwrap_or_default();
+    let commit = match given.trim() {
+        "" => commit_of_clone(),
+        given => Some(given.to_owned()),
+    };
     println!(
         "cargo::rustc-env=BUILD_COMMIT={}",
         commit.as_deref().unwrap_or("unknown")

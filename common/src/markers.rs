@@ -1,4 +1,4 @@
-//! Parts of messages that the fault harness, the simulators and the benchmarks search for in logs and exceptions.
+//! Parts of messages that the drill, the fault harness, the simulators and the benchmarks search for in logs and exceptions.
 //!
 //! The code that writes a message and the checker that looks for it share the constant, so rewording the message cannot
 //! make the checker miss it.
@@ -28,3 +28,27 @@ pub const LEADER_HEARTBEAT_LATE: &str = "the leader's heartbeat arrived late";
 
 /// A job gives up a checkpoint. `checkpoint N` comes before it.
 pub const NOT_RESTORABLE: &str = "cannot be restored";
+
+/// A follower has found the leader's port closed.
+pub const LEADER_GONE: &str = "the leader's process is gone";
+
+/// A coordinator starts an election.
+pub const VOTES_REQUESTED: &str = "asks for votes";
+
+/// A coordinator's view of who leads has changed. The line has the fields `term` and `mine`.
+pub const LEADERSHIP: &str = "leadership";
+
+/// A new leader's claim is in the log, and it serves requests.
+pub const LEADERSHIP_CLAIMED: &str = "this coordinator leads";
+
+/// The leader gives up a worker. `worker 'ID'` comes before it. Failures in the replicated state have the same words.
+pub const WORKER_LOST: &str = "is lost";
+
+/// A worker's stream to a leader is open. The line has a field `epoch`.
+pub const WORKER_ATTACHED: &str = "attached to the leader";
+
+/// A new leader has taken over a job's running tasks. `attempt N` comes before it.
+pub const ATTEMPT_ADOPTED: &str = "is adopted: all its tasks run";
+
+/// A worker starts the tasks of a new attempt.
+pub const ATTEMPT_STARTED: &str = "attempt starts";

@@ -3,13 +3,12 @@
 use crate::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::config::Configuration;
 use holdfast_dataflow::connector::{COLLECT, Cells, ConnectorError, ConnectorRegistry, Sink, Source};
-use holdfast_dataflow::descriptor::ConnectorDescriptor;
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, TableDirection, require_connector};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::options;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
-/// In alphabetical order, as messages list them.
+/// In alphabetical order.
 const FACTORIES: &[&dyn ConnectorFactory] = &[
     &crate::blackhole::BlackholeFactory,
     &crate::datagen::DatagenFactory,
@@ -42,15 +41,18 @@ pub(crate) fn factory_of(table: &TableSpec) -> Option<&'static dyn ConnectorFact
     factories.find(|factory| factory.descriptor().identifier == table.connector)
 }
 
-fn identifiers(filter: fn(&ConnectorDescriptor) -> bool) -> Vec<&'static str> {
-    let descriptors = FACTORIES.iter().map(|factory| factory.descriptor());
-    descriptors
-        .filter(|descriptor| filter(descriptor))
-        .map(|descriptor| descriptor.identifier)
-        .collect()
-}
-
 struct FactoryRegistry(FactoryContext);
+
+impl FactoryRegistry {
+    fn factory(
+        &self,
+        table: &TableSpec,
+        direction: TableDirection,
+    ) -> Result<&'static dyn ConnectorFactory, ConnectorError> {
+        require_connector(self, table, direction)?;
+        Ok(factory_of(table).expect("every descriptor is that of a factory"))
+    }
+}
 
 impl ConnectorRegistry for FactoryRegistry {
     fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
@@ -58,16 +60,8 @@ impl ConnectorRegistry for FactoryRegistry {
     }
 
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-        let factory = factory_of(table).ok_or_else(|| unknown(table))?;
-        if !factory.descriptor().is_source {
-            return Err(ConnectorError::Definition(format!(
-                "table '{}': connector '{}' can only be written to; sources are {}",
-                table.name,
-                table.connector,
-                identifiers(|known| known.is_source).join(", ")
-            )));
-        }
-        factory.source(table, &self.0)
+        self.factory(table, TableDirection::Source)?
+            .source(table, &self.0)
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
@@ -75,34 +69,12 @@ impl ConnectorRegistry for FactoryRegistry {
         if table.connector == COLLECT {
             return Ok(Arc::new(crate::collect::CollectSink::new(table)?));
         }
-        let factory = factory_of(table).ok_or_else(|| unknown(table))?;
-        if factory.descriptor().sink.is_none() {
-            return Err(ConnectorError::Definition(format!(
-                "table '{}': connector '{}' can only be read from; sinks are {}",
-                table.name,
-                table.connector,
-                identifiers(|known| known.sink.is_some()).join(", ")
-            )));
-        }
-        factory.sink(table, &self.0)
+        self.factory(table, TableDirection::Sink)?.sink(table, &self.0)
     }
 
     fn cells(&self, rows: &arrow::record_batch::RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
         crate::collect::cells(rows)
     }
-}
-
-fn unknown(table: &TableSpec) -> ConnectorError {
-    let names = identifiers(|_| true);
-    let hint = options::nearest(&table.connector, names.iter().copied())
-        .map(|name| format!("; did you mean '{name}'?"))
-        .unwrap_or_default();
-    ConnectorError::Definition(format!(
-        "table '{}': unknown connector '{}'{hint} (available connectors: {})",
-        table.name,
-        table.connector,
-        names.join(", ")
-    ))
 }
 
 #[cfg(test)]
@@ -129,7 +101,11 @@ mod tests {
 
     #[test]
     fn factories_are_sorted_and_unique() {
-        assert!(identifiers(|_| true).is_sorted_by(|a, b| a < b));
+        assert!(
+            registry()
+                .descriptors()
+                .is_sorted_by(|a, b| a.identifier < b.identifier)
+        );
     }
 
     /// Checkpoints hold digests of these options.

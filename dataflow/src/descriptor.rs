@@ -3,7 +3,7 @@
 //! The planner attaches a descriptor to every table of a job graph ([`JobGraph::attach_descriptors`]). What depends on a table's
 //! options, such as its changelog mode, is asked of the table's `Source` or `Sink` instead.
 
-use crate::connector::ConnectorRegistry;
+use crate::connector::{ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA};
 use crate::graph::{JobGraph, TableSpec};
 use crate::operator::OperatorSpec;
 use std::sync::Arc;
@@ -127,6 +127,68 @@ pub fn descriptor_of(registry: &dyn ConnectorRegistry, table: &TableSpec) -> &'s
     let mut descriptors = registry.descriptors().into_iter();
     let found = descriptors.find(|descriptor| descriptor.identifier == table.connector);
     found.unwrap_or(ConnectorDescriptor::UNLISTED)
+}
+
+/// Whether a table is read or written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TableDirection {
+    /// It is read.
+    Source,
+    /// It is written.
+    Sink,
+}
+
+/// Checks that a registry has a table's connector, and that the connector works in this direction.
+///
+/// # Errors
+/// [`ConnectorError::Definition`], which lists the connectors that would do.
+pub fn require_connector(
+    registry: &dyn ConnectorRegistry,
+    table: &TableSpec,
+    direction: TableDirection,
+) -> Result<(), ConnectorError> {
+    let descriptors = registry.descriptors();
+    let serves = |known: &ConnectorDescriptor| match direction {
+        TableDirection::Source => known.is_source,
+        TableDirection::Sink => known.sink.is_some(),
+    };
+    let identifiers = |filter: &dyn Fn(&ConnectorDescriptor) -> bool| {
+        // Scripts call that one as a function.
+        let listed = descriptors
+            .iter()
+            .filter(|known| filter(known) && known.identifier != SAVEPOINT_METADATA);
+        let mut names: Vec<&str> = listed.map(|known| known.identifier).collect();
+        names.sort_unstable();
+        names
+    };
+    let connector = &table.connector;
+    let reason = match descriptors.iter().find(|known| known.identifier == *connector) {
+        Some(known) if serves(known) => return Ok(()),
+        Some(_) => {
+            let limit = match direction {
+                TableDirection::Source => "written to; sources",
+                TableDirection::Sink => "read from; sinks",
+            };
+            format!(
+                "connector '{connector}' can only be {limit} are {}",
+                identifiers(&serves).join(", ")
+            )
+        }
+        None => {
+            let names = identifiers(&|_| true);
+            let hint = crate::options::nearest(connector, names.iter().copied())
+                .map(|name| format!("; did you mean '{name}'?"))
+                .unwrap_or_default();
+            format!(
+                "unknown connector '{connector}'{hint} (available connectors: {})",
+                names.join(", ")
+            )
+        }
+    };
+    Err(ConnectorError::Definition(format!(
+        "table '{}': {reason}",
+        table.name
+    )))
 }
 
 impl JobGraph {

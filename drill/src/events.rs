@@ -2,16 +2,10 @@
 //! clock, so their stamps can be compared. Pure.
 
 use chrono::DateTime;
-
-// Parts of the servers' log messages.
-const LEADER_GONE: &str = "the leader's process is gone";
-const VOTES_REQUESTED: &str = "asks for votes";
-const LEADERSHIP: &str = "leadership";
-const CLAIMED: &str = "this coordinator leads";
-const WORKER_LOST: &str = "' is lost";
-const ATTACHED: &str = "attached to the leader";
-const ADOPTED: &str = " is adopted: all its tasks run";
-const ATTEMPT_STARTED: &str = "attempt starts";
+use holdfast_common::markers::{
+    ATTEMPT_ADOPTED, ATTEMPT_STARTED, LEADER_GONE, LEADERSHIP, LEADERSHIP_CLAIMED, VOTES_REQUESTED,
+    WORKER_ATTACHED, WORKER_LOST,
+};
 
 /// The step of a failover that a log line records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,16 +64,17 @@ fn kind_of(line: &str) -> Option<LogEventKind> {
             term: number(line, "term=")?,
         });
     }
-    if says(CLAIMED) {
+    if says(LEADERSHIP_CLAIMED) {
         return Some(LogEventKind::Claimed);
     }
-    if says("worker '") && has(WORKER_LOST) {
+    if says("worker '") && has(&format!("' {WORKER_LOST}")) {
         return Some(LogEventKind::WorkerLost);
     }
-    if says(ATTACHED) {
+    // A ZooKeeper gateway attaches too, without an epoch.
+    if says(WORKER_ATTACHED) && has("epoch=") {
         return Some(LogEventKind::Attached);
     }
-    if has(ADOPTED) {
+    if has(ATTEMPT_ADOPTED) {
         return Some(LogEventKind::Adopted);
     }
     says(ATTEMPT_STARTED).then_some(LogEventKind::AttemptStarted)
@@ -177,6 +172,7 @@ mod tests {
         }
         for other in [
             "2026-11-22T21:00:00Z  INFO holdfast_raft::leadership: leadership leader=Some(2) term=6 mine=false",
+            "2026-11-22T21:00:00Z  INFO holdfast_zookeeper::gateway: attached to the leader leader=2",
             "drill:1> +I[5]",
             "",
         ] {
@@ -215,44 +211,9 @@ mod tests {
         assert_eq!(timestamps(&events[3..], 10, true).detected, None);
     }
 
-    /// A reworded log line would otherwise drop a measurement in silence.
+    /// The messages are shared constants, but the name of a field cannot be one.
     #[test]
-    fn the_servers_log_the_phrases_that_are_matched() {
-        fn read_sources(dir: &std::path::Path, into: &mut String) {
-            for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-                if path.is_dir() {
-                    read_sources(&path, into);
-                } else if path.extension().is_some_and(|extension| extension == "rs") {
-                    let text = std::fs::read_to_string(path).unwrap();
-                    into.extend(text.lines().filter(|line| !line.trim_start().starts_with("//")));
-                }
-            }
-        }
-        let mut sources = String::new();
-        for dir in [
-            "common/src",
-            "coordinator/src",
-            "coordinator/raft/src",
-            "worker/src",
-        ] {
-            let workspace = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-            read_sources(&workspace.join(dir), &mut sources);
-        }
-        for phrase in [
-            LEADER_GONE,
-            VOTES_REQUESTED,
-            LEADERSHIP,
-            CLAIMED,
-            WORKER_LOST,
-            ATTACHED,
-            ADOPTED,
-            ATTEMPT_STARTED,
-        ] {
-            assert!(sources.contains(phrase), "no server logs '{phrase}' any more");
-        }
-        assert!(
-            sources.contains("mine = "),
-            "the field of {LEADERSHIP} was renamed"
-        );
+    fn the_coordinator_logs_the_field_that_is_matched() {
+        assert!(include_str!("../../coordinator/raft/src/leadership.rs").contains("mine = "));
     }
 }

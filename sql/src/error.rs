@@ -271,6 +271,11 @@ pub(crate) fn hint<'a>(name: &str, what: &str, candidates: impl Iterator<Item = 
     }
 }
 
+/// A number with its noun, in the plural unless it is 1.
+pub(crate) fn plural(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -178,7 +178,11 @@ mod tests {
                 "did you mean 'fixed-delay'?",
             ),
             ("state.backend.type", "rocks", "not 'rocks'"),
-            ("parallelism.default", "40000", "is 1 to 32768, not '40000'"),
+            (
+                "parallelism.default",
+                "40000",
+                "must be between 1 and 32768, not '40000'",
+            ),
             (
                 "table.exec.state.tll",
                 "1 h",

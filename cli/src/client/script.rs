@@ -105,6 +105,7 @@ impl SqlScript {
         failure
     }
 
+    /// The position is read from the text, because that is all that Flink's format for REST errors carries.
     fn with_position(&self, message: &str) -> Option<String> {
         let (position, reason) = message.strip_prefix("line ")?.split_once(": ")?;
         let (line, column) = position.split_once(", column ")?;

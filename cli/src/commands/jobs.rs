@@ -6,8 +6,8 @@ use crate::client::resolve::resolve;
 use crate::client::{connect, operation};
 use crate::error::CliError;
 use crate::output::{
-    TerminalTable, bytes, coloured, colours, count, for_terminal, or_dash, row_warnings, shortened, span,
-    timestamp, timestamp_or_dash, watermark,
+    TerminalTable, bytes, coloured, colours, count, for_terminal, or_dash, row_count, row_warnings,
+    shortened, span, timestamp, timestamp_or_dash, watermark,
 };
 use holdfast_local::exit::Exit;
 use holdfast_rest::model::{
@@ -84,9 +84,9 @@ fn details(job: &JobDetails) -> String {
     );
     let _ = writeln!(
         text,
-        "{} rows in, {} rows out, watermark {}",
-        count(job.records_in),
-        count(job.records_out),
+        "{} in, {} out, watermark {}",
+        row_count(job.records_in),
+        row_count(job.records_out),
         watermark(job.current_watermark),
     );
     if let Some(blocked) = &job.blocked {

@@ -2,6 +2,10 @@
 
 use holdfast_common::features::FEATURE_LEVEL;
 
+/// The version and the commit, for `--version`.
+pub const VERSION_AND_COMMIT: &str =
+    concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILD_COMMIT"), ")");
+
 /// The cargo features, and whether this binary has them.
 const FEATURES: [(&str, bool); 5] = [
     ("inject", cfg!(feature = "inject")),
@@ -37,6 +41,13 @@ mod tests {
         assert_eq!(line.split(' ').nth(1), Some(env!("CARGO_PKG_VERSION")));
         assert!(line.contains(", feature level 3, features: "), "{line}");
         assert_eq!(line.contains("jdbc"), cfg!(feature = "jdbc"));
+    }
+
+    #[test]
+    fn the_flag_names_the_commit_too() {
+        let shown = <crate::args::Cli as clap::CommandFactory>::command().render_version();
+        let (start, _) = shown.split_once(')').unwrap_or_default();
+        assert!(start.contains("(commit ") && line().starts_with(start), "{shown}");
     }
 
     #[test]

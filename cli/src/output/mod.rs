@@ -133,6 +133,12 @@ pub fn plural(number: usize, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }
 
+/// A [`count`] of rows, with its noun.
+#[must_use]
+pub fn row_count(number: u64) -> String {
+    format!("{} row{}", count(number), if number == 1 { "" } else { "s" })
+}
+
 /// A span of time, in two units at most.
 #[must_use]
 pub fn span(millis: u64) -> String {
@@ -288,6 +294,7 @@ mod tests {
     fn numbers_and_times_are_formatted() {
         assert_eq!(count(0), "0");
         assert_eq!(count(999), "999");
+        assert_eq!([0, 1, 1000].map(row_count), ["0 rows", "1 row", "1,000 rows"]);
         assert_eq!(count(1_234_567), "1,234,567");
         assert_eq!(plural(1, "slot"), "1 slot");
         assert_eq!(plural(0, "slot"), "0 slots");

@@ -1,7 +1,7 @@
 //! The location and the first rows of a job's results. Files of other jobs in the same directory are counted, not shown.
 
 use crate::output::console::print;
-use crate::output::count;
+use crate::output::{count, row_count};
 use holdfast_common::JobId;
 use holdfast_local::files::current_dir;
 use holdfast_rest::model::SinkInfo;
@@ -71,7 +71,7 @@ fn text(sink: &SinkInfo, preview: &ResultPreview) -> String {
     }
     let files = files_of(preview.files);
     match preview.rows {
-        Some(rows) => text.push_str(&format!("  ({} rows in {files})\n", count(rows))),
+        Some(rows) => text.push_str(&format!("  ({} in {files})\n", row_count(rows))),
         None => text.push_str(&format!("  (… in {files})\n")),
     }
     if preview.others > 0 {

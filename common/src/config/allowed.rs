@@ -43,7 +43,7 @@ impl Allowed {
         })
     }
 
-    /// What is allowed instead of a value, with the nearest word or the reason, as it goes on after "'key' is".
+    /// What is allowed instead of a value, with the nearest word or the reason, as it goes on after "'key' must be".
     pub(super) fn instead_of(&self, value: &str) -> String {
         match self {
             Self::Backends => backends::allowed().instead_of(value),
@@ -57,7 +57,7 @@ impl Allowed {
                 let one_of = if words.len() > 1 { "one of " } else { "" };
                 format!("{one_of}{}, not '{value}'{hint}", words.join(", "))
             }
-            Self::Numbers(least, most) => format!("{least} to {most}, not '{value}'"),
+            Self::Numbers(least, most) => format!("between {least} and {most}, not '{value}'"),
             Self::Directory => format!("one directory on this machine, not '{value}'"),
         }
     }
@@ -119,19 +119,22 @@ mod tests {
     fn a_wrong_word_is_answered_with_the_words_and_the_nearest() {
         assert_eq!(
             refusal("restart-strategy.type", "fixed-dely"),
-            "'restart-strategy.type' is one of none, off, disable, fixed-delay, fixeddelay, failure-rate, \
+            "'restart-strategy.type' must be one of none, off, disable, fixed-delay, fixeddelay, failure-rate, \
              failurerate, exponential-delay, exponentialdelay, not 'fixed-dely'; did you mean 'fixed-delay'?"
         );
         assert_eq!(
             refusal("execution.runtime-mode", "fast"),
-            "'execution.runtime-mode' is one of STREAMING, BATCH, AUTOMATIC, not 'fast'"
+            "'execution.runtime-mode' must be one of STREAMING, BATCH, AUTOMATIC, not 'fast'"
         );
         assert_eq!(
             refusal("parallelism.default", "0"),
-            "'parallelism.default' is 1 to 32768, not '0'"
+            "'parallelism.default' must be between 1 and 32768, not '0'"
         );
         let rate = "restart-strategy.failure-rate.max-failures-per-interval";
-        assert_eq!(refusal(rate, "1000"), format!("'{rate}' is 1 to 999, not '1000'"));
+        assert_eq!(
+            refusal(rate, "1000"),
+            format!("'{rate}' must be between 1 and 999, not '1000'")
+        );
     }
 
     #[test]
@@ -144,7 +147,7 @@ mod tests {
         );
         assert_eq!(
             refusal("io.tmp.dirs", "s3://bucket/tmp"),
-            "'io.tmp.dirs' is one directory on this machine, not 's3://bucket/tmp'"
+            "'io.tmp.dirs' must be one directory on this machine, not 's3://bucket/tmp'"
         );
         assert!(refusal("high-availability.storageDir", "/a,/b").contains("one directory"));
     }
@@ -156,7 +159,7 @@ mod tests {
             (
                 "execution.checkpointing.storage",
                 "elsewhere",
-                "is filesystem, not 'elsewhere': ",
+                "must be filesystem, not 'elsewhere': ",
             ),
             (
                 "execution.checkpointing.unaligned.enabled",

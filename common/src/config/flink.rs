@@ -72,7 +72,7 @@ const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
             "security.kerberos.login.contexts",
         ],
         harmless: &[""],
-        reason: "Holdfast does not log in with Kerberos yet; remove this key if nothing that the jobs use asks for it",
+        reason: "Kerberos authentication is not supported; remove this key if no job requires it",
     },
     UnsupportedKey {
         keys: &["fs.default-scheme"],

@@ -460,7 +460,7 @@ mod tests {
         for (entry, locate) in [
             (
                 &file,
-                "h.yaml:3: 'execution.runtime-mode' is one of STREAMING, BATCH, AUTOMATIC, not 'fast'",
+                "h.yaml:3: 'execution.runtime-mode' must be one of STREAMING, BATCH, AUTOMATIC, not 'fast'",
             ),
             (
                 &environment[0],
@@ -468,7 +468,7 @@ mod tests {
             ),
             (
                 &flag,
-                "flag -D restart-strategy.type=fixed-dely: 'restart-strategy.type' is one of none, ",
+                "flag -D restart-strategy.type=fixed-dely: 'restart-strategy.type' must be one of none, ",
             ),
         ] {
             let error = assemble([entry]).1[0].to_string();

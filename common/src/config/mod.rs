@@ -94,7 +94,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// The value has the key's type and is none that the key takes.
-    #[error("'{key}' is {}", allowed.instead_of(value))]
+    #[error("'{key}' must be {}", allowed.instead_of(value))]
     NotAllowed {
         /// The key.
         key: &'static str,

@@ -257,6 +257,7 @@ fn damaged(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixMillis) ->
         return Ok(Response::Done);
     }
     checkpoint.damaged = true;
+    // Released versions store this text, and it is part of the state's digest: it cannot change.
     let outcome = if job.damage.is_some() {
         ""
     } else {

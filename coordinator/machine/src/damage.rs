@@ -98,7 +98,8 @@ fn mark(job: &mut Job, damaged: &[CheckpointId], restorable: &[CheckpointId], no
     let newest = damage.newest;
     if !damage.checkpoints.contains(&newest) {
         job.damage = None;
-        let message = format!("the objects of checkpoint {newest} are back; the job goes on from it");
+        let message =
+            format!("the objects of checkpoint {newest} are available again; the job resumes from it");
         report(job, message, now_ms);
     }
 }
@@ -136,19 +137,16 @@ pub(crate) fn fall_back(job: &mut Job, now_ms: UnixMillis) -> Result<(), Rejecti
     let from = match job.latest_restorable() {
         Some(checkpoint) => {
             let seconds = now_ms.saturating_sub(checkpoint.triggered_ms) / 1000;
-            format!(
-                "goes back to checkpoint {}, which is {seconds} s old",
-                checkpoint.id
-            )
+            format!("restores checkpoint {}, which is {seconds} s old", checkpoint.id)
         }
-        None => "starts from nothing".to_owned(),
+        None => "starts without state".to_owned(),
     };
     let how = match damage.is_accepted {
         true => format!("a user has accepted that {}", damage.obstacles.join("; ")),
         false => "its sinks retract the later output, and its sources read that input again".to_owned(),
     };
     let newest = damage.newest;
-    let message = format!("damaged checkpoint {newest} is passed over, and the job {from}: {how}");
+    let message = format!("damaged checkpoint {newest} is skipped, and the job {from}: {how}");
     report(job, bounded(&message, 4 * LINE_BYTES_MAX), now_ms);
     Ok(())
 }

@@ -257,6 +257,14 @@ pub enum LogStoreKind {
     Simulated,
 }
 
+impl LogStoreKind {
+    /// Whether this binary has the store's Cargo feature, if it needs one.
+    #[must_use]
+    pub fn is_built_in(self) -> bool {
+        (self != Self::RocksDb || cfg!(feature = "rocksdb")) && (self != Self::Sled || cfg!(feature = "sled"))
+    }
+}
+
 impl fmt::Display for LogStoreKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

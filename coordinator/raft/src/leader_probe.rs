@@ -7,6 +7,7 @@
 
 use crate::core::RaftCore;
 use crate::types::Raft;
+use holdfast_common::markers::LEADER_GONE;
 use openraft::raft::TransferLeaderRequest;
 use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
@@ -61,7 +62,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             gone = wait_until_gone(|| dial(&addr)) => {
                 let Some(core) = core.upgrade() else { return };
                 if gone {
-                    tracing::info!(leader, term, "the leader's process is gone");
+                    tracing::info!(leader, term, "{LEADER_GONE}");
                     core.record_leader_loss(crate::LeaderLoss::Gone);
                     let since = Instant::now();
                     // openraft's own timer knows no ranks, and only steps in if all candidates fail.

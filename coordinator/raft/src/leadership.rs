@@ -3,6 +3,7 @@
 use crate::api::Leadership;
 use crate::core::RaftCore;
 use crate::types::OpenraftMetrics;
+use holdfast_common::markers::LEADERSHIP;
 use holdfast_common::{ClusterId, NodeId};
 use holdfast_machine::{Command, Proposal};
 use openraft::Instant as _;
@@ -106,7 +107,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
                 let changed = *was != now && !core.has_failed();
                 if changed {
                     if (was.leader, was.is_leader, was.term) != (now.leader, now.is_leader, now.term) {
-                        tracing::info!(leader = ?now.leader.map(|l| l.0), term = now.term, mine = now.is_leader, "leadership");
+                        tracing::info!(leader = ?now.leader.map(|l| l.0), term = now.term, mine = now.is_leader, "{LEADERSHIP}");
                     }
                     *was = now;
                 }

@@ -7,6 +7,7 @@ use super::input::{Effect, FromWorker, LeaderInput, LogLevel, Now, Registration,
 use super::registry::{LostWorker, RegistryChange, WorkerEntry, WorkerRegistry};
 use super::supervisor::{Ctx, JobSupervisor, Slots, Tickets};
 use crate::live::{LiveView, LiveWorker};
+use holdfast_common::markers::WORKER_LOST;
 use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
 use holdfast_machine::state::State;
@@ -242,7 +243,7 @@ impl LeaderCore {
                     self.log_message(
                         out,
                         LogLevel::Warn,
-                        format!("worker '{}' is lost: {}", lost.resource_id, lost.reason),
+                        format!("worker '{}' {WORKER_LOST}: {}", lost.resource_id, lost.reason),
                     );
                     self.notify_all_jobs(now, state, &WorkerEvent::Lost(&lost), out);
                     self.remove_worker(state, *lost, out);

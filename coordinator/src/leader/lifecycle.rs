@@ -13,6 +13,7 @@ use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::LEADER_QUEUE_MAX;
+use holdfast_common::markers::LEADERSHIP_CLAIMED;
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Command, Response};
 use holdfast_raft::Leadership;
@@ -83,7 +84,7 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
             tokio::time::sleep(pause(0)).await;
             continue;
         };
-        tracing::info!(node = %deps.node, %epoch, term, "this coordinator leads");
+        tracing::info!(node = %deps.node, %epoch, term, "{LEADERSHIP_CLAIMED}");
         let began = Instant::now();
         let ended = serve(&deps, (epoch, term), cluster, &manifests, stop.clone()).await;
         tracing::info!(node = %deps.node, %epoch, reason = ?ended, "this coordinator is no longer the leader");

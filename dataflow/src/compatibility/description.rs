@@ -115,9 +115,7 @@ impl AggregateDescription {
     /// The function, if this build has it.
     #[must_use]
     pub fn function(&self) -> Option<AggregateFunction> {
-        use AggregateFunction::{Avg, Count, First, Last, List, Max, Min, SquaredDeviations, Sum};
-        let all = [Count, Sum, Avg, Min, Max, First, Last, List, SquaredDeviations];
-        all.into_iter().find(|function| function.name() == self.function)
+        AggregateFunction::from_name(&self.function)
     }
 }
 

@@ -19,27 +19,46 @@ pub struct AggregateSpec {
     pub result: arrow::datatypes::DataType,
 }
 
-/// Aggregate functions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum AggregateFunction {
+/// Declares each function once, with its [`AggregateNames`], so that no list of the functions can lack one.
+macro_rules! aggregate_functions {
+    ($($(#[$doc:meta])* $variant:ident($sql:literal, $stored:literal),)*) => {
+        /// Aggregate functions.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        pub enum AggregateFunction {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl AggregateFunction {
+            const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            fn names(self) -> AggregateNames {
+                match self {
+                    $(Self::$variant => AggregateNames { sql: $sql, stored: $stored },)*
+                }
+            }
+        }
+    };
+}
+
+aggregate_functions! {
     /// Rows, or rows whose argument is not null.
-    Count,
+    Count("COUNT", "Count"),
     /// Sum; NULL if there is no value.
-    Sum,
+    Sum("SUM", "Sum"),
     /// Mean; NULL if there is no value. Of integers, an integer rounded towards zero, as in Flink.
-    Avg,
+    Avg("AVG", "Avg"),
     /// Least value.
-    Min,
+    Min("MIN", "Min"),
     /// Greatest value.
-    Max,
+    Max("MAX", "Max"),
     /// The first value to arrive that is not null.
-    First,
+    First("FIRST_VALUE", "First"),
     /// The last value to arrive that is not null.
-    Last,
+    Last("LAST_VALUE", "Last"),
     /// All values as an array, NULLs too, in the order of their arrival.
-    List,
+    List("ARRAY_AGG", "List"),
     /// The sum of the squared distances of DOUBLEs from their mean, from which variances are computed.
-    SquaredDeviations,
+    SquaredDeviations("SQUARED_DEVIATIONS", "SquaredDeviations"),
 }
 
 /// The two spellings of an aggregate function. Both are stored or hashed, and must never change.
@@ -51,19 +70,10 @@ struct AggregateNames {
 }
 
 impl AggregateFunction {
-    fn names(self) -> AggregateNames {
-        let names = |sql, stored| AggregateNames { sql, stored };
-        match self {
-            Self::Count => names("COUNT", "Count"),
-            Self::Sum => names("SUM", "Sum"),
-            Self::Avg => names("AVG", "Avg"),
-            Self::Min => names("MIN", "Min"),
-            Self::Max => names("MAX", "Max"),
-            Self::First => names("FIRST_VALUE", "First"),
-            Self::Last => names("LAST_VALUE", "Last"),
-            Self::List => names("ARRAY_AGG", "List"),
-            Self::SquaredDeviations => names("SQUARED_DEVIATIONS", "SquaredDeviations"),
-        }
+    /// The function with this [`name`](Self::name), if this build has it.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|function| function.name() == name)
     }
 
     /// Its name in plans and errors.
@@ -109,4 +119,21 @@ pub(super) fn state_signature(
         format!("by [{}] of [{}]", types(inputs, keys), list(calls, typed)),
         format!("by [{}] of [{}]", names(inputs, keys), list(calls, named)),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AggregateFunction;
+
+    #[test]
+    fn every_function_is_found_by_its_name() {
+        for function in AggregateFunction::ALL {
+            assert_eq!(AggregateFunction::from_name(function.name()), Some(*function));
+        }
+        assert_eq!(
+            AggregateFunction::from_name("ARRAY_AGG"),
+            Some(AggregateFunction::List)
+        );
+        assert_eq!(AggregateFunction::from_name("List"), None);
+    }
 }

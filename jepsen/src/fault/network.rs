@@ -37,25 +37,25 @@ fn without(all: &[String], some: &[String]) -> Vec<String> {
 }
 
 /// The links that a shape cuts, and whom it means.
-fn cut(scene: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -> (Vec<String>, Links) {
+fn cut(topology: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -> (Vec<String>, Links) {
     let mut links = Vec::new();
-    let mut ordered: Vec<String> = scene.leader.clone().into_iter().collect();
+    let mut ordered: Vec<String> = topology.leader.clone().into_iter().collect();
     ordered.extend(
-        scene
+        topology
             .coordinators
             .iter()
-            .filter(|c| Some(*c) != scene.leader.as_ref())
+            .filter(|c| Some(*c) != topology.leader.as_ref())
             .cloned(),
     );
     let targets = match shape {
         Shape::Alone(target) => {
             let targets = resolve(target);
-            both(&mut links, &targets, &without(&scene.everybody, &targets));
+            both(&mut links, &targets, &without(&topology.everybody, &targets));
             targets
         }
         Shape::AmongCoordinators(target) => {
             let targets = resolve(target);
-            both(&mut links, &targets, &without(&scene.coordinators, &targets));
+            both(&mut links, &targets, &without(&topology.coordinators, &targets));
             targets
         }
         Shape::Halves { leader_minor } => {
@@ -68,8 +68,13 @@ fn cut(scene: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>
                 .take(ordered.len().saturating_sub(1) / 2)
                 .cloned()
                 .collect();
-            minor.extend(scene.workers.iter().take(scene.workers.len() / 2).cloned());
-            let all: Vec<String> = scene.coordinators.iter().chain(&scene.workers).cloned().collect();
+            minor.extend(topology.workers.iter().take(topology.workers.len() / 2).cloned());
+            let all: Vec<String> = topology
+                .coordinators
+                .iter()
+                .chain(&topology.workers)
+                .cloned()
+                .collect();
             both(&mut links, &minor, &without(&all, &minor));
             minor
         }
@@ -100,17 +105,17 @@ fn cut(scene: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>
         }
         Shape::OneWayIn(target) => {
             let targets = resolve(target);
-            one_way(&mut links, &without(&scene.everybody, &targets), &targets);
+            one_way(&mut links, &without(&topology.everybody, &targets), &targets);
             targets
         }
         Shape::OneWayOut(target) => {
             let targets = resolve(target);
-            one_way(&mut links, &targets, &without(&scene.everybody, &targets));
+            one_way(&mut links, &targets, &without(&topology.everybody, &targets));
             targets
         }
         Shape::WorkersFromCoordinators(target) => {
             let targets = resolve(target);
-            both(&mut links, &targets, &scene.coordinators);
+            both(&mut links, &targets, &topology.coordinators);
             targets
         }
         Shape::Between(target, others) => {
@@ -124,8 +129,8 @@ fn cut(scene: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>
             targets
         }
         Shape::WorkersApart => {
-            both(&mut links, &scene.workers, &scene.workers);
-            scene.workers.clone()
+            both(&mut links, &topology.workers, &topology.workers);
+            topology.workers.clone()
         }
         Shape::FromStorage(target) => {
             let targets = resolve(target);
@@ -138,7 +143,7 @@ fn cut(scene: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>
     (targets, links)
 }
 
-fn scene(tools: &FaultContext) -> Topology {
+fn topology(tools: &FaultContext) -> Topology {
     let names = |role| {
         tools
             .places(role)
@@ -168,7 +173,7 @@ pub(super) fn partition(
     flap: Option<u64>,
 ) -> Result<Outcome> {
     let env = tools.cluster.env();
-    let (targets, links) = cut(&scene(tools), shape, |target| tools.resolve(target));
+    let (targets, links) = cut(&topology(tools), shape, |target| tools.resolve(target));
     if targets.is_empty() || links.is_empty() {
         return skipped("there are no nodes to partition");
     }
@@ -307,13 +312,13 @@ mod tests {
     }
 
     fn links_of(coordinators: &[&str], shape: &Shape) -> Links {
-        let scene = Topology {
+        let topology = Topology {
             leader: Some("c2".into()),
             coordinators: names(coordinators),
             workers: names(&["w1", "w2"]),
             everybody: [names(coordinators), names(&["w1", "w2", "obj", "k1"])].concat(),
         };
-        cut(&scene, shape, |target| match target {
+        cut(&topology, shape, |target| match target {
             Target::Leader => names(&["c2"]),
             Target::Workers => names(&["w1", "w2"]),
             _ => Vec::new(),

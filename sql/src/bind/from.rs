@@ -348,9 +348,9 @@ impl Binder<'_> {
         }
         if !names.is_empty() && names.len() != columns.len() {
             let text = format!(
-                "the alias has {} column names, but UNNEST returns {} columns",
-                names.len(),
-                columns.len()
+                "the alias has {}, but UNNEST returns {}",
+                error::plural(names.len(), "column name"),
+                error::plural(columns.len(), "column")
             );
             return Err(PlanError::new(pos, text));
         }

@@ -50,8 +50,9 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSetting
         return Err(PlanError::new(
             position.copied().unwrap_or(pos),
             format!(
-                "INSERT INTO {}: the query has {given} columns, but the target has {} ({})",
+                "INSERT INTO {}: the query has {}, but the target has {} ({})",
                 table.name,
+                error::plural(given, "column"),
                 targets.len(),
                 targets
                     .iter()

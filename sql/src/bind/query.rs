@@ -551,8 +551,9 @@ pub(crate) fn rename(plan: LogicalPlan, columns: &[Ident], pos: Pos) -> Result<L
         return Err(PlanError::new(
             pos,
             format!(
-                "{} column names are given, but the query has {width} columns",
-                columns.len()
+                "the column list has {}, but the query has {}",
+                error::plural(columns.len(), "name"),
+                error::plural(width, "column")
             ),
         ));
     }

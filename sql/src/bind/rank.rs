@@ -201,7 +201,10 @@ impl<'a> Limit<'a> {
             let mut value = scope.at(Clause::OrderBy).bind(&order.expr)?;
             if let (ast::Expr::Value(_), Ok(ordinal)) = (&order.expr, order.expr.to_string().parse::<usize>())
             {
-                let text = format!("ORDER BY {ordinal}: the query has {} columns", selected.len());
+                let text = format!(
+                    "ORDER BY {ordinal}: the query has {}",
+                    error::plural(selected.len(), "column")
+                );
                 let column = ordinal.checked_sub(1).and_then(|ordinal| selected.get(ordinal));
                 value = column.ok_or_else(|| PlanError::new(value.pos, text))?.clone();
             }

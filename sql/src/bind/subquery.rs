@@ -200,8 +200,9 @@ impl<'a> SubqueryPredicate<'a> {
         };
         if values.len() != width {
             let text = format!(
-                "the subquery has {width} columns, but is compared with {} values",
-                values.len()
+                "the subquery has {}, but is compared with {}",
+                error::plural(width, "column"),
+                error::plural(values.len(), "value")
             );
             return Err(PlanError::new(pos, text));
         }

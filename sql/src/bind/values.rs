@@ -66,8 +66,8 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
             return Err(PlanError::new(
                 at,
                 format!(
-                    "this row of VALUES has {} values, but the first row has {width}",
-                    row.len()
+                    "this row of VALUES has {}, but the first row has {width}",
+                    error::plural(row.len(), "value")
                 ),
             ));
         }

@@ -88,7 +88,7 @@ impl CatalogTable {
             _ => return Ok(()),
         };
         Err(PlanError::new(
-            self.error_pos(reason),
+            self.option_pos.get("connector").copied().unwrap_or(self.with_pos),
             format!("the table '{}' {reason}", self.name),
         ))
     }
@@ -159,7 +159,8 @@ impl CatalogTable {
         PlanError::of_kind(kind, self.error_pos(&message), message).caused_by(error)
     }
 
-    /// Where an error of the connector belongs: the first option that its text names, else the WITH clause.
+    /// Where an error of the connector belongs: the longest option that its text names, else the WITH clause. Errors of
+    /// connectors are text, because they travel between processes. The position is a hint, and nothing else depends on it.
     fn error_pos(&self, message: &str) -> Pos {
         self.option_pos
             .iter()

@@ -251,7 +251,7 @@ impl ScriptAnalyzer {
     fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<()> {
         if !self.settings.set(key, value, pos)? {
             let is_backend = canonical_name(key) == STATE_BACKEND.info.key;
-            let what = match backends::missing_rocksdb_notice(value).filter(|_| is_backend) {
+            let what = match backends::missing_backend_notice(value).filter(|_| is_backend) {
                 Some(notice) => format!("'{key}' ({notice})"),
                 None => format!("'{key}'"),
             };

@@ -170,7 +170,7 @@ fn a_shared_object_that_is_corrupt_costs_no_more_than_the_way_back_to_the_indepe
         body[100] ^= 1;
         std::fs::write(&shared, body)?;
         cluster.up()?;
-        counting.wait_exception(cluster, &format!("goes back to checkpoint {independent},"))?;
+        counting.wait_exception(cluster, &format!("restores checkpoint {independent},"))?;
         cluster.wait_checkpoints(&counting.job, 2)?;
         add_file(&counting.input, "last.csv", KEYS - 2)?;
         counting.wait_counts(|key| count_of(key) + u64::from(key < KEYS - 2))
@@ -188,7 +188,7 @@ fn a_job_without_a_whole_checkpoint_starts_anew_only_while_its_input_is_there() 
             .expect_code(1)?;
         counting.lose_all(cluster)?;
         cluster.up()?;
-        counting.wait_exception(cluster, "starts from nothing: its sinks retract")?;
+        counting.wait_exception(cluster, "starts without state: its sinks retract")?;
         cluster.wait_checkpoints(&counting.job, 2)?;
         counting.wait_counts(|_| 1)?;
 
@@ -212,7 +212,7 @@ fn a_job_without_a_whole_checkpoint_starts_anew_only_while_its_input_is_there() 
         for (path, body) in lost {
             std::fs::write(path, body)?;
         }
-        counting.wait_exception(cluster, "are back")?;
+        counting.wait_exception(cluster, "are available again")?;
         add_file(&counting.input, "again.csv", KEYS - 1)?;
         counting.wait_counts(|key| 1 + u64::from(key < KEYS - 1))?;
 

@@ -9,6 +9,7 @@ use crate::snapshots::write::SnapshotWriter;
 use holdfast_common::config::recovery::Recovery;
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, points};
+use holdfast_common::markers::ATTEMPT_STARTED;
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
@@ -64,7 +65,7 @@ impl Agent {
             Body::Start(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("start", of, |agent, job, attempt| {
-                    tracing::info!(%job, %attempt, "attempt starts");
+                    tracing::info!(%job, %attempt, "{ATTEMPT_STARTED}");
                     agent.fencing.started(job, attempt);
                     agent.engine.start_attempt(job, attempt);
                 })

@@ -8,10 +8,10 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{
-    Cells, ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA, Sink, Source, SourceBatch, SourceContext,
-    SourcePoll, SourceReader, SplitState, Wake,
+    COLLECT, Cells, ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA, Sink, Source, SourceBatch,
+    SourceContext, SourcePoll, SourceReader, SplitState, Wake,
 };
-use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, TableDirection, require_connector};
 use holdfast_dataflow::graph::{SCAN_PARALLELISM, TableSpec};
 use holdfast_storage::S3Settings;
 use holdfast_storage::savepoint::{Savepoint, SavepointError, normalize_url};
@@ -59,6 +59,8 @@ impl ConnectorRegistry for SavepointRegistry {
     }
 
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
+        // The other connectors would leave this one out of their error's list.
+        require_connector(self, table, TableDirection::Source)?;
         match table.connector.as_str() {
             CONNECTOR | SAVEPOINT_METADATA => Ok(Arc::new(SavepointTable::new(table, &self.s3)?)),
             _ => self.others.source(table),
@@ -66,10 +68,10 @@ impl ConnectorRegistry for SavepointRegistry {
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
-        match table.connector.as_str() {
-            CONNECTOR => Err(invalid(table, "connector 'savepoint' can only be read from")),
-            _ => self.others.sink(table),
+        if table.connector != COLLECT {
+            require_connector(self, table, TableDirection::Sink)?;
         }
+        self.others.sink(table)
     }
 
     fn cells(&self, rows: &RecordBatch) -> Result<Vec<Cells>, ConnectorError> {

@@ -262,9 +262,15 @@ impl LocalCopies {
         if self.index.lock().bytes + bytes > self.bytes_max {
             return Err(self.too_large());
         }
-        match self.directory().and_then(|directory| directory.has_space(bytes, self.free_percent_min)) {
+        match self
+            .directory()
+            .and_then(|directory| directory.has_space(bytes, self.free_percent_min))
+        {
             Ok(true) => Ok(()),
-            Ok(false) => Err(LocalCopyError::LowDiskSpace { root: self.root.clone(), free_percent_min: self.free_percent_min }),
+            Ok(false) => Err(LocalCopyError::LowDiskSpace {
+                root: self.root.clone(),
+                free_percent_min: self.free_percent_min,
+            }),
             Err(error) => Err(self.failed(error)),
         }
     }

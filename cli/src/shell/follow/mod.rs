@@ -6,7 +6,7 @@ mod progress;
 use crate::client::UNREACHABLE_TIMEOUT;
 use crate::error::CliError;
 use crate::output::console::print;
-use crate::output::{colours, count, for_terminal, plural, row_warnings, span};
+use crate::output::{colours, for_terminal, plural, row_count, row_warnings, span};
 use causes::ReportedCauses;
 use holdfast_local::exit::Exit;
 use holdfast_local::supervisor::events::{self, SupervisorEvents};
@@ -309,11 +309,11 @@ fn print_changes(
 pub async fn report(client: &RestClient, ends: &[JobOutcomeSummary]) {
     for end in ends {
         print(&format!(
-            "{} {}: {} rows in, {} rows out, {}, {} (job {})\n",
+            "{} {}: {} in, {} out, {}, {} (job {})\n",
             end.name,
             end.state,
-            count(end.records_in),
-            count(end.records_out),
+            row_count(end.records_in),
+            row_count(end.records_out),
             span(end.duration),
             plural(end.restarts as usize, "restart"),
             end.id

@@ -65,7 +65,7 @@ fn require_parallelism(job: &Job, parallelism: u32) -> Result<(), Rejection> {
         return Ok(());
     }
     Err(Rejection::Conflict(format!(
-        "invalid parallelism {parallelism}: job {} has {} key groups (pipeline.max-parallelism), and runs with 1 to that many",
+        "invalid parallelism {parallelism}: for job {} it must be between 1 and {} (pipeline.max-parallelism)",
         job.id, job.max_parallelism
     )))
 }

@@ -56,12 +56,16 @@ impl KvBackend<SledEngine> {
     }
 }
 
+/// sled reports a held lock as an IO error of the kind `Other`, so only its text tells.
+fn is_locked(error: &io::Error) -> bool {
+    error.to_string().contains("could not acquire lock")
+}
+
 /// Opens the store, waiting for its lock: sled lets go of it on a thread of its own, a moment after the store was closed.
 fn open_unlocked(config: &sled::Config) -> io::Result<sled::Db> {
-    let locked = |error: &io::Error| error.to_string().contains("could not acquire lock");
     for _ in 0..UNLOCK_TRIES {
         match config.open().map_err(failed) {
-            Err(error) if locked(&error) => std::thread::sleep(UNLOCK_PAUSE),
+            Err(error) if is_locked(&error) => std::thread::sleep(UNLOCK_PAUSE),
             opened => return opened,
         }
     }

@@ -63,7 +63,7 @@ fn accept(harness: &mut LeaderHarness, checkpoint: Option<CheckpointId>) -> Resp
 
 #[test]
 fn a_job_that_stays_exact_falls_back_in_one_step_and_reports_it() {
-    for (count, text) in [(2, "goes back to checkpoint"), (3, "starts from nothing")] {
+    for (count, text) in [(2, "restores checkpoint"), (3, "starts without state")] {
         let mut harness = running("100 ms");
         let retained = damage(&mut harness, count);
         assert_eq!(restored(&mut harness), (count == 2).then_some(retained[0]));
@@ -88,7 +88,7 @@ fn a_job_waits_through_a_leader_change_and_goes_on_when_its_objects_are_back() {
         assert_eq!(harness.job().damage.as_ref().unwrap().objects.len(), count);
         harness.damaged.clear();
         assert_eq!(restored(&mut harness), Some(retained[2]));
-        assert!(is_reported(&harness, "are back"));
+        assert!(is_reported(&harness, "are available again"));
     }
 }
 

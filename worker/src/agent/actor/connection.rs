@@ -7,7 +7,7 @@ use crate::agent::reported_warnings::ReportedWarnings;
 use crate::flow::cell::LeaderEvent;
 use holdfast_common::inject::points;
 use holdfast_common::limits::WORKER_LOG_BYTES_MAX;
-use holdfast_common::markers::HEARTBEAT_TIMED_OUT;
+use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, WORKER_ATTACHED};
 use holdfast_common::{ClusterId, LeaderEpoch, inject};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
@@ -82,7 +82,7 @@ impl Agent {
             leader = welcome.leader_id,
             addr = session.addr,
             %epoch,
-            "attached to the leader"
+            "{WORKER_ATTACHED}"
         );
         let interval = Duration::from_millis(welcome.heartbeat_interval_ms.clamp(10, 60_000));
         let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));

@@ -35,8 +35,20 @@ fn copies_leave_the_configured_share_of_the_disk_free() {
         ("taskmanager.state.local.root-dirs", root.path().to_str().unwrap()),
         ("execution.checkpointing.local-backup.min-free-percent", "100"),
     ]);
-    let error = LocalCopies::open(&settings.unwrap()).unwrap().check_space(1).unwrap_err();
-    assert!(matches!(error, super::LocalCopyError::LowDiskSpace { free_percent_min: 100, .. }), "{error}");
+    let error = LocalCopies::open(&settings.unwrap())
+        .unwrap()
+        .check_space(1)
+        .unwrap_err();
+    assert!(
+        matches!(
+            error,
+            super::LocalCopyError::LowDiskSpace {
+                free_percent_min: 100,
+                ..
+            }
+        ),
+        "{error}"
+    );
 }
 
 fn store(name: &str) -> SnapshotStore {

@@ -9,6 +9,7 @@ use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, worker_name, worker
 use crate::leader::wire::is_live;
 use holdfast_common::Incarnation;
 use holdfast_common::inject::{self, bugs};
+use holdfast_common::markers::ATTEMPT_ADOPTED;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::control::TaskStatus;
@@ -144,7 +145,7 @@ impl JobSupervisor {
         ctx.log(
             LogLevel::Info,
             job.id,
-            format!("attempt {} is adopted: all its tasks run", attempt.id),
+            format!("attempt {} {ATTEMPT_ADOPTED}", attempt.id),
         );
         self.phase = JobPhase::Running(RunningPhase::default());
         self.dry_runs.started(ctx.now.mono_ms);

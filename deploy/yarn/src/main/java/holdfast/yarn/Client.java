@@ -36,7 +36,7 @@ public final class Client {
             "Runs Holdfast on Hadoop YARN.",
             "",
             "  holdfast-yarn start       submit the cluster, wait for it, and print its addresses",
-            "  holdfast-yarn status      show containers, troubles and the cluster",
+            "  holdfast-yarn status      show containers, problems and the cluster",
             "  holdfast-yarn scale N     change the number of workers until the next start",
             "  holdfast-yarn stop        stop workers, then coordinators; the next start resumes the jobs",
             "",
@@ -247,7 +247,7 @@ public final class Client {
                 folder.shipped(application), environment, Collections.singletonList(command), null, null, null);
     }
 
-    /** Waits for a leader with the wished workers, and passes the master's troubles on meanwhile. */
+    /** Waits for a leader with the wished workers, and passes the master's problems on meanwhile. */
     private void await(Wish wish) throws IOException, YarnException, InterruptedException {
         Set<String> told = new HashSet<>();
         for (long deadlineNs = deadlineNs(); System.nanoTime() < deadlineNs; Thread.sleep(POLL_MS)) {

@@ -28,7 +28,7 @@ import org.apache.hadoop.yarn.api.records.URL;
  * <pre>
  * plan-N, wish-N       the highest N counts; of two writers of the same N one fails
  * APPLICATION/files/   what every container gets
- * APPLICATION/report   the master's containers and troubles
+ * APPLICATION/report   the master's containers and problems
  * </pre>
  */
 final class Folder {

@@ -69,7 +69,7 @@ public final class Master implements Effects {
     /** In how many audits in a row the ResourceManager and this master disagreed on a container. */
     private Map<String, Integer> doubts = new HashMap<>();
     /** By role or chore, for the report. */
-    private final Map<String, String> troubles = new TreeMap<>();
+    private final Map<String, String> problems = new TreeMap<>();
     private String reported = "";
     /** Null while the cluster is to run. */
     private FinalApplicationStatus ending;
@@ -157,7 +157,7 @@ public final class Master implements Effects {
         try {
             step.run();
         } catch (IOException e) {
-            trouble("plan", "cannot record the next step: " + e.getMessage());
+            reportProblem("plan", "cannot record the next step: " + e.getMessage());
         }
     }
 
@@ -201,7 +201,7 @@ public final class Master implements Effects {
         }
         forget(id);
         String text = box + " ended with code " + code + ": " + cause(code, diagnostics);
-        trouble(box.number == Box.WORKER ? "worker" : "coordinator-" + box.number, text);
+        reportProblem(box.number == Box.WORKER ? "worker" : "coordinator-" + box.number, text);
         if (box.number == Box.WORKER) {
             workers.ended(box, code, nowMs());
             return;
@@ -270,7 +270,7 @@ public final class Master implements Effects {
             coordinators.sawNodes(running);
             workers.sawNodes(running, application.hashCode());
         });
-        if (troubles.containsKey("plan")) {
+        if (problems.containsKey("plan")) {
             chore("plan", RESTLESS_MS, this::plan, coordinators::sawPlan);
         }
         Plan plan = coordinators.plan();
@@ -288,11 +288,11 @@ public final class Master implements Effects {
             try {
                 T result = work.call();
                 inbox.add(() -> {
-                    troubles.remove(name);
+                    problems.remove(name);
                     then.accept(result);
                 });
             } catch (Exception | FSError e) {
-                inbox.add(() -> trouble(name, name + " failed: " + e.getMessage()));
+                inbox.add(() -> reportProblem(name, name + " failed: " + e.getMessage()));
             }
             inbox.add(() -> {
                 runningChores.remove(name);
@@ -332,21 +332,21 @@ public final class Master implements Effects {
             yarn.track(view.leader);
         }
         if (workers.boxes.size() == workers.wished && workers.boxes.stream().allMatch(box -> view.busySlots.containsKey(box.id))) {
-            troubles.remove("worker");
+            problems.remove("worker");
         }
         if (lookedBy == null || lookedBy != coordinators.plan()) {
             return;
         }
-        lookedBy.retired.forEach(number -> troubles.remove("coordinator-" + number));
+        lookedBy.retired.forEach(number -> problems.remove("coordinator-" + number));
         for (Box box : coordinators.boxes) {
             if (view.answering.contains(settings.rest(box.host)) && view.voters.contains(box.number)) {
-                troubles.remove("coordinator-" + box.number);
+                problems.remove("coordinator-" + box.number);
             }
         }
         coordinators.saw(view, nowMs());
         String[] change = coordinators.change(view);
         if (change == null) {
-            troubles.remove("change of members");
+            problems.remove("change of members");
         } else {
             chore("change of members", 0, () -> binary.call(change), done -> LOG.info(done.trim()));
         }
@@ -384,7 +384,7 @@ public final class Master implements Effects {
         if (workers.boxes.size() < workers.wished) {
             notes.add(workers.boxes.size() + " of " + workers.wished + " workers have a container");
         }
-        notes.addAll(troubles.values());
+        notes.addAll(problems.values());
         if (ending != null) {
             notes = Collections.singletonList("stopping");
         }
@@ -392,8 +392,8 @@ public final class Master implements Effects {
         return String.join("", lines);
     }
 
-    private void trouble(String subject, String text) {
-        if (!text.equals(troubles.put(subject, text))) {
+    private void reportProblem(String subject, String text) {
+        if (!text.equals(problems.put(subject, text))) {
             LOG.warn(text);
         }
     }

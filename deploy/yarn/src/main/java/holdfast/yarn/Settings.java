@@ -138,7 +138,7 @@ final class Settings {
     }
 
     private Refusal wrong(String key, String expected) {
-        return new Refusal("'" + key + "' is " + expected + ", not '" + get(key) + "'");
+        return new Refusal("'" + key + "' must be " + expected + ", not '" + get(key) + "'");
     }
 
     /** The URL of the coordinator on a node. */
