@@ -1,11 +1,13 @@
 # shellcheck shell=bash
 # The Debian package, installed and used in a clean root. It packs the quick profile: `dist` takes too long here.
 # seconds: 200
-# covers: local/src deploy/package deploy/test-package deploy/debian deploy/systemd examples
+# covers: local/src deploy/package deploy/licence-notices deploy/unlink-missing deploy/test-package deploy/debian deploy/systemd examples
 
 test_package() {
-    local package
-    package=$(deploy/package --only deb --out "$CARGO_TARGET_DIR/packages" "$holdfast") && deploy/test-package "$package"
+    local made packages
+    made=$(deploy/package --only deb,tar --out "$CARGO_TARGET_DIR/packages" "$holdfast") || return
+    mapfile -t packages <<<"$made"
+    deploy/test-package "${packages[@]}"
 }
 
 suite() {

@@ -29,7 +29,7 @@ jobs:
       - name: Build the packages with the profile dist
         run: deploy/package --out packages
       - name: Test the Debian package
-        run: sudo deploy/test-package --require-rocksdb packages/*.deb
+        run: sudo deploy/test-package --require-rocksdb packages/*.deb packages/*64.tar.gz
       - name: Open the released data
         run: |
           tests/released/open.sh target/dist/holdfast
