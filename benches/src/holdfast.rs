@@ -2,11 +2,12 @@
 //! is applied once however often it is retried (etcd has no such thing; the comparison is not made easier by it).
 
 use crate::load::{RETRY, Writer};
+use crate::write_stream::WriteStream;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use holdfast_proto::client::client_client::ClientClient;
 use holdfast_proto::client::{
-    ExecuteRequest, KvPut, NotLeader, OpenSessionRequest, execute_request, execute_response,
+    ExecuteRequest, ExecuteResponse, KvPut, NotLeader, OpenSessionRequest, execute_request, execute_response,
     open_session_response,
 };
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub async fn connect(address: &str) -> Result<Channel> {
 pub struct Leader {
     addresses: Vec<String>,
     current: Mutex<(String, Channel)>,
+    /// The stream that streaming sessions share, with its coordinator's address.
+    stream: Mutex<Option<(String, Arc<WriteStream>)>>,
 }
 
 impl Leader {
@@ -49,7 +52,22 @@ impl Leader {
         Ok(Arc::new(Self {
             addresses,
             current: Mutex::new((address.to_owned(), channel)),
+            stream: Mutex::new(None),
         }))
+    }
+
+    /// The shared stream to the coordinator at `address`, which `client` is connected to.
+    async fn stream(&self, address: &str, client: &ClientClient<Channel>) -> Result<Arc<WriteStream>> {
+        let mut shared = self.stream.lock().await;
+        if let Some((_, stream)) = shared
+            .as_ref()
+            .filter(|(at, stream)| at == address && !stream.has_ended())
+        {
+            return Ok(Arc::clone(stream));
+        }
+        let stream = Arc::new(WriteStream::open(client.clone()).await?);
+        *shared = Some((address.to_owned(), Arc::clone(&stream)));
+        Ok(stream)
     }
 
     /// Another coordinator than the one at `refused`: the one that it named, or the next one; unless another client
@@ -81,6 +99,9 @@ pub struct Session {
     seq: u64,
     /// The leader that the last redirect named.
     named: String,
+    is_streaming: bool,
+    /// Of a streaming session, from its first write until a failure.
+    stream: Option<Arc<WriteStream>>,
 }
 
 impl Session {
@@ -97,6 +118,8 @@ impl Session {
             session: 0,
             seq: 0,
             named: String::new(),
+            is_streaming: false,
+            stream: None,
         };
         let mut last = anyhow!("no request was sent");
         for _ in 0..OPEN_TRIES {
@@ -110,6 +133,23 @@ impl Session {
             new.recover().await;
         }
         Err(last)
+    }
+
+    /// Sends its writes on an `ExecuteStream` that it shares with the other such sessions, instead of one call each.
+    #[must_use]
+    pub fn streaming(mut self) -> Self {
+        self.is_streaming = true;
+        self
+    }
+
+    async fn execute(&mut self, request: ExecuteRequest) -> Result<ExecuteResponse> {
+        if self.is_streaming && self.stream.is_none() {
+            self.stream = Some(self.leader.stream(&self.address, &self.client).await?);
+        }
+        match &self.stream {
+            Some(stream) => stream.execute(request).await,
+            None => Ok(self.client.execute(request).await?.into_inner()),
+        }
     }
 
     async fn try_open(&mut self) -> Result<u64> {
@@ -143,7 +183,7 @@ impl Writer for Session {
             acked_up_to: self.seq,
             command: Some(execute_request::Command::KvPut(put)),
         };
-        match self.client.execute(request).await?.into_inner().result {
+        match self.execute(request).await?.result {
             Some(execute_response::Result::Applied(_)) => {
                 self.seq += 1;
                 Ok(())
@@ -155,6 +195,7 @@ impl Writer for Session {
 
     async fn recover(&mut self) {
         tokio::time::sleep(RETRY).await;
+        self.stream = None;
         let named = std::mem::take(&mut self.named);
         let (address, channel) = self.leader.after(&self.address, &named).await;
         if address != self.address {

@@ -13,3 +13,5 @@ pub mod queries;
 pub mod rescale;
 pub mod stateful;
 pub mod systems;
+pub mod write_stream;
+pub mod zookeeper;

@@ -1,6 +1,9 @@
 //! Raft commits beside etcd: same client, same disk, same value size, rounds in turn.
 //!
-//! `cargo run --release -p benches --bin raft-vs-etcd -- [--quick] [--output json]`
+//! Holdfast is measured twice: with one call for each write, as etcd is, and with all writes on one stream. etcd has no
+//! streaming call for writes.
+//!
+//! `cargo run --release -p benches --bin raft-vs-etcd -- [--quick] [--binary PATH] [--output json]`
 
 use anyhow::{Context, Result};
 use benches::etcd::{Etcd, Putter};
@@ -15,13 +18,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tests::cluster::{Cluster, Options};
 
+/// The systems of a round.
+const UNARY: &str = "holdfast-unary";
+const STREAMING: &str = "holdfast-streaming";
+const ETCD: &str = "etcd-unary";
+
 /// Raft commits per second and their latency, Holdfast beside etcd.
 #[derive(Debug, Parser)]
 struct Args {
     /// One short round.
     #[arg(long)]
     quick: bool,
-    /// Rounds; the order of the two changes from round to round.
+    /// Rounds; the order of the systems changes from round to round.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Seconds of each measurement.
@@ -30,6 +38,9 @@ struct Args {
     /// Clients at once.
     #[arg(long, value_delimiter = ',', default_value = "1,16,256")]
     clients: Vec<usize>,
+    /// Holdfast's binary; by default the workspace's.
+    #[arg(long)]
+    binary: Option<PathBuf>,
     /// Holdfast's log store.
     #[arg(long, default_value = "raft-log")]
     log_store: String,
@@ -51,6 +62,8 @@ struct Round {
 
 #[derive(Debug, Serialize)]
 struct Comparison {
+    /// Which of Holdfast's clients is compared with etcd's unary one.
+    system: &'static str,
     clients: usize,
     holdfast_per_second: f64,
     etcd_per_second: f64,
@@ -84,12 +97,12 @@ fn main() -> Result<()> {
         .build()?;
     let mut rounds = Vec::new();
     for round in 0..args.rounds {
-        for first in [true, false] {
-            let holdfast_turn = first == (round % 2 == 0);
-            let result = if holdfast_turn {
-                holdfast(&args, &runtime, round)
-            } else {
-                etcd(&args, &runtime, round)
+        let mut systems = [UNARY, ETCD, STREAMING];
+        systems.rotate_left(round % 3);
+        for system in systems {
+            let result = match system {
+                ETCD => etcd(&args, &runtime, round),
+                _ => holdfast(&args, &runtime, round, system),
             }?;
             eprintln!("round {round} {}: {:?}", result.system, result.measured);
             rounds.push(result);
@@ -101,7 +114,10 @@ fn main() -> Result<()> {
         seconds: args.seconds,
         log_store: args.log_store.clone(),
         machine: Machine::this(),
-        comparisons: compare(&args.clients, &rounds),
+        comparisons: [UNARY, STREAMING]
+            .into_iter()
+            .flat_map(|system| compare(system, &args.clients, &rounds))
+            .collect(),
         rounds,
     };
     args.output.print(&report, text)
@@ -114,9 +130,15 @@ fn times(args: &Args) -> (Duration, Duration) {
     )
 }
 
-fn holdfast(args: &Args, runtime: &tokio::runtime::Runtime, round: usize) -> Result<Round> {
+fn holdfast(
+    args: &Args,
+    runtime: &tokio::runtime::Runtime,
+    round: usize,
+    system: &'static str,
+) -> Result<Round> {
     let options = Options {
         workers: 0,
+        program: args.binary.as_ref().map(std::path::absolute).transpose()?,
         ..Options::default()
     };
     let options = options.set("high-availability.raft.log-store", &args.log_store);
@@ -139,7 +161,12 @@ fn holdfast(args: &Args, runtime: &tokio::runtime::Runtime, round: usize) -> Res
         let mut result = runtime.block_on(async {
             let mut writers = Vec::new();
             for _ in 0..*clients {
-                writers.push(Session::open(&leader).await?);
+                let session = Session::open(&leader).await?;
+                writers.push(if system == STREAMING {
+                    session.streaming()
+                } else {
+                    session
+                });
             }
             load::run(writers, warm_up, time).await.context("holdfast")
         })?;
@@ -147,7 +174,7 @@ fn holdfast(args: &Args, runtime: &tokio::runtime::Runtime, round: usize) -> Res
         measured.push(result);
     }
     Ok(Round {
-        system: "holdfast",
+        system,
         version,
         round,
         measured,
@@ -167,7 +194,7 @@ fn etcd(args: &Args, runtime: &tokio::runtime::Runtime, round: usize) -> Result<
             measured.push(load::run(writers, warm_up, time).await.context("etcd")?);
         }
         Ok(Round {
-            system: "etcd",
+            system: ETCD,
             version,
             round,
             measured,
@@ -175,7 +202,7 @@ fn etcd(args: &Args, runtime: &tokio::runtime::Runtime, round: usize) -> Result<
     })
 }
 
-fn compare(clients: &[usize], rounds: &[Round]) -> Vec<Comparison> {
+fn compare(system: &'static str, clients: &[usize], rounds: &[Round]) -> Vec<Comparison> {
     let of = |system: &str, at: usize, value: fn(&Measured) -> f64| -> Vec<f64> {
         let mut found: Vec<&Round> = rounds.iter().filter(|r| r.system == system).collect();
         found.sort_by_key(|r| r.round);
@@ -188,20 +215,18 @@ fn compare(clients: &[usize], rounds: &[Round]) -> Vec<Comparison> {
     let median = |values: &[f64]| values.iter().copied().collect::<Samples>().p50();
     let mut comparisons = Vec::new();
     for (at, clients) in clients.iter().enumerate() {
-        let (ours, theirs) = (
-            of("holdfast", at, |m| m.per_second),
-            of("etcd", at, |m| m.per_second),
-        );
+        let (ours, theirs) = (of(system, at, |m| m.per_second), of(ETCD, at, |m| m.per_second));
         let ratios: Samples = ours.iter().zip(&theirs).map(|(a, b)| a / b).collect();
         comparisons.push(Comparison {
+            system,
             clients: *clients,
             holdfast_per_second: median(&ours),
             etcd_per_second: median(&theirs),
             ratio_p50: ratios.p50(),
             ratio_min: ratios.quantile(0.0),
             ratio_max: ratios.max(),
-            holdfast_p99_ms: median(&of("holdfast", at, |m| m.p99_ms)),
-            etcd_p99_ms: median(&of("etcd", at, |m| m.p99_ms)),
+            holdfast_p99_ms: median(&of(system, at, |m| m.p99_ms)),
+            etcd_p99_ms: median(&of(ETCD, at, |m| m.p99_ms)),
         });
     }
     comparisons
@@ -214,13 +239,13 @@ fn text(report: &Report) -> String {
     );
     let _ = writeln!(
         text,
-        "round system   clients   writes/s    p50 ms    p99 ms    max ms  retries  leader changes"
+        "round system             clients   writes/s    p50 ms    p99 ms    max ms  retries  leader changes"
     );
     for round in &report.rounds {
         for m in &round.measured {
             let _ = writeln!(
                 text,
-                "{:>5} {:<8} {:>7} {:>10.0} {:>9.2} {:>9.2} {:>9.2} {:>8} {:>15}",
+                "{:>5} {:<18} {:>7} {:>10.0} {:>9.2} {:>9.2} {:>9.2} {:>8} {:>15}",
                 round.round,
                 round.system,
                 m.clients,
@@ -235,12 +260,13 @@ fn text(report: &Report) -> String {
     }
     let _ = writeln!(
         text,
-        "\nclients   holdfast/s     etcd/s   ratio (min .. max)        p99 ms (etcd)"
+        "\nsystem             clients   holdfast/s     etcd/s   ratio (min .. max)        p99 ms (etcd)"
     );
     for c in &report.comparisons {
         let _ = writeln!(
             text,
-            "{:>7} {:>12.0} {:>10.0} {:>7.2} ({:.2} .. {:.2}) {:>12.2} ({:.2})",
+            "{:<18} {:>7} {:>12.0} {:>10.0} {:>7.2} ({:.2} .. {:.2}) {:>12.2} ({:.2})",
+            c.system,
             c.clients,
             c.holdfast_per_second,
             c.etcd_per_second,
@@ -251,5 +277,6 @@ fn text(report: &Report) -> String {
             c.etcd_p99_ms
         );
     }
+    text.push_str("\nunary: one gRPC call for each write. streaming: all writes on one ExecuteStream, which etcd lacks.");
     text
 }

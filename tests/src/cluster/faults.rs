@@ -138,7 +138,7 @@ impl Cluster {
             .stderr(log)
             .spawn()
             .with_context(|| format!("cannot start {}", command_line.place))?;
-        println!("    by hand: {} (pid {})", command_line.place, child.id());
+        eprintln!("    by hand: {} (pid {})", command_line.place, child.id());
         self.by_hand.push((command_line.place.clone(), child));
         Ok(())
     }
