@@ -1,0 +1,207 @@
+//! The rules of paths, built-in nodes, sequence numbers, restored watches and imports.
+
+use holdfast_proto::zookeeper as pb;
+use holdfast_tree::wire::CreateMode::{Ephemeral, Persistent, PersistentSequential};
+use holdfast_tree::wire::{ErrorCode, EventKind, ReadRequest, Reply, WatchLists};
+use pb::node_record::Lifetime;
+
+use crate::harness::{TreeHarness, create, delete, record, set};
+
+#[test]
+fn invalid_paths_and_built_in_nodes_are_refused() {
+    let mut harness = TreeHarness::new();
+    for path in [
+        "",
+        "a",
+        "//a",
+        "/zookeeper/",
+        "/.",
+        "/..",
+        "/\0",
+        "/\n",
+        "/\u{85}",
+        "/\u{e000}",
+        "/\u{fff0}",
+        "/😀",
+    ] {
+        assert_eq!(
+            harness.write(create(path, Persistent)),
+            Err(ErrorCode::BadArguments),
+            "{path:?}"
+        );
+        assert_eq!(
+            harness.write(set(path, "")),
+            Err(ErrorCode::BadArguments),
+            "{path:?}"
+        );
+    }
+    for path in [
+        "/...",
+        "/.a",
+        "/ ",
+        "/\u{d7ff}",
+        "/\u{f900}",
+        "/zookeeper/own",
+        "/zookeeper/quotas",
+    ] {
+        assert_eq!(
+            harness.write(create(path, Persistent)),
+            Ok(Reply::Path(path.into()))
+        );
+    }
+    for path in ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"] {
+        assert_eq!(
+            harness.write(delete(path)),
+            Err(ErrorCode::BadArguments),
+            "{path}"
+        );
+    }
+    assert_eq!(
+        harness.write(set("/zookeeper/config", "")),
+        Err(ErrorCode::NoAuth)
+    );
+    assert_eq!(
+        harness.write(create("/zookeeper/quota/a", Persistent)),
+        Err(ErrorCode::Unimplemented)
+    );
+}
+
+#[test]
+fn a_sequence_number_wraps_around() {
+    let mut harness = TreeHarness::new();
+    harness
+        .import(vec![pb::NodeRecord {
+            next_sequence: i32::MAX,
+            ..record("/a", 1)
+        }])
+        .unwrap();
+    for expected in ["/a/2147483647", "/a/-2147483648", "/a/-2147483647"] {
+        assert_eq!(
+            harness.write(create("/a/", PersistentSequential)),
+            Ok(Reply::Path(expected.into()))
+        );
+    }
+}
+
+#[test]
+fn restored_watches_fire_for_what_the_client_has_missed() {
+    let mut harness = TreeHarness::new();
+    harness.run(harness.writes([create("/changed", Persistent), create("/same", Persistent)]));
+    let last_zxid_seen = harness.tree.zxid();
+    harness.run(harness.writes([set("/changed", "new"), create("/changed/child", Persistent)]));
+    let paths = || ["/same", "/changed", "/missing"].map(String::from).to_vec();
+    let lists = WatchLists {
+        last_zxid_seen,
+        data: paths(),
+        exist: paths(),
+        children: paths(),
+        persistent: paths(),
+        recursive: paths(),
+    };
+    harness.read(ReadRequest::SetWatches2(lists)).unwrap();
+
+    let fired: Vec<_> = harness
+        .events
+        .iter()
+        .map(|(_, event)| (event.kind, &*event.path))
+        .collect();
+    let expected = [
+        (EventKind::DataChanged, "/changed"),
+        (EventKind::Deleted, "/missing"),
+        (EventKind::Created, "/same"),
+        (EventKind::Created, "/changed"),
+        (EventKind::ChildrenChanged, "/changed"),
+        (EventKind::Deleted, "/missing"),
+    ];
+    assert_eq!(fired, expected);
+    assert_eq!(harness.watches.len(), 15 - expected.len());
+}
+
+#[test]
+fn an_import_keeps_counters_and_can_be_repeated() {
+    let mut harness = TreeHarness::new();
+    let nodes = vec![
+        pb::NodeRecord {
+            next_sequence: 4,
+            ..record("/", 0)
+        },
+        pb::NodeRecord {
+            mzxid: 900,
+            version: 7,
+            cversion: 23,
+            next_sequence: 12,
+            ..record("/a", 500)
+        },
+        pb::NodeRecord {
+            lifetime: Some(Lifetime::TtlMs(5)),
+            ..record("/a/b", 600)
+        },
+    ];
+    for _ in 0..2 {
+        harness.import(nodes.clone()).unwrap();
+        let stat = harness.stat("/a").unwrap();
+        assert_eq!(
+            (stat.czxid, stat.version, stat.cversion, stat.num_children),
+            (500, 7, 23, 1)
+        );
+        assert_eq!(harness.tree.zxid(), 900);
+        harness.assert_reloads();
+    }
+    assert_eq!(
+        harness.write(create("/a/", PersistentSequential)),
+        Ok(Reply::Path("/a/0000000012".into()))
+    );
+    assert_eq!(
+        harness.write(create("/", PersistentSequential)),
+        Ok(Reply::Path("/0000000004".into()))
+    );
+    assert_eq!(Vec::from_iter(harness.tree.due_for_deletion(6)), ["/a/b"]);
+}
+
+#[test]
+fn a_refused_import_changes_nothing() {
+    let cases = [
+        (record("/missing/a", 9), ErrorCode::NoNode),
+        (record("/own", 9), ErrorCode::NodeExists),
+        (record("/ephemeral/a", 9), ErrorCode::BadArguments),
+        (record("/zookeeper/config", 0), ErrorCode::BadArguments),
+        (record("/a/", 9), ErrorCode::BadArguments),
+        (record("/a", i64::MAX), ErrorCode::BadArguments),
+        (
+            pb::NodeRecord {
+                acl: Vec::new(),
+                ..record("/a", 9)
+            },
+            ErrorCode::BadArguments,
+        ),
+        (
+            pb::NodeRecord {
+                lifetime: Some(Lifetime::EphemeralOwner(1)),
+                ..record("/a", 9)
+            },
+            ErrorCode::BadArguments,
+        ),
+        (
+            pb::NodeRecord {
+                lifetime: Some(Lifetime::IsContainer(true)),
+                ..record("/", 0)
+            },
+            ErrorCode::BadArguments,
+        ),
+    ];
+    let mut harness = TreeHarness::new();
+    harness.run(harness.writes([create("/own", Persistent), create("/ephemeral", Ephemeral)]));
+    let before = harness.tree.clone();
+    for (node, error) in cases {
+        assert_eq!(
+            harness.import(vec![record("/first", 8), node.clone()]),
+            Err(error),
+            "{node:?}"
+        );
+        assert!(
+            harness.tree.records().skip(1).eq(before.records().skip(1)),
+            "{node:?}"
+        );
+        assert_eq!(harness.tree.zxid(), before.zxid());
+    }
+}
