@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Crash points, and seeded bugs that the simulators and the fault harness must detect. It builds the feature `inject`.
-# seconds: 2400
-# covers: common/src/inject common/src/markers.rs jepsen/src/check jepsen/src/mutant* tests/src/sim
+# seconds: 2800
+# covers: common/src/inject common/src/markers.rs jepsen/src/check jepsen/src/mutant* jepsen/zookeeper tests/src/sim
 
 inject="$CARGO_TARGET_DIR/inject"
 
@@ -17,12 +17,15 @@ suite() {
     step "seeded bugs: build" build_with_inject || return
     step "seeded bugs: core simulation" "$inject/sim" --core --mutants
     step "seeded bugs: full-stack simulation" "$inject/sim" --mutants
+    step "seeded bugs: ZooKeeper's clients in simulation" "$inject/sim" --zookeeper --mutants
     step "seeded bugs: harness" prepare_faults || return
     local binary="$inject/holdfast" stateful=(stateful --runs 1 --backends hashmap --workloads join,aggregates,top-n,sessions,windows)
     step "seeded bugs: faults" faults "$binary" mutants ack-before-fsync stale-read no-dedup collect-by-age source-offset-behind
     step "seeded bugs: stateful queries" faults "$binary" "${stateful[@]}" --seconds 15 --bug state-lost-on-restore
     step "seeded bugs: state and operations" faults "$binary" mutants \
         rollback-keeps-changes stale-local-copy savepoint-of-older update-loses-state rescale-loses-key-group
+    step "seeded bugs: ZooKeeper's clients" faults "$binary" mutants \
+        zookeeper-repeat-applied zookeeper-write-overtakes-read zookeeper-reply-before-event zookeeper-ping-without-leader
     step "crash points: a sample" faults "$binary" sweep --every 50 --offset 3
     step "crash points: loads, compactions and standbys" faults "$binary" "${stateful[@]}" --seconds 25 --standby --burst 1 \
         --faults kill-loading,kill-compacting,damage-loading,lag-standby

@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # Whole clusters in deterministic simulation. Each seed can be replayed, and gives the same trace twice.
-# seconds: 1500
+# seconds: 1700
 # covers: coordinator/src coordinator/machine coordinator/raft worker/src/agent tests/src/sim
+# covers: coordinator/tree coordinator/zookeeper jepsen/zookeeper
 
 suite() {
     # Optimised: with the test command's settings a seed takes several times as long.
@@ -10,4 +11,6 @@ suite() {
     step "simulation: core, determinism" "$sim" --core --seeds 0..50 --check-determinism
     step "simulation: full stack" "$sim" --seeds 0..500
     step "simulation: full stack, determinism" "$sim" --seeds 0..10 --check-determinism
+    step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seeds 0..40
+    step "simulation: ZooKeeper's clients, determinism" "$sim" --zookeeper --seeds 0..2 --check-determinism
 }

@@ -26,6 +26,8 @@ pub struct NodeAddr {
     pub rpc: SocketAddr,
     /// Where it serves REST.
     pub rest: SocketAddr,
+    /// Where it serves ZooKeeper's protocol, if it does.
+    pub zookeeper: Option<SocketAddr>,
 }
 
 /// Where sinks write, and where that can be read without meeting a fault.

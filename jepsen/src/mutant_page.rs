@@ -22,12 +22,13 @@ pub(crate) struct Simulated {
 /// What the simulators say, by bug: the fast one first.
 pub(crate) type BySimulator = BTreeMap<String, Vec<(&'static str, Simulated)>>;
 
-/// Asks both simulators, which takes minutes.
+/// Asks all simulators, which takes minutes.
 pub(crate) fn simulated(binary: &Path) -> Result<BySimulator> {
     let mut found = BySimulator::new();
     for (name, args) in [
         ("core", &["--core", "--mutants"][..]),
         ("full", &["--mutants"][..]),
+        ("zookeeper", &["--zookeeper", "--mutants"][..]),
     ] {
         println!("seeded bugs in simulation ({name})");
         let run = Command::new(binary)

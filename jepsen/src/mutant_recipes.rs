@@ -256,6 +256,30 @@ pub const RECIPES: &[(&str, Recipe)] = &[
         "rescale-loses-key-group",
         recipe_of(&["windows"], &["rescale"], "windows", 3, 6),
     ),
+    // ZooKeeper's protocol.
+    (
+        "zookeeper-repeat-applied",
+        recipe_of(
+            &["zookeeper"],
+            &["kill-leader", "transfer-leader"],
+            "zookeeper-linearizable",
+            4,
+            12,
+        ),
+    ),
+    (
+        "zookeeper-write-overtakes-read",
+        recipe_of(&["zookeeper"], &["kill-leader"], "zookeeper-session-order", 2, 6),
+    ),
+    (
+        "zookeeper-reply-before-event",
+        recipe_of(&["zookeeper"], &["kill-leader"], "zookeeper-watches", 2, 6),
+    ),
+    (
+        // The holder of a lock still reaches a coordinator that the others do not hear any more.
+        "zookeeper-ping-without-leader",
+        recipe_of(&["zookeeper"], &["partition-control"], "zookeeper-locks", 6, 15),
+    ),
     // Workers and connectors.
     (
         "skip-alignment",

@@ -82,7 +82,7 @@ fn plan(runner: &Runner, first: u64, n: u64) -> Plan {
         _ if control => &["register", "jobs", "eos", "catalogue", "attempts", "control"],
         0 => &["register", "jobs", "eos", "catalogue"],
         1 => &["register", "bank", "catalogue", "attempts"],
-        2 => &["register", "jobs", "files", "attempts"],
+        2 => &["register", "jobs", "files", "attempts", "zookeeper"],
         _ => &["register", "jobs", "eos", "bank", "attempts"],
     };
     let plan_options = PlanOptions {

@@ -28,6 +28,7 @@
 //! - `kafka`: see [`crate::check::kafka`]
 //! - the stateful workloads: see [`crate::check::results`] and [`crate::check::backend`]
 //! - `operations`: see [`crate::check::operations`]
+//! - `zookeeper`: see [`crate::check::zookeeper`]
 //! - `nemesis`: `nemesis`: the fault's name: `outcome` (`installed`, `skipped`, `indeterminate`), `targets`; `phase` =
 //!   `heal` when it ends
 //! - `cluster`: `node:c1`: `start`, `exit`, `role`, `renew`, `log`: `exit`: `expected`; `role`: `role`, `term`; `renew`

@@ -8,6 +8,7 @@ use super::faults::healed_at;
 use super::operations::has_successor;
 use super::ops::{Op, ms, ops};
 use super::visible::watches;
+use super::zookeeper;
 use crate::history::{Checker, Event, Finding, Kind, Nanos, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,6 +172,17 @@ impl Checker for Liveness {
                 last,
                 first_ok(&jobs, healed, &["list"]),
             );
+        }
+        let zookeeper = ops(history, zookeeper::WORKLOAD);
+        if !zookeeper.is_empty() {
+            let first = first_ok(&zookeeper, healed, &["write"]);
+            self.judge(&mut case, "a write of a ZooKeeper client", healed, last, first);
+        }
+        for event in history.iter().filter(|e| e.f == zookeeper::UNFINISHED) {
+            case.violation(format!(
+                "{} has not finished its last round after healing",
+                event.process
+            ));
         }
         judge_jobs(self, &mut case, history, healed, last);
         for event in history.iter().filter(|e| e.f == UNACCEPTED) {

@@ -32,6 +32,7 @@ pub mod undisturbed;
 pub mod versioned;
 pub mod visible;
 pub mod wgl;
+pub mod zookeeper;
 
 use crate::history::{Checker, Event, Finding, Verdict};
 use std::collections::BTreeMap;

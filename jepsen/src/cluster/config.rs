@@ -91,6 +91,11 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &NodeAddresses, ids: &Ids, relayed:
             if swarm.standby {
                 set("execution.state-recovery.standby.enabled", "true".into());
             }
+            if let Some(address) = place.zookeeper {
+                set("zookeeper.bind-address", address.ip().to_string());
+                set("zookeeper.port", address.port().to_string());
+                set("zookeeper.session-timeout.min", "500 ms".into());
+            }
             set("rest.address", place.rest.ip().to_string());
             set("rest.port", place.rest.port().to_string());
             set(
@@ -105,7 +110,10 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &NodeAddresses, ids: &Ids, relayed:
             set("taskmanager.numberOfTaskSlots", swarm.slots.to_string());
             set("taskmanager.resource-id", place.name.clone());
             set("io.tmp.dirs", env.data_dir(&place.name).display().to_string());
-            set("execution.checkpointing.local-backup.min-free-percent", "0".into());
+            set(
+                "execution.checkpointing.local-backup.min-free-percent",
+                "0".into(),
+            );
             if let Some(kb) = swarm.inline_threshold_kb {
                 set(
                     "execution.checkpointing.data-inline-threshold",

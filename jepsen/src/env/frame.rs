@@ -7,6 +7,8 @@ use crate::plan::Plane;
 pub const RPC_PORT: u16 = 7100;
 /// Port of REST.
 pub const REST_PORT: u16 = 8081;
+/// Port of ZooKeeper's protocol.
+pub const ZOOKEEPER_PORT: u16 = 2181;
 /// Port of the rows between workers.
 pub const DATA_PORT: u16 = 7200;
 /// Port of the object server.

@@ -69,6 +69,8 @@ pub struct NodeAddresses {
     pub main: SocketAddr,
     /// Coordinators: REST.
     pub rest: SocketAddr,
+    /// Coordinators: ZooKeeper's protocol, if the run uses it.
+    pub zookeeper: Option<SocketAddr>,
 }
 
 /// A run's nodes, as far as the system knows them. Everything goes when it is dropped; processes must be gone by then.
@@ -387,6 +389,11 @@ fn places(mode: Mode, swarm: &Swarm, tag: &str) -> Result<Vec<NodeAddresses>> {
                 Mode::Isolated => (port, frame::REST_PORT),
                 Mode::Loopback => (free_port()?, free_port()?),
             };
+            let zookeeper = match mode {
+                _ if !swarm.zookeeper || role != Role::Coordinator => None,
+                Mode::Isolated => Some(frame::ZOOKEEPER_PORT),
+                Mode::Loopback => Some(free_port()?),
+            };
             places.push(NodeAddresses {
                 name,
                 role,
@@ -394,6 +401,7 @@ fn places(mode: Mode, swarm: &Swarm, tag: &str) -> Result<Vec<NodeAddresses>> {
                 namespace,
                 main: SocketAddr::new(ip.into(), main),
                 rest: SocketAddr::new(ip.into(), rest),
+                zookeeper: zookeeper.map(|port| SocketAddr::new(ip.into(), port)),
             });
         }
     }

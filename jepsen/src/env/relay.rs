@@ -50,7 +50,7 @@ struct Lane {
 }
 
 impl Relays {
-    /// Opens a relay from every process to both addresses of every other coordinator.
+    /// Opens a relay from every process to each address of every other coordinator.
     ///
     /// # Errors
     /// If a port cannot be bound.
@@ -74,13 +74,17 @@ impl Relays {
         };
         let taken: BTreeSet<u16> = places
             .iter()
-            .flat_map(|p| [p.main.port(), p.rest.port()])
+            .flat_map(|p| [p.main, p.rest].into_iter().chain(p.zookeeper))
+            .map(|address| address.port())
             .collect();
         for from in 0..ports {
             for (to, place) in places.iter().enumerate() {
                 if from != to && place.role == Role::Coordinator && places[from].role != Role::Objects {
                     relays.open(from, to, place.main, Plane::Control, (seed, &taken))?;
                     relays.open(from, to, place.rest, Plane::Any, (seed, &taken))?;
+                    if let Some(zookeeper) = place.zookeeper {
+                        relays.open(from, to, zookeeper, Plane::Any, (seed, &taken))?;
+                    }
                 }
             }
         }
@@ -255,6 +259,7 @@ mod tests {
             namespace: None,
             main,
             rest: SocketAddr::from(([127, 0, 0, 1], 1)),
+            zookeeper: None,
         }
     }
 

@@ -171,6 +171,7 @@ transaction.state.log.min.isr={majority}
             namespace: Some(port.namespace.clone()),
             main: address(port),
             rest: address(port),
+            zookeeper: None,
         })
     }
 

@@ -153,6 +153,7 @@ fn draw_swarm(seed: u64, faults: &[&str], plan_options: &PlanOptions) -> Swarm {
         state_backend: StateBackend::default(),
         inline_threshold_kb: None,
         standby: false,
+        zookeeper: plan_options.workloads.iter().any(|name| name == "zookeeper"),
     }
 }
 

@@ -191,6 +191,9 @@ pub struct Swarm {
     /// `execution.state-recovery.standby.enabled`.
     #[serde(default)]
     pub standby: bool,
+    /// Whether the coordinators serve ZooKeeper's protocol.
+    #[serde(default)]
+    pub zookeeper: bool,
 }
 
 impl Swarm {

@@ -185,6 +185,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         state_backend: StateBackend::default(),
         inline_threshold_kb: None,
         standby: false,
+        zookeeper: false,
     };
     Plan {
         version: 1,

@@ -61,7 +61,7 @@ pub(super) fn scatter(axis: &Axis, history: &[Event], bands: &[Band]) -> String 
 /// Quantiles by operation and outcome. Nearest rank; p99.9 only where there are enough operations for it.
 pub(super) fn quantiles(history: &[Event]) -> String {
     let mut groups: BTreeMap<(String, String), Vec<f64>> = BTreeMap::new();
-    for workload in ["register", "jobs", "catalogue"] {
+    for workload in ["register", "jobs", "catalogue", "zookeeper"] {
         for op in ops(history, workload) {
             if let Some(latency) = latency(&op) {
                 let key = (format!("{workload} {}", op.f), class(op.kind).to_owned());

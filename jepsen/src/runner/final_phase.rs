@@ -85,7 +85,7 @@ fn served(
             bail!("{name} does not serve: {status} {body}");
         }
     }
-    for workload in ["register", "jobs"] {
+    for workload in ["register", "jobs", "zookeeper"] {
         let asked = plan.workloads.iter().any(|name| name == workload);
         if asked && !cluster.context().answered_since(healed, workload) {
             bail!("no operation of {workload} was answered since");

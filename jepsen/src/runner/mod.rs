@@ -480,6 +480,7 @@ fn world_spec(env: &Env, plan: &Plan) -> RunContextSpec {
                 ip: place.main.ip(),
                 rpc: env.reach(client, place.main),
                 rest: env.reach(client, place.rest),
+                zookeeper: place.zookeeper.map(|address| env.reach(client, address)),
             })
             .collect(),
         clients: of_role(Role::Client)

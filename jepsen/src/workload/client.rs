@@ -1,7 +1,7 @@
 //! A client process: runs in a namespace of its own, prints events (JSON lines) on its standard output and takes
 //! commands, one JSON line each, on its standard input. It ends when its input ends.
 
-use super::{jobs, observe, register};
+use super::{jobs, observe, register, zookeeper};
 use crate::context::monotonic_ns;
 use crate::history::{Event, Kind};
 use anyhow::{Context, Result, bail};
@@ -24,12 +24,14 @@ pub struct Node {
     pub rpc: SocketAddr,
     /// REST.
     pub rest: SocketAddr,
+    /// ZooKeeper's protocol.
+    pub zookeeper: Option<SocketAddr>,
 }
 
 /// What a client process is told when it is started, as its only argument.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Spec {
-    /// `register`, `jobs` or `observe`.
+    /// `register`, `jobs`, `observe` or `zookeeper`.
     pub kind: String,
     /// Which of several.
     pub index: u32,
@@ -215,6 +217,12 @@ impl Client {
         self.print_event(pending, kind, value, error);
     }
 
+    /// Records something that is no operation.
+    pub fn note(&self, process: &str, workload: &str, f: &str, value: BTreeMap<String, Value>) {
+        let note = crate::check::events::note(self.now(), process, workload, f);
+        print_line(&Line::Event(Event { value, ..note }));
+    }
+
     fn print_event(&self, of: &Pending, kind: Kind, value: BTreeMap<String, Value>, error: Option<String>) {
         print_line(&Line::Event(Event {
             t: self.now(),
@@ -283,6 +291,7 @@ pub async fn client_main(args: &[String]) -> Result<()> {
             "register" => register::client(&client).await,
             "jobs" => jobs::client(&client).await,
             "observe" => observe::client(&client, inbox).await,
+            "zookeeper" => zookeeper::client(&client).await,
             other => bail!("unknown client '{other}'"),
         }
     };

@@ -19,6 +19,7 @@ mod sql;
 mod stateful;
 mod storage;
 mod stream;
+mod zookeeper;
 
 use crate::check;
 use crate::context::RunContext;
@@ -64,6 +65,7 @@ pub const STATEFUL: [&str; 6] = ["debezium", "join", "aggregates", "top-n", "ses
 ///   their end or midway; `bank` runs jobs over transfers that cancel out.
 /// - `catalogue` watches the checkpoints of one endless job, `attempts` which attempt wrote a result.
 /// - `join`, `aggregates`, `top-n`, `sessions` and `windows` each run one endless job of a [`Query`].
+/// - `zookeeper` writes, reads and watches nodes, and takes locks, through ZooKeeper's protocol.
 /// - `control` has no faults, and so no failures.
 pub const NAMES: &[&str] = &[
     "register",
@@ -78,6 +80,7 @@ pub const NAMES: &[&str] = &[
     "top-n",
     "sessions",
     "windows",
+    "zookeeper",
     "control",
 ];
 
@@ -93,6 +96,7 @@ pub fn by_name(name: &str, seed: u64) -> Option<Box<dyn Workload>> {
         "attempts" => Box::new(stream::StreamWorkload::new(stream::Kind::Attempts, seed)),
         "files" => Box::new(stream::StreamWorkload::new(stream::Kind::Files, seed)),
         "kafka" => Box::new(kafka::KafkaWorkload::default()),
+        "zookeeper" => Box::new(zookeeper::ZooKeeperWorkload::default()),
         "control" => Box::new(ControlWorkload),
         "debezium" => Box::new(StatefulWorkload::new(DebeziumPipeline::new(seed))),
         query => Box::new(StatefulWorkload::new(FilePipeline::new(

@@ -3,6 +3,8 @@
 use super::client::{Command, Line, Node, Reply, Spec};
 use crate::context::RunContext;
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -35,6 +37,7 @@ impl ClientProcess {
             name: n.name,
             rpc: n.rpc,
             rest: n.rest,
+            zookeeper: n.zookeeper,
         };
         let spec = Spec {
             kind: kind.to_owned(),
@@ -91,6 +94,14 @@ impl ClientProcess {
         line.push(b'\n');
         input.write_all(&line).await.context("a client has gone")?;
         input.flush().await.context("a client has gone")
+    }
+
+    /// Stops it for a while, as a long garbage collection would.
+    pub(super) async fn freeze(&self, duration: Duration) -> Result<()> {
+        let pid = Pid::from_raw(i32::try_from(self.child.id().context("a client has gone")?)?);
+        kill(pid, Signal::SIGSTOP)?;
+        tokio::time::sleep(duration).await;
+        Ok(kill(pid, Signal::SIGCONT)?)
     }
 
     /// The next reply within a time; `None` if there is none.

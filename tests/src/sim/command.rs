@@ -1,7 +1,7 @@
 //! The command line of the `sim` binary: which seeds, on how many threads or processes, and the verdict.
 
 use super::full::{state_faults, steps};
-use super::{Options, Outcome, Violation};
+use super::{Options, Outcome, Simulator, Violation};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use zookeeper_workload::check::GUARANTEES;
 
 /// The number of failing seeds that are reported in full. Further ones get only their replay command.
 const REPORTED_MAX: usize = 5;
@@ -31,6 +32,9 @@ pub struct Command {
     /// The fast simulator of the pure parts, instead of the full stack.
     #[arg(long)]
     core: bool,
+    /// The full stack with ZooKeeper's clients and gateways, instead of a job and workers.
+    #[arg(long, conflicts_with = "core")]
+    zookeeper: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -57,6 +61,16 @@ pub struct Command {
     /// The output format.
     #[arg(long, value_enum, default_value = "text")]
     output: Output,
+}
+
+impl Command {
+    fn simulator(&self) -> Simulator {
+        match (self.core, self.zookeeper) {
+            (true, _) => Simulator::Core,
+            (_, true) => Simulator::ZooKeeper,
+            _ => Simulator::FullStack,
+        }
+    }
 }
 
 /// The format of the results.
@@ -114,10 +128,11 @@ pub fn run(command: &Command) -> ExitCode {
     let options = Options {
         trace: command.trace,
         virtual_seconds: command.virtual_seconds,
+        zookeeper: command.zookeeper,
     };
     if let Some(names) = &command.mutants {
         let (seeds, json) = (command.seeds.clone(), command.output == Output::Json);
-        return super::mutants::run(command.core, names, seeds, threads(command), json);
+        return super::mutants::run(command.simulator(), names, seeds, threads(command), json);
     }
     let seeds = match (command.seed, &command.seeds) {
         (Some(seed), _) => seed..seed.saturating_add(1),
@@ -286,19 +301,30 @@ fn tell(command: &Command, outcome: &Outcome) {
 
 /// How to see a failing seed again.
 fn replay(command: &Command, seed: u64) -> String {
-    let core = if command.core { " --core" } else { "" };
+    let flag = command
+        .simulator()
+        .flag()
+        .map_or_else(String::new, |flag| format!(" {flag}"));
     let length = match command.virtual_seconds {
         0 => String::new(),
         seconds => format!(" --virtual-seconds {seconds}"),
     };
-    format!("replay: cargo run --release -p tests --bin sim --{core} --seed {seed}{length} --trace")
+    format!("replay: cargo run --release -p tests --bin sim --{flag} --seed {seed}{length} --trace")
 }
 
 /// What many seeds of the full stack should have met, and have not.
 fn never_met(command: &Command, tally: &Tally) -> Vec<&'static str> {
-    let required = steps::REQUIRED.into_iter().chain(state_faults::REQUIRED);
-    let is_due = !command.core && tally.done >= SEEDS_FOR_EVERY_STEP;
+    let required: Vec<&'static str> = match command.simulator() {
+        Simulator::Core => Vec::new(),
+        Simulator::FullStack => steps::REQUIRED
+            .into_iter()
+            .chain(state_faults::REQUIRED)
+            .collect(),
+        Simulator::ZooKeeper => GUARANTEES.iter().map(|guarantee| guarantee.needs).collect(),
+    };
+    let is_due = command.zookeeper || tally.done >= SEEDS_FOR_EVERY_STEP;
     required
+        .into_iter()
         .filter(|what| is_due && tally.counts.get(what).is_none_or(|count| *count == 0))
         .collect()
 }
@@ -328,7 +354,7 @@ fn verdict(command: &Command, tally: &Tally, took: Duration) -> ExitCode {
         .map(|(what, n)| format!("{what} {n}"))
         .collect();
     println!("{}", counts.join(", "));
-    let kind = if command.core { "core" } else { "full-stack" };
+    let kind = command.simulator().name();
     println!(
         "{word}: {} {kind} seeds in {:.1} s, {} failed {found:?}, {} could not be run",
         tally.done,

@@ -12,6 +12,36 @@ pub mod regressions;
 
 use std::collections::BTreeMap;
 
+/// What is simulated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Simulator {
+    /// The pure parts.
+    Core,
+    /// Whole clusters that run a job.
+    FullStack,
+    /// Coordinators and gateways that serve ZooKeeper's clients.
+    ZooKeeper,
+}
+
+impl Simulator {
+    /// The argument of `sim` that selects it.
+    fn flag(self) -> Option<&'static str> {
+        match self {
+            Self::Core => Some("--core"),
+            Self::FullStack => None,
+            Self::ZooKeeper => Some("--zookeeper"),
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Core => "core",
+            Self::FullStack => "full-stack",
+            Self::ZooKeeper => "ZooKeeper",
+        }
+    }
+}
+
 /// How a seed is run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
@@ -19,6 +49,8 @@ pub struct Options {
     pub trace: bool,
     /// Length of the phase with faults, in seconds of virtual time; 0: as the seed decides.
     pub virtual_seconds: u64,
+    /// The full stack serves ZooKeeper's clients instead of a job.
+    pub zookeeper: bool,
 }
 
 /// What became of a seed.

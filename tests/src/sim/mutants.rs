@@ -1,6 +1,7 @@
 //! Mutation tests of the simulators: with each reachable seeded bug enabled, one of the listed invariants must fail within a
 //! range of seeds. A bug is enabled for a whole process, so each runs in a child process.
 
+use super::Simulator;
 use super::command::Finding;
 use super::full::KEYED_RESULTS;
 use holdfast_common::inject;
@@ -11,13 +12,15 @@ use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use zookeeper_workload::check::{LINEARIZABLE, LOCKS, SESSION_ORDER, WATCHES};
 
 /// A seeded bug that a simulator reaches, and the invariants of which one must break.
 #[derive(Debug)]
 pub struct Mutant {
     /// As in [`inject::bugs`].
     pub bug: &'static str,
-    /// As in [`super::core::INVARIANTS`], or in [`super::full::logs::INVARIANTS`], or [`KEYED_RESULTS`].
+    /// As in [`super::core::INVARIANTS`], or in [`super::full::logs::INVARIANTS`], or [`KEYED_RESULTS`], or the name
+    /// of a checker of the ZooKeeper workload.
     pub caught_by: &'static [&'static str],
 }
 
@@ -89,6 +92,14 @@ pub const FULL_MUTANTS: &[Mutant] = &[
     mutant("compaction-loses-key", &[KEYED_RESULTS]),
 ];
 
+/// Bugs of ZooKeeper's protocol, one for each checker of its workload.
+pub const ZOOKEEPER_MUTANTS: &[Mutant] = &[
+    mutant("zookeeper-repeat-applied", &[LINEARIZABLE.name]),
+    mutant("zookeeper-write-overtakes-read", &[SESSION_ORDER.name]),
+    mutant("zookeeper-reply-before-event", &[WATCHES.name]),
+    mutant("zookeeper-ping-without-leader", &[LOCKS.name]),
+];
+
 /// What came of one bug.
 #[derive(Debug, Serialize)]
 struct Row {
@@ -106,27 +117,36 @@ struct Row {
     trouble: Option<String>,
 }
 
-/// Searches for the named bugs, or all, in the core simulator or in the full stack. Exit code 1: a bug was not detected; 2:
-/// inconclusive.
+/// Searches for the named bugs, or all, in one simulator. Exit code 1: a bug was not detected; 2: inconclusive.
 #[must_use]
-pub fn run(core: bool, names: &[String], seeds: Option<Range<u64>>, jobs: usize, json: bool) -> ExitCode {
+pub fn run(
+    simulator: Simulator,
+    names: &[String],
+    seeds: Option<Range<u64>>,
+    jobs: usize,
+    json: bool,
+) -> ExitCode {
     if !inject::COMPILED_IN {
         eprintln!("this build has no seeded bugs; build it with --features holdfast-common/inject");
         return ExitCode::from(2);
     }
-    let (simulator, mutants, usual) = match core {
-        true => ("fast", MUTANTS, SEEDS),
-        false => ("full-stack", FULL_MUTANTS, FULL_SEEDS),
+    let (mutants, usual) = match simulator {
+        Simulator::Core => (MUTANTS, SEEDS),
+        Simulator::FullStack => (FULL_MUTANTS, FULL_SEEDS),
+        Simulator::ZooKeeper => (ZOOKEEPER_MUTANTS, FULL_SEEDS),
     };
     if let Some(name) = names.iter().find(|name| mutants.iter().all(|m| m.bug != **name)) {
-        eprintln!("the {simulator} simulator reaches no seeded bug '{name}'");
+        eprintln!(
+            "the {} simulator reaches no seeded bug '{name}'",
+            simulator.name()
+        );
         return ExitCode::from(2);
     }
     let wanted: Vec<&Mutant> = mutants
         .iter()
         .filter(|m| names.is_empty() || names.iter().any(|name| name == m.bug))
         .collect();
-    let rows = hunt_all(core, &wanted, &seeds.unwrap_or(usual), jobs);
+    let rows = hunt_all(simulator, &wanted, &seeds.unwrap_or(usual), jobs);
     if json {
         match serde_json::to_string_pretty(&rows) {
             Ok(text) => println!("{text}"),
@@ -141,7 +161,7 @@ pub fn run(core: bool, names: &[String], seeds: Option<Range<u64>>, jobs: usize,
     ExitCode::from(u8::from(rows.iter().any(|row| !row.caught)))
 }
 
-fn hunt_all(core: bool, wanted: &[&Mutant], seeds: &Range<u64>, jobs: usize) -> Vec<Row> {
+fn hunt_all(simulator: Simulator, wanted: &[&Mutant], seeds: &Range<u64>, jobs: usize) -> Vec<Row> {
     let next = AtomicUsize::new(0);
     let rows: Mutex<Vec<(usize, Row)>> = Mutex::default();
     std::thread::scope(|scope| {
@@ -150,7 +170,7 @@ fn hunt_all(core: bool, wanted: &[&Mutant], seeds: &Range<u64>, jobs: usize) -> 
                 loop {
                     let i = next.fetch_add(1, Ordering::Relaxed);
                     let Some(mutant) = wanted.get(i) else { return };
-                    let row = hunt(core, mutant, seeds).unwrap_or_else(|trouble| Row {
+                    let row = hunt(simulator, mutant, seeds).unwrap_or_else(|trouble| Row {
                         bug: mutant.bug,
                         reached: false,
                         caught: false,
@@ -170,12 +190,12 @@ fn hunt_all(core: bool, wanted: &[&Mutant], seeds: &Range<u64>, jobs: usize) -> 
 }
 
 /// Runs a child with the bug on, up to the first seed that breaks something.
-fn hunt(core: bool, mutant: &Mutant, seeds: &Range<u64>) -> Result<Row, String> {
+fn hunt(simulator: Simulator, mutant: &Mutant, seeds: &Range<u64>) -> Result<Row, String> {
     let dir = tempfile::tempdir().map_err(|e| format!("no temporary directory: {e}"))?;
     let log = dir.path().join("reached");
     let program = std::env::current_exe().map_err(|e| format!("this program's path is not known: {e}"))?;
     let output = Command::new(program)
-        .args(core.then_some("--core"))
+        .args(simulator.flag())
         .args(["--first", "--jobs", "1", "--output", "json", "--seeds"])
         .arg(format!("{}..{}", seeds.start, seeds.end))
         .env("HOLDFAST_BUG", mutant.bug)
@@ -249,9 +269,13 @@ mod tests {
     #[test]
     fn bugs_and_invariants_exist_and_no_bug_is_listed_twice() {
         let mut seen = BTreeSet::new();
+        let guarantees = zookeeper_workload::check::GUARANTEES
+            .each_ref()
+            .map(|g| (g.name, g.promise));
         let simulators = [
             (MUTANTS, core::INVARIANTS),
             (FULL_MUTANTS, full::logs::INVARIANTS),
+            (ZOOKEEPER_MUTANTS, &guarantees[..]),
         ];
         for (mutants, invariants) in simulators {
             for Mutant { bug, caught_by } in mutants {

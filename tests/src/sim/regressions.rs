@@ -56,10 +56,13 @@ pub const FULL: &[(u64, &str)] = &[
     (281, "the same"),
 ];
 
+/// A seed of `sim --zookeeper`, and what it covers or once found.
+pub const ZOOKEEPER: &[(u64, &str)] = &[(0, "all four guarantees, at coordinators and gateways")];
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::{CORE, FULL};
+    use super::{CORE, FULL, ZOOKEEPER};
     use crate::sim::Options;
     use std::path::PathBuf;
     use std::process::Command;
@@ -91,8 +94,18 @@ mod tests {
     /// A seed of the full stack repeats itself only in a process with the simulator's own clock and randomness.
     #[test]
     fn what_whole_clusters_found_once_does_not_come_back() {
-        for (seed, found) in FULL {
+        assert_valid(&[], FULL);
+    }
+
+    #[test]
+    fn zookeeper_clients_get_their_guarantees_under_faults() {
+        assert_valid(&["--zookeeper"], ZOOKEEPER);
+    }
+
+    fn assert_valid(flags: &[&str], seeds: &[(u64, &str)]) {
+        for (seed, found) in seeds {
             let output = Command::new(sim())
+                .args(flags)
                 .args(["--seed", &seed.to_string()])
                 .output()
                 .unwrap();

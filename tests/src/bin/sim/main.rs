@@ -6,6 +6,7 @@
 //! sim --core --seeds 0..5000            many, on as many threads as --jobs says
 //! sim --core --until-stopped            goes on until it is stopped
 //! sim --seeds 0..500                    the full stack, a process per seed
+//! sim --zookeeper --seeds 0..500        the full stack with ZooKeeper's clients and gateways
 //! sim --core --seeds 0..50 --check-determinism
 //! sim --core --mutants                  every seeded bug that it reaches must be noticed
 //! sim --mutants                         the same in the full stack, for bugs of consensus, its disk and keyed state

@@ -21,6 +21,7 @@ use turmoil::Sim;
 
 const RPC_PORT: u16 = 7101;
 const DATA_PORT: u16 = 7201;
+pub(super) const ZOOKEEPER_PORT: u16 = 2181;
 /// A process that has ended by itself is started again after this, as a supervisor would.
 const RESTART_MS: u64 = 300;
 
@@ -81,6 +82,7 @@ pub struct Cluster {
     rng: SeededRng,
     coordinators: Vec<Host>,
     workers: Vec<Host>,
+    gateways: Vec<Host>,
     everybody: Vec<Host>,
     plan: Vec<Planned>,
     active: Vec<Planned>,
@@ -109,14 +111,16 @@ impl Cluster {
         let names =
             |letter: char, count: u64| (1..=count).map(|n| format!("{letter}{n}")).collect::<Vec<_>>();
         let (coordinators, workers) = (names('c', shape.coordinators), names('w', shape.workers));
+        let gateways = names('g', shape.gateways);
         let mut cluster = Self {
             sim,
             latency_max: shape.latency.1,
             dir: dir.to_owned(),
             rng: SeededRng::new(seed, "cluster"),
-            everybody: coordinators.iter().chain(&workers).cloned().collect(),
+            everybody: [&coordinators[..], &workers, &gateways].concat(),
             coordinators,
             workers,
+            gateways,
             plan: Vec::new(),
             active: Vec::new(),
             down: BTreeMap::new(),
@@ -127,6 +131,7 @@ impl Cluster {
         };
         cluster.add_coordinators(seed, shape)?;
         cluster.add_workers(seed, shape)?;
+        cluster.add_gateways(seed, shape)?;
         cluster.add_clients(seed, shape, shared);
         Ok(cluster)
     }
@@ -145,6 +150,10 @@ impl Cluster {
         config.set("execution.checkpointing.dir", super::state_faults::STORAGE)?;
         // Even this small state takes the code path of large state.
         config.set("execution.checkpointing.data-inline-threshold", "0")?;
+        if shape.gateways > 0 {
+            config.set("zookeeper.port", &ZOOKEEPER_PORT.to_string())?;
+            config.set("zookeeper.session-timeout.min", "500 ms")?;
+        }
         Ok(config)
     }
 
@@ -214,19 +223,55 @@ impl Cluster {
         Ok(())
     }
 
+    fn add_gateways(&mut self, seed: u64, shape: &ClusterSpec) -> Result<(), ConfigError> {
+        for name in self.gateways.clone() {
+            let config = self.common(shape)?;
+            let starts = Starts::new(seed, &name);
+            let host = name.clone();
+            self.sim.host(name.as_str(), move || {
+                let (config, host) = (config.clone(), host.clone());
+                let (_, random) = starts.next();
+                async move {
+                    let shutdown = Box::pin(std::future::pending());
+                    let ended = holdfast_zookeeper::run_gateway(&config, random, shutdown).await;
+                    trace::event(&format!("{host} has ended: {ended:?}"));
+                    Ok(())
+                }
+            });
+        }
+        Ok(())
+    }
+
     fn add_clients(&mut self, seed: u64, shape: &ClusterSpec, shared: &clients::Shared) {
         let addresses: Vec<String> = self
             .coordinators
             .iter()
-            .map(|name| format!("{}:{RPC_PORT}", self.sim.lookup(name.as_str())))
+            .map(|name| self.address(name, RPC_PORT))
             .collect();
         for number in 0..shape.clients {
             let client = clients::run(number, addresses.clone(), seed, shared.clone());
-            self.sim.client(format!("k{number}"), async move {
-                client.await;
-                Ok(())
-            });
+            self.add_client(&format!("k{number}"), client);
         }
+    }
+
+    /// Adds a host that is never killed, and that only faults which name it cut off.
+    pub fn add_client(&mut self, name: &str, client: impl Future<Output = ()> + 'static) {
+        self.sim.client(name, async move {
+            client.await;
+            Ok(())
+        });
+    }
+
+    /// The address of a host's port.
+    #[must_use]
+    pub fn address(&self, host: &str, port: u16) -> String {
+        format!("{}:{port}", self.sim.lookup(host))
+    }
+
+    /// Names of the gateways.
+    #[must_use]
+    pub fn gateways(&self) -> &[Host] {
+        &self.gateways
     }
 
     fn data_dir(&self, host: &str) -> PathBuf {
@@ -534,6 +579,7 @@ fn is_down(fault: &Fault, host: &Host) -> bool {
 fn kind(fault: &Fault) -> &'static str {
     match fault {
         Fault::Kill(host) if host.starts_with('w') => "worker kills",
+        Fault::Kill(host) if host.starts_with('g') => "gateway kills",
         Fault::Kill(_) => "coordinator kills",
         Fault::PowerLoss(_) => "power losses",
         Fault::Partition(..) => "partitions",

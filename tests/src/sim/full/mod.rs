@@ -23,6 +23,7 @@ pub mod state_faults;
 pub mod steps;
 pub mod trace;
 pub mod upgrade;
+mod zookeeper;
 
 pub use process::{child_main, run_seed, try_run_seed};
 
@@ -76,8 +77,11 @@ pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String>
         0 => FAULTS_MS,
         seconds => seconds * 1000,
     };
-    let mut life = SimulationRun::new(seed, dir, faults_ms)?;
     watch_panics();
+    if options.zookeeper {
+        return zookeeper::live(seed, dir, faults_ms);
+    }
+    let mut life = SimulationRun::new(seed, dir, faults_ms)?;
     while life.now_ms() < faults_ms {
         life.step()?;
     }
@@ -103,22 +107,49 @@ fn watch_panics() {
     }));
 }
 
+/// The network and the clock of a seed, without hosts.
+fn simulator(seed: u64, shape: &ClusterSpec) -> turmoil::Sim<'static> {
+    let mut rng = SeededRng::new(seed, "simulation");
+    let mut builder = turmoil::Builder::new();
+    builder
+        .rng_seed(rng.roll())
+        .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
+        .simulation_duration(Duration::from_secs(24 * 3600))
+        .tick_duration(Duration::from_millis(rng.between(2, 5)))
+        .min_message_latency(shape.latency.0)
+        .max_message_latency(shape.latency.1)
+        .tcp_capacity(65_536)
+        .enable_random_order();
+    builder.build()
+}
+
+/// Starts and ends the faults that are due.
+fn apply_faults(cluster: &mut Cluster, observer: &mut Observer) {
+    cluster.act(u64::try_from(cluster.elapsed().as_millis()).unwrap_or(u64::MAX));
+    for id in cluster.take_restarted() {
+        observer.restarted(id);
+    }
+    for (id, log) in cluster.take_new_disks() {
+        observer.new_disk(id, log);
+    }
+}
+
+/// Runs all hosts for one tick, and checks the coordinators.
+fn tick(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), String> {
+    cluster.step()?;
+    determinism::set_elapsed(cluster.elapsed());
+    observer.check_now(&cluster.ids(), |id| cluster.may_fail(id));
+    for panic in PANICS.with_borrow_mut(std::mem::take) {
+        observer.violate("no-panic", panic);
+    }
+    Ok(())
+}
+
 impl SimulationRun {
     fn new(seed: u64, dir: &Path, faults_ms: u64) -> Result<Self, String> {
         let shape = ClusterSpec::generate(seed);
-        let mut rng = SeededRng::new(seed, "simulation");
-        let mut builder = turmoil::Builder::new();
-        builder
-            .rng_seed(rng.roll())
-            .epoch(UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
-            .simulation_duration(Duration::from_secs(24 * 3600))
-            .tick_duration(Duration::from_millis(rng.between(2, 5)))
-            .min_message_latency(shape.latency.0)
-            .max_message_latency(shape.latency.1)
-            .tcp_capacity(65_536)
-            .enable_random_order();
         let shared = clients::Shared::default();
-        let mut cluster = Cluster::new(builder.build(), seed, &shape, dir, &shared)
+        let mut cluster = Cluster::new(simulator(seed, &shape), seed, &shape, dir, &shared)
             .map_err(|error| format!("the cluster's settings: {error}"))?;
         let (coordinators, workers) = cluster.names();
         let plan = faults::plan(seed, coordinators, workers, CALM_MS, faults_ms);
@@ -144,27 +175,15 @@ impl SimulationRun {
     fn step(&mut self) -> Result<(), String> {
         let now_ms = self.now_ms();
         let ids = self.cluster.ids();
-        self.cluster.act(now_ms);
-        for id in self.cluster.take_restarted() {
-            self.observer.restarted(id);
-        }
-        for (id, log) in self.cluster.take_new_disks() {
-            self.observer.new_disk(id, log);
-        }
+        apply_faults(&mut self.cluster, &mut self.observer);
         self.submission.act(now_ms, &ids, &mut self.observer);
-        self.cluster.step()?;
-        determinism::set_elapsed(self.cluster.elapsed());
-        let cluster = &self.cluster;
-        self.observer.check_now(&ids, |id| cluster.may_fail(id));
+        tick(&mut self.cluster, &mut self.observer)?;
         let state = self.observer.newest().map(Arc::as_ref);
         self.state_faults.act(now_ms, &mut self.cluster, state);
         self.reader.may_go_back = self.state_faults.has_damaged();
         if now_ms >= self.last_step_ms + CHECK_INTERVAL_MS {
             self.last_step_ms = now_ms;
             self.observer.add(self.reader.check_now(&self.submission.numbers));
-        }
-        for panic in PANICS.with_borrow_mut(std::mem::take) {
-            self.observer.violate("no-panic", panic);
         }
         Ok(())
     }

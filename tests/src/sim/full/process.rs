@@ -15,7 +15,7 @@ use std::time::Duration;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// Set for the child: `seed,virtual seconds,trace`.
+/// Set for the child: `seed,virtual seconds,trace,zookeeper`.
 const SEED: &str = "HOLDFAST_SIM_SEED";
 /// A tick takes milliseconds; a process that shows none for so long, in real time, loops.
 const TICK_DEADLINE: Duration = Duration::from_secs(60);
@@ -58,7 +58,10 @@ pub fn try_run_seed(seed: u64, options: &Options) -> Result<Outcome, String> {
     let child = Command::new(program)
         .env(
             SEED,
-            format!("{seed},{},{}", options.virtual_seconds, options.trace),
+            format!(
+                "{seed},{},{},{}",
+                options.virtual_seconds, options.trace, options.zookeeper
+            ),
         )
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -129,6 +132,7 @@ pub fn child_main() -> bool {
     let options = Options {
         virtual_seconds: parts.next().and_then(|t| t.parse().ok()).unwrap_or(0),
         trace: parts.next() == Some("true"),
+        zookeeper: parts.next() == Some("true"),
     };
     determinism::enable(seed);
     // The product's own log, interleaved with the simulator's events.

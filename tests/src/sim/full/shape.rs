@@ -19,6 +19,8 @@ pub struct ClusterSpec {
     pub workers: u64,
     /// Slots of each.
     pub slots: u64,
+    /// Gateways for ZooKeeper's clients. If there are any, the coordinators serve those clients too.
+    pub gateways: u64,
     /// Clients of the key-value service.
     pub clients: usize,
     /// Entries between snapshots of the state.
@@ -45,6 +47,7 @@ impl ClusterSpec {
             coordinators: if rng.percent(20) { 5 } else { 3 },
             workers,
             slots,
+            gateways: 0,
             clients: 2,
             snapshot_after: *rng.choose(&[60, 200, 8192]),
             latency: match SeededRng::new(seed, "distance").below(100) {
@@ -52,6 +55,28 @@ impl ClusterSpec {
                 6..12 => VERY_FAR,
                 _ => NEAR,
             },
+        }
+    }
+
+    /// The shape of a seed's cluster that serves ZooKeeper's clients instead of a job.
+    #[must_use]
+    pub fn generate_ensemble(seed: u64) -> Self {
+        Self {
+            workers: 0,
+            gateways: 2,
+            clients: 1,
+            has_many_keys: false,
+            has_standby: false,
+            ..Self::generate(seed)
+        }
+    }
+
+    /// A session timeout that faults outlast, and that leaves time for a dozen round trips.
+    pub(super) fn session_timeout_ms(&self, seed: u64) -> u64 {
+        match self.latency {
+            VERY_FAR => 6000,
+            FAR => 3000,
+            _ => *SeededRng::new(seed, "session timeout").choose(&[900, 1500, 3000]),
         }
     }
 
