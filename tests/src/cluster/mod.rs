@@ -16,6 +16,7 @@ use crate::wait::{self, LATER, SOON};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use holdfast_local::files;
 use holdfast_local::health::ClusterMonitor;
+use holdfast_local::links::RelayClient;
 use holdfast_rest::client::RestCredentials;
 use serde_json::Value;
 use std::fs::File;
@@ -246,6 +247,11 @@ impl Cluster {
             {
                 bail!("`up` has ended: {status}");
             }
+            // `up --relays` first forms the cluster without them, and then starts it again.
+            ensure!(
+                !self.options.relays || RelayClient::of_directory(&self.dir())?.is_some(),
+                "the relays are not open yet"
+            );
             let mut processes = files::processes(&self.dir())?;
             for process in &mut processes {
                 let name = format!("{} {}", process.role, process.id);
