@@ -2,7 +2,7 @@
 # Kafka tables on a real broker, checked with Kafka's own clients; then transactions under faults.
 # seconds: 700
 # covers: connectors/kafka-client connectors/src/kafka formats/src/avro formats/src/cdc runtime/src/tls
-# covers: tests/tests/e2e/kafka* tests/src/kafka.* jepsen/src/kafka .ci/kafka
+# covers: tests/tests/e2e/kafka* tests/src/kafka.* jepsen/src/kafka .ci/kafka .ci/jars
 
 suite() {
     local dir="$CARGO_TARGET_DIR/kafka" port=29092

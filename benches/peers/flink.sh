@@ -15,6 +15,11 @@
 #   flink.sh setup-kafka  the same with the Kafka connector (from Maven Central)
 #   flink.sh run NAME     becomes the jobmanager, the taskmanager or the submitter (Submitter.java)
 #
+# Or processes that the caller configures:
+#
+#   flink.sh fetch                   fetches Flink
+#   flink.sh java CLASS ARGUMENT...  becomes any program of Flink's, with a small heap
+#
 # FLINK_VERSION is the Flink to fetch, unless FLINK_JARS names a folder with its jars; that folder is only read.
 # WORK is where everything lies, logs in WORK/log; target/peers/flink unless it is set.
 # TUNED=1 shortens the timeouts for lost leaders and workers as far as Flink works with; CHECKPOINT is the interval.
@@ -224,6 +229,8 @@ submit() {
 
 case ${1:-} in
 setup | start | stop) "$1" ;;
+fetch) install_flink ;;
+java) flink_java 512m "${@:2}" ;;
 setup-one) setup_one ;;
 setup-kafka) setup_kafka ;;
 submit | revive | run) "$1" "$2" ;;
