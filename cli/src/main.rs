@@ -1,6 +1,6 @@
 //! `holdfast`: the one binary. It parses the command line and dispatches to a command or a server.
 //!
-//! A module imports only those below it: `commands` and `server`, `shell`, `client`, `setup`, `output`, `args`, `error`.
+//! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `setup`, `output`, `args`, `error`.
 
 /// `eprintln!` that ignores a closed standard error. A panic would end the supervisor, and leave its cluster unsupervised.
 macro_rules! notify {
@@ -18,6 +18,7 @@ mod output;
 mod server;
 mod setup;
 mod shell;
+mod zookeeper;
 
 use args::{Cli, CliCommand, ConfigCommand};
 use clap::Parser;
@@ -27,7 +28,6 @@ use holdfast_common::config::Configuration;
 use holdfast_local::IoContext;
 use holdfast_local::exit::Exit;
 use output::console::print;
-use server::ServerRole;
 use setup::logging::{init_log, init_quiet_log};
 use std::process::ExitCode;
 
@@ -35,15 +35,14 @@ fn main() -> ExitCode {
     holdfast_worker::state::admit_backends();
     let cli = Cli::parse();
     let outcome = match &cli.command {
-        CliCommand::Coordinator(args) => server::run(ServerRole::Coordinator, args),
-        CliCommand::Worker(args) => server::run(ServerRole::Worker, args),
+        CliCommand::Coordinator(args) => server::coordinator(args),
+        CliCommand::Worker(args) => server::worker(args),
+        CliCommand::ZooKeeper(command) => zookeeper::run(command),
         CliCommand::Config(ConfigCommand::Docs) => {
             print(&holdfast_common::config::docs::markdown());
             Ok(Exit::Ok)
         }
-        CliCommand::Config(ConfigCommand::Check(args)) => {
-            commands::config::check(args.config.as_deref(), &args.define)
-        }
+        CliCommand::Config(ConfigCommand::Check(args)) => commands::config::check(args),
         CliCommand::Example { dir } => commands::example::example(dir),
         CliCommand::Certificates(args) => commands::certificates::certificates(args),
         CliCommand::Drill(args) => commands::drill::drill(args),
@@ -102,6 +101,7 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         CliCommand::Features(command) => commands::features::features(command).await,
         CliCommand::Coordinator(_)
         | CliCommand::Worker(_)
+        | CliCommand::ZooKeeper(_)
         | CliCommand::Config(_)
         | CliCommand::Certificates(_)
         | CliCommand::Drill(_)

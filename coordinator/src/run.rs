@@ -20,6 +20,7 @@ use holdfast_planner::Planner;
 use holdfast_raft::FatalError;
 use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
 use holdfast_storage::StorageError;
+use holdfast_zookeeper::{EmbeddedDeps, EmbeddedZooKeeper, ZooKeeperError};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +68,9 @@ pub enum CoordinatorError {
     /// `holdfast recover` has moved the jobs to another cluster.
     #[error("{0}")]
     TakenOver(String),
+    /// The ZooKeeper server does not start, or has stopped.
+    #[error(transparent)]
+    ZooKeeper(#[from] ZooKeeperError),
     /// REST has stopped.
     #[error("the REST interface has stopped: {0}")]
     Rest(String),
@@ -95,24 +99,26 @@ async fn run_until(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), CoordinatorError> {
     let settings = CoordinatorSettings::read(config, &random)?;
-    let snapshots = Arc::new(LateStorage::new(&settings.checkpoint_dir, config));
+    let snapshots = Arc::new(LateStorage::new(settings.checkpoint_dir.as_deref(), config));
     let is_new = !was_started(&settings.raft.data_dir);
     snapshots.begin(is_new).await.map_err(|error| match error {
         StorageError::Invalid(reason) => setting(
             options::CHECKPOINT_DIR.info.key,
-            &settings.checkpoint_dir,
+            settings.checkpoint_dir.as_deref().unwrap_or_default(),
             &reason,
         ),
         other => CoordinatorError::Storage(other),
     })?;
     let rest = settings.rest.listen_http()?;
     let rpc = settings.rpc.listen().await?;
+    let zookeeper = EmbeddedZooKeeper::bind(config, settings.raft.id, &settings.raft.cluster_name).await?;
     let collector = SharedEventCollector::new(clock.clone());
     let hub = ControlHub::new(&settings.raft.cluster_name)
         .with_collector(rest.is_some().then(|| collector.clone()));
     let workers = hub.levels.clone();
     let relay = ResultRelay::default();
     let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
+    let routes = zookeeper.add_service(routes);
     let (node, incarnation) = (settings.raft.id, settings.raft.incarnation);
     let cluster_name = settings.raft.cluster_name.clone();
     let raft = RaftNode::start(settings.raft, rpc, routes, clock.clone(), random.clone()).await?;
@@ -120,6 +126,12 @@ async fn run_until(
     hub.set_log(Arc::new(handle.clone()));
     let (rpc_at, rest_at) = (settings.rpc.address, settings.rest.address);
     tracing::info!(%node, rpc = rpc_at, rest = rest_at, version = VERSION, "coordinator is up");
+    let mut zookeeper = zookeeper.start(EmbeddedDeps {
+        raft: handle.clone(),
+        clock: clock.clone(),
+        random: random.clone(),
+        incarnation,
+    })?;
 
     let (live, live_reader) = watch::channel(Arc::new(LiveView::default()));
     let stop = CancellationToken::new();
@@ -146,6 +158,7 @@ async fn run_until(
         snapshots: snapshots.clone(),
         live: live_reader,
         relay,
+        zookeeper: zookeeper.handle.clone(),
         workers,
         collector,
         registry,
@@ -164,6 +177,7 @@ async fn run_until(
         biased;
         outcome = until_the_end(shutdown, fatal(&handle), &mut leading, &mut api) => outcome,
         notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(CoordinatorError::TakenOver(notice)),
+        error = zookeeper.failure() => Err(error.into()),
     };
     // During the leadership transfer this coordinator forwards requests to the next leader.
     let stopping = stop_in_order(&handle, stop, leading);
@@ -171,7 +185,7 @@ async fn run_until(
         () = stopping => {}
         () = serve_on(&outcome, &mut api) => {}
     }
-    drop(raft);
+    drop((zookeeper, raft));
     outcome
 }
 
@@ -251,7 +265,8 @@ struct CoordinatorSettings {
     raft: RaftConfig,
     rpc: BindAddress,
     rest: BindAddress,
-    checkpoint_dir: String,
+    /// `None` for a coordinator that only serves ZooKeeper's clients.
+    checkpoint_dir: Option<String>,
     heartbeat_interval: Duration,
     heartbeat_timeout: Duration,
 }
@@ -277,7 +292,10 @@ impl CoordinatorSettings {
             },
             rpc,
             rest,
-            checkpoint_dir: config.get(&options::CHECKPOINT_DIR)?,
+            checkpoint_dir: match validation::is_zookeeper_only(config) {
+                true => None,
+                false => Some(config.get(&options::CHECKPOINT_DIR)?),
+            },
             heartbeat_interval,
             heartbeat_timeout,
         })

@@ -14,18 +14,22 @@ use tokio::sync::OnceCell;
 /// How long a start waits for storage that does not answer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why a coordinator that only serves ZooKeeper's clients refuses a job.
+pub(crate) const NO_STORAGE: &str = "this coordinator has no snapshot storage, so it runs no jobs and only serves ZooKeeper's \
+                                     clients; set 'execution.checkpointing.dir' on all coordinators and restart them";
+
 /// Storage that is opened when it is first needed, and tried again until it opens.
 pub(crate) struct LateStorage {
-    url: String,
+    url: Option<String>,
     config: Configuration,
     store: OnceCell<SnapshotStore>,
 }
 
 impl LateStorage {
-    /// Storage behind a URL.
-    pub(crate) fn new(url: &str, config: &Configuration) -> Self {
+    /// Storage behind a URL. Without one it is never available, so a job waits and no checkpoint counts as lost.
+    pub(crate) fn new(url: Option<&str>, config: &Configuration) -> Self {
         Self {
-            url: url.to_owned(),
+            url: url.map(str::to_owned),
             config: config.clone(),
             store: OnceCell::new(),
         }
@@ -37,11 +41,12 @@ impl LateStorage {
     /// For a setting that can never be right; at the first start also for storage that refuses, since that is most likely
     /// a mistake in the settings.
     pub(crate) async fn begin(&self, is_new: bool) -> Result<(), StorageError> {
+        let Some(url) = &self.url else { return Ok(()) };
         let reason = match tokio::time::timeout(WAIT_TIMEOUT, self.open()).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) if is_new || matches!(error, StorageError::Invalid(_)) => return Err(error),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("{} is not responding", self.url),
+            Err(_) => format!("{url} is not responding"),
         };
         tracing::error!(
             reason,
@@ -52,8 +57,11 @@ impl LateStorage {
     }
 
     async fn open(&self) -> Result<&SnapshotStore, StorageError> {
+        let Some(url) = &self.url else {
+            return Err(StorageError::Unavailable(NO_STORAGE.to_owned()));
+        };
         let opening = self.store.get_or_try_init(async || {
-            let (url, config) = (self.url.clone(), self.config.clone());
+            let (url, config) = (url.clone(), self.config.clone());
             let opened = holdfast_runtime::blocking(move || SnapshotStore::open(&url, &config)).await;
             let opened = opened.map_err(|error| StorageError::Unavailable(error.to_string()))?;
             opened.map(SnapshotStore::requiring_marker)
@@ -62,7 +70,7 @@ impl LateStorage {
             .await
             .unwrap_or_else(|_| {
                 let seconds = STORAGE_DEADLINE.as_secs();
-                let text = format!("failed to open {}: timed out after {seconds} s", self.url);
+                let text = format!("failed to open {url}: timed out after {seconds} s");
                 Err(StorageError::Unavailable(text))
             })
     }
@@ -95,6 +103,9 @@ impl Snapshots for LateStorage {
     }
 
     async fn mark(&self, cluster: ClusterId, known: Vec<String>) -> Result<(), StorageError> {
+        if self.url.is_none() && known.is_empty() {
+            return Ok(());
+        }
         Snapshots::mark(self.open().await?, cluster, known).await
     }
 
@@ -114,7 +125,7 @@ mod tests {
         let place = dir.path().join("mounted");
         std::fs::write(&place, "out of order").unwrap();
         let url = format!("file://{}", place.display());
-        let storage = LateStorage::new(&url, &Configuration::new());
+        let storage = LateStorage::new(Some(&url), &Configuration::new());
         assert!(matches!(
             storage.begin(true).await,
             Err(StorageError::Unavailable(_))
@@ -130,8 +141,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn without_storage_checkpoints_are_unavailable_and_not_lost() {
+        let storage = LateStorage::new(None, &Configuration::new());
+        storage.begin(true).await.unwrap();
+        storage.mark(ClusterId(7), Vec::new()).await.unwrap();
+        let unavailable = StorageError::Unavailable(NO_STORAGE.to_owned());
+        assert_eq!(
+            storage.mark(ClusterId(7), vec!["manifest".to_owned()]).await,
+            Err(unavailable)
+        );
+        assert!(matches!(
+            storage.exists("manifest").await,
+            Err(StorageError::Unavailable(_))
+        ));
+    }
+
+    #[tokio::test]
     async fn a_wrong_setting_is_refused_at_every_start() {
-        let storage = LateStorage::new("ftp://somewhere", &Configuration::new());
+        let storage = LateStorage::new(Some("ftp://somewhere"), &Configuration::new());
         assert!(matches!(
             storage.begin(false).await,
             Err(StorageError::Invalid(_))

@@ -6,6 +6,7 @@ import {jobTable, readJobs} from './jobs.js';
 import {Table, badge, card, empty, figures, hasEnded, notice, numbers} from './parts.js';
 import {get, getNewer} from './rest.js';
 import {eventList} from './timeline.js';
+import {zookeeperCard} from './zookeeper.js';
 
 /** More slots than this are a number, not squares. */
 const SLOT_SQUARES_MAX = 16;
@@ -45,8 +46,10 @@ export class ClusterView {
   }
 
   async load() {
-    const answers = await Promise.all([readJobs(), get('taskmanagers'), getNewer('timeline?limit=3', {events: []})]);
-    [this.jobs, , this.timeline] = answers;
+    const answers = await Promise.all([
+      readJobs(), get('taskmanagers'), getNewer('timeline?limit=3', {events: []}), getNewer('zookeeper', {}),
+    ]);
+    [this.jobs, , this.timeline, this.zookeeper] = answers;
     this.memory = new Map(answers[1].taskmanagers.map(worker => [worker.id, worker.metrics.heapUsed]));
   }
 
@@ -72,6 +75,7 @@ export class ClusterView {
       h('div.columns',
         card('Coordinators', h('a', {href: '#/log'}, 'Log'), this.memberTable.render(cluster.coordinators)),
         card('Workers', null, cluster.workers.length ? this.workerTable.render(cluster.workers) : empty('No worker is registered.'))),
+      zookeeperCard(this.zookeeper),
       card('Last failovers', h('a', {href: '#/timeline'}, 'Timeline'), eventList(this.timeline)),
     ];
   }

@@ -14,6 +14,10 @@ use std::time::Duration;
 
 /// How long a certificate is valid unless the user says otherwise.
 pub const DEFAULT_VALIDITY_DAYS: u32 = 365;
+/// The certificate and key of the coordinators' secure ZooKeeper ports.
+pub const ZOOKEEPER_KEYSTORE: &str = "zookeeper.pem";
+/// The settings with which ZooKeeper's Java client connects to those ports.
+pub const ZOOKEEPER_CLIENT_FILE: &str = "zookeeper-client.properties";
 const CA_VALIDITY_DAYS: u32 = 30 * 365;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -25,6 +29,7 @@ pub fn write(dir: &Path, hosts: &[String], days: u32) -> Result<()> {
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.io_context(|| format!("failed to create {}", dir.display()))?;
     let (internal, rest) = (authority(dir, "internal")?, authority(dir, "rest")?);
+    let zookeeper = authority(dir, "zookeeper")?;
     // A renewal without --host must not lose the names.
     let hosts = match hosts {
         [] if dir.join("hosts").exists() => read(&dir.join("hosts"))?,
@@ -39,6 +44,8 @@ pub fn write(dir: &Path, hosts: &[String], days: u32) -> Result<()> {
         ("internal", &internal, vec![ServerAuth, ClientAuth]),
         ("rest", &rest, vec![ServerAuth, ClientAuth]),
         ("client", &rest, vec![ClientAuth]),
+        ("zookeeper", &zookeeper, vec![ServerAuth]),
+        ("zookeeper-client", &zookeeper, vec![ClientAuth]),
     ] {
         let mut params = params(name, &names, days)?;
         params.extended_key_usages = usages;
@@ -60,6 +67,8 @@ pub fn write(dir: &Path, hosts: &[String], days: u32) -> Result<()> {
         ("change.token", token()?),
         ("cluster.yaml", yaml_lines(&settings(dir)?)),
         ("client.yaml", yaml_lines(&client)),
+        ("zookeeper.yaml", yaml_lines(&zookeeper_settings(dir)?)),
+        (ZOOKEEPER_CLIENT_FILE, zookeeper_client_properties(dir)),
     ] {
         if !dir.join(name).exists() {
             replace(&dir.join(name), &text)?;
@@ -86,6 +95,37 @@ pub fn settings(dir: &Path) -> Result<Configuration> {
         (options::REST_READ_ONLY_TOKENS.info.key, file("look.token")),
         (options::REST_ADMIN_TOKENS.info.key, file("change.token")),
     ])?)
+}
+
+/// The settings with which `zookeeper.secure-port` uses the files of `dir`.
+///
+/// # Errors
+/// If a path is not a valid setting.
+pub fn zookeeper_settings(dir: &Path) -> Result<Configuration> {
+    let file = |name: &str| dir.join(name).display().to_string();
+    Ok(Configuration::from_pairs([
+        (options::SSL_ZOOKEEPER_KEYSTORE.info.key, file(ZOOKEEPER_KEYSTORE)),
+        (
+            options::SSL_ZOOKEEPER_TRUSTSTORE.info.key,
+            file("zookeeper-ca.pem"),
+        ),
+    ])?)
+}
+
+/// A Java properties file, as `zkCli.sh -client-configuration` reads it.
+fn zookeeper_client_properties(dir: &Path) -> String {
+    // Java reads the file as Latin-1.
+    let escaped = |unit: u16| match u8::try_from(unit) {
+        Ok(byte) if byte.is_ascii_graphic() && byte != b'\\' => char::from(byte).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    let dir: String = dir.to_string_lossy().encode_utf16().map(escaped).collect();
+    format!(
+        "zookeeper.client.secure=true\n\
+         zookeeper.clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty\n\
+         zookeeper.ssl.keyStore.location={dir}/zookeeper-client.pem\n\
+         zookeeper.ssl.trustStore.location={dir}/zookeeper-ca.pem\n"
+    )
 }
 
 fn authority(dir: &Path, endpoint: &str) -> Result<Issuer<'static, KeyPair>> {

@@ -29,6 +29,9 @@ pub struct ProcessEntry {
     /// A coordinator's REST address.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub rest: Option<String>,
+    /// The address at which a coordinator serves ZooKeeper's clients, with TLS in a secure cluster.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub zookeeper: Option<String>,
     /// A worker's name in the cluster.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub resource_id: Option<String>,
@@ -71,6 +74,9 @@ pub struct CoordinatorPorts {
     pub rpc_port: u16,
     /// REST port on 127.0.0.1.
     pub rest_port: u16,
+    /// Port of ZooKeeper's clients on 127.0.0.1, from the first start that asked for one.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub zookeeper_port: Option<u16>,
 }
 
 impl CoordinatorPorts {
@@ -201,6 +207,7 @@ mod tests {
                     pid: 4711,
                     rpc: Some("127.0.0.1:7101".into()),
                     rest: Some("127.0.0.1:8081".into()),
+                    zookeeper: Some("127.0.0.1:2181".into()),
                     resource_id: None,
                     data_dir: "/d/coordinator-1".into(),
                     log: "/d/log/coordinator-1.log".into(),
@@ -211,6 +218,7 @@ mod tests {
                     pid: 4712,
                     rpc: None,
                     rest: None,
+                    zookeeper: None,
                     resource_id: Some("worker-1".into()),
                     data_dir: "/d/worker-1".into(),
                     log: "/d/log/worker-1.log".into(),
@@ -221,7 +229,7 @@ mod tests {
             serde_json::to_value(&file).unwrap(),
             json!({"processes":[
                 {"role":"coordinator","id":1,"pid":4711,"rpc":"127.0.0.1:7101","rest":"127.0.0.1:8081",
-                 "data_dir":"/d/coordinator-1","log":"/d/log/coordinator-1.log"},
+                 "zookeeper":"127.0.0.1:2181","data_dir":"/d/coordinator-1","log":"/d/log/coordinator-1.log"},
                 {"role":"worker","id":1,"pid":4712,"resource_id":"worker-1",
                  "data_dir":"/d/worker-1","log":"/d/log/worker-1.log"},
             ]})

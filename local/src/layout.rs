@@ -6,7 +6,7 @@ use crate::files::{
 use crate::ports::{self, PortLocks, REST_FIRST, RPC_FIRST};
 use crate::random::SystemRandom;
 use crate::settings::{create_config_dir, explicit, shared_by_all};
-use crate::{IoContext, LocalError, Result, certificates, connect};
+use crate::{IoContext, LocalError, Result, certificates, connect, zookeeper};
 use holdfast_common::NodeId;
 use holdfast_common::clock::Random;
 use holdfast_common::config::file::to_yaml;
@@ -15,7 +15,7 @@ use holdfast_common::config::{ConfigOption, Configuration, options};
 use std::path::{Path, PathBuf};
 
 /// A cluster is secure for as long as its directory has this folder.
-const CERTIFICATES_DIR: &str = "conf/certificates";
+pub const CERTIFICATES_DIR: &str = "conf/certificates";
 
 /// What a start asks for. `None` keeps what the directory has, or takes the default for a new one.
 #[derive(Debug, Clone, Copy, Default)]
@@ -30,6 +30,8 @@ pub struct LayoutOptions {
     pub has_new_settings: bool,
     /// Whether to generate certificates and tokens.
     pub secure: bool,
+    /// Whether the coordinators get ports for ZooKeeper's clients. Those of an earlier start stay in any case.
+    pub zookeeper: bool,
 }
 
 /// A process that `up` starts.
@@ -56,7 +58,7 @@ pub fn resolve(
     locks: &mut PortLocks,
 ) -> Result<ClusterLayout> {
     let existing: Option<ClusterLayout> = read_json(&layout_path(dir))?;
-    let layout = match existing {
+    let mut layout = match existing {
         Some(old) => {
             reserve_ports(&old, locks)?;
             updated(old, dir, wanted, base)?
@@ -66,12 +68,16 @@ pub fn resolve(
     if layout.slots == 0 {
         return Err(LocalError::NoSlots);
     }
-    if wanted.secure {
-        certificates::write(
-            &dir.join(CERTIFICATES_DIR),
-            &[],
-            certificates::DEFAULT_VALIDITY_DAYS,
-        )?;
+    let certificates_dir = dir.join(CERTIFICATES_DIR);
+    let is_secure = wanted.secure || certificates_dir.exists();
+    let wants_zookeeper = wanted.zookeeper || zookeeper::configured_port(base).is_some();
+    if wants_zookeeper {
+        zookeeper::assign_ports(&mut layout, is_secure, base, locks)?;
+    }
+    let lacks_certificate =
+        wants_zookeeper && !certificates_dir.join(certificates::ZOOKEEPER_KEYSTORE).exists();
+    if wanted.secure || is_secure && lacks_certificate {
+        certificates::write(&certificates_dir, &[], certificates::DEFAULT_VALIDITY_DAYS)?;
     }
     write_json(&layout_path(dir), &layout)?;
     Ok(layout)
@@ -97,7 +103,10 @@ pub fn remove_coordinator(dir: &Path, id: u64) -> Result<()> {
 pub fn reserve_ports(layout: &ClusterLayout, locks: &mut PortLocks) -> Result<()> {
     ports::check_lock_dir()?;
     for coordinator in &layout.coordinators {
-        for port in [coordinator.rpc_port, coordinator.rest_port] {
+        for port in [coordinator.rpc_port, coordinator.rest_port]
+            .into_iter()
+            .chain(coordinator.zookeeper_port)
+        {
             if !locks.try_reserve(port) {
                 return Err(LocalError::PortInUse {
                     port,
@@ -151,6 +160,7 @@ fn new_layout(wanted: &LayoutOptions, base: &Configuration, locks: &mut PortLock
                 id,
                 rpc_port,
                 rest_port,
+                zookeeper_port: None,
             })
             .collect(),
         workers: wanted.workers.unwrap_or(3),
@@ -168,6 +178,7 @@ fn new_layout(wanted: &LayoutOptions, base: &Configuration, locks: &mut PortLock
 /// If a setting is rejected, which means that this function is wrong.
 pub fn process_specs(dir: &Path, layout: &ClusterLayout, base: &Configuration) -> Result<Vec<ProcessSpec>> {
     let common = common_settings(dir, layout, base)?;
+    let certificates_dir = Some(dir.join(CERTIFICATES_DIR)).filter(|dir| dir.exists());
     let mut specs = Vec::new();
     for coordinator in &layout.coordinators {
         let name = format!("coordinator-{}", coordinator.id);
@@ -189,17 +200,16 @@ pub fn process_specs(dir: &Path, layout: &ClusterLayout, base: &Configuration) -
             pid: 0,
             rpc: Some(coordinator.rpc()),
             rest: Some(coordinator.rest()),
+            zookeeper: coordinator.zookeeper_port.map(|port| format!("127.0.0.1:{port}")),
             resource_id: None,
             data_dir: data_dir.display().to_string(),
             log: log_path(dir, &name),
         };
-        specs.push(process_spec(
-            dir,
-            layout,
-            &name,
-            entry,
-            with_settings(&common, &own)?,
-        ));
+        let mut config = with_settings(&common, &own)?;
+        if let Some(port) = coordinator.zookeeper_port {
+            config.merge(&zookeeper::settings(port, certificates_dir.as_deref(), base)?);
+        }
+        specs.push(process_spec(dir, layout, &name, entry, config));
     }
     for id in 1..=u64::from(layout.workers) {
         let name = format!("worker-{id}");
@@ -221,6 +231,7 @@ pub fn process_specs(dir: &Path, layout: &ClusterLayout, base: &Configuration) -
             pid: 0,
             rpc: None,
             rest: None,
+            zookeeper: None,
             resource_id: Some(name.clone()),
             data_dir: data_dir.display().to_string(),
             log: log_path(dir, &name),
@@ -236,6 +247,12 @@ pub fn process_specs(dir: &Path, layout: &ClusterLayout, base: &Configuration) -
     Ok(specs)
 }
 
+/// The configuration file of a process, such as `coordinator-1`.
+#[must_use]
+pub fn config_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join("conf").join(format!("{name}.yaml"))
+}
+
 fn log_path(dir: &Path, name: &str) -> String {
     dir.join("log").join(format!("{name}.log")).display().to_string()
 }
@@ -249,7 +266,7 @@ fn process_spec(
 ) -> ProcessSpec {
     ProcessSpec {
         entry,
-        config_file: dir.join("conf").join(format!("{name}.yaml")),
+        config_file: config_path(dir, name),
         config,
         working_dir: layout.working_dir.clone(),
     }
@@ -336,6 +353,7 @@ mod tests {
                     id,
                     rpc_port: 7100 + id as u16,
                     rest_port: 8080 + id as u16,
+                    zookeeper_port: None,
                 })
                 .collect(),
             workers: 2,

@@ -22,6 +22,7 @@ pub mod random;
 pub mod settings;
 pub mod supervisor;
 pub mod time;
+pub mod zookeeper;
 
 pub use error::{IoContext, LocalError, Result};
 

@@ -123,11 +123,14 @@ pub fn shared_by_all(base: &Configuration) -> Result<Configuration> {
         options::TM_DATA_PORT.info.key,
         options::TM_DATA_BIND_PORT.info.key,
         options::TM_HEALTH_PORT.info.key,
+        options::ZOOKEEPER_PORT.info.key,
+        options::ZOOKEEPER_SECURE_PORT.info.key,
     ];
     let hosts = [
         options::JOBMANAGER_BIND_HOST.info.key,
         options::REST_BIND_ADDRESS.info.key,
         options::TM_BIND_HOST.info.key,
+        options::ZOOKEEPER_BIND_ADDRESS.info.key,
     ];
     let kept = base
         .iter()
@@ -137,7 +140,7 @@ pub fn shared_by_all(base: &Configuration) -> Result<Configuration> {
 
 /// Keys whose values `up` decides for each process, and whose they are.
 #[must_use]
-pub fn per_process_keys() -> [(&'static str, &'static str); 18] {
+pub fn per_process_keys() -> [(&'static str, &'static str); 21] {
     [
         (options::RAFT_ID.info.key, "coordinator"),
         (options::RAFT_PEERS.info.key, "coordinator"),
@@ -151,6 +154,9 @@ pub fn per_process_keys() -> [(&'static str, &'static str); 18] {
         (options::REST_PORT.info.key, "coordinator"),
         (options::REST_BIND_ADDRESS.info.key, "coordinator"),
         (options::REST_BIND_PORT.info.key, "coordinator"),
+        (options::ZOOKEEPER_PORT.info.key, "coordinator"),
+        (options::ZOOKEEPER_SECURE_PORT.info.key, "coordinator"),
+        (options::ZOOKEEPER_BIND_ADDRESS.info.key, "coordinator"),
         (options::TM_RESOURCE_ID.info.key, "worker"),
         (options::TM_HOST.info.key, "worker"),
         (options::TM_BIND_HOST.info.key, "worker"),
@@ -190,6 +196,7 @@ mod tests {
                 id: 1,
                 rpc_port: 7101,
                 rest_port: 9000,
+                zookeeper_port: None,
             }],
             workers: 1,
             slots: 2,

@@ -48,6 +48,9 @@ pub struct UpArgs {
     /// Use TLS on every port and tokens for REST, from DIR/conf/certificates; later starts stay secure
     #[arg(long)]
     pub secure: bool,
+    /// Serve ZooKeeper's clients at a port of each coordinator, with TLS if the cluster is secure; later starts keep the ports
+    #[arg(long)]
+    pub zookeeper: bool,
 }
 
 /// The arguments of `certificates`.
@@ -55,7 +58,7 @@ pub struct UpArgs {
 pub struct CertificatesArgs {
     /// Target directory; existing CAs and tokens are kept. The read-only token is in look.token, the admin token in change.token
     pub dir: PathBuf,
-    /// A name or IP address by which clients reach REST, besides localhost; may be repeated [default: those of the last run]
+    /// A name or IP address by which clients reach REST or a ZooKeeper port, besides localhost; may be repeated [default: those of the last run]
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     pub hosts: Vec<String>,
     /// Validity of the certificates in days
@@ -77,7 +80,18 @@ pub struct SuperviseArgs {
     pub relays: bool,
 }
 
-/// The arguments of `coordinator` and `worker`.
+/// The arguments of `coordinator`.
+#[derive(Debug, Args)]
+pub struct CoordinatorArgs {
+    /// The configuration
+    #[command(flatten)]
+    pub process: ProcessArgs,
+    /// ZooKeeper's configuration file: take its place in the ensemble, with the id in its myid. Other settings override it
+    #[arg(long, value_name = "FILE")]
+    pub zoo_cfg: Option<PathBuf>,
+}
+
+/// The arguments of every server process.
 #[derive(Debug, Args)]
 pub struct ProcessArgs {
     /// Configuration file (YAML)
@@ -169,5 +183,5 @@ pub enum ConfigCommand {
     /// Print docs/reference/configuration.md: every key with its type, default and meaning
     Docs,
     /// Validate a configuration file, and print the settings from it, the environment and -D
-    Check(ProcessArgs),
+    Check(CoordinatorArgs),
 }

@@ -4,11 +4,13 @@ mod cluster;
 mod drill;
 mod jobs;
 mod lifecycle;
+mod zookeeper;
 
 pub use cluster::*;
 pub use drill::*;
 pub use jobs::*;
 pub use lifecycle::*;
+pub use zookeeper::*;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
@@ -18,7 +20,8 @@ pub const DEFAULT_DIR: &str = "./holdfast-data";
 
 /// A highly available stream-processing cluster for Flink SQL, in one binary and without ZooKeeper
 #[derive(Debug, Parser)]
-#[command(name = "holdfast", version, max_term_width = 100, after_help = holdfast_local::exit::EXIT_CODES_HELP)]
+#[command(name = "holdfast", version = crate::commands::version::VERSION_AND_COMMIT)]
+#[command(max_term_width = 100, after_help = holdfast_local::exit::EXIT_CODES_HELP)]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -41,9 +44,12 @@ pub enum CliCommand {
     /// Generate TLS certificates and REST tokens for a cluster, or renew the certificates
     Certificates(CertificatesArgs),
     /// Run one coordinator
-    Coordinator(ProcessArgs),
+    Coordinator(CoordinatorArgs),
     /// Run one worker
     Worker(ProcessArgs),
+    /// Run a gateway for ZooKeeper's clients, or import a ZooKeeper's data
+    #[command(name = "zookeeper", subcommand)]
+    ZooKeeper(ZooKeeperCommand),
     /// Submit a script's jobs and follow them until they end
     Run(RunArgs),
     /// Type SQL statements at a prompt, or run those of a file or of standard input
@@ -139,6 +145,9 @@ mod tests {
             "down --dir d",
             "coordinator --config f -D rest.port=1",
             "worker --config f",
+            "up --zookeeper --workers 0",
+            "coordinator --zoo-cfg zoo.cfg",
+            "zookeeper gateway --coordinators a:2888,b:2888 --port 2181 --config f -D env.log.level=debug",
             "run a.sql --detach --dir d",
             "run a.sql --rest http://127.0.0.1:8081,http://127.0.0.1:8082",
             "jobs --output json",

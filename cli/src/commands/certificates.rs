@@ -13,7 +13,8 @@ pub fn certificates(args: &CertificatesArgs) -> Result<Exit, CliError> {
     print(&format!(
         "certificates for {days} days are in {dir}; the same command renews them\n\
          processes: add the lines of {dir}/cluster.yaml to their configuration\n\
-         commands:  HOLDFAST_CLIENT_CONFIG={dir}/client.yaml holdfast status --rest https://HOST:8081\n",
+         commands:  HOLDFAST_CLIENT_CONFIG={dir}/client.yaml holdfast status --rest https://HOST:8081\n\
+         ZooKeeper's clients: add {dir}/zookeeper.yaml to the coordinators' configuration, and set zookeeper.secure-port\n",
         days = args.days,
         dir = dir.display()
     ));

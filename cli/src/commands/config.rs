@@ -1,26 +1,26 @@
 //! `config check`: validates the settings as a start would, and prints them.
 
+use crate::args::CoordinatorArgs;
 use crate::error::CliError;
 use crate::output::console::print;
-use crate::setup::config::load;
+use crate::setup::config::load_coordinator;
 use holdfast_common::config::{options, validation};
 use holdfast_common::secrets;
 use holdfast_local::exit::Exit;
-use std::path::Path;
 
 /// `config check`: what a start would refuse, then what is set, and what is missing.
 ///
 /// # Errors
-/// As [`load`].
-pub fn check(file: Option<&Path>, flags: &[String]) -> Result<Exit, CliError> {
-    let loaded = load(file, flags)?;
+/// As [`load_coordinator`].
+pub fn check(args: &CoordinatorArgs) -> Result<Exit, CliError> {
+    let (loaded, warnings) = load_coordinator(args)?;
     for (key, value) in loaded.config.shown() {
         print(&format!("{key}: {value}\n"));
     }
     for (key, value) in &loaded.for_launcher {
         print(&format!("{key}: {}\n", secrets::shown(key, value)));
     }
-    if let Some(warning) = loaded.news() {
+    for warning in loaded.news().iter().chain(&warnings) {
         notify!("{warning}");
     }
     let missing = validation::missing(&loaded.config);

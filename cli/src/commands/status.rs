@@ -1,18 +1,57 @@
 //! `status`: leader, members, workers, slots, as any coordinator knows them, with or without a leader.
 
-use super::show;
-use crate::args::ClusterTarget;
+use crate::args::{ClusterTarget, OutputFormat};
 use crate::client::connect;
 use crate::error::CliError;
-use crate::output::{TerminalTable, colours, or_dash, plural, span};
+use crate::output::console::{print, print_json};
+use crate::output::{TerminalTable, bytes, colours, count, or_dash, plural, span};
 use holdfast_local::exit::Exit;
-use holdfast_rest::model::ClusterInfo;
+use holdfast_rest::client::RestRequest;
+use holdfast_rest::model::{ClusterInfo, ZooKeeperInfo};
+use serde_json::json;
 use std::fmt::Write;
 
 /// `status`. Fails (code 1) if no coordinator answers; a missing leader is shown, not an error.
 pub async fn status(args: &ClusterTarget) -> Result<Exit, CliError> {
     let client = connect::connect(args)?;
-    show(&client, args, "/v1/cluster", text).await
+    let mut value = client.call(&RestRequest::get("/v1/cluster")).await?;
+    let cluster: ClusterInfo = serde_json::from_value(value.clone())
+        .map_err(|e| CliError::failed(e).context("unexpected response to /v1/cluster"))?;
+    // Older coordinators do not have this route.
+    let zookeeper = client
+        .read::<ZooKeeperInfo>(&RestRequest::get("/v1/zookeeper"))
+        .await;
+    let zookeeper = zookeeper.ok().filter(|info| info.in_use);
+    match args.output {
+        OutputFormat::Json => {
+            if let Some(info) = zookeeper {
+                value["zookeeper"] = json!(info);
+            }
+            print_json(&value)?;
+        }
+        OutputFormat::Table => {
+            print(&text(&cluster));
+            if let Some(info) = zookeeper {
+                print(&zookeeper_text(&info));
+            }
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn zookeeper_text(info: &ZooKeeperInfo) -> String {
+    let connections = info.servers.iter().map(|server| server.connections).sum();
+    let watches = info.servers.iter().map(|server| server.watches).sum();
+    format!(
+        "\nZooKeeper: sessions {}, znodes {} ({} ephemeral, {}), watches {}, connections {} at {}\n",
+        count(info.sessions),
+        count(info.znodes),
+        count(info.ephemerals),
+        bytes(info.bytes),
+        count(watches),
+        count(connections),
+        plural(info.servers.len(), "coordinator"),
+    )
 }
 
 fn text(cluster: &ClusterInfo) -> String {

@@ -25,8 +25,8 @@ struct AddressStore {
     domain: String,
 }
 
-/// Begins, on the current runtime, unless all coordinators have numeric addresses. `machine` gives this machine's address.
-/// Wrong settings are left to the process's start, which explains them.
+/// Begins, on the current runtime, unless all coordinators have numeric addresses or there is no snapshot storage. `machine`
+/// gives this machine's address. Wrong settings are left to the process's start, which explains them.
 pub fn begin(config: &Configuration, is_coordinator: bool, machine: fn() -> Option<IpAddr>) {
     let peers = validation::peers(config).unwrap_or_default();
     let hosts: Vec<String> = peers.values().filter_map(|addr| name_of(addr)).collect();
@@ -34,6 +34,9 @@ pub fn begin(config: &Configuration, is_coordinator: bool, machine: fn() -> Opti
         return;
     }
     let names = AddressBook::install(hosts);
+    if !config.is_set(options::CHECKPOINT_DIR.info.key) {
+        return;
+    }
     let own_name = validation::own_entry(config).ok().filter(|_| is_coordinator);
     let own_name = own_name.and_then(|(_, addr)| name_of(&addr));
     let config = config.clone();

@@ -1,16 +1,17 @@
-//! `coordinator` and `worker`: configuration, log, runtime, signals and exit code. The servers themselves are in their own
-//! crates.
+//! `coordinator`, `worker` and the gateway: configuration, log, runtime, signals and exit code. The servers themselves are in
+//! their own crates.
 
 mod address_discovery;
 mod yarn;
 
-use crate::args::ProcessArgs;
+use crate::args::{CoordinatorArgs, ProcessArgs};
 use crate::error::CliError;
 use crate::setup::logging::init_log;
 use crate::setup::signals::stop_signal;
 use crate::setup::{config, connectors};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::config::kubernetes::{self, Pod};
+use holdfast_common::config::load::Loaded;
 use holdfast_common::config::{Configuration, options};
 use holdfast_coordinator::CoordinatorError;
 use holdfast_local::exit::Exit;
@@ -18,6 +19,7 @@ use holdfast_local::random::SystemRandom;
 use holdfast_raft::StartError;
 use holdfast_runtime::security::{Endpoint, Security};
 use holdfast_worker::WorkerError;
+use holdfast_zookeeper::ZooKeeperError;
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use yarn::{reject_second_cluster, with_container};
@@ -29,20 +31,43 @@ pub enum ServerRole {
     Coordinator,
     /// A worker.
     Worker,
+    /// A server of ZooKeeper's clients with a copy of the tree. It finds the coordinators as a worker does.
+    Gateway,
 }
 
-/// Runs until SIGTERM or SIGINT.
+/// `coordinator`.
 ///
 /// # Errors
 /// See [`crate::exit`].
-pub fn run(role: ServerRole, args: &ProcessArgs) -> Result<Exit, CliError> {
-    let loaded = config::load(args.config.as_deref(), &args.define)?;
+pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
+    let (loaded, warnings) = config::load_coordinator(args)?;
+    run(ServerRole::Coordinator, &loaded, &warnings)
+}
+
+/// `worker`.
+///
+/// # Errors
+/// See [`crate::exit`].
+pub fn worker(args: &ProcessArgs) -> Result<Exit, CliError> {
+    run(
+        ServerRole::Worker,
+        &config::load(args.config.as_deref(), &args.define)?,
+        &[],
+    )
+}
+
+/// Logs the warnings about the settings, and runs until SIGTERM or SIGINT.
+///
+/// # Errors
+/// See [`crate::exit`].
+pub fn run(role: ServerRole, loaded: &Loaded, warnings: &[String]) -> Result<Exit, CliError> {
     let config = &match holdfast_common::config::yarn::applies(&loaded.config) {
         true => with_container(role, &loaded.config)?,
         false => with_pod(role, &loaded.config)?,
     };
     init_log(config)?;
-    if let Some(warning) = loaded.news() {
+    tracing::info!("starting {}", crate::commands::version::line().trim_end());
+    for warning in loaded.news().iter().chain(warnings) {
         tracing::warn!("{warning}");
     }
     raise_open_files();
@@ -50,6 +75,7 @@ pub fn run(role: ServerRole, args: &ProcessArgs) -> Result<Exit, CliError> {
     let for_clients: &[Endpoint] = match role {
         ServerRole::Coordinator => &[Endpoint::Rest, Endpoint::ZooKeeper],
         ServerRole::Worker => &[],
+        ServerRole::Gateway => &[Endpoint::ZooKeeper],
     };
     Security::install(config, for_clients, Arc::new(SystemClock))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -57,6 +83,7 @@ pub fn run(role: ServerRole, args: &ProcessArgs) -> Result<Exit, CliError> {
         .thread_name(match role {
             ServerRole::Coordinator => "coordinator",
             ServerRole::Worker => "worker",
+            ServerRole::Gateway => "gateway",
         })
         .build()
         .map_err(|e| CliError::failed(e).context("failed to start the runtime"))?;
@@ -98,7 +125,7 @@ fn with_pod(role: ServerRole, config: &Configuration) -> Result<Configuration, C
     })?;
     let completed = match role {
         ServerRole::Coordinator => kubernetes::for_coordinator(config, &pod),
-        ServerRole::Worker => kubernetes::for_worker(config, &pod),
+        ServerRole::Worker | ServerRole::Gateway => kubernetes::for_worker(config, &pod),
     };
     completed.map_err(CliError::invalid)
 }
@@ -146,6 +173,9 @@ async fn serve(role: ServerRole, config: &Configuration) -> Result<Exit, CliErro
         ServerRole::Worker => holdfast_worker::run(config, registry, clock, random, Box::pin(shutdown))
             .await
             .map_err(|e| CliError::caused_by(worker_exit(&e), e))?,
+        ServerRole::Gateway => holdfast_zookeeper::run_gateway(config, random, Box::pin(shutdown))
+            .await
+            .map_err(|e| CliError::caused_by(zookeeper_exit(&e), e))?,
     }
     Ok(Exit::Ok)
 }
@@ -157,6 +187,20 @@ fn coordinator_exit(error: &CoordinatorError) -> Exit {
         CoordinatorError::Start(StartError::Config(_) | StartError::LogStore(_)) => Exit::Usage,
         CoordinatorError::Start(StartError::Identity(_)) | CoordinatorError::TakenOver(_) => Exit::Refused,
         CoordinatorError::Removed(_) => Exit::Removed,
+        CoordinatorError::ZooKeeper(error) => zookeeper_exit(error),
+        _ => Exit::Error,
+    }
+}
+
+/// The code for a gateway, or a coordinator's ZooKeeper server, that could not start or had to stop.
+fn zookeeper_exit(error: &ZooKeeperError) -> Exit {
+    match error {
+        ZooKeeperError::Config(_)
+        | ZooKeeperError::Jaas { .. }
+        | ZooKeeperError::SaslWithoutUsers
+        | ZooKeeperError::NoCertificate => Exit::Usage,
+        ZooKeeperError::WrongCluster(_) => Exit::Refused,
+        // A port may become free.
         _ => Exit::Error,
     }
 }

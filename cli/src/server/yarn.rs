@@ -37,7 +37,7 @@ pub fn with_container(role: ServerRole, config: &Configuration) -> Result<Config
     let container = Container { id, host, directory };
     let completed = match role {
         ServerRole::Coordinator => yarn::for_coordinator(config, &container),
-        ServerRole::Worker => yarn::for_worker(config, &container),
+        ServerRole::Worker | ServerRole::Gateway => yarn::for_worker(config, &container),
     };
     completed.map_err(CliError::invalid)
 }

@@ -1,13 +1,15 @@
 //! Loads a process's configuration from file, environment and flags. All errors are reported at once, each with its origin.
 
 use super::logging::log_filter;
+use super::zoo_cfg;
+use crate::args::CoordinatorArgs;
 use crate::error::CliError;
 use holdfast_common::config::file::{ParsedFile, decode, parse};
 use holdfast_common::config::load::{
     Entry, LoadError, Loaded, assemble, from_environment, from_flag, in_order,
 };
 use holdfast_common::config::{ConfigError, Configuration, options, validation};
-use holdfast_raft::LogStoreKind;
+use holdfast_raft::{LogStoreKind, StartError};
 use std::path::Path;
 
 /// The settings of a process: file, then environment, then flags.
@@ -15,6 +17,36 @@ use std::path::Path;
 /// # Errors
 /// With exit code 2 and every invalid setting.
 pub fn load(file: Option<&Path>, flags: &[String]) -> Result<Loaded, CliError> {
+    load_over(ParsedFile::default(), file, flags)
+}
+
+/// As [`load`], on top of the settings of another file.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_over(mut base: ParsedFile, file: Option<&Path>, flags: &[String]) -> Result<Loaded, CliError> {
+    let ParsedFile { entries, errors } = sources(file, flags)?;
+    base.entries.extend(entries);
+    base.errors.extend(errors);
+    validated(&base.entries, base.errors)
+}
+
+/// The settings of a coordinator, and the warnings about its `zoo.cfg`.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_coordinator(args: &CoordinatorArgs) -> Result<(Loaded, Vec<String>), CliError> {
+    match &args.zoo_cfg {
+        Some(path) => zoo_cfg::load(path, &args.process),
+        None => Ok((
+            load(args.process.config.as_deref(), &args.process.define)?,
+            Vec::new(),
+        )),
+    }
+}
+
+/// What the file, the environment and the flags say, not checked yet.
+pub(super) fn sources(file: Option<&Path>, flags: &[String]) -> Result<ParsedFile, CliError> {
     let ParsedFile {
         mut entries,
         mut errors,
@@ -28,7 +60,7 @@ pub fn load(file: Option<&Path>, flags: &[String]) -> Result<Loaded, CliError> {
             Err(error) => errors.push(error),
         }
     }
-    validated(&entries, errors)
+    Ok(ParsedFile { entries, errors })
 }
 
 /// The settings of a file alone.
@@ -40,7 +72,7 @@ pub fn load_file(path: &Path) -> Result<Loaded, CliError> {
     validated(&parsed.entries, parsed.errors)
 }
 
-fn validated(entries: &[Entry], mut errors: Vec<LoadError>) -> Result<Loaded, CliError> {
+pub(super) fn validated(entries: &[Entry], mut errors: Vec<LoadError>) -> Result<Loaded, CliError> {
     let (loaded, invalid) = assemble(entries);
     // What is rejected counts as not set, and what belongs to it may only seem wrong then.
     let family = |key: &str| key.split('.').next().unwrap_or_default().to_owned();
@@ -61,11 +93,15 @@ fn validation_errors(config: &Configuration) -> Vec<ConfigError> {
     validation_errors.extend(holdfast_storage::check(config).err());
     validation_errors.extend(log_filter(config).err());
     let store = config.get(&options::RAFT_LOG_STORE).unwrap_or_default();
-    if let Err(error) = store.parse::<LogStoreKind>() {
+    let refusal = match store.parse::<LogStoreKind>() {
+        Ok(kind) => (!kind.is_built_in()).then(|| StartError::LogStore(kind).to_string()),
+        Err(error) => Some(error.to_string()),
+    };
+    if let Some(reason) = refusal {
         validation_errors.push(ConfigError::Invalid {
             key: options::RAFT_LOG_STORE.info.key,
             value: store,
-            reason: error.to_string(),
+            reason,
         });
     }
     validation_errors
@@ -76,7 +112,11 @@ fn variables() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
-fn read(path: &Path) -> Result<ParsedFile, CliError> {
+/// What a file says, not checked yet.
+///
+/// # Errors
+/// If it cannot be read or is not YAML.
+pub fn read(path: &Path) -> Result<ParsedFile, CliError> {
     let shown = path.display().to_string();
     let unread =
         |reason: String| CliError::usage(format!("failed to read configuration file {shown}: {reason}"));

@@ -3,6 +3,7 @@
 pub mod config;
 pub mod logging;
 pub mod signals;
+pub mod zoo_cfg;
 
 use holdfast_common::config::Configuration;
 use holdfast_worker::inspect::ConnectorRegistry;
@@ -13,4 +14,33 @@ use std::sync::Arc;
 pub fn connectors(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
     let s3 = holdfast_storage::S3Settings::from_config(config).unwrap_or_default();
     holdfast_worker::inspect::with_savepoints(holdfast_connectors::registry_with(config), s3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_dataflow::graph::TableSpec;
+
+    #[test]
+    fn errors_list_the_connector_savepoint_with_the_others() {
+        let registry = connectors(&Configuration::new());
+        let error = |connector: &str| {
+            let table = TableSpec {
+                connector: connector.to_owned(),
+                ..TableSpec::default()
+            };
+            registry
+                .source(&table)
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default()
+        };
+        assert!(
+            error("pigeon").ends_with("nexmark, print, savepoint, upsert-kafka)"),
+            "{}",
+            error("pigeon")
+        );
+        assert!(error("savepont").contains("did you mean 'savepoint'?"));
+        assert!(error("print").ends_with("nexmark, savepoint, upsert-kafka"));
+    }
 }

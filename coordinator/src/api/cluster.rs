@@ -1,6 +1,7 @@
 //! The cluster as a whole: `/cluster`, `/problems`, `/health`, `/overview` and its configuration.
 
 use super::forward::FORWARDED;
+use super::results::collecting;
 use super::routing::asks_for_stale;
 use super::view::{cluster as cluster_views, problems as problem_views, stalls};
 use super::{Api, ApiSnapshot, ApiState, leader_view};
@@ -57,6 +58,17 @@ pub(crate) async fn problems(State(api): ApiState) -> Json<Value> {
     let mut found =
         problem_views::problems(moment.cluster_snapshot(), &own_cluster(&api, &moment), &consensus);
     for job in moment.state.jobs.values() {
+        // The failure of a SELECT is no problem of the cluster: its client shows the error.
+        if let Some(failure) = found
+            .iter()
+            .position(|problem| problem_views::is_failure_of(problem, job))
+            && api
+                .graph(job)
+                .await
+                .is_some_and(|graph| collecting(&graph).is_some())
+        {
+            found.remove(failure);
+        }
         if stalls::has_holder(moment.cluster_snapshot(), job)
             && let Some(graph) = api.graph(job).await
         {

@@ -5,7 +5,9 @@ use super::forward::Buffered;
 use axum::http::{Extensions, Method};
 use bytes::Bytes;
 use holdfast_common::NodeId;
+use holdfast_raft::MemberInfo;
 use holdfast_rest::model::ClusterInfo;
+use serde::de::DeserializeOwned;
 use std::time::Duration;
 
 /// A user who checks the cluster while its leader hangs wants the known state at once.
@@ -16,23 +18,27 @@ const DEADLINE: Duration = Duration::from_millis(250);
 pub(super) async fn ask(api: &Api, own: &ClusterInfo) -> Option<ClusterInfo> {
     let leader = own.leader.filter(|leader| *leader != own.answered_by)?;
     let member = api.members().into_iter().find(|m| m.id == NodeId(leader))?;
+    // Whatever goes wrong, this coordinator's own view is an answer.
+    let theirs = get(api, &member, "/v1/cluster").await;
+    theirs.filter(|theirs| knows_more(own, theirs))
+}
+
+/// Another coordinator's own response to a GET, if it arrives quickly.
+pub(super) async fn get<T: DeserializeOwned>(api: &Api, member: &MemberInfo, path: &str) -> Option<T> {
     let request = Buffered {
         method: Method::GET,
-        path_and_query: "/v1/cluster".to_owned(),
+        path_and_query: path.to_owned(),
         headers: super::access::own_headers(),
         extensions: Extensions::new(),
         body: Bytes::new(),
     };
-    // Whatever goes wrong, this coordinator's own view is an answer.
     let answer = api
         .forwarder
         .send(&member.addr.rest, &request, DEADLINE)
         .await
         .ok()?;
     let body = axum::body::to_bytes(answer.into_body(), usize::MAX).await.ok()?;
-    serde_json::from_slice(&body)
-        .ok()
-        .filter(|theirs| knows_more(own, theirs))
+    serde_json::from_slice(&body).ok()
 }
 
 /// It leads by its own account, and not an older term.

@@ -1,7 +1,8 @@
 //! `GET /metrics`: every metric's name, type and meaning, and the page for Prometheus.
 //!
-//! Names are Flink's, with the prefix `holdfast_`. Every coordinator exports its own Raft metrics. Only the leader exports
-//! those of the cluster and its jobs, so that a sum over coordinators is correct.
+//! Names are Flink's, with the prefix `holdfast_`. Every coordinator exports its own Raft metrics and those of its
+//! ZooKeeper port. Only the leader exports those of the cluster, its jobs and the data tree, so that a sum over
+//! coordinators is correct.
 
 use super::view::ClusterSnapshot;
 use super::view::checkpoints as checkpoint_views;
@@ -12,7 +13,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_raft::RaftMetrics;
-use holdfast_rest::model::VertexInfo;
+use holdfast_rest::model::{VertexInfo, ZooKeeperInfo};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -84,6 +85,17 @@ metrics! {
     OperatorWatermark = "gauge" "holdfast_operator_currentOutputWatermark" "Lowest output watermark of an operator, milliseconds of event time.";
     OperatorStateMemory = "gauge" "holdfast_operator_stateMemoryBytes" "Bytes of an operator's state in memory, in all subtasks.";
     OperatorStateDisk = "gauge" "holdfast_operator_stateDiskBytes" "Bytes of an operator's state in RocksDB's files, in all subtasks.";
+    Znodes = "gauge" "holdfast_zookeeper_znodes" "Nodes of ZooKeeper's data tree.";
+    Ephemerals = "gauge" "holdfast_zookeeper_ephemerals" "Ephemeral nodes of the data tree.";
+    TreeBytes = "gauge" "holdfast_zookeeper_bytes" "Bytes of the data tree's paths, data and ACLs.";
+    Sessions = "gauge" "holdfast_zookeeper_sessions" "Open sessions of ZooKeeper's clients.";
+    TreeLimitUsage = "gauge" "holdfast_zookeeper_limit_usage_ratio" "The used share of a limit of the data tree, from 0 to 1.";
+    Connections = "gauge" "holdfast_zookeeper_connections" "Connections to this coordinator's ZooKeeper ports.";
+    Watches = "gauge" "holdfast_zookeeper_watches" "Watches of those connections.";
+    OutstandingRequests = "gauge" "holdfast_zookeeper_outstanding_requests" "Their requests that have no reply yet.";
+    PacketsReceived = "counter" "holdfast_zookeeper_packets_received_total" "Requests from ZooKeeper's clients.";
+    PacketsSent = "counter" "holdfast_zookeeper_packets_sent_total" "Replies and watch events to ZooKeeper's clients.";
+    RefusedConnections = "counter" "holdfast_zookeeper_refused_connections_total" "Connections that the ZooKeeper ports refused.";
 }
 
 /// Samples by metric: Prometheus wants those of one metric together.
@@ -181,6 +193,30 @@ fn cluster(page: &mut Page, cluster_snapshot: ClusterSnapshot<'_>) {
             page.add(Metric::WorkerMemoryUsed, &labels, memory.used_bytes);
             page.add(Metric::WorkerMemoryLimit, &labels, memory.limit_bytes);
         }
+    }
+}
+
+fn zookeeper(page: &mut Page, info: &ZooKeeperInfo, is_leader: bool) {
+    for server in &info.servers {
+        let id = server.coordinator.to_string();
+        let own = [("coordinator", id.as_str())];
+        page.add(Metric::Connections, &own, server.connections);
+        page.add(Metric::Watches, &own, server.watches);
+        page.add(Metric::OutstandingRequests, &own, server.outstanding_requests);
+        page.add(Metric::PacketsReceived, &own, server.packets_received);
+        page.add(Metric::PacketsSent, &own, server.packets_sent);
+        page.add(Metric::RefusedConnections, &own, server.refused_connections);
+    }
+    if !is_leader || !info.in_use {
+        return;
+    }
+    page.add(Metric::Znodes, &[], info.znodes);
+    page.add(Metric::Ephemerals, &[], info.ephemerals);
+    page.add(Metric::TreeBytes, &[], info.bytes);
+    page.add(Metric::Sessions, &[], info.sessions);
+    for usage in view::zookeeper::limit_usage(info) {
+        let share = view::precise(usage.used) / view::precise(usage.limit);
+        page.add(Metric::TreeLimitUsage, &[("limit", usage.name)], share);
     }
 }
 
@@ -296,6 +332,11 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
         );
     }
     let moment = api.moment();
+    zookeeper(
+        &mut page,
+        &super::zookeeper::own_info(&api),
+        moment.live.epoch.is_some(),
+    );
     if moment.live.epoch.is_some() {
         cluster(&mut page, moment.cluster_snapshot());
         // A failed job is exported for only a day, or an alert would never end.
@@ -381,6 +422,26 @@ mod tests {
             "{operator}"
         );
         assert_eq!(text.matches("# TYPE holdfast_numRecordsIn counter").count(), 1);
+    }
+
+    #[test]
+    fn only_the_leader_exports_the_tree_and_only_once_it_is_in_use() {
+        let text = |server, is_leader| {
+            let info = view::zookeeper::zookeeper(&holdfast_tree::DataTree::default(), server);
+            let mut page = Page::default();
+            zookeeper(&mut page, &info, is_leader);
+            page.text()
+        };
+        let server = holdfast_rest::model::ZooKeeperServerInfo {
+            coordinator: 2,
+            watches: 7,
+            ..Default::default()
+        };
+        assert_eq!(text(None, true), "");
+        let follower = text(Some(server.clone()), false);
+        assert!(follower.contains("holdfast_zookeeper_watches{coordinator=\"2\"} 7\n"));
+        assert!(!follower.contains("znodes"));
+        assert!(text(Some(server), true).contains("holdfast_zookeeper_znodes 4\n"));
     }
 
     #[test]

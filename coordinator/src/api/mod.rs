@@ -30,6 +30,7 @@ mod submit;
 mod timeline;
 pub mod view;
 mod workers;
+mod zookeeper;
 
 pub use error::ApiError;
 pub use server::serve;
@@ -75,6 +76,8 @@ pub struct ApiDeps {
     pub collector: crate::timeline::SharedEventCollector,
     /// Resolves where sinks write.
     pub registry: Arc<dyn ConnectorRegistry>,
+    /// This coordinator's server of ZooKeeper's protocol.
+    pub zookeeper: holdfast_zookeeper::ZooKeeperHandle,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.
     pub config: Configuration,
     /// Stamps.
@@ -96,6 +99,8 @@ pub(crate) struct Api {
     history: history::MetricsHistory,
     /// Events of the timeline that the log does not have yet.
     unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::TimelineEvent>>,
+    /// Held while one request of a ZooKeeper import is compared with the tree and written.
+    importing: tokio::sync::Mutex<()>,
 }
 
 /// The inputs of one response, read together.
@@ -122,6 +127,7 @@ impl Api {
             browsers: browsers::BrowserPolicy::of(&deps.config),
             history: history::MetricsHistory::default(),
             unwritten: tokio::sync::watch::Sender::default(),
+            importing: tokio::sync::Mutex::default(),
             deps,
             rest_peers,
             clients: results::ResultClients::default(),

@@ -74,7 +74,7 @@ impl ResultClients {
 }
 
 /// The sink of a job that is a query.
-fn collecting(graph: &JobGraph) -> Option<&TableSpec> {
+pub(super) fn collecting(graph: &JobGraph) -> Option<&TableSpec> {
     graph
         .sinks()
         .map(|(_, table)| table)

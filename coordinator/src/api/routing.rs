@@ -4,7 +4,7 @@
 
 use super::error::NOT_LEADER;
 use super::forward::{Buffered, FORWARDED, ForwardError};
-use super::{Api, ApiError};
+use super::{Api, ApiError, zookeeper};
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
@@ -83,17 +83,16 @@ pub(super) fn asks_for_stale(query: Option<&str>) -> bool {
 
 async fn buffer(request: Request) -> Result<Buffered, ApiError> {
     let (parts, body) = request.into_parts();
-    let body = axum::body::to_bytes(body, limits::REST_BODY_BYTES_MAX)
-        .await
-        .map_err(|error| {
-            ApiError::new(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!(
-                    "failed to read the request body, or it is larger than {} bytes: {error}",
-                    limits::REST_BODY_BYTES_MAX
-                ),
-            )
-        })?;
+    let bytes_max = match parts.uri.path().ends_with(zookeeper::IMPORT_PATH) {
+        true => zookeeper::IMPORT_BODY_BYTES_MAX,
+        false => limits::REST_BODY_BYTES_MAX,
+    };
+    let body = axum::body::to_bytes(body, bytes_max).await.map_err(|error| {
+        ApiError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("failed to read the request body, or it is larger than {bytes_max} bytes: {error}"),
+        )
+    })?;
     Ok(Buffered {
         method: parts.method,
         path_and_query: parts

@@ -3,7 +3,7 @@
 use super::hosts::AllowedHosts;
 use super::{
     Api, ApiDeps, ApiError, access, cluster, flink, history, jobs, kv, members, metrics, page, recorder,
-    results, routing, submit, timeline, workers,
+    results, routing, submit, timeline, workers, zookeeper,
 };
 use axum::Router;
 use axum::body::Body;
@@ -143,6 +143,7 @@ fn local() -> Router<Arc<Api>> {
         .route("/config", get(cluster::dashboard_config))
         .route("/jobmanager/config", get(cluster::process_config))
         .route("/sql/explain", post(submit::explain))
+        .route("/zookeeper", get(zookeeper::overview))
 }
 
 /// Answered by the leader.
@@ -185,4 +186,8 @@ fn needs_leader() -> Router<Arc<Api>> {
         )
         .route("/features/enable", post(super::features::enable))
         .route("/leader/transfer", post(members::transfer))
+        .route(
+            zookeeper::IMPORT_PATH,
+            post(zookeeper::import).layer(DefaultBodyLimit::max(zookeeper::IMPORT_BODY_BYTES_MAX)),
+        )
 }

@@ -8,7 +8,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use holdfast_common::config::options;
+use holdfast_common::config::{options, validation};
 use holdfast_common::inject::{bugs, points};
 use holdfast_common::limits::{IDEMPOTENCY_KEY_BYTES_MAX, JOB_TASKS_MAX, SQL_TEXT_BYTES_MAX};
 use holdfast_common::{JobId, features, inject};
@@ -232,6 +232,9 @@ pub(crate) async fn submit(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
+    if validation::is_zookeeper_only(&api.deps.config) {
+        return Err(ApiError::new(StatusCode::CONFLICT, crate::storage::NO_STORAGE));
+    }
     let key = idempotency_key(&headers)?;
     let key = key.as_deref();
     let read = async {

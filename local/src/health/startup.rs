@@ -201,6 +201,7 @@ mod tests {
             pid: 7,
             rpc: None,
             rest: Some(format!("127.0.0.1:808{id}")),
+            zookeeper: None,
             resource_id: None,
             data_dir: String::new(),
             log: String::new(),

@@ -122,7 +122,7 @@ pub struct JobDetails {
     /// The error that blocks it, if any.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "standstill")]
     pub blocked: Option<BlockedInfo>,
-    /// Its workers that run short of memory, and why it is isolated.
+    /// The slots that it waits for, its workers that run short of memory, and why it is isolated.
     #[serde(default)]
     pub warnings: Vec<JobWarning>,
     /// One for each slot, if the job asks for standbys.

@@ -12,6 +12,7 @@ mod tasks;
 mod timeline;
 mod warnings;
 mod workers;
+mod zookeeper;
 
 pub use checkpoints::*;
 pub use cluster::*;
@@ -25,3 +26,4 @@ pub use tasks::*;
 pub use timeline::*;
 pub use warnings::*;
 pub use workers::*;
+pub use zookeeper::*;

@@ -74,7 +74,7 @@ fn a_job_stands_still_without_output_and_goes_on_when_the_file_is_corrected() {
             ensure!(error.contains(named), "{error}");
         }
         let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
-        ensure!(problems.contains("job-stands-still"), "{problems}");
+        ensure!(problems.contains("job-blocked"), "{problems}");
         let (printed, restarts) = (
             printed_rows(cluster)?,
             details(cluster, &job)?["restarts"].clone(),

@@ -18,7 +18,6 @@ use crate::setup::signals::stop_signal;
 use crate::shell::{AfterSubmit, ScriptRunner, follow};
 use detach::detached;
 use holdfast_common::config::{Configuration, options};
-use holdfast_local::connect;
 use holdfast_local::exit::Exit;
 use holdfast_local::files::{ClusterLayout, current_dir};
 use holdfast_local::health::{self, HealthyCluster};
@@ -29,6 +28,7 @@ use holdfast_local::ports::PortLocks;
 use holdfast_local::settings::{self, SettingsRollback, overridden};
 use holdfast_local::supervisor::SupervisorHandle;
 use holdfast_local::supervisor::events::{self, SupervisorEvents};
+use holdfast_local::{certificates, connect, zookeeper};
 use holdfast_rest::client::{RestClient, RestRequest};
 use holdfast_rest::model::{JobsOverview, is_terminal_state};
 use std::path::{Path, PathBuf};
@@ -150,7 +150,14 @@ fn print_start(dir: &Path, layout: &ClusterLayout) {
         size::processes(layout),
         dir.display()
     ));
-    for note in size::warnings(layout.coordinators.len(), layout.workers) {
+    let serves_zookeeper = layout
+        .coordinators
+        .iter()
+        .any(|ports| ports.zookeeper_port.is_some());
+    for note in size::warnings(
+        layout.coordinators.len(),
+        layout.workers == 0 && !serves_zookeeper,
+    ) {
         notify!("note: {note}");
     }
     if layout.working_dir != current_dir() {
@@ -246,6 +253,26 @@ fn print_ready(dir: &Path, HealthyCluster { info, unhealthy }: &HealthyCluster) 
         dir.join("log").display(),
         rest.join(" ")
     ));
+    print_zookeeper(dir);
+}
+
+/// The connect string, alone on its line for scripts, and what a client of a TLS port needs.
+fn print_zookeeper(dir: &Path) {
+    let Ok(Some(hosts)) = zookeeper::connect_string(dir) else {
+        return;
+    };
+    print(&format!("ZooKeeper {hosts}\n"));
+    let certificates_dir = dir.join(layout::CERTIFICATES_DIR);
+    let generated = certificates_dir.join(certificates::ZOOKEEPER_KEYSTORE);
+    let keystore = connect::security_settings(dir).map(|kept| kept.get(&options::SSL_ZOOKEEPER_KEYSTORE));
+    if matches!(keystore, Ok(Ok(path)) if Path::new(&path) == generated) {
+        print(&format!(
+            "its clients need TLS and a certificate; Java's settings are in {}\n",
+            certificates_dir
+                .join(certificates::ZOOKEEPER_CLIENT_FILE)
+                .display()
+        ));
+    }
 }
 
 /// Jobs of an earlier start resume, and may be the very script that is about to be submitted.
@@ -285,6 +312,7 @@ fn layout_options(args: &UpArgs) -> LayoutOptions {
         slots: args.slots,
         has_new_settings: args.config.is_some(),
         secure: args.secure,
+        zookeeper: args.zookeeper,
     }
 }
 

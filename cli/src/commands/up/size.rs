@@ -29,7 +29,7 @@ pub fn coordinators(all: usize, unhealthy: usize) -> String {
 
 /// What users of a cluster of this size should know before they rely on it.
 #[must_use]
-pub fn warnings(coordinators: usize, workers: u32) -> Vec<String> {
+pub fn warnings(coordinators: usize, lacks_workers: bool) -> Vec<String> {
     let mut warnings = Vec::new();
     match coordinators {
         1 => warnings.push(
@@ -48,7 +48,7 @@ pub fn warnings(coordinators: usize, workers: u32) -> Vec<String> {
         )),
         _ => {}
     }
-    if workers == 0 {
+    if lacks_workers {
         warnings.push(
             "without workers no job runs: start one with `holdfast worker`, or restart with `up --workers N`"
                 .to_owned(),
@@ -71,20 +71,20 @@ mod tests {
     #[test]
     fn sizes_with_poor_fault_tolerance_get_a_warning() {
         for odd in [3, 5, 7, 9] {
-            assert!(warnings(odd, 1).is_empty(), "{odd}");
+            assert!(warnings(odd, false).is_empty(), "{odd}");
         }
         for (count, text) in [
             (1, "one coordinator tolerates no failure"),
             (2, "two coordinators tolerate no failure"),
             (4, "4 coordinators tolerate no more failures than 3"),
         ] {
-            let reported = warnings(count, 1);
+            let reported = warnings(count, false);
             assert!(
                 reported.len() == 1 && reported[0].starts_with(text),
                 "{reported:?}"
             );
         }
-        let reported = warnings(3, 0);
+        let reported = warnings(3, true);
         assert!(
             reported.len() == 1 && reported[0].contains("no job runs"),
             "{reported:?}"

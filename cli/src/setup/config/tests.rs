@@ -117,3 +117,15 @@ fn every_error_of_a_file_is_reported_with_its_line() {
     ];
     assert_eq!(origins, expected, "{error}");
 }
+
+#[test]
+fn a_log_store_that_the_binary_lacks_is_rejected() {
+    for (store, is_built_in) in [
+        ("raft-log", true),
+        ("rocksdb", cfg!(feature = "rocksdb")),
+        ("sled", cfg!(feature = "sled")),
+    ] {
+        let result = loaded(&format!("high-availability.raft.log-store: {store}\n"));
+        assert_eq!(result.is_ok(), is_built_in, "{store}");
+    }
+}

@@ -2,6 +2,7 @@
 
 use super::damage::damage;
 use super::memory::{self};
+use super::problems::slot_shortage;
 use super::stalls::{self};
 use super::standbys::standbys;
 use super::standstill::standstill;
@@ -130,7 +131,10 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
             .map(|g| warnings::warnings(cluster_snapshot, job, g, &vertices))
             .unwrap_or_default(),
         blocked: standstill(cluster_snapshot, job),
-        warnings: memory::of_job(cluster_snapshot, job),
+        warnings: slot_shortage(cluster_snapshot, job)
+            .into_iter()
+            .chain(memory::of_job(cluster_snapshot, job))
+            .collect(),
         standbys: standbys(cluster_snapshot, job),
         damage: damage(job),
         event_time_stalls: graph
@@ -335,5 +339,26 @@ mod tests {
         );
         assert_eq!(json["exceptionHistory"]["truncated"], false);
         assert!(exceptions(job, 1).truncated);
+    }
+
+    #[test]
+    fn a_job_that_waits_for_slots_says_so() {
+        let (state, live) = fixture::running();
+        let cluster_snapshot = ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 20_000,
+        };
+        let mut job = Job::clone(&state.jobs[&fixture::JOB]);
+        job.parallelism = 99;
+        assert!(details(cluster_snapshot, &job, None).warnings.is_empty());
+        job.status = JobStatus::Created;
+        job.attempt = None;
+        let warnings = details(cluster_snapshot, &job, None).warnings;
+        assert_eq!(warnings.len(), 1);
+        assert!(
+            warnings[0].message.contains("waits for slots: it needs 99, and "),
+            "{warnings:?}"
+        );
     }
 }

@@ -17,6 +17,7 @@ pub mod tasks;
 pub mod timeline;
 pub mod warnings;
 pub mod workers;
+pub mod zookeeper;
 
 #[cfg(test)]
 pub(crate) mod fixture;

@@ -3,19 +3,25 @@
 use super::ClusterSnapshot;
 use super::memory;
 use super::stalls::stalls;
+use super::workers::free_slots;
+use super::zookeeper::{limit_usage, zookeeper};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::TaskReport;
-use holdfast_rest::model::{ClusterInfo, EventTimeStall, ProblemInfo};
+use holdfast_rest::model::{ClusterInfo, EventTimeStall, JobWarning, ProblemInfo, ZooKeeperInfo};
 
 /// A job that has failed for good is a problem for this long; the list of jobs has it afterwards.
 const FAILED_MS: u64 = 15 * 60_000;
+const JOB_FAILED: &str = "job-failed";
+const JOB_NEEDS_SLOTS: &str = "job-needs-slots";
 /// Entries by which a coordinator that answers may be behind.
 const BEHIND_ENTRIES: u64 = 10_000;
 /// Damaged objects that a problem names.
 const OBJECTS_SHOWN: usize = 3;
 /// A worker reports several times a second.
 const WORKER_SILENT_MS: u64 = 1000;
+/// Of a limit of ZooKeeper's data tree, above which it is a problem.
+const TREE_LIMIT_PERCENT: u64 = 80;
 
 fn warning(kind: &'static str, message: String, advice: impl Into<String>) -> ProblemInfo {
     ProblemInfo {
@@ -76,8 +82,28 @@ pub fn problems(
             ..problem
         }));
     }
+    found.extend(of_zookeeper(&zookeeper(&cluster_snapshot.state.zookeeper, None)));
     found.sort_by_key(|problem| problem.severity != "error");
     found
+}
+
+fn of_zookeeper(info: &ZooKeeperInfo) -> impl Iterator<Item = ProblemInfo> + use<> {
+    let all = limit_usage(info).into_iter();
+    let near = all.filter(|usage| usage.used * 100 > usage.limit * TREE_LIMIT_PERCENT);
+    near.map(|usage| {
+        let message = format!(
+            "the ZooKeeper tree has {} {}, {} % of its limit",
+            usage.used,
+            usage.name,
+            usage.used * 100 / usage.limit
+        );
+        let advice = "delete the znodes of applications that no longer run, and look for clients that leak znodes or sessions; \
+             at the limit, requests that need more are refused";
+        match usage.used < usage.limit {
+            true => warning("zookeeper-limit", message, advice),
+            false => error("zookeeper-limit", message, advice),
+        }
+    })
 }
 
 /// A warning for each table that holds the event time of a job back.
@@ -200,7 +226,7 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
         );
         let kind = match standstill.is_out_of_memory {
             true => "job-out-of-memory",
-            false => "job-stands-still",
+            false => "job-blocked",
         };
         return Some(error(kind, message, standstill.advice));
     }
@@ -215,19 +241,11 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
     {
         return Some(error(memory::ISOLATED, isolated.message, isolated.advice));
     }
+    if let Some(shortage) = slot_shortage(cluster_snapshot, job) {
+        return Some(error(JOB_NEEDS_SLOTS, shortage.message, shortage.advice));
+    }
     let failed = job.checkpoint_stats.consecutive_failures;
     Some(match job.status {
-        JobStatus::Created | JobStatus::Restarting if waits && free < job.parallelism => {
-            let message = format!(
-                "job '{name}' waits for slots: it needs {}, and {free} are free",
-                job.parallelism
-            );
-            error(
-                "job-needs-slots",
-                message,
-                "start more workers, or cancel another job",
-            )
-        }
         JobStatus::Restarting if !is_switching(job) => {
             let advice = "it resumes from its last checkpoint; if this repeats, fix the cause that its exceptions show";
             warning(
@@ -238,11 +256,7 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
         }
         JobStatus::Failed if cluster_snapshot.now_ms < job.status_ms + FAILED_MS => {
             let advice = "fix the cause that its exceptions show, and submit it again";
-            error(
-                "job-failed",
-                format!("job '{name}' has failed: {failure}"),
-                advice,
-            )
+            error(JOB_FAILED, format!("job '{name}' has failed: {failure}"), advice)
         }
         // One fails with every change of the leader.
         JobStatus::Running if failed > 1 => {
@@ -266,6 +280,27 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
         }
         _ => return None,
     })
+}
+
+/// `None` unless the job's next attempt is overdue, and the workers have too few free slots for it.
+pub(super) fn slot_shortage(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<JobWarning> {
+    let workers = cluster_snapshot.state.workers.values();
+    let free: u32 = workers.map(|worker| free_slots(cluster_snapshot, worker)).sum();
+    let verb = if free == 1 { "is" } else { "are" };
+    (waits(cluster_snapshot, job) && free < job.parallelism).then(|| JobWarning {
+        kind: JOB_NEEDS_SLOTS.to_owned(),
+        message: format!(
+            "job '{}' waits for slots: it needs {}, and {free} {verb} free",
+            job.name, job.parallelism
+        ),
+        advice: "start more workers, or cancel another job".to_owned(),
+    })
+}
+
+/// Whether a problem is the failure of this job.
+#[must_use]
+pub fn is_failure_of(problem: &ProblemInfo, job: &Job) -> bool {
+    problem.kind == JOB_FAILED && problem.jid == Some(job.id.to_string())
 }
 
 /// Its next attempt is overdue.
@@ -321,6 +356,22 @@ mod tests {
             &ConsensusHealth::default(),
         );
         found.iter().map(|problem| problem.kind).collect()
+    }
+
+    #[test]
+    fn the_tree_is_a_problem_above_four_fifths_of_a_limit() {
+        for (znodes, expected) in [
+            (800_000, None),
+            (800_001, Some("warning")),
+            (1_000_000, Some("error")),
+        ] {
+            let info = ZooKeeperInfo {
+                znodes,
+                ..zookeeper(&holdfast_tree::DataTree::default(), None)
+            };
+            let severities: Vec<&str> = of_zookeeper(&info).map(|problem| problem.severity).collect();
+            assert_eq!(severities, expected.as_slice(), "{znodes}");
+        }
     }
 
     #[test]
