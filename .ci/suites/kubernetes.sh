@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The image and the manifests on a real Kubernetes of three nodes. It needs root and control groups of version 1.
 # seconds: 600
-# covers: deploy/kubernetes deploy/kubernetes-s3 deploy/package common/src/config/kubernetes.rs .ci/kubernetes*
+# covers: deploy/kubernetes deploy/kubernetes-s3 deploy/kubernetes-zookeeper deploy/package common/src/config/kubernetes.rs .ci/kubernetes*
 
 suite() {
     if [ ! -d /sys/fs/cgroup/memory ]; then

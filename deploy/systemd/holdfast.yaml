@@ -12,6 +12,8 @@
 # Fill in for a worker: this machine's address.
 #taskmanager.host: 10.0.0.1
 
+# To serve ZooKeeper's clients, set zookeeper.port and zookeeper.bind-address. That alone needs no snapshot storage.
+
 taskmanager.numberOfTaskSlots: 2
 high-availability.storageDir: /var/lib/holdfast/coordinator
 io.tmp.dirs: /var/lib/holdfast/tmp
