@@ -67,6 +67,8 @@ pub struct RunContextSpec {
     pub storage_settings: BTreeMap<String, String>,
     /// Interval of checkpoints that jobs shall ask for, in milliseconds.
     pub checkpoint_ms: u64,
+    /// The session timeout that ZooKeeper's clients shall ask for, in milliseconds.
+    pub session_timeout_ms: u64,
     /// Slots of all workers together.
     pub slots: u32,
     /// Kafka's tools, if the run has brokers.
@@ -274,6 +276,12 @@ impl RunContext {
     #[must_use]
     pub fn checkpoint_ms(&self) -> u64 {
         self.inner.spec.checkpoint_ms
+    }
+
+    /// The session timeout that ZooKeeper's clients shall ask for, in milliseconds.
+    #[must_use]
+    pub fn session_timeout_ms(&self) -> u64 {
+        self.inner.spec.session_timeout_ms
     }
 
     /// Slots of all workers together.

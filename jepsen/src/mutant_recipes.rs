@@ -27,6 +27,8 @@ pub struct Recipe {
     pub has_runs: bool,
     /// Jobs have warm standbys, and workers keep local copies.
     pub has_standby: bool,
+    /// The coordinators' timing profile, if the seed is not to choose it.
+    pub profile: Option<&'static str>,
 }
 
 impl Recipe {
@@ -60,6 +62,12 @@ impl Recipe {
         self
     }
 
+    /// With the slowest timing profile, whose partitions last for seconds.
+    const fn relaxed(mut self) -> Self {
+        self.profile = Some("relaxed");
+        self
+    }
+
     /// With leaders that lose their quorum and not their workers.
     const fn keeps_workers(mut self) -> Self {
         self.keeps_workers = true;
@@ -86,6 +94,7 @@ const fn recipe_of(
         first_worker_injects: None,
         has_runs: false,
         has_standby: false,
+        profile: None,
     }
 }
 
@@ -269,16 +278,16 @@ pub const RECIPES: &[(&str, Recipe)] = &[
     ),
     (
         "zookeeper-write-overtakes-read",
-        recipe_of(&["zookeeper"], &["kill-leader"], "zookeeper-session-order", 2, 6),
+        recipe_of(&["zookeeper"], &["kill-leader"], "zookeeper-session-order", 4, 6),
     ),
     (
         "zookeeper-reply-before-event",
-        recipe_of(&["zookeeper"], &["kill-leader"], "zookeeper-watches", 2, 6),
+        recipe_of(&["zookeeper"], &["kill-leader"], "zookeeper-watches", 4, 6).relaxed(),
     ),
     (
-        // The holder of a lock still reaches a coordinator that the others do not hear any more.
+        // The holder of a lock still reaches a coordinator that the others do not hear, for longer than its session's timeout.
         "zookeeper-ping-without-leader",
-        recipe_of(&["zookeeper"], &["partition-control"], "zookeeper-locks", 6, 15),
+        recipe_of(&["zookeeper"], &["partition-control"], "zookeeper-locks", 6, 15).relaxed(),
     ),
     // Workers and connectors.
     (

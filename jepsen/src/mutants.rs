@@ -98,7 +98,7 @@ fn draw(runner: &Runner, recipe: &Recipe, seed: u64) -> Result<Plan> {
         mode: runner.preflight.mode(),
         object_storage: true,
     };
-    let mut plan = generate::draw(seed, &plan_options);
+    let mut plan = generate::draw_with_profile(seed, &plan_options, recipe.profile);
     // Many checkpoints and snapshots: a bug in them is met more often.
     plan.swarm.voters = recipe.voters;
     // The bugs of sinks are in the one that writes files.

@@ -60,6 +60,12 @@ const LOOPBACK: &[&str] = &[
 /// Draws a plan.
 #[must_use]
 pub fn draw(seed: u64, plan_options: &PlanOptions) -> Plan {
+    draw_with_profile(seed, plan_options, None)
+}
+
+/// Draws a plan for this timing profile, or for one that the seed chooses. The length of most faults follows the profile.
+#[must_use]
+pub fn draw_with_profile(seed: u64, plan_options: &PlanOptions, profile: Option<&str>) -> Plan {
     let mut faults = plan_options.faults.clone();
     // They are shuffled below: in whatever order they are wished for, a seed draws the same.
     faults.sort_unstable();
@@ -82,7 +88,10 @@ pub fn draw(seed: u64, plan_options: &PlanOptions) -> Plan {
     if plan_options.object_storage {
         choose_storage(seed, &mut faults);
     }
-    let swarm = draw_swarm(seed, &faults, plan_options);
+    let mut swarm = draw_swarm(seed, &faults, plan_options);
+    if let Some(profile) = profile {
+        profile.clone_into(&mut swarm.profile);
+    }
     let steps = draw_steps(seed, &faults, plan_options.fault_phase_ms, &swarm);
     Plan {
         version: 1,
@@ -197,6 +206,11 @@ fn lease_ms(swarm: &Swarm) -> u64 {
         "relaxed" => 800,
         _ => 200,
     }
+}
+
+/// The timeout of ZooKeeper's sessions in milliseconds: longer than an election, and shorter than many partitions.
+pub(crate) fn session_timeout_ms(swarm: &Swarm) -> u64 {
+    (lease_ms(swarm) * 4).max(1000)
 }
 
 fn parameters(name: &str, random: &mut Stream, swarm: &Swarm) -> (Fault, u64) {

@@ -28,8 +28,8 @@ const ROLES: [ClientRole; 6] = [
     ClientRole::Lock(2),
     ClientRole::Lock(3),
 ];
-/// Short, so that partitions and pauses outlast it.
-const SESSION_TIMEOUT_MS: u64 = 1000;
+/// The parameter of a client process that has the session timeout.
+const TIMEOUT_MS: &str = "timeout_ms";
 /// For a client's last round.
 const LAST_ROUND: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
@@ -52,21 +52,23 @@ impl Workload for ZooKeeperWorkload {
 
     async fn setup(&mut self, context: &RunContext) -> Result<()> {
         for index in 0..PROCESSES {
+            let params = values([(TIMEOUT_MS, context.session_timeout_ms().into())]);
             self.clients
-                .push(ClientProcess::start(context, WORKLOAD, index, values([]))?);
+                .push(ClientProcess::start(context, WORKLOAD, index, params)?);
         }
         Ok(())
     }
 
     async fn run(&mut self, context: &RunContext) -> Result<()> {
         let mut random = Stream::new(context.seed(), "frozen clients");
+        let timeout_ms = context.session_timeout_ms();
         while !context.stopping() {
             let freeze_at = Instant::now() + Duration::from_millis(random.between(3000, 8000));
             while Instant::now() < freeze_at && !context.stopping() {
                 sleep(POLL).await;
             }
             if let Some(client) = self.clients.last().filter(|_| !context.stopping()) {
-                let frozen_ms = random.between(SESSION_TIMEOUT_MS / 3, SESSION_TIMEOUT_MS * 2);
+                let frozen_ms = random.between(timeout_ms / 3, timeout_ms * 2);
                 client.freeze(Duration::from_millis(frozen_ms)).await?;
             }
         }
@@ -94,7 +96,7 @@ pub(super) async fn client(client: &Client) -> Result<()> {
             number,
             role,
             servers: servers.clone(),
-            timeout: Duration::from_millis(SESSION_TIMEOUT_MS),
+            timeout: Duration::from_millis(client.param(TIMEOUT_MS, 0)),
             seed: client.spec().seed,
         };
         let host = ProcessHost {
