@@ -1,6 +1,7 @@
 //! `holdfast`: the one binary. It parses the command line and dispatches to a command or a server.
 //!
-//! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `setup`, `output`, `args`, `error`.
+//! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `setup`, `output`,
+//! `args`, `error`.
 
 /// `eprintln!` that ignores a closed standard error. A panic would end the supervisor, and leave its cluster unsupervised.
 macro_rules! notify {

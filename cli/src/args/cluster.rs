@@ -58,7 +58,8 @@ pub struct UpArgs {
 pub struct CertificatesArgs {
     /// Target directory; existing CAs and tokens are kept. The read-only token is in look.token, the admin token in change.token
     pub dir: PathBuf,
-    /// A name or IP address by which clients reach REST or a ZooKeeper port, besides localhost; may be repeated [default: those of the last run]
+    /// A name or IP address by which clients reach REST or a ZooKeeper port, besides localhost; may be repeated
+    /// [default: those of the last run]
     #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
     pub hosts: Vec<String>,
     /// Validity of the certificates in days
