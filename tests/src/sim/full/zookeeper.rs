@@ -1,6 +1,7 @@
 //! A seed of `sim --zookeeper`: coordinators and gateways serve the clients of [`zookeeper_workload`], and no job runs.
 //!
 //! The usual faults meet coordinators and gateways. Further ones last long enough to expire sessions, or meet the clients' links.
+//! Some seeds leave the majority undisturbed instead.
 
 use super::checks::Observer;
 use super::cluster::{Cluster, ZOOKEEPER_PORT};
@@ -30,6 +31,9 @@ const CLIENTS: [(ClientRole, Option<usize>); 9] = [
     (ClientRole::Lock(1), None),
     (ClientRole::Lock(1), Some(1)),
 ];
+
+/// One in so many seeds has only [`minority_faults`]. Each new leader renews all sessions, so few expire under the usual faults.
+const STABLE_MAJORITY_EVERY: u64 = 3;
 
 /// What the clients share with the run.
 #[derive(Default)]
@@ -81,8 +85,15 @@ pub(super) fn live(seed: u64, dir: &Path, faults_ms: u64) -> Result<Outcome, Str
     let host = Rc::new(SimulatedHost::default());
     let links = add_clients(&mut cluster, &host, seed, timeout_ms);
     let (coordinators, _) = cluster.names();
-    let mut plan = faults::plan(seed, coordinators, cluster.gateways(), CALM_MS, faults_ms);
-    plan.extend(session_faults(seed, &links, timeout_ms, faults_ms));
+    let gateways = cluster.gateways();
+    let mut plan = match seed % STABLE_MAJORITY_EVERY {
+        0 => minority_faults(seed, coordinators, gateways, timeout_ms, faults_ms),
+        _ => [
+            faults::plan(seed, coordinators, gateways, CALM_MS, faults_ms),
+            session_faults(seed, &links, timeout_ms, faults_ms),
+        ]
+        .concat(),
+    };
     plan.sort_by_key(|planned| planned.at_ms);
     cluster.set_plan(plan);
     let mut run = ZooKeeperRun {
@@ -153,6 +164,28 @@ fn session_faults(seed: u64, links: &[(Host, Host)], timeout_ms: u64, faults_ms:
         let for_ms = rng.between(timeout_ms / 3, timeout_ms * 5 / 2);
         planned.push(Planned { at_ms, for_ms, fault });
         at_ms += rng.between(300, 2500);
+    }
+    planned
+}
+
+/// One coordinator and the gateways keep their clients, but are cut off for long enough that the majority expires those sessions.
+fn minority_faults(
+    seed: u64,
+    coordinators: &[Host],
+    gateways: &[Host],
+    timeout_ms: u64,
+    faults_ms: u64,
+) -> Vec<Planned> {
+    let mut rng = SeededRng::new(seed, "minority faults");
+    let mut planned = Vec::new();
+    let mut at_ms = CALM_MS + rng.below(500);
+    while at_ms < faults_ms {
+        let for_ms = rng.between(timeout_ms * 3 / 2, timeout_ms * 5 / 2);
+        for server in gateways.iter().chain([rng.choose(coordinators)]) {
+            let fault = Fault::Isolate(server.clone());
+            planned.push(Planned { at_ms, for_ms, fault });
+        }
+        at_ms += for_ms + rng.between(500, 1500);
     }
     planned
 }
