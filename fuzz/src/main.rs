@@ -7,12 +7,13 @@
 mod config;
 mod kafka;
 mod stored;
+mod zookeeper;
 
 /// Panics if the input violates a property.
 type FuzzTarget = fn(&[u8]);
 
 /// Each has a folder in `seeds/`.
-const TARGETS: [(&str, FuzzTarget); 7] = [
+const TARGETS: [(&str, FuzzTarget); 8] = [
     ("config", config::config),
     ("csv", holdfast_formats::fuzzing::csv),
     ("exchange", holdfast_worker::fuzzing::exchange),
@@ -20,6 +21,7 @@ const TARGETS: [(&str, FuzzTarget); 7] = [
     ("kafka", kafka::kafka),
     ("state", holdfast_worker::fuzzing::window_state),
     ("stored", stored::stored),
+    ("zookeeper", zookeeper::zookeeper),
 ];
 
 static SELECTED: std::sync::LazyLock<FuzzTarget> = std::sync::LazyLock::new(|| {
