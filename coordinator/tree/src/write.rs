@@ -334,6 +334,9 @@ fn form_in_multi(request: &CreateRequest) -> Result<CreateForm, ErrorCode> {
     match (CreateMode::from_flags(request.flags), request.form) {
         (Some(CreateMode::Container), _) => Ok(CreateForm::Container),
         (Some(mode), CreateForm::Ttl(_)) if !mode.has_ttl() => Ok(CreateForm::Plain),
+        (Some(mode), form) if mode.has_ttl() && !matches!(form, CreateForm::Ttl(_)) => {
+            Err(ErrorCode::Marshalling)
+        }
         (Some(_), form) | (None, form @ CreateForm::Ttl(_)) => Ok(form),
         (None, _) => Err(ErrorCode::Marshalling),
     }
