@@ -22,7 +22,7 @@ pub const FIRST_PORT: u16 = 23_600;
 
 /// [`SUPER_DIGEST`] as an ACL names it.
 const SUPER_IDENTITY: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-const DEBIAN_JARS: [&str; 10] = [
+const DEBIAN_JARS: [&str; 18] = [
     "zookeeper",
     "zookeeper-jute",
     "slf4j-api",
@@ -33,6 +33,14 @@ const DEBIAN_JARS: [&str; 10] = [
     "commons-cli",
     "commons-io",
     "commons-lang3",
+    "netty-buffer",
+    "netty-codec",
+    "netty-common",
+    "netty-handler",
+    "netty-resolver",
+    "netty-transport",
+    "netty-transport-native-unix-common",
+    "jctools-core",
 ];
 
 /// How the servers are started.
