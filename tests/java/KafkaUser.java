@@ -46,6 +46,10 @@ public class KafkaUser {
   }
 
   private static List<String> create(Admin admin, String topic, short replicas) throws Exception {
+    // The controller learns of a broker some time after that has opened its port.
+    while (admin.describeCluster().nodes().get().size() < replicas) {
+      Thread.sleep(100);
+    }
     admin.createTopics(List.of(new NewTopic(topic, PARTITIONS, replicas))).all().get();
     // The controller tells the brokers of the topic after it has answered.
     while (true) {

@@ -132,7 +132,7 @@ fn flink_jar() -> Result<String> {
     name.with_context(|| format!("{jars} has no flink-dist jar"))
 }
 
-/// The first entry of ZooKeeper's class path. Debian's is a link to a name with the version.
+/// The first entry of ZooKeeper's class path, with links resolved.
 fn zookeeper_jar() -> Result<String> {
     let classpath = peer::classpath()?;
     let first = Path::new(classpath.split(':').next().unwrap_or_default());

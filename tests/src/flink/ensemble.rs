@@ -20,7 +20,7 @@ pub enum CoordinatorFault {
     Kill,
     /// SIGSTOP.
     Freeze,
-    /// It reaches no other coordinator and no gateway, in a cluster with relays. Its own clients still reach it.
+    /// Its relayed links are cut. Its own clients still reach it, and so does a gateway that has learnt its own address.
     CutOff,
 }
 
