@@ -159,7 +159,7 @@ mod tests {
             let mut options = vec![("~", "")];
             options.extend((!format.is_empty()).then_some(("format", format)));
             let table = test_table(connector, &options, &columns);
-            let refusal = match identifiers(|known| known.is_source).contains(&connector) {
+            let refusal = match factory_of(&table).unwrap().descriptor().is_source {
                 true => registry.source(&table).err().unwrap().to_string(),
                 false => registry.sink(&table).err().unwrap().to_string(),
             };

@@ -111,7 +111,7 @@ async fn run_until(
     })?;
     let rest = settings.rest.listen_http()?;
     let rpc = settings.rpc.listen().await?;
-    let zookeeper = EmbeddedZooKeeper::bind(config, settings.raft.id, &settings.raft.cluster_name).await?;
+    let zookeeper = EmbeddedZooKeeper::new(config, settings.raft.id, &settings.raft.cluster_name)?;
     let collector = SharedEventCollector::new(clock.clone());
     let hub = ControlHub::new(&settings.raft.cluster_name)
         .with_collector(rest.is_some().then(|| collector.clone()));
@@ -126,12 +126,14 @@ async fn run_until(
     hub.set_log(Arc::new(handle.clone()));
     let (rpc_at, rest_at) = (settings.rpc.address, settings.rest.address);
     tracing::info!(%node, rpc = rpc_at, rest = rest_at, version = VERSION, "coordinator is up");
-    let mut zookeeper = zookeeper.start(EmbeddedDeps {
-        raft: handle.clone(),
-        clock: clock.clone(),
-        random: random.clone(),
-        incarnation,
-    })?;
+    let mut zookeeper = zookeeper
+        .start(EmbeddedDeps {
+            raft: handle.clone(),
+            clock: clock.clone(),
+            random: random.clone(),
+            incarnation,
+        })
+        .await?;
 
     let (live, live_reader) = watch::channel(Arc::new(LiveView::default()));
     let stop = CancellationToken::new();

@@ -75,6 +75,7 @@ impl DrillCluster {
             slots: Some(slots),
             has_new_settings: false,
             secure,
+            zookeeper: false,
         };
         let prepare = || launcher::prepare(&root.join("cluster"), &wanted, settings);
         if relays {

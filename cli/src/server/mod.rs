@@ -199,7 +199,7 @@ fn zookeeper_exit(error: &ZooKeeperError) -> Exit {
         | ZooKeeperError::Jaas { .. }
         | ZooKeeperError::SaslWithoutUsers
         | ZooKeeperError::NoCertificate => Exit::Usage,
-        ZooKeeperError::WrongCluster(_) => Exit::Refused,
+        ZooKeeperError::Refused(_) => Exit::Refused,
         // A port may become free.
         _ => Exit::Error,
     }

@@ -25,6 +25,14 @@ pub(super) fn gateway(args: &GatewayArgs) -> Result<Exit, CliError> {
              '{peers}'. For a cluster of `holdfast up`, pass --dir"
         )));
     }
+    let ports = [&options::ZOOKEEPER_PORT, &options::ZOOKEEPER_SECURE_PORT];
+    let has_port = ports.iter().any(|port| loaded.config.is_set(port.info.key));
+    if !has_port && loaded.config.get(&options::SSL_INTERNAL) == Ok(true) {
+        return Err(CliError::usage(
+            "the cluster is secure, so the gateway has no default port: set 'zookeeper.secure-port' for clients with TLS, or \
+             pass --port for a plain port that every user of this machine can reach",
+        ));
+    }
     server::run(ServerRole::Gateway, &loaded, &[])
 }
 

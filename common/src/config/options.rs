@@ -85,6 +85,7 @@ options! {
     ZOOKEEPER_WORDS: String = "zookeeper.four-letter-words", Some("ruok,isro,srvr,mntr,envi,conf"), Process, "The four-letter words that are answered, separated by commas; `*` adds `stat`, `cons` and `wchs`. `srvr` is always answered. ZooKeeper: `4lw.commands.whitelist`.";
     ZOOKEEPER_JAAS_FILE: String = "zookeeper.sasl.jaas-file", None, Process, "A JAAS file whose section `Server` lists the users of SASL DIGEST-MD5 as `user_NAME=\"password\"`. ZooKeeper: `java.security.auth.login.config`.";
     ZOOKEEPER_SASL_REQUIRED: bool = "zookeeper.sasl.required", Some("false"), Process, "Whether a client must authenticate with SASL before its first request. ZooKeeper: `sessionRequireClientSASLAuth`.";
+    ZOOKEEPER_END_AT_EXIT: bool = "zookeeper.gateway.end-sessions-at-exit", Some("true"), Process, "Whether a gateway ends a session when the process that opened its connection has exited. Disable it for clients behind a proxy, and for those that resume a session in another process.";
     ZOOKEEPER_SUPER_DIGEST: String = "zookeeper.super-user.secret", None, Process, "`user:base64(sha1(user:password))` of the `digest` user whom no ACL restricts. ZooKeeper: `DigestAuthenticationProvider.superDigest`.";
 
     // YARN; `holdfast-yarn` reads them

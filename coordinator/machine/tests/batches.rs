@@ -63,7 +63,10 @@ fn tree_batch(epoch: Option<LeaderEpoch>, session: i64, data: &'static str) -> C
         }],
         ..pb::NodeRecord::default()
     };
-    let import = pb::operation::Kind::ImportNodes(pb::ImportNodes { nodes: vec![node] });
+    let import = pb::operation::Kind::ImportNodes(pb::ImportNodes {
+        nodes: vec![node],
+        zxid: 0,
+    });
     let submission = pb::Submission {
         operations: [open, import]
             .map(|kind| pb::Operation { kind: Some(kind) })

@@ -142,7 +142,7 @@ impl TreeEditor<'_> {
                 }
                 Kind::ExpireSession(id) => self.close_session(id),
                 Kind::DeleteIfDue(path) => self.delete_if_due(&path),
-                Kind::ImportNodes(import) => answer(self.import(&import.nodes), self),
+                Kind::ImportNodes(import) => answer(self.import(&import), self),
             }
         }
         results

@@ -13,12 +13,14 @@ const IMPORTED_ZXID_MAX: i64 = i64::MAX / 2;
 
 impl TreeEditor<'_> {
     /// Imports all nodes or none. A node that an earlier import brought is overwritten.
-    pub(crate) fn import(&mut self, records: &[pb::NodeRecord]) -> ReplyResult {
+    pub(crate) fn import(&mut self, import: &pb::ImportNodes) -> ReplyResult {
+        let records = &import.nodes;
         self.atomically(|editor| {
             let zxids = records
                 .iter()
                 .flat_map(|record| [record.czxid, record.mzxid, record.pzxid]);
-            let greatest_zxid = zxids.max().unwrap_or(0);
+            // Clients use the zxids of their ephemeral nodes as fencing tokens, so none may be handed out again.
+            let greatest_zxid = zxids.fold(import.zxid, i64::max);
             if greatest_zxid > IMPORTED_ZXID_MAX {
                 return Err(ErrorCode::BadArguments);
             }

@@ -10,11 +10,11 @@ pub const NODES_MAX: usize = 1_000_000;
 pub const SESSIONS_MAX: usize = 100_000;
 /// The ephemeral nodes of one session, all of which one log entry deletes.
 pub const SESSION_EPHEMERALS_MAX: usize = 100_000;
-/// The entries of one ACL. Every operation on a node may go through all of them.
+/// The entries of one ACL. Every operation on a node may go through those with the scheme `ip`.
 pub const ACL_ENTRIES_MAX: usize = 1_000;
 /// The bytes of one ACL, after the scheme `auth` is expanded.
 pub const ACL_BYTES_MAX: u64 = 128 << 10;
 /// The data and names in the reply to one `multiRead`, which can otherwise ask for one large node 50,000 times.
-pub const MULTI_READ_BYTES_MAX: usize = 64 << 20;
+pub const MULTI_READ_BYTES_MAX: usize = 16 << 20;
 /// The servers whose sequence numbers are stored. One more evicts the least recently used.
 pub const ORIGINS_MAX: usize = 4_096;

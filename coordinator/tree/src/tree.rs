@@ -60,6 +60,11 @@ pub struct TreeStats {
 }
 
 impl TreeSession {
+    /// The number of nodes that end with it.
+    pub fn ephemeral_count(&self) -> usize {
+        self.ephemerals.len()
+    }
+
     /// Copies `password`: a slice would keep its whole log entry in memory.
     pub(crate) fn new(password: &[u8], timeout_ms: i32, connection: u64) -> Self {
         Self {

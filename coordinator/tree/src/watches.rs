@@ -177,6 +177,16 @@ impl WatchTable {
         self.path_bytes
     }
 
+    /// The bytes of the paths that one connection watches. It visits all of them.
+    pub fn path_bytes_of(&self, connection: u64) -> usize {
+        let paths = self
+            .by_connection
+            .get(&connection)
+            .into_iter()
+            .flat_map(|watches| &watches.paths);
+        paths.map(|path| path.len()).sum()
+    }
+
     fn watchers(&self, path: &str, wanted: WatchModes) -> impl Iterator<Item = u64> {
         let watchers = self.by_path.get(path).into_iter().flatten();
         watchers

@@ -50,12 +50,12 @@ pub struct EmbeddedDeps {
     pub incarnation: Incarnation,
 }
 
-/// The settings are read and the ports bound, before consensus starts.
+/// The settings are read before consensus starts.
 pub struct EmbeddedZooKeeper {
     cluster_name: String,
     sweep_interval: Duration,
     service: Arc<EnsembleService>,
-    server: Option<(ServerSettings, ClientPorts)>,
+    settings: ServerSettings,
 }
 
 /// Dropping it closes the ports and ends all tasks.
@@ -67,25 +67,17 @@ pub struct RunningZooKeeper {
 }
 
 impl EmbeddedZooKeeper {
-    /// Reads the settings and binds the ports.
+    /// Reads the settings.
     ///
     /// # Errors
-    /// If a setting is invalid, or a port is in use.
-    pub async fn bind(
-        config: &Configuration,
-        id: NodeId,
-        cluster_name: &str,
-    ) -> Result<Self, ZooKeeperError> {
+    /// If a setting is invalid.
+    pub fn new(config: &Configuration, id: NodeId, cluster_name: &str) -> Result<Self, ZooKeeperError> {
         let settings = ServerSettings::read(config, id.0)?;
-        let ports = match settings.has_port() {
-            true => Some(ClientPorts::bind(&settings).await?),
-            false => None,
-        };
         Ok(Self {
             cluster_name: cluster_name.to_owned(),
             sweep_interval: config.get(&options::ZOOKEEPER_SWEEP_INTERVAL)?,
-            service: EnsembleService::new(cluster_name),
-            server: ports.map(|ports| (settings, ports)),
+            service: EnsembleService::new(cluster_name, settings.requires_sasl),
+            settings,
         })
     }
 
@@ -96,11 +88,11 @@ impl EmbeddedZooKeeper {
         routes.add_service(service.max_decoding_message_size(RPC_MESSAGE_BYTES_MAX))
     }
 
-    /// Starts the tasks.
+    /// Binds the ports and starts the tasks. Until now clients are refused, and so try another server while the log is read.
     ///
     /// # Errors
-    /// If the server's thread cannot be started.
-    pub fn start(self, deps: EmbeddedDeps) -> Result<RunningZooKeeper, ZooKeeperError> {
+    /// If a port is in use, or the server's thread cannot be started.
+    pub async fn start(self, deps: EmbeddedDeps) -> Result<RunningZooKeeper, ZooKeeperError> {
         let context = Arc::new(LeaderContext {
             raft: deps.raft.clone(),
             clock: deps.clock,
@@ -121,10 +113,13 @@ impl EmbeddedZooKeeper {
             leader_side,
             thread: None,
         };
-        let Some((settings, ports)) = self.server else {
+        let settings = self.settings;
+        if !settings.has_port() {
             return Ok(running);
-        };
+        }
+        let ports = ClientPorts::bind(&settings).await?;
         tracing::info!(address = ports.address, "serving ZooKeeper clients");
+        let requires_sasl = settings.requires_sasl;
         let server = SharedServer::new(ServerCore::new(settings, deps.random));
         running.handle.server = Some((Arc::clone(&server), ports.address.clone()));
         let member = EnsembleMember {
@@ -133,6 +128,7 @@ impl EmbeddedZooKeeper {
             hello: pb::Hello {
                 cluster_name: self.cluster_name,
                 subscription: None,
+                requires_sasl,
             },
             server: Arc::clone(&server),
         };

@@ -43,9 +43,9 @@ pub enum ZooKeeperError {
     /// The server's thread cannot be started.
     #[error("failed to start the ZooKeeper server's thread: {0}")]
     Thread(#[source] io::Error),
-    /// The coordinators belong to another cluster.
+    /// The coordinators do not admit the gateway, because of its settings.
     #[error("{0}")]
-    WrongCluster(String),
+    Refused(String),
     /// One of its tasks has panicked.
     #[error("the ZooKeeper server has stopped unexpectedly; the log has the cause")]
     Stopped,

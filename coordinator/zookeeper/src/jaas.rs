@@ -28,6 +28,10 @@ pub enum JaasError {
     Kerberos,
     #[error("it has no section 'Server' with an option like user_NAME=\"password\"")]
     NoUsers,
+    #[error(
+        "line {line}: a password has a placeholder ${{…}}, which only Java expands; write the password itself"
+    )]
+    Placeholder { line: usize },
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -129,7 +133,10 @@ fn is_word(next: char) -> bool {
 
 /// Passwords by user.
 pub(crate) fn read_users(path: &Path) -> Result<BTreeMap<String, String>, JaasError> {
-    parse_users(&std::fs::read_to_string(path).map_err(JaasError::Read)?)
+    // As in Java, a comment in another encoding does no harm.
+    parse_users(&String::from_utf8_lossy(
+        &std::fs::read(path).map_err(JaasError::Read)?,
+    ))
 }
 
 fn parse_users(text: &str) -> Result<BTreeMap<String, String>, JaasError> {
@@ -149,6 +156,9 @@ fn parse_users(text: &str) -> Result<BTreeMap<String, String>, JaasError> {
                 lexer.symbol('=', "'=' after the name of an option")?;
                 let value = lexer.text("a value in quotes")?;
                 if let Some(user) = option.strip_prefix(USER_PREFIX).filter(|_| section == SECTION) {
+                    if value.split_once("${").is_some_and(|(_, rest)| rest.contains('}')) {
+                        return Err(JaasError::Placeholder { line: lexer.line });
+                    }
                     users.insert(user.to_owned(), value);
                 }
             }
@@ -180,6 +190,10 @@ mod tests {
     #[test]
     fn errors_name_the_line_and_no_password() {
         for (text, message) in [
+            (
+                "Server {\n a.B required user_a=\"${zk.secret}\"; };",
+                "line 2: a password has a placeholder",
+            ),
             (
                 "Server {\n a.B required\n user_a=\"secret\"\n};",
                 "line 4: expected an option or ';'",

@@ -28,3 +28,4 @@ pub use embedded::{EmbeddedDeps, EmbeddedZooKeeper, RunningZooKeeper, ZooKeeperH
 pub use error::ZooKeeperError;
 pub use gateway::run_gateway;
 pub use server::ServerStats;
+pub use settings::check_settings;

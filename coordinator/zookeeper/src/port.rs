@@ -208,7 +208,9 @@ async fn write(
 ) -> io::Result<()> {
     let mut report_session = Some(report_session);
     let mut buffer = Vec::new();
-    while server.with(|core| core.take_output(id, &mut buffer)) {
+    while let Some(has_more) =
+        server.with(|core| core.take_output(id, &mut buffer).then(|| core.has_output(id)))
+    {
         if buffer.is_empty() {
             wakers.writable.notified().await;
             continue;
@@ -222,6 +224,9 @@ async fn write(
         writer.flush().await?;
         buffer.clear();
         buffer.shrink_to(KEPT_BYTES_MAX);
+        if has_more {
+            tokio::task::yield_now().await;
+        }
     }
     writer.shutdown().await
 }

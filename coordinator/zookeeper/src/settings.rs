@@ -27,6 +27,14 @@ pub(crate) struct ServerSettings {
     pub(crate) server_id: u64,
 }
 
+/// Reads the `zookeeper.*` settings and the JAAS file as a start would.
+///
+/// # Errors
+/// What a start would fail with.
+pub fn check_settings(config: &Configuration) -> Result<(), ZooKeeperError> {
+    ServerSettings::read(config, 0).map(drop)
+}
+
 impl ServerSettings {
     pub(crate) fn read(config: &Configuration, server_id: u64) -> Result<Self, ZooKeeperError> {
         let sasl_users = match config

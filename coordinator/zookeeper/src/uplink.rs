@@ -155,7 +155,11 @@ impl AttachRetries {
         if Instant::now() >= self.due {
             self.due = Instant::now() + WARN_INTERVAL;
             self.has_warned = true;
-            tracing::warn!(coordinator, %error, "ZooKeeper clients are not served: failed to attach to the leader; retrying");
+            tracing::warn!(
+                coordinator,
+                %error,
+                "ZooKeeper clients are not served: failed to attach to the leader at a coordinator's RPC port; retrying"
+            );
         }
     }
 }

@@ -81,6 +81,9 @@ pub struct Identity {
 pub struct ImportNodes {
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<NodeRecord>,
+    /// That ensemble's newest zxid. The tree's own continue after it.
+    #[prost(int64, tag = "2")]
+    pub zxid: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TreeRecord {
@@ -210,6 +213,9 @@ pub struct Hello {
     /// Of a gateway, which has no log and is sent the batches.
     #[prost(message, optional, tag = "2")]
     pub subscription: ::core::option::Option<Subscription>,
+    /// Whether the server refuses clients without SASL. A leader that does so admits no gateway that does not.
+    #[prost(bool, tag = "3")]
+    pub requires_sasl: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscription {

@@ -52,6 +52,9 @@ pub struct ZooKeeperServerInfo {
 pub struct ImportRequest {
     /// Parents come before their children.
     pub nodes: Vec<ImportedNode>,
+    /// The source's newest zxid. The tree's own zxids continue after it.
+    #[serde(default)]
+    pub zxid: i64,
     /// Only compares the nodes with the tree. Their parents need not exist.
     #[serde(default)]
     pub dry_run: bool,

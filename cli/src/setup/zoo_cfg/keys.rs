@@ -106,3 +106,15 @@ pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
         _ => return None,
     })
 }
+
+/// For a setting without effect whose absence clients will notice: how they will.
+pub(super) fn consequence(key: &str, value: &str) -> Option<&'static str> {
+    Some(match key {
+        "skipACL" if value == "yes" => "ACLs are always checked, so clients may get NoAuth",
+        "superUser" | "X509AuthenticationProvider.superUser" => {
+            "ACLs restrict this user; only the digest user of 'zookeeper.super-user.secret' passes all of them"
+        }
+        "jute.maxbuffer" => "a request of more than 1,048,575 bytes closes its connection",
+        _ => return None,
+    })
+}

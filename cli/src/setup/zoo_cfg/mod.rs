@@ -276,7 +276,8 @@ impl ZooCfg {
     fn client_address(&mut self, key: &str, of_server: Option<&ClientAddress>) -> Option<ClientAddress> {
         let host = self.take(&format!("{key}Address")).map(|entry| entry.value);
         let host = host.or_else(|| of_server?.host.clone());
-        let Some(entry) = self.take(key) else {
+        // ZooKeeper takes 0 for "not set".
+        let Some(entry) = self.take(key).filter(|entry| entry.value != "0") else {
             return of_server.map(|address| ClientAddress { host, ..*address });
         };
         match (parse_port(&entry.value), of_server) {
@@ -414,6 +415,9 @@ impl ZooCfg {
             } else if let Some(key) = keys::renamed(&entry.key) {
                 let key = key.to_owned();
                 self.settings.entries.push(Entry { key, ..entry });
+            } else if let Some(consequence) = keys::consequence(&entry.key, &entry.value) {
+                self.warnings
+                    .push(format!("{} has no effect: {consequence}", entry.key));
             } else if !entry.key.starts_with("authProvider.") {
                 unused.push(entry.key);
             } else if entry.value.ends_with(".SASLAuthenticationProvider") && !has_users {

@@ -10,6 +10,7 @@ const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 /// The settings of a file in the order of their lines. Of a repeated key only the last one is kept. Values are trimmed, as
 /// ZooKeeper trims them.
 pub(super) fn parse(path: &str, bytes: &[u8]) -> Vec<Entry> {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     // Java's own encoding is Latin-1, in which all bytes are valid.
     let text = decode(bytes).unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect());
     let text = text.replace("\r\n", "\n");

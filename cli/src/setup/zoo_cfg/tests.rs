@@ -211,7 +211,7 @@ fn what_cannot_work_is_refused_with_its_line_and_advice() {
         ("tickTime=2000 # two seconds", "milliseconds"),
         ("maxSessionTimeout=100", "at least"),
         ("maxClientCnxns=many", "many"),
-        ("secureClientPort=0", "1 to 65535"),
+        ("secureClientPort=70000", "1 to 65535"),
         ("server.1=zk1:2888", "expected server.N="),
         ("dynamicConfigFile=/nonexistent", "failed to read /nonexistent"),
     ] {
@@ -254,4 +254,22 @@ fn data_of_zookeeper_gets_a_warning_that_names_the_import() {
         dir.expect("clientPort=2181", &[], &[])
             .contains("holdfast zookeeper import")
     );
+}
+
+#[test]
+fn a_key_whose_absence_clients_notice_has_its_own_warning() {
+    let text = "clientPort=2181\nsecureClientPort=0\nskipACL=yes\njute.maxbuffer=10485760\ninitLimit=5";
+    let warnings = DataDir::new().expect(text, &[], &[("zookeeper.secure-port", "")]);
+    for start in [
+        "skipACL has no effect: ACLs",
+        "jute.maxbuffer has no effect: a request",
+    ] {
+        assert!(warnings.lines().any(|line| line.starts_with(start)), "{warnings}");
+    }
+}
+
+#[test]
+fn a_byte_order_mark_is_not_part_of_the_first_key() {
+    let entries = properties::parse("zoo.cfg", b"\xef\xbb\xbftickTime=2000\n# caf\xe9\n");
+    assert_eq!(entries[0].key, "tickTime");
 }

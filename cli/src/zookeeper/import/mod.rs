@@ -47,14 +47,14 @@ async fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let client = connect::connect(&args.target)?;
     let target: ZooKeeperInfo = client.read(&RestRequest::get("/v1/zookeeper")).await?;
     // A token that may not write is rejected before the source is read.
-    post(&client, &[], true).await?;
+    post(&client, &[], 0, true).await?;
     let nothing_imported = |error: CliError| error.context("nothing was imported");
     let tree = read(&source, &target).await.map_err(nothing_imported)?;
     let mut outcome = check(&client, &tree, &target).await.map_err(nothing_imported)?;
     if !args.dry_run && outcome.imported > 0 {
         let incomplete =
             |error: CliError| error.context("the import is incomplete; the same command continues it");
-        outcome = post_all(&client, &tree.nodes, false).await.map_err(incomplete)?;
+        outcome = post_all(&client, &tree, false).await.map_err(incomplete)?;
     }
     report(args, &source, &tree, &outcome)?;
     Ok(Exit::Ok)
@@ -92,7 +92,7 @@ async fn check(
     tree: &SourceTree,
     target: &ZooKeeperInfo,
 ) -> Result<ImportResponse, CliError> {
-    let outcome = post_all(client, &tree.nodes, true).await?;
+    let outcome = post_all(client, tree, true).await?;
     // Below the root, a child that only Holdfast has shows in its parent's counters. The root's counters are replaced.
     let paths: BTreeSet<&str> = tree.nodes.iter().map(|node| node.path.as_str()).collect();
     let top_level = outcome.root_children.iter().map(|name| format!("/{name}"));
@@ -117,15 +117,12 @@ async fn check(
     Ok(outcome)
 }
 
-async fn post_all(
-    client: &RestClient,
-    mut nodes: &[ImportedNode],
-    dry_run: bool,
-) -> Result<ImportResponse, CliError> {
+async fn post_all(client: &RestClient, tree: &SourceTree, dry_run: bool) -> Result<ImportResponse, CliError> {
     let mut total = ImportResponse::default();
+    let mut nodes = tree.nodes.as_slice();
     while !nodes.is_empty() {
         let (chunk, rest) = nodes.split_at(chunk_length(nodes));
-        let response = post(client, chunk, dry_run).await?;
+        let response = post(client, chunk, tree.zxid, dry_run).await?;
         total.imported += response.imported;
         total.unchanged += response.unchanged;
         total.root_children.extend(response.root_children);
@@ -152,10 +149,11 @@ fn chunk_length(nodes: &[ImportedNode]) -> usize {
 async fn post(
     client: &RestClient,
     nodes: &[ImportedNode],
+    zxid: i64,
     dry_run: bool,
 ) -> Result<ImportResponse, CliError> {
     let nodes = nodes.to_vec();
-    let body = serde_json::to_vec(&ImportRequest { nodes, dry_run }).map_err(CliError::failed)?;
+    let body = serde_json::to_vec(&ImportRequest { nodes, zxid, dry_run }).map_err(CliError::failed)?;
     // A repeated request finds its nodes unchanged.
     let request = RestRequest::new(Method::POST, "/v1/zookeeper/import", Idempotency::Idempotent)
         .header("content-type", "application/json")

@@ -70,6 +70,8 @@ pub struct SourceSession {
     reader: SourceReader,
     writer: WriteHalf<Box<dyn ByteStream>>,
     last_xid: i32,
+    /// The newest that a reply has shown.
+    pub zxid: i64,
 }
 
 impl SourceSession {
@@ -111,6 +113,7 @@ impl SourceSession {
             reader,
             writer,
             last_xid: 0,
+            zxid: 0,
         })
     }
 
@@ -143,7 +146,10 @@ impl SourceSession {
                         result: Err(ErrorCode::SessionClosedRequireSasl),
                         ..
                     } => return Err(SourceError::SaslRequired),
-                    ServerFrame::Reply { result, .. } => results.push(result),
+                    ServerFrame::Reply { result, zxid, .. } => {
+                        self.zxid = self.zxid.max(zxid);
+                        results.push(result);
+                    }
                     ServerFrame::Event(_) => return Err(SourceError::UnexpectedReply),
                 }
             }

@@ -52,6 +52,8 @@ pub struct SourceTree {
     pub unreadable: Vec<String>,
     /// Nodes that changed while the subtree was read.
     pub changed: Vec<String>,
+    /// The source's newest zxid.
+    pub zxid: i64,
 }
 
 /// A node that its parent has listed.
@@ -123,6 +125,7 @@ pub async fn read(
         }
         walk.find_changes().await?;
     }
+    walk.tree.zxid = walk.session.zxid;
     Ok(walk.tree)
 }
 

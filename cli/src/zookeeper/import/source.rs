@@ -109,7 +109,10 @@ fn credentials(file: Option<&Path>, variable: &str) -> Result<Vec<UserPassword>,
         }
         None => (variable.to_owned(), std::env::var(variable).unwrap_or_default()),
     };
-    let lines = text.lines().filter(|line| !line.trim().is_empty());
+    let lines = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter(|line| !line.trim().is_empty());
     let parsed: Option<Vec<UserPassword>> = lines.map(UserPassword::parse).collect();
     parsed
         .filter(|all| file.is_none() || !all.is_empty())
@@ -152,10 +155,11 @@ mod tests {
     #[test]
     fn an_error_does_not_repeat_credentials() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "a:b:c\r\n\nd:e\n").unwrap();
+        std::fs::write(&file, "\u{feff}a:b:c\r\n\nd:e\n").unwrap();
         let read = credentials(Some(file.path()), DIGEST_VARIABLE).unwrap();
         let passwords: Vec<&str> = read.iter().map(|each| each.password.as_str()).collect();
         assert_eq!(passwords, ["b:c", "e"]);
+        assert_eq!(read[0].user, "a");
         for text in ["hunter2", ""] {
             std::fs::write(&file, text).unwrap();
             let error = credentials(Some(file.path()), DIGEST_VARIABLE).err().unwrap();

@@ -63,17 +63,17 @@ pub(crate) async fn import(State(api): ApiState, body: Bytes) -> JsonResult<Impo
     let state = api.deps.handle.state();
     let (records, response) = compare(&state.zookeeper, request.nodes)?;
     if !request.dry_run && !records.is_empty() {
-        write(&api, records).await?;
+        write(&api, records, request.zxid).await?;
     }
     Ok(Json(response))
 }
 
-async fn write(api: &Api, records: Vec<pb::NodeRecord>) -> Result<(), ApiError> {
+async fn write(api: &Api, records: Vec<pb::NodeRecord>, zxid: i64) -> Result<(), ApiError> {
     let first_path = records
         .first()
         .map(|record| record.path.clone())
         .unwrap_or_default();
-    let batch = batch_of(records);
+    let batch = batch_of(records, zxid);
     let (_, mut feed) = api.deps.handle.subscribe_tree(FEED_BATCHES_MAX);
     let command = Command::ZooKeeper {
         epoch: None,
@@ -121,8 +121,8 @@ async fn write(api: &Api, records: Vec<pb::NodeRecord>) -> Result<(), ApiError> 
     Err(ApiError::new(status, message))
 }
 
-fn batch_of(nodes: Vec<pb::NodeRecord>) -> Bytes {
-    let kind = Some(pb::operation::Kind::ImportNodes(pb::ImportNodes { nodes }));
+fn batch_of(nodes: Vec<pb::NodeRecord>, zxid: i64) -> Bytes {
+    let kind = Some(pb::operation::Kind::ImportNodes(pb::ImportNodes { nodes, zxid }));
     let submissions = vec![pb::Submission {
         operations: vec![pb::Operation { kind }],
         ..pb::Submission::default()
@@ -301,7 +301,7 @@ mod tests {
 
     fn imported(tree: &mut DataTree, nodes: &[ImportedNode]) -> Result<(u64, u64), ImportRejection> {
         let (records, response) = compare(tree, nodes.to_vec())?;
-        tree.apply(&batch_of(records), 0);
+        tree.apply(&batch_of(records, 0), 0);
         Ok((response.imported, response.unchanged))
     }
 

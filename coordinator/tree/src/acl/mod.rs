@@ -12,7 +12,7 @@ use holdfast_proto::zookeeper as pb;
 use sha1::{Digest, Sha1};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::schemes::Grantee;
+use self::schemes::Grants;
 use crate::limits::{ACL_BYTES_MAX, ACL_ENTRIES_MAX};
 use crate::wire::ErrorCode;
 
@@ -86,11 +86,8 @@ pub struct Acl(Arc<CompiledAcl>);
 struct CompiledAcl {
     hash: u64,
     bytes: u64,
-    /// The permissions of `world:anyone`, which decide most checks.
-    public: i32,
     entries: Vec<pb::AclEntry>,
-    /// One for each entry.
-    grantees: Vec<Grantee>,
+    grants: Grants,
 }
 
 impl Acl {
@@ -104,10 +101,8 @@ impl Acl {
     }
 
     fn build(entries: Vec<pb::AclEntry>) -> Self {
-        let grantees: Vec<Grantee> = entries.iter().map(Grantee::of).collect();
         let mut hash = 0;
-        let mut public = 0;
-        for (entry, grantee) in entries.iter().zip(&grantees) {
+        for entry in &entries {
             for field in [
                 &entry.permissions.to_le_bytes(),
                 entry.scheme.as_bytes(),
@@ -115,17 +110,13 @@ impl Acl {
             ] {
                 hash = xxh3_64_with_seed(field, hash);
             }
-            if *grantee == Grantee::Anyone {
-                public |= entry.permissions;
-            }
         }
         let bytes = entries.iter().map(entry_bytes).sum();
         Self(Arc::new(CompiledAcl {
             hash,
             bytes,
-            public,
+            grants: Grants::of(&entries),
             entries,
-            grantees,
         }))
     }
 
@@ -180,15 +171,9 @@ impl Acl {
 
     /// Passes if the identities have any one of `permissions`.
     pub(crate) fn check(&self, permissions: i32, identities: &[pb::Identity]) -> Result<(), ErrorCode> {
-        let grants = |(entry, grantee): (&pb::AclEntry, &Grantee)| {
-            entry.permissions & permissions != 0
-                && identities
-                    .iter()
-                    .any(|identity| grantee.includes(entry, identity))
-        };
-        let is_allowed = self.0.public & permissions != 0
-            || identities.iter().any(|identity| identity.scheme == "super")
-            || self.0.entries.iter().zip(&self.0.grantees).any(grants);
+        let CompiledAcl { entries, grants, .. } = &*self.0;
+        let is_granted = |identity| grants.of_identity(entries, identity) & permissions != 0;
+        let is_allowed = grants.public & permissions != 0 || identities.iter().any(is_granted);
         if is_allowed {
             Ok(())
         } else {

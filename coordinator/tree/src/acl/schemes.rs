@@ -1,5 +1,6 @@
 //! The schemes of ACL entries: which ids are valid, and whom they include.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use holdfast_proto::zookeeper as pb;
@@ -12,7 +13,7 @@ const X500_KEYWORDS: &str = "CN C L ST S O OU T IP STREET DC DNQUALIFIER DNQ SUR
 
 /// To whom an entry grants its permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Grantee {
+enum Grantee {
     Anyone,
     Network {
         address: IpAddr,
@@ -24,7 +25,7 @@ pub(super) enum Grantee {
 }
 
 impl Grantee {
-    pub(super) fn of(entry: &pb::AclEntry) -> Self {
+    fn of(entry: &pb::AclEntry) -> Self {
         match entry.scheme.as_str() {
             "world" if entry.id == "anyone" => Self::Anyone,
             "ip" => parse_network(&entry.id).unwrap_or(Self::Nobody),
@@ -32,29 +33,86 @@ impl Grantee {
             _ => Self::Nobody,
         }
     }
+}
 
-    pub(super) fn includes(self, entry: &pb::AclEntry, identity: &pb::Identity) -> bool {
-        match self {
-            Self::Anyone => true,
-            Self::Nobody => false,
-            _ if identity.scheme != entry.scheme => false,
-            Self::Named => {
-                identity.id == entry.id || (identity.scheme == "sasl" && identity.id == SASL_SUPERUSER)
+/// An ACL's permissions by grantee. A check then costs a search for each identity, and not a comparison with every entry: one
+/// `multi` can ask for 45,000 checks, while the log waits.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Grants {
+    /// Of `world:anyone`, which decide most checks.
+    pub(super) public: i32,
+    /// Of all entries with the scheme `sasl`.
+    sasl: i32,
+    /// The index of an entry, and the permissions of all entries with its scheme and id. Sorted by scheme and id.
+    named: Vec<(usize, i32)>,
+    networks: Vec<NetworkGrant>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct NetworkGrant {
+    address: IpAddr,
+    prefix_bits: u32,
+    permissions: i32,
+}
+
+impl NetworkGrant {
+    fn includes(&self, client: IpAddr) -> bool {
+        let common_bits = match (self.address, client) {
+            (IpAddr::V4(network), IpAddr::V4(client)) => {
+                (network.to_bits() ^ client.to_bits()).leading_zeros()
             }
-            Self::Network { address, prefix_bits } => {
-                let common_bits = match (
+            (IpAddr::V6(network), IpAddr::V6(client)) => {
+                (network.to_bits() ^ client.to_bits()).leading_zeros()
+            }
+            _ => return false,
+        };
+        common_bits >= self.prefix_bits
+    }
+}
+
+impl Grants {
+    pub(super) fn of(entries: &[pb::AclEntry]) -> Self {
+        let mut grants = Self::default();
+        let mut named = BTreeMap::new();
+        for (index, entry) in entries.iter().enumerate() {
+            let permissions = entry.permissions;
+            match Grantee::of(entry) {
+                Grantee::Anyone => grants.public |= permissions,
+                Grantee::Network { address, prefix_bits } => grants.networks.push(NetworkGrant {
                     address,
-                    identity.id.parse::<IpAddr>().map(|client| client.to_canonical()),
-                ) {
-                    (IpAddr::V4(network), Ok(IpAddr::V4(client))) => {
-                        (network.to_bits() ^ client.to_bits()).leading_zeros()
-                    }
-                    (IpAddr::V6(network), Ok(IpAddr::V6(client))) => {
-                        (network.to_bits() ^ client.to_bits()).leading_zeros()
-                    }
-                    _ => return false,
-                };
-                common_bits >= prefix_bits
+                    prefix_bits,
+                    permissions,
+                }),
+                Grantee::Named => {
+                    named.entry((&entry.scheme, &entry.id)).or_insert((index, 0)).1 |= permissions
+                }
+                Grantee::Nobody => {}
+            }
+            if entry.scheme == "sasl" {
+                grants.sasl |= permissions;
+            }
+        }
+        grants.named = named.into_values().collect();
+        grants
+    }
+
+    /// The permissions of an identity, apart from the public ones. `entries` are those that the grants were made of.
+    pub(super) fn of_identity(&self, entries: &[pb::AclEntry], identity: &pb::Identity) -> i32 {
+        match identity.scheme.as_str() {
+            "super" => super::ALL,
+            "sasl" if identity.id == SASL_SUPERUSER => self.sasl,
+            "ip" if self.networks.is_empty() => 0,
+            "ip" => identity.id.parse::<IpAddr>().map_or(0, |client| {
+                let client = client.to_canonical();
+                let including = self.networks.iter().filter(|network| network.includes(client));
+                including.fold(0, |all, network| all | network.permissions)
+            }),
+            _ => {
+                let name_of = |(index, _): &(usize, i32)| (&entries[*index].scheme, &entries[*index].id);
+                let found = self
+                    .named
+                    .binary_search_by_key(&(&identity.scheme, &identity.id), name_of);
+                found.map_or(0, |at| self.named[at].1)
             }
         }
     }

@@ -82,7 +82,8 @@ impl TreeHarness {
     }
 
     pub fn import(&mut self, nodes: Vec<pb::NodeRecord>) -> ReplyResult {
-        self.run(Kind::ImportNodes(pb::ImportNodes { nodes })).unwrap()
+        self.run(Kind::ImportNodes(pb::ImportNodes { nodes, zxid: 0 }))
+            .unwrap()
     }
 
     pub fn read(&mut self, request: ReadRequest) -> ReplyResult {

@@ -1,11 +1,22 @@
 //! The rules of paths, built-in nodes, sequence numbers, restored watches and imports.
 
 use holdfast_proto::zookeeper as pb;
-use holdfast_tree::wire::CreateMode::{Ephemeral, Persistent, PersistentSequential};
-use holdfast_tree::wire::{ErrorCode, EventKind, ReadRequest, Reply, WatchLists};
+use holdfast_tree::wire::CreateMode::{Ephemeral, Persistent, PersistentSequential, Ttl};
+use holdfast_tree::wire::{ErrorCode, EventKind, ReadRequest, Reply, WatchLists, WriteRequest};
 use pb::node_record::Lifetime;
 
 use crate::harness::{TreeHarness, create, delete, record, set};
+
+#[test]
+fn ttl_flags_without_a_time_fail_a_whole_multi() {
+    let mut harness = TreeHarness::new();
+    assert_eq!(harness.write(create("/b", Ttl)), Err(ErrorCode::BadArguments));
+    for first in [create("/a", Persistent), delete("/missing")] {
+        let multi = WriteRequest::Multi(vec![first, create("/b", Ttl)]);
+        assert_eq!(harness.write(multi), Err(ErrorCode::Marshalling));
+    }
+    assert_eq!(harness.write(delete("/a")), Err(ErrorCode::NoNode));
+}
 
 #[test]
 fn invalid_paths_and_built_in_nodes_are_refused() {
@@ -204,4 +215,19 @@ fn a_refused_import_changes_nothing() {
         );
         assert_eq!(harness.tree.zxid(), before.zxid());
     }
+}
+
+#[test]
+fn zxids_continue_after_the_newest_of_an_imports_source() {
+    let mut harness = TreeHarness::new();
+    let import = pb::ImportNodes {
+        nodes: vec![record("/a", 500)],
+        zxid: 7 << 32,
+    };
+    harness
+        .run(pb::operation::Kind::ImportNodes(import))
+        .unwrap()
+        .unwrap();
+    harness.write(create("/lock", Ephemeral)).unwrap();
+    assert_eq!(harness.stat("/lock").unwrap().czxid, (7 << 32) + 1);
 }

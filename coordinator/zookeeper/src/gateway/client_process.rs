@@ -1,8 +1,8 @@
 //! Ends a session as soon as its client's process has exited.
 //!
 //! A closed connection proves nothing: its client may live on and believe in its locks for two thirds of the timeout. The
-//! proof is the exit of every process that held the client's socket, together with the end of the connection. Without it the
-//! session waits for its timeout.
+//! proof is the exit of every process that held the client's socket when the session was granted, with the socket closed by
+//! then. Without it the session waits for its timeout.
 
 use super::socket_table;
 use crate::server::ConnectionId;
@@ -14,8 +14,7 @@ use std::time::Duration;
 use tokio::net::unix::pipe;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The kernel closes a process's sockets before it reports the exit. A connection that is open this long afterwards is held by
-/// a child process, which may be the client now.
+/// How long the gateway may take to notice that a connection has ended.
 const CLOSE_WAIT: Duration = Duration::from_millis(250);
 
 /// A search reads the descriptors of all processes, so a storm of connections gets one thread.
@@ -59,12 +58,21 @@ pub(crate) async fn end_session_at_exit(
     let is_proved = tokio::select! {
         biased;
         _ = &mut closed => tokio::time::timeout(timeout, &mut exited).await.unwrap_or(false),
-        has_exited = &mut exited => has_exited && tokio::time::timeout(CLOSE_WAIT, closed).await.is_ok(),
+        has_exited = &mut exited => {
+            has_exited && is_socket_closed(client, local).await && tokio::time::timeout(CLOSE_WAIT, closed).await.is_ok()
+        }
     };
     if is_proved && server.with(|core| core.end_session(session, connection)) {
         let session = format_args!("{session:#x}");
         tracing::info!(%session, %client, "the client's process has exited; closing its session");
     }
+}
+
+/// The kernel closes a process's sockets before it reports the exit. A socket that is still open is held by a child process,
+/// which may be the client now.
+async fn is_socket_closed(client: SocketAddr, local: SocketAddr) -> bool {
+    let inode = holdfast_runtime::blocking(move || socket_table::socket_inode(client, local));
+    matches!(inode.await, Ok(None))
 }
 
 /// A descriptor for each process that holds the client's socket.

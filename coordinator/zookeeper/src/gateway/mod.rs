@@ -13,8 +13,8 @@ use crate::uplink::{AttachError, AttachRetries, LeaderLink};
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use holdfast_common::clock::{SharedClock, SharedRandom};
-use holdfast_common::config::{Configuration, validation};
+use holdfast_common::clock::SharedRandom;
+use holdfast_common::config::{Configuration, options, validation};
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::{DataTree, TreeLoadError, TreeLoader};
 use pb::from_leader::Body;
@@ -24,6 +24,9 @@ use std::time::Duration;
 const DEFAULT_PORT: u16 = 2181;
 /// Coordinators that were added after the gateway was configured, and that it has learnt of.
 const LEARNT_MAX: usize = 16;
+/// When the leader has been silent for this long, the gateway asks the other coordinators whether one of them leads.
+const SILENCE_MS_MAX: u64 = 400;
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a gateway until `shutdown` completes. The sessions of its clients outlive it.
 ///
@@ -31,7 +34,6 @@ const LEARNT_MAX: usize = 16;
 /// Why it does not start, or had to stop.
 pub fn run_gateway<'a>(
     config: &'a Configuration,
-    _clock: SharedClock,
     random: SharedRandom,
     shutdown: LocalBoxFuture<'a, ()>,
 ) -> LocalBoxFuture<'a, Result<(), ZooKeeperError>> {
@@ -42,12 +44,21 @@ pub fn run_gateway<'a>(
         }
         let configured: Vec<String> = validation::peers(config)?.into_values().collect();
         let cluster_name = validation::cluster_name(config)?;
+        let session_end = match config.get(&options::ZOOKEEPER_END_AT_EXIT)? {
+            true => SessionEnd::ProcessExit,
+            false => SessionEnd::Timeout,
+        };
+        let hello = pb::Hello {
+            cluster_name,
+            subscription: None,
+            requires_sasl: settings.requires_sasl,
+        };
         let ports = ClientPorts::bind(&settings).await?;
         tracing::info!(address = ports.address, "the ZooKeeper gateway is up");
         let server = SharedServer::new(ServerCore::new(settings, random));
         let mut gateway = GatewayUplink {
             server: Arc::clone(&server),
-            cluster_name,
+            hello,
             configured_count: configured.len(),
             coordinators: configured,
             tree: None,
@@ -56,7 +67,7 @@ pub fn run_gateway<'a>(
             tokio::select! {
                 biased;
                 error = gateway.follow_leader() => error,
-                error = ports.serve(server, SessionEnd::ProcessExit) => error,
+                error = ports.serve(server, session_end) => error,
             }
         }))?;
         tokio::select! {
@@ -67,9 +78,28 @@ pub fn run_gateway<'a>(
     })
 }
 
+/// Returns when the leader is silent and another coordinator leads. The stream to a machine that has died does not end, and
+/// its timeout is longer than the shortest lease.
+async fn other_leader(server: &SharedServer, others: Vec<String>, hello: pb::Hello) {
+    loop {
+        tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
+        if server.with(|core| core.leader_silence_ms()) < SILENCE_MS_MAX {
+            continue;
+        }
+        let attempts: FuturesUnordered<_> = others
+            .iter()
+            .map(|address| LeaderLink::dial(address, hello.clone()))
+            .collect();
+        if attempts.any(|attempt| std::future::ready(attempt.is_ok())).await {
+            return;
+        }
+    }
+}
+
 struct GatewayUplink {
     server: Arc<SharedServer>,
-    cluster_name: String,
+    /// Without a subscription.
+    hello: pb::Hello,
     /// RPC addresses: the configured ones, then the learnt ones.
     coordinators: Vec<String>,
     configured_count: usize,
@@ -89,6 +119,13 @@ impl GatewayUplink {
                 tracing::info!(leader, "attached to the leader");
                 last_leader = leader;
             }
+            let others = self
+                .coordinators
+                .iter()
+                .filter(|address| **address != last_leader)
+                .cloned()
+                .collect();
+            let replaced = other_leader(&server, others, self.hello.clone());
             let mut loader = TreeLoader::default();
             let on_message = |body| {
                 let applied = self.apply(body, &mut loader);
@@ -98,7 +135,11 @@ impl GatewayUplink {
                     )
                     .is_ok()
             };
-            link.run(&server, ServerMode::Observer, on_message).await;
+            tokio::select! {
+                biased;
+                () = link.run(&server, ServerMode::Observer, on_message) => {}
+                () = replaced => {}
+            }
             server.with(ServerCore::on_detached);
             tokio::time::sleep(AttachRetries::new().retry_delay()).await;
         }
@@ -111,8 +152,8 @@ impl GatewayUplink {
             digest: tree.digest(),
         });
         let hello = pb::Hello {
-            cluster_name: self.cluster_name.clone(),
             subscription: Some(subscription.unwrap_or_default()),
+            ..self.hello.clone()
         };
         let dial = |address: String, delay: Duration| {
             let hello = hello.clone();
@@ -139,7 +180,7 @@ impl GatewayUplink {
                         && self.tree.is_none()
                         && self.is_configured(&address) =>
                 {
-                    return Err(ZooKeeperError::WrongCluster(status.message().to_owned()));
+                    return Err(ZooKeeperError::Refused(status.message().to_owned()));
                 }
                 AttachError::NotLeader {
                     leader_rpc: Some(leader),
@@ -177,6 +218,7 @@ impl GatewayUplink {
                     .try_for_each(|record| loader.push(record))?;
                 if chunk.is_last {
                     let tree = self.tree.insert(std::mem::take(loader).finish()?);
+                    tracing::info!(znodes = tree.stats().nodes, "loaded the leader's tree");
                     self.server.with(|core| core.on_tree_replaced(tree.clone()));
                 }
             }

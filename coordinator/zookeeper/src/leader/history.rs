@@ -4,6 +4,7 @@ use holdfast_machine::AppliedBatch;
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::DataTree;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Seconds of writes under full load. A gateway that is further behind gets the whole tree, and drops its clients.
 const BYTES_MAX: usize = 16 << 20;
@@ -22,6 +23,14 @@ pub(super) struct BatchHistory {
     pub(super) tree: DataTree,
     batches: VecDeque<KeptBatch>,
     bytes: usize,
+    /// Shared with each [`TreeTransfer`].
+    transfers: Arc<()>,
+}
+
+/// While a gateway is sent the whole tree and catches up, as many more bytes of batches are kept as the tree has. Otherwise a
+/// large tree under writes would be out of date whenever it has arrived.
+pub(super) struct TreeTransfer {
+    _counted: Arc<()>,
 }
 
 impl BatchHistory {
@@ -43,11 +52,20 @@ impl BatchHistory {
             logged,
         });
         self.tree = applied.tree.clone();
-        while self.bytes > BYTES_MAX
+        let mut bytes_max = BYTES_MAX;
+        if Arc::strong_count(&self.transfers) > 1 {
+            bytes_max += usize::try_from(self.tree.stats().bytes).unwrap_or(0);
+        }
+        while self.bytes > bytes_max
             && let Some(oldest) = self.batches.pop_front()
         {
             self.bytes -= oldest.logged.batch.len() + OVERHEAD_BYTES;
         }
+    }
+
+    pub(super) fn begin_transfer(&self) -> (DataTree, TreeTransfer) {
+        let _counted = Arc::clone(&self.transfers);
+        (self.tree.clone(), TreeTransfer { _counted })
     }
 
     fn index_after(&self, position: u64) -> Option<usize> {
@@ -69,5 +87,56 @@ impl BatchHistory {
     pub(super) fn after(&self, position: u64, count: usize) -> Option<Vec<pb::LoggedBatch>> {
         let kept = self.batches.range(self.index_after(position)?..);
         Some(kept.take(count).map(|kept| kept.logged.clone()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prost::Message;
+
+    /// Adds a node of one megabyte.
+    fn grow(history: &mut BatchHistory) {
+        let node = pb::NodeRecord {
+            path: format!("/{}", history.tree.position()),
+            data: Some(vec![0; 1_000_000].into()),
+            acl: holdfast_tree::acl::open_acl(),
+            ..pb::NodeRecord::default()
+        };
+        let kind = Some(pb::operation::Kind::ImportNodes(pb::ImportNodes {
+            nodes: vec![node],
+            zxid: 0,
+        }));
+        let submission = pb::Submission {
+            operations: vec![pb::Operation { kind }],
+            ..pb::Submission::default()
+        };
+        let batch = pb::Batch {
+            submissions: vec![submission],
+        }
+        .encode_to_vec()
+        .into();
+        let mut tree = history.tree.clone();
+        let outcome = tree.apply(&batch, 0);
+        history.push(&AppliedBatch {
+            tree,
+            now_ms: 0,
+            batch,
+            outcome,
+        });
+    }
+
+    #[test]
+    fn the_batches_after_a_tree_are_kept_while_it_is_sent() {
+        let mut history = BatchHistory::default();
+        let (tree, transfer) = history.begin_transfer();
+        (0..20).for_each(|_| grow(&mut history));
+        assert_eq!(
+            history.after(tree.position(), 100).map(|batches| batches.len()),
+            Some(20)
+        );
+        drop(transfer);
+        grow(&mut history);
+        assert!(history.after(tree.position(), 100).is_none());
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct LeaderContext {
 /// The gRPC service, and what it shares with the leader's tasks.
 pub(crate) struct EnsembleService {
     cluster_name: String,
+    /// This coordinator's `zookeeper.sasl.required`.
+    requires_sasl: bool,
     /// Set once consensus runs, which needs the service first. Weak, because the service is dropped only with consensus.
     context: OnceLock<std::sync::Weak<LeaderContext>>,
     /// `None` unless this coordinator leads.
@@ -39,9 +41,10 @@ pub(crate) struct EnsembleService {
 }
 
 impl EnsembleService {
-    pub(crate) fn new(cluster_name: &str) -> Arc<Self> {
+    pub(crate) fn new(cluster_name: &str, requires_sasl: bool) -> Arc<Self> {
         Arc::new(Self {
             cluster_name: cluster_name.to_owned(),
+            requires_sasl,
             context: OnceLock::new(),
             term: watch::Sender::new(None),
             history: watch::Sender::new(BatchHistory::default()),

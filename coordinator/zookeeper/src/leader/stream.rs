@@ -119,6 +119,14 @@ impl EnsembleService {
                 self.cluster_name, hello.cluster_name
             )));
         }
+        // Coordinators may differ while the setting is rolled out.
+        let is_gateway = hello.subscription.is_some();
+        if is_gateway && self.requires_sasl && !hello.requires_sasl {
+            return Err(Status::permission_denied(
+                "the coordinators require SASL of their clients, and this gateway does not: set 'zookeeper.sasl.required' and \
+                 'zookeeper.sasl.jaas-file' as they do",
+            ));
+        }
         let (is_founded, level) = {
             let state = context.raft.state();
             (state.cluster.is_some(), state.feature_level.max(FIRST_LEVEL))
@@ -162,16 +170,19 @@ impl EnsembleService {
         let mut sent = caught_up
             .is_ok_and(|history| history.continues(&subscription))
             .then_some(subscription.position);
+        let mut transfer = None;
         loop {
             let batches = sent.and_then(|position| history.borrow_and_update().after(position, OUTGOING_MAX));
             match batches {
                 None => {
-                    let tree = history.borrow_and_update().tree.clone();
+                    let (tree, begun) = history.borrow_and_update().begin_transfer();
+                    transfer = Some(begun);
                     send_tree(&tree, outgoing).await?;
                     sent = Some(tree.position());
                 }
                 Some(batches) if batches.is_empty() => {
-                    history.changed().await.map_err(|_| stream_closed())?
+                    drop(transfer.take());
+                    history.changed().await.map_err(|_| stream_closed())?;
                 }
                 Some(batches) => {
                     sent = sent.map(|position| position + batches.len() as u64);

@@ -24,6 +24,8 @@ const TICK: Duration = Duration::from_millis(100);
 const QUEUE_MAX: usize = 256;
 /// Sessions that one entry expires.
 const EXPIRIES_MAX: usize = 1_000;
+/// An entry expires no further session once it deletes this many nodes. The log waits while it is applied.
+const EXPIRED_NODES_MAX: usize = 10_000;
 /// After a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -223,11 +225,14 @@ impl BatchProposer<'_> {
         let mut deadlines = self.sessions.lock();
         let expired: Vec<i64> = deadlines.expired().take(EXPIRIES_MAX).collect();
         let mut kinds = Vec::new();
+        let mut nodes = 0;
         for session in expired {
             match state.zookeeper.session(session) {
+                Some(_) if nodes >= EXPIRED_NODES_MAX => break,
                 Some(stored) => {
                     let id = format_args!("{session:#x}");
                     tracing::info!(session = %id, timeout_ms = stored.timeout_ms, "expiring a ZooKeeper session");
+                    nodes += stored.ephemeral_count();
                     kinds.push(Kind::ExpireSession(session));
                 }
                 None => deadlines.remove(session),

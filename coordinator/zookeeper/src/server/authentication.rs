@@ -6,10 +6,10 @@ use crate::sasl;
 use bytes::Bytes;
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::acl;
-use holdfast_tree::wire::{self, ErrorCode, Reply};
+use holdfast_tree::wire::{self, ErrorCode, Reply, ReplyResult};
 
-/// Every write carries its connection's identities into the log.
-const IDENTITIES_MAX: usize = 256;
+/// Every write carries its connection's identities into the log, and every ACL check looks up each of them.
+const IDENTITIES_MAX: usize = 32;
 const IDENTITY_BYTES_MAX: usize = 512;
 
 impl ServerContext {
@@ -34,9 +34,9 @@ impl ServerContext {
             _ => false,
         };
         if is_accepted {
-            return self.reply(connection, xid, &Ok(Reply::Empty));
+            return self.reply_to_login(connection, xid, &Ok(Reply::Empty));
         }
-        self.reply(connection, xid, &Err(ErrorCode::AuthFailed));
+        self.reply_to_login(connection, xid, &Err(ErrorCode::AuthFailed));
         let scheme: String = scheme.chars().take(32).collect();
         self.refuse(
             connection,
@@ -50,7 +50,7 @@ impl ServerContext {
             if self.may_warn() {
                 tracing::warn!(client = %connection.address, "a ZooKeeper client asks for SASL; set 'zookeeper.sasl.jaas-file'");
             }
-            return self.reply(connection, xid, &Ok(Reply::Token(None)));
+            return self.reply_to_login(connection, xid, &Ok(Reply::Token(None)));
         }
         let answer = match connection.sasl_nonce.take() {
             None if token.is_empty() => {
@@ -66,9 +66,17 @@ impl ServerContext {
                 .map(|login| login.answer),
         };
         match answer {
-            Some(answer) => self.reply(connection, xid, &Ok(Reply::Token(Some(Bytes::from(answer))))),
+            Some(answer) => {
+                self.reply_to_login(connection, xid, &Ok(Reply::Token(Some(Bytes::from(answer)))))
+            }
             None => self.fail_sasl(connection, xid),
         }
+    }
+
+    /// As in ZooKeeper, these replies carry no zxid.
+    fn reply_to_login(&mut self, connection: &mut ClientConnection, xid: i32, result: &ReplyResult) {
+        wire::encode_reply(xid, 0, result, &mut connection.output);
+        self.counters.packets_sent += 1;
     }
 
     fn fail_sasl(&mut self, connection: &mut ClientConnection, xid: i32) {

@@ -79,6 +79,11 @@ pub(super) struct ClientConnection {
     /// The heartbeat that the `sync` at the front of the input waits for.
     pub(super) sync_heartbeat: Option<u64>,
     pub(super) output: Vec<u8>,
+    /// The size of the output that its task has taken and is writing.
+    pub(super) writing_bytes: usize,
+    /// Its last request may have visited much of the tree. The next one waits until the reply is taken, so that the other
+    /// connections and the heartbeats get their turn.
+    pub(super) must_yield: bool,
     /// Its socket is not being read.
     pub(super) is_paused: bool,
 
@@ -111,6 +116,8 @@ impl ClientConnection {
             results: VecDeque::new(),
             sync_heartbeat: None,
             output: Vec::new(),
+            writing_bytes: 0,
+            must_yield: false,
             is_paused: false,
             lease_until_ms: 0,
             unconfirmed_since_ms: None,
@@ -130,6 +137,10 @@ impl ClientConnection {
 
     pub(super) fn is_closing(&self) -> bool {
         matches!(self.phase, ConnectionPhase::Closing)
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.len() + self.writing_bytes
     }
 
     pub(super) fn has_identity(&self, scheme: &str) -> bool {

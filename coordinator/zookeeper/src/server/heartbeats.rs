@@ -52,8 +52,8 @@ impl ServerHeartbeats {
         is_wanted && self.unanswered.is_none() && self.answered.len() < LAGGING_MAX
     }
 
-    pub(super) fn is_unanswered(&self) -> bool {
-        self.unanswered.is_some()
+    pub(super) fn unanswered_since_ms(&self) -> Option<u64> {
+        self.unanswered.as_ref().map(|sent| sent.sent_ms)
     }
 
     /// `session_of` returns the session of a connection that is still open.

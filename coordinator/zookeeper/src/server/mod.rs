@@ -107,6 +107,8 @@ struct ServerContext {
     /// They wait for space in the outbox, and get it in turn.
     awaiting_space: VecDeque<ConnectionId>,
     signals: Vec<(ConnectionId, ConnectionSignal)>,
+    /// Of the replies since the output limit was last checked.
+    unchecked_bytes: usize,
     counters: ServerStats,
     latency: RequestLatency,
     warned_ms: Option<u64>,
@@ -127,6 +129,7 @@ impl ServerCore {
             awaiting_heartbeat: BTreeSet::new(),
             awaiting_space: VecDeque::new(),
             signals: Vec::new(),
+            unchecked_bytes: 0,
             counters: ServerStats::default(),
             latency: RequestLatency::default(),
             warned_ms: None,
@@ -224,10 +227,17 @@ impl ServerCore {
         };
         std::mem::swap(&mut connection.output, buffer);
         let is_over = buffer.is_empty() && connection.is_closing();
-        if buffer.len() >= requests::REPLY_BYTES_MAX {
+        connection.writing_bytes = buffer.len();
+        if std::mem::take(&mut connection.must_yield) || buffer.len() >= requests::REPLY_BYTES_MAX {
             self.advance(id);
         }
         !is_over
+    }
+
+    pub(crate) fn has_output(&self, id: ConnectionId) -> bool {
+        self.connections
+            .get(&id)
+            .is_some_and(|connection| !connection.output.is_empty())
     }
 
     /// The socket is closed. The session lives on.
@@ -296,6 +306,7 @@ impl ServerCore {
                 context.close(connection);
             }
         }
+        self.enforce_output_limit();
     }
 
     /// There is a new stream to the leader, on which all that is unapplied is sent again.
@@ -314,7 +325,13 @@ impl ServerCore {
     }
 
     pub(crate) fn awaits_leader(&self) -> bool {
-        self.context.heartbeats.is_unanswered()
+        self.context.heartbeats.unanswered_since_ms().is_some()
+    }
+
+    /// How long the leader has owed an answer.
+    pub(crate) fn leader_silence_ms(&self) -> u64 {
+        let sent_ms = self.context.heartbeats.unanswered_since_ms();
+        sent_ms.map_or(0, |sent_ms| self.context.now_ms - sent_ms)
     }
 
     /// The next message for the leader.
@@ -340,10 +357,11 @@ impl ServerCore {
         let Some(connection) = self.connections.get_mut(&id) else {
             return;
         };
-        let had_output = !connection.output.is_empty();
+        let output_before = connection.output.len();
         self.context.advance_handshake(connection);
         self.context.advance_requests(connection);
-        if !had_output && !connection.output.is_empty() {
+        self.context.unchecked_bytes += connection.output.len().saturating_sub(output_before);
+        if output_before == 0 && !connection.output.is_empty() {
             self.context.signals.push((id, ConnectionSignal::Writable));
         }
         if connection.is_paused && connection.wants_input() {
@@ -351,6 +369,9 @@ impl ServerCore {
             self.context.signals.push((id, ConnectionSignal::Readable));
         }
         self.enforce_watch_limit();
+        if self.context.unchecked_bytes >= requests::UNSENT_CHECK_BYTES {
+            self.enforce_output_limit();
+        }
     }
 }
 
@@ -376,6 +397,7 @@ impl ServerContext {
     fn abort(&mut self, connection: &mut ClientConnection) {
         self.close(connection);
         connection.output = Vec::new();
+        connection.writing_bytes = 0;
         self.signals.push((connection.id, ConnectionSignal::Aborted));
     }
 

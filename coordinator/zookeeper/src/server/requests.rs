@@ -4,9 +4,9 @@ use super::connection::{ClientConnection, NextFrame, PendingWrite};
 use super::{ServerContext, ServerCore};
 use bytes::{Buf, Bytes};
 use holdfast_common::inject::{self, bugs};
-use holdfast_tree::wire::opcode::{AUTH, SASL, SYNC};
+use holdfast_tree::wire::opcode::{AUTH, GET_ALL_CHILDREN_NUMBER, GET_EPHEMERALS, MULTI_READ, SASL, SYNC};
 use holdfast_tree::wire::{self, ClientRequest, ErrorCode, FRAME_BYTES_MAX, ReadRequest, Reply, ReplyResult};
-use holdfast_tree::{TreeReader, acl};
+use holdfast_tree::{TreeReader, WatchTable, acl};
 
 /// No further request is answered while the client has not read this many bytes.
 pub(super) const REPLY_BYTES_MAX: usize = 256 << 10;
@@ -16,6 +16,10 @@ const WRITES_MAX: usize = 1_000;
 const WRITE_BYTES_MAX: usize = 256 << 10;
 /// The paths of all watches may take this many bytes for each watch that `zookeeper.max-watches` allows.
 const WATCH_PATH_BYTES: usize = 256;
+/// Replies and events that all clients together have not read.
+pub(super) const UNSENT_BYTES_MAX: usize = 512 << 20;
+/// They are added up at every tick, and whenever this many bytes of replies were produced.
+pub(super) const UNSENT_CHECK_BYTES: usize = 16 << 20;
 
 impl ServerContext {
     pub(super) fn advance_requests(&mut self, connection: &mut ClientConnection) {
@@ -28,9 +32,11 @@ impl ServerContext {
             self.counters.packets_sent += 1;
         }
         self.answer_writes(connection);
-        while connection.is_open() && connection.output.len() < REPLY_BYTES_MAX && self.begin_next(connection)
-        {
-        }
+        while connection.is_open()
+            && !connection.must_yield
+            && connection.output.len() < REPLY_BYTES_MAX
+            && self.begin_next(connection)
+        {}
         // A client whose requests queue up here cannot be heard, but is not idle.
         if self.counters.packets_sent > answered_before && !connection.input.is_empty() {
             self.heartbeats.on_activity(connection, self.now_ms);
@@ -117,6 +123,8 @@ impl ServerContext {
             self.submit(connection, xid, body);
         } else {
             self.answer(connection, xid, body);
+            // For all other requests, the size of the request or of its reply bounds the work.
+            connection.must_yield = matches!(opcode, GET_ALL_CHILDREN_NUMBER | GET_EPHEMERALS | MULTI_READ);
         }
         true
     }
@@ -216,7 +224,31 @@ impl ServerContext {
 }
 
 impl ServerCore {
-    /// Closes the connection with the most watches while there are too many. The others keep theirs.
+    /// Closes the connection with the most unsent bytes while there are too many.
+    pub(super) fn enforce_output_limit(&mut self) {
+        self.context.unchecked_bytes = 0;
+        let mut total: usize = self
+            .connections
+            .values()
+            .map(ClientConnection::unsent_bytes)
+            .sum();
+        while total > UNSENT_BYTES_MAX
+            && let Some(largest) = self
+                .connections
+                .values_mut()
+                .max_by_key(|connection| connection.unsent_bytes())
+        {
+            let own = largest.unsent_bytes();
+            self.context.refuse(
+                largest,
+                format_args!("clients have not read {total} bytes of replies and events, {own} of them its"),
+            );
+            self.context.abort(largest);
+            total -= own;
+        }
+    }
+
+    /// Closes the connection with the most watches, or the longest paths, while there are too many. The others keep theirs.
     pub(super) fn enforce_watch_limit(&mut self) {
         let context = &mut self.context;
         let limit = context.settings.watches_max;
@@ -227,7 +259,11 @@ impl ServerCore {
                 .connections
                 .values_mut()
                 .filter(|connection| connection.is_open());
-            let Some(largest) = open.max_by_key(|connection| context.watches.len_of(connection.id)) else {
+            let share = match context.watches.len() > limit {
+                true => WatchTable::len_of,
+                false => WatchTable::path_bytes_of,
+            };
+            let Some(largest) = open.max_by_key(|connection| share(&context.watches, connection.id)) else {
                 return;
             };
             let own = context.watches.len_of(largest.id);

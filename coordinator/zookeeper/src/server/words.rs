@@ -52,7 +52,12 @@ impl ServerCore {
         if word != "srvr" && !allowed.iter().any(|allowed| allowed == word || allowed == "*") {
             return format!("{word} is not executed because it is not in the whitelist.\n");
         }
-        match (word, self.context.mode) {
+        // Before its first confirmed heartbeat, a server's tree is still being loaded.
+        let mode = self
+            .context
+            .mode
+            .filter(|_| self.context.heartbeats.is_confirmed(1));
+        match (word, mode) {
             ("ruok", _) => "imok".to_owned(),
             ("envi", _) => format!(
                 "Environment:\nzookeeper.version={VERSION}\nos.name={}\n",

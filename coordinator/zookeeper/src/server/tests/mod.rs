@@ -149,6 +149,30 @@ fn a_session_is_answered_only_while_the_leader_renews_it() {
 }
 
 #[test]
+fn the_reply_to_add_auth_has_no_zxid() {
+    let mut ensemble = ScriptedEnsemble::new(1, &[]);
+    let mut client = ensemble.connect(0, None);
+    let auth = ClientRequest::Auth {
+        scheme: "digest".into(),
+        credentials: "alice:secret".into(),
+    };
+    ensemble.request(&mut client, &auth);
+    ensemble.run();
+    let frames = ensemble.read(&mut client);
+    assert!(
+        matches!(
+            frames[..],
+            [ServerFrame::Reply {
+                zxid: 0,
+                result: Ok(Reply::Empty),
+                ..
+            }]
+        ),
+        "{frames:?}"
+    );
+}
+
+#[test]
 fn a_sync_waits_until_the_server_has_caught_up() {
     let mut ensemble = ScriptedEnsemble::new(2, &[]);
     let (mut writer, mut reader) = (ensemble.connect(0, None), ensemble.connect(1, None));
@@ -294,10 +318,61 @@ fn words_follow_the_whitelist_and_the_leader() {
         ensemble.servers[0].core.take_output(client.id, &mut text);
         String::from_utf8(text).unwrap()
     };
+    assert!(answer(&mut ensemble, "srvr").contains("not currently serving"));
+    ensemble.run();
     assert_eq!(answer(&mut ensemble, "isro\n"), "rw");
     assert!(answer(&mut ensemble, "srvr").contains("Mode: follower\n"));
     assert!(answer(&mut ensemble, "mntr").contains("not in the whitelist"));
     ensemble.servers[0].core.on_detached();
     assert_eq!(answer(&mut ensemble, "ruok"), "imok");
     assert!(answer(&mut ensemble, "srvr").contains("not currently serving"));
+}
+
+#[test]
+fn requests_that_walk_the_tree_are_answered_one_at_a_time() {
+    let mut ensemble = ScriptedEnsemble::new(1, &[]);
+    let mut client = ensemble.connect(0, None);
+    let answered = |ensemble: &ScriptedEnsemble| ensemble.servers[0].core.stats().packets_sent;
+    let before = answered(&ensemble);
+    for _ in 0..5 {
+        let count = ReadRequest::GetAllChildrenNumber { path: "/".into() };
+        ensemble.request(&mut client, &ClientRequest::Read(count));
+    }
+    assert_eq!(answered(&ensemble), before + 1);
+    assert_eq!(ensemble.read(&mut client).len(), 5);
+}
+
+#[test]
+fn unread_replies_are_bounded_for_all_connections_together() {
+    let mut ensemble = ScriptedEnsemble::new(1, &[]);
+    let mut reading = ensemble.connect(0, None);
+    ensemble.call(&mut reading, &set("/", 1_000_000)).unwrap();
+    let get = ReadRequest::GetData {
+        path: "/".into(),
+        watch: false,
+    };
+    let large = ClientRequest::Read(ReadRequest::MultiRead(vec![get; 16]));
+    let fitting = super::requests::UNSENT_BYTES_MAX / 16_000_000;
+    for _ in 0..fitting + 2 {
+        let mut deaf = ensemble.connect(0, None);
+        ensemble.request(&mut deaf, &large);
+        // Its task takes the reply, and cannot write it.
+        ensemble.servers[0].core.take_output(deaf.id, &mut Vec::new());
+    }
+    ensemble.servers[0].core.on_tick();
+    assert_eq!(ensemble.servers[0].core.stats().refused_connections, 2);
+    ensemble.call(&mut reading, &exists("/", false)).unwrap();
+}
+
+#[test]
+fn long_paths_cost_their_own_connection() {
+    let mut ensemble = ScriptedEnsemble::new(1, &[("zookeeper.max-watches", "10")]);
+    let (mut long, mut short) = (ensemble.connect(0, None), ensemble.connect(0, None));
+    for path in ["/1", "/2", "/3"] {
+        ensemble.call(&mut short, &exists(path, true)).unwrap_err();
+    }
+    ensemble.request(&mut long, &exists(&"/a".repeat(2_000), true));
+    ensemble.read(&mut long);
+    ensemble.read(&mut short);
+    assert!(long.is_closed && !short.is_closed);
 }
