@@ -464,7 +464,7 @@ mod tests {
             ),
             (
                 &environment[0],
-                "environment variable HOLDFAST_STATE__BACKEND__TYPE: 'state.backend.type' is ",
+                "environment variable HOLDFAST_STATE__BACKEND__TYPE: 'state.backend.type' must be ",
             ),
             (
                 &flag,

@@ -50,7 +50,7 @@ pub(super) fn is_damage(error: &StorageError) -> bool {
 /// What is to be committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommitTarget {
-    /// The checkpoint; `None` when a job starts from nothing.
+    /// The checkpoint; `None` when a job starts without state.
     pub checkpoint: Option<CheckpointId>,
     /// The attempt on whose behalf.
     pub attempt: AttemptId,

@@ -2,7 +2,7 @@
 
 use holdfast_proto::zookeeper as pb;
 
-use crate::node::TreeNode;
+use crate::node::Znode;
 use crate::path;
 use crate::watches::NodeChange;
 use crate::wire::{ErrorCode, EventKind, Reply, ReplyResult};
@@ -38,7 +38,7 @@ impl TreeEditor<'_> {
 
     fn import_node(&mut self, record: &pb::NodeRecord) -> Result<(), ErrorCode> {
         let path = record.path.as_str();
-        let node = TreeNode::from_record(record).ok_or(ErrorCode::BadArguments)?;
+        let node = Znode::from_record(record).ok_or(ErrorCode::BadArguments)?;
         if node.owner().is_some() || path == path::SYSTEM || path::is_below(path, path::SYSTEM) {
             return Err(ErrorCode::BadArguments);
         }
@@ -59,7 +59,7 @@ impl TreeEditor<'_> {
             return Err(ErrorCode::NodeExists);
         }
         let is_changed = existing.data != node.data || existing.mzxid != node.mzxid;
-        let imported = TreeNode {
+        let imported = Znode {
             num_children: existing.num_children,
             ..node
         };

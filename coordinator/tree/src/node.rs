@@ -53,7 +53,7 @@ impl NodeData {
 
 /// The fields mean what they do in a [`Stat`]. Counters wrap around, like Java's.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TreeNode {
+pub(crate) struct Znode {
     pub(crate) data: NodeData,
     pub(crate) acl: Acl,
     pub(crate) lifetime: NodeLifetime,
@@ -70,7 +70,7 @@ pub(crate) struct TreeNode {
     pub(crate) num_children: i32,
 }
 
-impl TreeNode {
+impl Znode {
     pub(crate) fn new(data: NodeData, acl: Acl, lifetime: NodeLifetime, zxid: i64, now_ms: i64) -> Self {
         Self {
             data,

@@ -4,7 +4,7 @@ use holdfast_proto::zookeeper as pb;
 
 use crate::acl;
 use crate::limits::MULTI_READ_BYTES_MAX;
-use crate::node::TreeNode;
+use crate::node::Znode;
 use crate::path;
 use crate::tree::DataTree;
 use crate::watches::{WatchModes, WatchTable};
@@ -123,19 +123,18 @@ impl WatchTable {
     /// Fires each one-shot watch whose change the client has missed, and sets all others.
     fn restore(&mut self, tree: &DataTree, connection: u64, lists: &WatchLists, fired: &mut Vec<WatchEvent>) {
         let seen = lists.last_zxid_seen;
-        let mut restore =
-            |paths: &[String], modes, missed: &dyn Fn(Option<&TreeNode>) -> Option<EventKind>| {
-                for path in paths {
-                    match missed(tree.nodes.get(path).ok()) {
-                        Some(kind) => fired.push(WatchEvent {
-                            kind,
-                            path: path.as_str().into(),
-                            zxid: NO_ZXID,
-                        }),
-                        None => self.add(connection, path, modes),
-                    }
+        let mut restore = |paths: &[String], modes, missed: &dyn Fn(Option<&Znode>) -> Option<EventKind>| {
+            for path in paths {
+                match missed(tree.nodes.get(path).ok()) {
+                    Some(kind) => fired.push(WatchEvent {
+                        kind,
+                        path: path.as_str().into(),
+                        zxid: NO_ZXID,
+                    }),
+                    None => self.add(connection, path, modes),
                 }
-            };
+            }
+        };
         restore(&lists.data, WatchModes::DATA, &|node| match node {
             Some(node) => (node.mzxid > seen).then_some(EventKind::DataChanged),
             None => Some(EventKind::Deleted),
@@ -153,7 +152,7 @@ impl WatchTable {
 }
 
 impl DataTree {
-    fn readable(&self, path: &str, reader: &TreeReader<'_>) -> Result<&TreeNode, ErrorCode> {
+    fn readable(&self, path: &str, reader: &TreeReader<'_>) -> Result<&Znode, ErrorCode> {
         let node = self.nodes.get(path)?;
         node.acl.check(acl::READ, reader.identities)?;
         Ok(node)

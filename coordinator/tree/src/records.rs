@@ -3,7 +3,7 @@
 use holdfast_proto::zookeeper as pb;
 use pb::tree_record::Body;
 
-use crate::node::TreeNode;
+use crate::node::Znode;
 use crate::path;
 use crate::tree::{DataTree, OriginState, TreeSession};
 
@@ -126,7 +126,7 @@ impl TreeLoader {
 }
 
 fn load_node(tree: &mut DataTree, record: pb::NodeRecord) -> Result<(), TreeLoadError> {
-    let Some(node) = TreeNode::from_record(&record) else {
+    let Some(node) = Znode::from_record(&record) else {
         return Err(TreeLoadError::InvalidNode(record.path));
     };
     let path = record.path;

@@ -6,14 +6,14 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::acl::Acl;
 use crate::limits::{NODES_MAX, TREE_BYTES_MAX};
-use crate::node::TreeNode;
+use crate::node::Znode;
 use crate::path::{NodeKey, NodeKeyRef, SubtreeKeys};
 use crate::wire::ErrorCode;
 
 /// A clone takes constant time, and shares every node that does not change afterwards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodeStore {
-    nodes: OrdMap<NodeKey, Arc<TreeNode>>,
+    nodes: OrdMap<NodeKey, Arc<Znode>>,
     index: NodeIndex,
 }
 
@@ -29,7 +29,7 @@ struct NodeIndex {
 }
 
 impl NodeIndex {
-    fn add(&mut self, path: &Arc<str>, node: &TreeNode) {
+    fn add(&mut self, path: &Arc<str>, node: &Znode) {
         self.digest = self.digest.wrapping_add(node.digest(path));
         self.bytes += (path.len() + node.data.len()) as u64;
         if let Some(due_at_ms) = node.due_at_ms() {
@@ -37,7 +37,7 @@ impl NodeIndex {
         }
     }
 
-    fn subtract(&mut self, path: &Arc<str>, node: &TreeNode) {
+    fn subtract(&mut self, path: &Arc<str>, node: &Znode) {
         self.digest = self.digest.wrapping_sub(node.digest(path));
         self.bytes -= (path.len() + node.data.len()) as u64;
         if let Some(due_at_ms) = node.due_at_ms() {
@@ -74,7 +74,7 @@ impl NodeIndex {
 }
 
 impl NodeStore {
-    pub(crate) fn get(&self, path: &str) -> Result<&TreeNode, ErrorCode> {
+    pub(crate) fn get(&self, path: &str) -> Result<&Znode, ErrorCode> {
         self.nodes
             .get(&NodeKeyRef::new(path))
             .map(Arc::as_ref)
@@ -82,14 +82,14 @@ impl NodeStore {
     }
 
     /// Adds a node that does not exist. The caller updates its parent.
-    pub(crate) fn insert(&mut self, path: Arc<str>, mut node: TreeNode) {
+    pub(crate) fn insert(&mut self, path: Arc<str>, mut node: Znode) {
         node.acl = self.index.share_acl(&node.acl);
         self.index.add(&path, &node);
         self.nodes.insert(NodeKey::new(path), Arc::new(node));
     }
 
     /// The caller updates the node's parent.
-    pub(crate) fn remove(&mut self, path: &str) -> Result<(Arc<str>, Arc<TreeNode>), ErrorCode> {
+    pub(crate) fn remove(&mut self, path: &str) -> Result<(Arc<str>, Arc<Znode>), ErrorCode> {
         let (key, node) = self
             .nodes
             .remove_with_key(&NodeKeyRef::new(path))
@@ -103,8 +103,8 @@ impl NodeStore {
     pub(crate) fn update(
         &mut self,
         path: &str,
-        change: impl FnOnce(&mut TreeNode),
-    ) -> Result<(&Arc<str>, &TreeNode), ErrorCode> {
+        change: impl FnOnce(&mut Znode),
+    ) -> Result<(&Arc<str>, &Znode), ErrorCode> {
         let (key, node) = self
             .nodes
             .get_key_value_mut(&NodeKeyRef::new(path))
@@ -181,7 +181,7 @@ impl NodeStore {
     }
 
     /// Parents precede their children.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &TreeNode)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Znode)> {
         self.nodes.iter().map(|(key, node)| (&*key.path, &**node))
     }
 

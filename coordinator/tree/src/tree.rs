@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::acl::{self, Acl};
-use crate::node::{NodeData, NodeLifetime, TreeNode};
+use crate::node::{NodeData, NodeLifetime, Znode};
 use crate::path;
 use crate::store::NodeStore;
 
@@ -98,9 +98,9 @@ impl Default for DataTree {
     fn default() -> Self {
         let built_in = |permissions, num_children: i32| {
             let acl = Acl::new(&acl::world_acl(permissions));
-            let node = TreeNode::new(NodeData::copy_of(Some(&[])), acl, NodeLifetime::Persistent, 0, 0);
+            let node = Znode::new(NodeData::copy_of(Some(&[])), acl, NodeLifetime::Persistent, 0, 0);
             // ZooKeeper shows twice the creates less the children as `cversion`, and nothing created these children.
-            TreeNode {
+            Znode {
                 num_children,
                 cversion: -num_children,
                 ..node
@@ -112,7 +112,7 @@ impl Default for DataTree {
         tree.nodes.insert(path::QUOTA.into(), built_in(acl::ALL, 0));
         tree.nodes.insert(
             path::CONFIG.into(),
-            TreeNode {
+            Znode {
                 aversion: -1,
                 ..built_in(acl::READ, 0)
             },
@@ -181,7 +181,7 @@ impl DataTree {
     }
 
     /// Adds a node that does not exist, and lists it in its session if it is ephemeral. The caller updates its parent.
-    pub(crate) fn insert_node(&mut self, path: Arc<str>, node: TreeNode) {
+    pub(crate) fn insert_node(&mut self, path: Arc<str>, node: Znode) {
         if let Some(session) = node.owner().and_then(|owner| self.sessions.get_mut(&owner)) {
             session.ephemerals.insert(path.clone());
             self.ephemerals += 1;
@@ -190,7 +190,7 @@ impl DataTree {
     }
 
     /// Takes a removed node off its session's list.
-    pub(crate) fn disown(&mut self, path: &str, node: &TreeNode) {
+    pub(crate) fn disown(&mut self, path: &str, node: &Znode) {
         let Some(owner) = node.owner() else {
             return;
         };

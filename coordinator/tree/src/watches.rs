@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::acl::Acl;
-use crate::node::TreeNode;
+use crate::node::Znode;
 use crate::wire::{EventKind, WatchEvent, WatcherType};
 
 /// A change of one node, for [`WatchTable::trigger`].
@@ -16,7 +16,7 @@ pub struct NodeChange {
 }
 
 impl NodeChange {
-    pub(crate) fn new(kind: EventKind, path: &Arc<str>, node: &TreeNode, zxid: i64) -> Self {
+    pub(crate) fn new(kind: EventKind, path: &Arc<str>, node: &Znode, zxid: i64) -> Self {
         Self {
             event: WatchEvent {
                 kind,

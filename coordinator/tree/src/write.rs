@@ -8,7 +8,7 @@ use holdfast_proto::zookeeper as pb;
 use crate::acl::{self, Acl};
 use crate::apply::BatchOutcome;
 use crate::limits::SESSION_EPHEMERALS_MAX;
-use crate::node::{NodeData, NodeLifetime, TreeNode};
+use crate::node::{NodeData, NodeLifetime, Znode};
 use crate::path;
 use crate::tree::DataTree;
 use crate::watches::NodeChange;
@@ -154,7 +154,7 @@ impl TreeEditor<'_> {
             return Err(ErrorCode::Unimplemented);
         }
         let zxid = self.tree.zxid;
-        let node = TreeNode::new(
+        let node = Znode::new(
             NodeData::copy_of(request.data.as_deref()),
             acl,
             lifetime,
@@ -172,7 +172,7 @@ impl TreeEditor<'_> {
         Ok((path, stat))
     }
 
-    fn check_room_for(&self, path: &str, node: &TreeNode) -> Result<(), ErrorCode> {
+    fn check_room_for(&self, path: &str, node: &Znode) -> Result<(), ErrorCode> {
         let owner = node.owner().and_then(|owner| self.tree.session(owner));
         if owner.is_some_and(|session| session.ephemerals.len() >= SESSION_EPHEMERALS_MAX) {
             return Err(ErrorCode::QuotaExceeded);
@@ -253,7 +253,7 @@ impl TreeEditor<'_> {
         writer: TreeWriter<'_>,
         path: &str,
         permission: i32,
-    ) -> Result<&TreeNode, ErrorCode> {
+    ) -> Result<&Znode, ErrorCode> {
         // A path that finds a node is valid, except for the empty one. So most writes need not examine theirs.
         let node = self.tree.nodes.get(path);
         if node.is_err() || path.is_empty() {
@@ -268,8 +268,8 @@ impl TreeEditor<'_> {
     pub(crate) fn insert(
         &mut self,
         path: Arc<str>,
-        node: TreeNode,
-        count: impl FnOnce(&mut TreeNode),
+        node: Znode,
+        count: impl FnOnce(&mut Znode),
     ) -> Result<(), ErrorCode> {
         let zxid = self.tree.zxid;
         let (parent_path, parent) =

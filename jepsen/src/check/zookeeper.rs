@@ -1,7 +1,7 @@
 //! The checkers of [`zookeeper_workload`], which the simulator shares.
 //!
-//! Every event of the workload `zookeeper` carries one of their records in the value `record`. Requests but pings are operations, and
-//! all else are notes.
+//! Every event of the workload `zookeeper` carries one of their records in the value `record`. Requests but pings are
+//! operations, and all else are notes.
 
 use super::Case;
 use crate::history::{Checker, Event, Finding};

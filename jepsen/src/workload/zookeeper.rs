@@ -1,5 +1,5 @@
-//! `zookeeper`: the clients of [`zookeeper_workload`] at every coordinator. Besides the plan's faults, the workload freezes one of
-//! its own processes now and then, for up to twice the session timeout.
+//! `zookeeper`: the clients of [`zookeeper_workload`] at every coordinator. Besides the plan's faults, the workload freezes one
+//! of its own processes now and then, for up to twice the session timeout.
 
 use super::Workload;
 use super::client::{Client, Command, Pending, values};

@@ -1,4 +1,5 @@
-//! A client's side of one connection, without IO. It is strict: replies must come in order, and no frame may have bytes left over.
+//! A client's side of one connection, without IO. It is strict: replies must come in order, and no frame may have bytes left
+//! over.
 
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes, BytesMut};

@@ -1,7 +1,8 @@
-//! What the clients did and saw. The records of one client are in the order in which they happened, and all clients share a clock.
+//! What the clients did and saw. The records of one client are in the order in which they happened, and all clients share a
+//! clock.
 //!
-//! A *register* is a persistent node, named by its key. Its value is 0 at first, and no other value is written twice. A *lock* is an
-//! ephemeral node.
+//! A *register* is a persistent node, named by its key. Its value is 0 at first, and no other value is written twice. A *lock*
+//! is an ephemeral node.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! A session that behaves like that of ZooKeeper's Java client, and records all that it does.
 //!
-//! It pings after a third of its timeout, leaves a server that is silent for two thirds, and resumes at a random server with its last
-//! zxid and its one-shot watches.
+//! It pings after a third of its timeout, leaves a server that is silent for two thirds, and resumes at a random server with
+//! its last zxid and its one-shot watches.
 
 use crate::clients::ClientSpec;
 use crate::codec::ClientCodec;

@@ -36,8 +36,8 @@ fn connect(coordinator: &Process) -> Result<ZooKeeperClient> {
     ZooKeeperClient::connect(&coordinator.zookeeper_address()?)
 }
 
-/// Runs `meanwhile` while one client at each address keeps `outstanding` writes under way. Every write must succeed exactly once, and
-/// no connection may be lost. `meanwhile` gets a function that waits until every client has had further answers.
+/// Runs `meanwhile` while one client at each address keeps `outstanding` writes under way. Every write must succeed exactly
+/// once, and no connection may be lost. `meanwhile` gets a function that waits until every client has had further answers.
 fn while_writing(
     addresses: &[String],
     outstanding: i32,
@@ -347,7 +347,8 @@ fn a_client_past_a_limit_loses_only_its_own_connection() {
             Ok(four_letter_word(address, "ruok")? == "imok")
         })?;
 
-        // It asks for a gigabyte and reads nothing. The server answers only what the socket takes, and hears no more of the session.
+        // It asks for a gigabyte and reads nothing. The server answers only what the socket takes, and hears no more of the
+        // session.
         let mut deaf = connect_when_free(Duration::from_secs(6))?;
         deaf.create("/deaf", b"", CreateMode::Ephemeral)?;
         deaf.send_all((0..1000).map(|_| get_data("/large")))?;

@@ -11,8 +11,8 @@ use tests::process::Process;
 use tests::wait::{self, SOON};
 use tests::zookeeper::peer::ZooKeeperPeer;
 
-/// Flink's sessions are granted 40 s, and a client gives up its connection after two thirds of that. So the session of a connected
-/// client has a third left, however slow the machine is.
+/// Flink's sessions are granted 40 s, and a client gives up its connection after two thirds of that. So the session of a
+/// connected client has a third left, however slow the machine is.
 const EARLIEST_EXPIRY: Duration = Duration::from_secs(13);
 
 fn three_coordinators() -> Options {

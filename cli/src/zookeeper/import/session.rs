@@ -63,11 +63,11 @@ impl From<io::Error> for SourceError {
     }
 }
 
-type SourceReader = BufReader<ReadHalf<Box<dyn ByteStream>>>;
+type ReplyReader = BufReader<ReadHalf<Box<dyn ByteStream>>>;
 
 /// One connection with its session. It does not reconnect.
 pub struct SourceSession {
-    reader: SourceReader,
+    reader: ReplyReader,
     writer: WriteHalf<Box<dyn ByteStream>>,
     last_xid: i32,
     /// The newest that a reply has shown.
@@ -171,7 +171,7 @@ impl SourceSession {
     }
 }
 
-async fn read_frame(reader: &mut SourceReader, bytes_max: usize) -> Result<Bytes, SourceError> {
+async fn read_frame(reader: &mut ReplyReader, bytes_max: usize) -> Result<Bytes, SourceError> {
     let length = reader.read_u32().await? as usize;
     if length > bytes_max {
         return Err(SourceError::UnexpectedReply);

@@ -308,7 +308,9 @@ mod tests {
     #[test]
     fn a_repeated_import_adds_only_what_is_missing() {
         let mut tree = DataTree::default();
-        let nodes = ["/", "/a", "/a/b"].map(node);
+        let mut nodes = ["/", "/a", "/a/b"].map(node);
+        // As in ZooKeeper, the root has counted the creation of /a.
+        nodes[0].next_sequence = 1;
         assert_eq!(imported(&mut tree, &nodes[..2]), Ok((2, 0)));
         assert_eq!(imported(&mut tree, &nodes), Ok((1, 2)));
         assert_eq!(imported(&mut tree, &nodes), Ok((0, 3)));

@@ -322,7 +322,7 @@ async fn a_damaged_checkpoint_falls_back_and_storage_may_fail() {
         })
         .await;
     assert_eq!(job.attempt.unwrap().restored.map(|c| c.0), Some(second));
-    assert!(job.exceptions.iter().any(|e| e.message.contains("passed over")));
+    assert!(job.exceptions.iter().any(|e| e.message.contains("is skipped")));
     let done = job.checkpoint_stats.completed;
     cluster
         .until("they resume", |j| j.checkpoint_stats.completed > done)

@@ -71,7 +71,8 @@ pub(super) fn is_own_pid_namespace() -> bool {
         .is_ok_and(|own| own.as_os_str() == std::process::id().to_string().as_str())
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(target_os = "linux")]
+#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;

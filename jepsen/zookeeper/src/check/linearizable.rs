@@ -118,7 +118,8 @@ fn check_gaps(index: &Index<'_>, mut unseen: Vec<&Call<'_>>, findings: &mut Find
     }
 }
 
-/// A client expects only versions that it has seen. So `BadVersion` needs another write that can have made the next version in time.
+/// A client expects only versions that it has seen. So `BadVersion` needs another write that can have made the next version in
+/// time.
 fn check_refusals(
     index: &Index<'_>,
     writers: &BTreeMap<(u32, u64), &Call<'_>>,

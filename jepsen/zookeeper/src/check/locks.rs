@@ -1,8 +1,9 @@
 //! No two clients believe at the same time that they hold one lock, and no session expires while its client relies on it.
 //!
-//! The Java client trusts its session until it has heard nothing for two thirds of the timeout. Here that time counts from the moment
-//! at which the answered request was *sent*. No server can know how long its reply waits in a network or in the socket of a frozen
-//! client, so that wait must not extend the trust. All times come from one monotonic clock, which no clock fault moves.
+//! The Java client trusts its session until it has heard nothing for two thirds of the timeout. Here that time counts from the
+//! moment at which the answered request was *sent*. No server can know how long its reply waits in a network or in the socket
+//! of a frozen client, so that wait must not extend the trust. All times come from one monotonic clock, which no clock fault
+//! moves.
 
 use super::Findings;
 use super::index::{Index, ms};

@@ -1,6 +1,7 @@
 //! A session's requests take effect in the order in which they were sent, on one connection and across connections.
 //!
-//! So a read shows the session's earlier writes and none of its later ones, and it never shows an older tree than an earlier reply.
+//! So a read shows the session's earlier writes and none of its later ones, and it never shows an older tree than an earlier
+//! reply.
 
 use super::Findings;
 use super::index::{Call, Index};

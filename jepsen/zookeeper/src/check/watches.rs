@@ -1,6 +1,7 @@
 //! An event precedes every reply that shows its change, and no event comes without a watch and a change.
 //!
-//! A reply shows a change by its zxid too: after a reconnect, the client asks only for the events that follow the last zxid it saw.
+//! A reply shows a change by its zxid too: after a reconnect, the client asks only for the events that follow the last zxid it
+//! saw.
 
 use super::Findings;
 use super::index::{Call, Index, ms};

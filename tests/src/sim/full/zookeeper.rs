@@ -147,8 +147,8 @@ fn add_clients(
     links
 }
 
-/// A server is cut off from the cluster and not from its clients, or a client from a server. To the server, a client whose messages
-/// are held looks frozen.
+/// A server is cut off from the cluster and not from its clients, or a client from a server. To the server, a client whose
+/// messages are held looks frozen.
 fn session_faults(seed: u64, links: &[(Host, Host)], timeout_ms: u64, faults_ms: u64) -> Vec<Planned> {
     let mut rng = SeededRng::new(seed, "session faults");
     let mut planned = Vec::new();
