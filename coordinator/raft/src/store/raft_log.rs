@@ -35,9 +35,11 @@ const CHUNK_BYTES: usize = if cfg!(test) {
 } else if inject::COMPILED_IN {
     512 << 10
 } else {
-    16 << 20
+    8 << 20
 };
-const CACHE_BYTES: usize = 64 << 20;
+/// The newest entries, which replication and the state machine read. A follower that is further behind is served from the
+/// chunks, which the operating system caches.
+const CACHE_BYTES: usize = 8 << 20;
 /// A purge lets go of those that it covers one by one, while consensus waits: there must not be many.
 const CACHE_ITEMS: usize = 16_384;
 const READ_BUFFER_BYTES: usize = 1 << 20;
