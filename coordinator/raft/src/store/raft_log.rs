@@ -5,7 +5,7 @@
 //! corruption. Otherwise a corrupt length would look like the incomplete last record after a crash, and `raft-log` would drop
 //! it and everything after it.
 //!
-//! `raft-log` syncs its directory inside consensus at every new file of 16 MiB, on all members at about the same entry. A
+//! `raft-log` syncs its directory inside consensus at every new file of 8 MiB, on all members at about the same entry. A
 //! partial last record that is followed by zeroes, not by the end of the file, is rejected as corruption.
 
 use super::group::GroupCommit;
