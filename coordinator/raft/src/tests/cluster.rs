@@ -122,13 +122,7 @@ async fn a_follower_that_missed_a_purged_log_gets_a_snapshot() {
         for n in 0..400 {
             cluster.write(&format!("k{n}")).await;
         }
-        wait_until("the log is purged", || {
-            cluster
-                .ids()
-                .iter()
-                .all(|id| cluster.node(*id).metrics().purged > 200)
-        })
-        .await;
+        cluster.write_until_purged("k0", 200).await;
         cluster.restart(away).await.unwrap();
         cluster.wait_equal().await;
         // The metrics follow the state a moment later.

@@ -222,6 +222,23 @@ impl Cluster {
         }
     }
 
+    /// Writes one key until every running coordinator has purged its log beyond `index`. The next snapshot is due only when the
+    /// log has grown by the size of the last one, so waiting alone may not get there.
+    pub async fn write_until_purged(&self, key: &str, index: u64) {
+        let start = Instant::now();
+        while self
+            .ids()
+            .iter()
+            .any(|id| self.node(*id).metrics().purged <= index)
+        {
+            assert!(
+                start.elapsed() < WAIT_TIMEOUT,
+                "the log is not purged beyond entry {index}"
+            );
+            self.write(key).await;
+        }
+    }
+
     /// Adds a member at the current leader, with the same retries.
     pub async fn add(&self, id: NodeId) {
         let start = Instant::now();

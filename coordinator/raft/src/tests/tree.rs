@@ -93,11 +93,7 @@ async fn the_tree_reaches_a_follower_in_a_snapshot() {
     for session in 1..=400 {
         commit(&cluster, open_session(session)).await;
     }
-    wait_until("the log is purged", || {
-        let is_purged = |id: &_| cluster.node(*id).metrics().purged > 200;
-        cluster.ids().iter().all(is_purged)
-    })
-    .await;
+    cluster.write_until_purged("k0", 200).await;
     cluster.restart(away).await.unwrap();
     cluster.wait_equal().await;
     let leader = cluster.node(cluster.leader().await).state();
