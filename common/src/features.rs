@@ -30,6 +30,7 @@
 //! | 3 | scripts have `MATCH_RECOGNIZE`, functions in SQL and `CREATE OR REPLACE` ([`PATTERNS_AND_FUNCTIONS`]) |
 //! | 3 | the log has ZooKeeper's data tree ([`ZOOKEEPER`]); key-value writes share entries ([`KV_BATCHES`]) |
 //! | 3 | scripts have the catalogs `iceberg` and `jdbc` ([`EXTERNAL_CATALOGS`]) |
+//! | 3 | the log has SQL catalogs ([`PERSISTENT_CATALOGS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -79,6 +80,9 @@ pub const ZOOKEEPER: u32 = 3;
 
 /// From this level on a script may create an external catalog, and carries the definitions that it uses of it.
 pub const EXTERNAL_CATALOGS: u32 = 3;
+
+/// From this level on the log has SQL catalogs, and a script carries the definitions that it uses of them.
+pub const PERSISTENT_CATALOGS: u32 = 3;
 
 /// From this level on one log entry may hold many key-value writes.
 pub const KV_BATCHES: u32 = 3;

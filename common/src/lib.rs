@@ -5,6 +5,7 @@
 //! workers.
 
 pub mod backoff;
+pub mod catalog;
 pub mod clock;
 pub mod config;
 pub mod error;

@@ -14,6 +14,14 @@ pub const SQL_TEXT_BYTES_MAX: usize = 512 << 10;
 pub const SCRIPT_JOBS_MAX: usize = 500;
 /// Bytes of all jobs and answers of one script. Each job repeats the definitions before it.
 pub const SCRIPT_STEPS_BYTES_MAX: usize = 16 << 20;
+/// Definitions in all persistent catalogs. A client fetches all of them for a script that uses one.
+pub const CATALOG_DEFINITIONS_MAX: usize = 10_000;
+/// The SQL text of those definitions.
+pub const CATALOG_BYTES_MAX: usize = 16 << 20;
+/// The SQL text of one definition: a job's script must have room for a few of them.
+pub const CATALOG_DEFINITION_BYTES_MAX: usize = SQL_TEXT_BYTES_MAX / 4;
+/// Changes of the persistent catalogs whose idempotency keys are remembered: more than one script makes.
+pub const CATALOG_REQUESTS_MAX: usize = 2 * SCRIPT_JOBS_MAX;
 /// Brackets, CASEs and signs of a script inside one another, the statement itself included: as many as sqlparser follows.
 pub const SQL_NESTING_MAX: usize = 50;
 /// Operators and brackets of a script without a comma between them. The parser makes a tree of them that can be as deep

@@ -76,6 +76,15 @@ pub fn hide_script(script: &str) -> String {
     hidden + &script[copied..]
 }
 
+/// Whether a script has [`HIDDEN`] in the place of a secret.
+#[must_use]
+pub fn is_masked(script: &str) -> bool {
+    script.contains(HIDDEN)
+        && secret_ranges(script)
+            .into_iter()
+            .any(|range| script[range].starts_with(HIDDEN))
+}
+
 /// A message about a script, without the script's secrets.
 #[must_use]
 pub fn hide_in_error(script: &str, message: &str) -> String {

@@ -4,7 +4,7 @@ import {changing, h, redraw} from './dom.js';
 import {bytes, plural, sentence} from './format.js';
 import {Graph} from './graph.js';
 import {cancel} from './job.js';
-import {card, empty, hasEnded, notice} from './parts.js';
+import {Table, card, empty, hasEnded, notice} from './parts.js';
 import {Query} from './query.js';
 import {request} from './rest.js';
 import {scriptLines, showLine} from './script.js';
@@ -45,12 +45,20 @@ async function readScript(file) {
   }
 }
 
+/** A function that draws a text or a table. */
+function output({title = 'Result', text, columns, rows}) {
+  const table = columns && new Table(title, columns.map((name, at) => ({title: name, cell: row => row[at]})));
+  return () => card(title, table && plural(rows.length, 'row'), table ? table.render(rows) : h('pre', text));
+}
+
 export class RunView {
   title = 'Run SQL';
   text = '';
   /** What the script's jobs would be, each with its graph. */
   explained = [];
   queries = [];
+  /** What the last run has changed in the persistent catalogs, and the answers of its SHOW and DESCRIBE. */
+  outputs = [];
 
   constructor(shared) {
     this.shared = shared;
@@ -60,7 +68,7 @@ export class RunView {
 
   edit(text) {
     // One key for one text: a second click after an unanswered one starts no second job.
-    Object.assign(this, {text: text.replace(/\r\n?/g, '\n'), key: randomKey(), isPlanned: false, error: null});
+    Object.assign(this, {text: text.replace(/\r\n?/g, '\n'), key: randomKey(), isPlanned: false, error: null, executed: null});
     clearTimeout(this.timer);
     if (text.trim()) this.timer = setTimeout(() => this.explain(), EXPLAIN_PAUSE_MS);
     else this.explained = [];
@@ -70,23 +78,32 @@ export class RunView {
   async explain() {
     const {text} = this;
     const outcome = await request('POST', 'sql/explain', {body: text, headers: TEXT}).then(
-      answer => ({isPlanned: true, explained: (answer.jobs ?? [answer]).map(job => ({job, graph: new Graph(lines => showLine(lines[0]))}))}),
+      answer => ({isPlanned: true, explained: (answer.jobs ?? [answer]).filter(job => job.plan)
+        .map(job => ({job, graph: new Graph(lines => showLine(lines[0]))}))}),
       error => ({error, explained: []}));
-    if (text !== this.text) return;
+    if (text !== this.text || text === this.executed) return;
     Object.assign(this, outcome);
     redraw();
   }
 
   async submit() {
     if (this.isSubmitting || !this.text.trim()) return;
-    Object.assign(this, {isSubmitting: true, error: null});
+    Object.assign(this, {isSubmitting: true, error: null, outputs: []});
     redraw();
     try {
-      const {jobs} = await request('POST', 'jobs', {body: this.text, headers: {...TEXT, 'Idempotency-Key': this.key}});
+      const {jobs, results = [], catalog_changes: changes = []} =
+        await request('POST', 'jobs', {body: this.text, headers: {...TEXT, 'Idempotency-Key': this.key}});
       this.key = randomKey();
+      const isSilent = !jobs.length && !results.length && !changes.length;
+      const summary = isSilent ? 'nothing has changed' : changes.join('\n');
+      this.outputs = [...(summary ? [{title: 'Catalog', text: summary}] : []), ...results].map(output);
+      // Explained again, the script would fail at what it has just created.
+      if (changes.length) this.executed = this.text;
       const queries = jobs.filter(job => job.query);
       this.queries = [...queries.map(job => new Query(job)), ...this.queries.filter(query => !hasEnded(query.status))];
-      if (!queries.length) location.hash = jobs.length === 1 ? `#/jobs/${jobs[0].jobid}` : '#/jobs';
+      if (jobs.length && !queries.length && !results.length) {
+        location.hash = jobs.length === 1 ? `#/jobs/${jobs[0].jobid}` : '#/jobs';
+      }
     } catch (error) {
       this.error = error;
     }
@@ -121,6 +138,7 @@ export class RunView {
     return [
       h('div.heading', h('h1', 'Run SQL'),
         h('button.primary', {disabled: !this.text.trim() || this.isSubmitting, title: 'Ctrl+Enter', onclick: () => this.submit()}, 'Run')),
+      h('div', this.outputs.map(render => render())),
       h('div', this.queries.map(query => query.render(cancelButton(query)))),
       h('div.columns.beside', this.editor(), h('div', this.plans())),
     ];

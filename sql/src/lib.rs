@@ -41,7 +41,10 @@ pub use explain::explain;
 pub use parse::boundary::{Boundary, boundary};
 pub use parse::encoding::decode;
 pub use parse::statement::StopMode;
-pub use session::{AnalyzedScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, functions};
+pub use session::{
+    AnalyzedScript, CatalogScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, ensure_catalog,
+    functions, without_stored_definitions,
+};
 pub use types::name as type_name;
 pub use warning::PlanWarning;
 
@@ -86,6 +89,9 @@ fn with_script<T: Send>(
     }
     stack::deep(|| {
         let mut script = ScriptAnalyzer::default();
-        work(&mut script).map_err(|error| script.earliest_error(sql, registry, error).without_secrets(sql))
+        work(&mut script).map_err(|error| {
+            let error = script.catalog.databases.persistent.located_error(error);
+            script.earliest_error(sql, registry, error).without_secrets(sql)
+        })
     })?
 }

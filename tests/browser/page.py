@@ -124,6 +124,18 @@ def run_query(page):
     picture(page, "run-updating")
     button(page, "Show changes")
     shows(page, "+U", "tbody")
+    use_catalog(page)
+
+
+def use_catalog(page):
+    editor = page.get_by_label("SQL script")
+    editor.fill("CREATE CATALOG shop WITH ('type' = 'holdfast');\nUSE CATALOG shop;\nCREATE TABLE parcels (n INT);")
+    page.keyboard.press("Control+Enter")
+    shows(page, "created the table 'shop.default.parcels'", ".card pre")
+    editor.fill("USE CATALOG shop;\nSHOW TABLES;")
+    page.keyboard.press("Control+Enter")
+    expect(page.get_by_role("cell", name="parcels", exact=True)).to_have_count(1)
+    picture(page, "run-catalog")
 
 
 def failovers(browser):

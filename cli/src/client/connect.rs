@@ -43,6 +43,11 @@ fn source(target: &ClusterTarget, variable: Option<String>) -> AddressSource {
     }
 }
 
+/// Whether a flag or the environment names the cluster.
+pub fn is_named(target: &ClusterTarget) -> bool {
+    target.rest.is_some() || target.dir.is_some() || std::env::var_os(REST_VARIABLE).is_some()
+}
+
 /// A client for the cluster that is meant.
 ///
 /// # Errors

@@ -1,6 +1,7 @@
 //! What the commands and the SQL shell share as clients of a cluster: finding it, reading scripts, planning and submitting
 //! jobs, and waiting for operations.
 
+pub mod catalog;
 pub mod connect;
 pub mod operation;
 pub mod plan;

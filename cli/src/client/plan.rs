@@ -18,8 +18,7 @@ pub async fn planned(
     sql: &str,
     query: &str,
 ) -> Result<JobExplanation, CliError> {
-    let named =
-        cluster.rest.is_some() || cluster.dir.is_some() || std::env::var_os(connect::REST_VARIABLE).is_some();
+    let named = connect::is_named(cluster);
     match connect::connect(cluster) {
         Ok(client) => match plan_on_cluster(&client, sql, query).await {
             // The default directory may be left over from a dead cluster.

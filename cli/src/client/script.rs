@@ -1,5 +1,7 @@
 //! The scripts that a session has read, and the mapping of an error's position back to them.
 
+use super::catalog;
+use crate::args::ClusterTarget;
 use crate::error::CliError;
 use crate::output::printable;
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
@@ -13,7 +15,7 @@ use unicode_width::UnicodeWidthStr;
 const QUOTED_CHARS: usize = 36;
 
 /// A file or a typed statement that has been read, with the session that it leaves.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct SqlScript {
     /// What it asks for.
     pub agenda: AnalyzedScript,
@@ -21,6 +23,53 @@ pub struct SqlScript {
     pub session: SqlSession,
     /// Each text that the session's lines come from, with the number of its first line.
     origins: Vec<(u32, ScriptOrigin)>,
+    /// The session has the cluster's persistent catalogs, with the changes of the files so far.
+    has_catalog: bool,
+}
+
+/// A file that must hold a job, or use a persistent catalog.
+#[derive(Debug)]
+pub struct ScriptFile {
+    name: String,
+    text: String,
+    /// What it asks for, unless that depends on the cluster's persistent catalogs.
+    pub script: Option<SqlScript>,
+}
+
+impl ScriptFile {
+    /// Reads it as far as that needs no cluster.
+    ///
+    /// # Errors
+    /// With exit code 2, file, line and column.
+    pub fn read(file: &Path) -> Result<Self, CliError> {
+        let name = script_name(file);
+        let text = read_script(file)?;
+        let (script, outcome) = SqlScript::default().attempt(&text, ScriptOrigin::File(name.clone()));
+        let script = match script.session.has_consulted_catalog() {
+            true => None,
+            false => Some(outcome.and_then(|()| script.reported().with_purpose())?),
+        };
+        Ok(Self { name, text, script })
+    }
+
+    /// The scripts of files. Each has a session of its own, and sees what those before it change in persistent catalogs.
+    pub async fn scripts(files: &[Self], target: &ClusterTarget) -> Result<Vec<SqlScript>, CliError> {
+        let mut scripts = Vec::new();
+        let mut start = SqlScript::default();
+        for file in files {
+            if let Some(script) = &file.script {
+                scripts.push(script.clone());
+                continue;
+            }
+            let script = start
+                .then_on(target, &file.text, ScriptOrigin::File(file.name.clone()))
+                .await?;
+            start.session.catalog = script.session.catalog.clone();
+            start.has_catalog = script.has_catalog;
+            scripts.push(script.with_purpose()?);
+        }
+        Ok(scripts)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -32,44 +81,97 @@ enum ScriptOrigin {
 }
 
 impl SqlScript {
-    /// Reads a file that must hold a job.
+    /// Reads a file that must hold a job, or use a persistent catalog. `key` is the idempotency key of its submission.
     ///
     /// # Errors
     /// With exit code 2, file, line and column.
-    pub fn with_jobs(file: &Path) -> Result<Self, CliError> {
-        let script = Self::default().then_file(file)?;
-        script
-            .agenda
+    pub async fn with_jobs(file: &Path, target: &ClusterTarget, key: Option<&str>) -> Result<Self, CliError> {
+        let mut start = Self::default();
+        start.session.idempotency_key = key.map(str::to_owned);
+        start.then_file(file, target).await?.with_purpose()
+    }
+
+    fn with_purpose(self) -> Result<Self, CliError> {
+        self.agenda
             .require_job()
-            .map_err(|error| script.locate(error.into()))?;
-        Ok(script)
+            .map_err(|error| self.locate(error.into()))?;
+        Ok(self)
     }
 
     /// Reads a file after this script.
-    pub fn then_file(&self, file: &Path) -> Result<Self, CliError> {
-        self.then(&read_script(file)?, ScriptOrigin::File(script_name(file)))
+    pub async fn then_file(&self, file: &Path, target: &ClusterTarget) -> Result<Self, CliError> {
+        self.then_on(target, &read_script(file)?, ScriptOrigin::File(script_name(file)))
+            .await
     }
 
-    /// Reads a typed statement after this script.
+    /// Reads a typed statement after this script, with the persistent catalogs as they are now.
+    pub async fn then_typed(&mut self, text: &str, target: &ClusterTarget) -> Result<Self, CliError> {
+        self.has_catalog = false;
+        self.then_on(target, text, ScriptOrigin::Typed(text.to_owned()))
+            .await
+    }
+
+    /// The cluster is asked only for a text that looks into its persistent catalogs.
+    async fn then_on(
+        &self,
+        target: &ClusterTarget,
+        text: &str,
+        origin: ScriptOrigin,
+    ) -> Result<Self, CliError> {
+        let (next, outcome) = self.attempt(text, origin.clone());
+        if next.session.has_consulted_catalog() && !self.has_catalog {
+            match catalog::fetch(target).await {
+                Ok(store) => {
+                    let mut start = self.clone();
+                    start.session.catalog = store;
+                    start.has_catalog = true;
+                    return start.then(text, origin);
+                }
+                Err(failure) if outcome.is_ok() && !next.agenda.uses_persistent_catalog => {
+                    notify!(
+                        "warning: failed to read the persistent catalogs: {}",
+                        failure.message
+                    );
+                }
+                Err(failure) => return Err(failure.context("failed to read the persistent catalogs")),
+            }
+        }
+        outcome.map(|()| next.reported())
+    }
+
+    /// Reads a statement after this script, without a cluster.
     pub fn then_statement(&self, text: &str) -> Result<Self, CliError> {
         self.then(text, ScriptOrigin::Typed(text.to_owned()))
     }
 
     fn then(&self, text: &str, origin: ScriptOrigin) -> Result<Self, CliError> {
+        let (next, outcome) = self.attempt(text, origin);
+        outcome.map(|()| next.reported())
+    }
+
+    /// Reads a text, and prints nothing.
+    fn attempt(&self, text: &str, origin: ScriptOrigin) -> (Self, Result<(), CliError>) {
         let first_line = self.session.next_line();
         let mut next = SqlScript {
             agenda: AnalyzedScript::default(),
             session: self.session.clone(),
             origins: self.origins.clone(),
+            has_catalog: self.has_catalog,
         };
         next.origins.retain(|(line, _)| *line < first_line);
         next.origins.push((first_line, origin));
         let read = next
             .session
             .read(text, crate::setup::connectors(&Default::default()).as_ref());
-        next.agenda = read.map_err(|error| next.locate(error.into()))?;
-        if !next.agenda.without_effect.is_empty() {
-            let names: Vec<String> = next
+        let read = read.map_err(|error| next.locate(error.into()));
+        let outcome = read.map(|agenda| next.agenda = agenda);
+        (next, outcome)
+    }
+
+    /// Prints its warnings.
+    fn reported(self) -> Self {
+        if !self.agenda.without_effect.is_empty() {
+            let names: Vec<String> = self
                 .agenda
                 .without_effect
                 .iter()
@@ -77,17 +179,17 @@ impl SqlScript {
                 .collect();
             notify!(
                 "{}",
-                next.named(&format!("no effect in Holdfast: {}", names.join(", ")))
+                self.named(&format!("no effect in Holdfast: {}", names.join(", ")))
             );
         }
-        for warning in next.agenda.warnings.iter().map(ToString::to_string) {
-            let located = next.with_position(&printable(&warning));
+        for warning in self.agenda.warnings.iter().map(ToString::to_string) {
+            let located = self.with_position(&printable(&warning));
             notify!(
                 "warning: {}",
-                located.unwrap_or_else(|| next.named(&printable(&warning)))
+                located.unwrap_or_else(|| self.named(&printable(&warning)))
             );
         }
-        Ok(next)
+        self
     }
 
     /// The file's name; none of a typed statement.

@@ -15,7 +15,7 @@ use std::fmt::Write;
 
 /// `explain`.
 pub async fn explain(args: &ExplainArgs) -> Result<Exit, CliError> {
-    let script = SqlScript::with_jobs(&args.file)?;
+    let script = SqlScript::with_jobs(&args.file, &args.target, None).await?;
     let mut jobs = Vec::new();
     for sql in script.agenda.scripts() {
         jobs.push(match &args.from {
@@ -25,6 +25,7 @@ pub async fn explain(args: &ExplainArgs) -> Result<Exit, CliError> {
     }
     match args.target.output {
         OutputFormat::Json => print_json(&serde_json::json!(ExplainResponse::of(jobs)))?,
+        OutputFormat::Table if jobs.is_empty() => print("the script is valid, and has no job\n"),
         OutputFormat::Table => print(&jobs.iter().map(text).collect::<Vec<_>>().join("\n")),
     }
     Ok(Exit::Ok)

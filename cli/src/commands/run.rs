@@ -9,7 +9,7 @@ use holdfast_local::exit::Exit;
 
 /// `run`.
 pub async fn run(args: &RunArgs) -> Result<Exit, CliError> {
-    let script = SqlScript::with_jobs(&args.file)?;
+    let script = SqlScript::with_jobs(&args.file, &args.target, args.idempotency_key.as_deref()).await?;
     if let Some(path) = &args.restore.from_savepoint {
         check_restore(&script, path)?;
     }

@@ -14,7 +14,7 @@ pub async fn sql(args: &SqlArgs) -> Result<Exit, CliError> {
         ScriptRunner::new(args.target.clone(), AfterSubmit::Leave).with_settings(&args.define)?;
     let mut init = SqlScript::default();
     if let Some(file) = &args.init {
-        init = init.then_file(file)?;
+        init = init.then_file(file, &args.target).await?;
         if let Some(job) = init.agenda.jobs().next() {
             let text = format!(
                 "line {}: an init file may only contain DDL and SET statements; pass jobs with -f",
@@ -24,12 +24,10 @@ pub async fn sql(args: &SqlArgs) -> Result<Exit, CliError> {
         }
     }
     let piped = (!std::io::stdin().is_terminal()).then_some(Path::new(STANDARD_INPUT));
-    let script = args
-        .file
-        .as_deref()
-        .or(piped)
-        .map(|file| init.then_file(file))
-        .transpose()?;
+    let script = match args.file.as_deref().or(piped) {
+        Some(file) => Some(init.then_file(file, &args.target).await?),
+        None => None,
+    };
     match (runner.run_until_interrupted(&init).await?, script) {
         (Exit::Ok, Some(script)) => runner.run_until_interrupted(&script).await,
         (Exit::Ok, None) => prompt::run_prompt(init, runner).await,

@@ -85,9 +85,11 @@ async fn execute(
     runner: &mut ScriptRunner,
     statement: &str,
 ) -> Result<Exit, CliError> {
-    let next = script.then_statement(statement)?;
+    let next = script.then_typed(statement, &runner.target).await?;
     let exit = runner.run_until_interrupted(&next).await?;
-    if next.agenda.steps.is_empty() && next.agenda.without_effect.is_empty() {
+    if next.agenda.steps.len() == next.agenda.catalog_scripts().count()
+        && next.agenda.without_effect.is_empty()
+    {
         notify!("OK");
     }
     *script = next;

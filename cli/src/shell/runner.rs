@@ -6,7 +6,7 @@ use super::{preview, tableau};
 use crate::args::{ClusterTarget, JobArgs, OutputFormat};
 use crate::client::plan::{self, plan_on_cluster};
 use crate::client::script::SqlScript;
-use crate::client::{connect, operation, submit};
+use crate::client::{catalog, connect, operation, submit};
 use crate::error::CliError;
 use crate::output::console::{print, reader_gone};
 use crate::output::{printable, state_report, timestamp_or_dash};
@@ -27,6 +27,7 @@ A statement ends with a semicolon.
   EXPLAIN SELECT | INSERT ...   shows the plan
   CREATE | DROP TABLE | VIEW | DATABASE | CATALOG, ALTER TABLE, USE [CATALOG]
   SHOW TABLES | VIEWS | DATABASES | CATALOGS | FUNCTIONS | CREATE TABLE t
+  CREATE CATALOG c WITH ('type' = 'holdfast')                  keeps definitions
   DESCRIBE t                    shows the columns
   SHOW JOBS, STOP JOB 'id' [WITH SAVEPOINT] [WITH DRAIN]
   SET ['key' = 'value'], RESET ['key']
@@ -372,6 +373,9 @@ impl ScriptRunner {
                         .catalog(change)
                         .map_err(|error| script.locate(CliError::error(error.to_string())))?;
                 }
+            }
+            ScriptStep::ChangePersistentCatalog(change) => {
+                catalog::change(&self.client()?, script, change).await?
             }
             ScriptStep::ShowJobs => {
                 let mut known: JobsOverview = self

@@ -72,6 +72,7 @@ options! {
     WEB_CANCEL: bool = "web.cancel.enable", Some("true"), Process, "Whether the web page cancels and stops jobs. Other clients of REST are not affected.";
     WEB_RESCALE: bool = "web.rescale.enable", Some("true"), Process, "Whether the web page rescales jobs. Other clients of REST are not affected.";
     WEB_ALLOW_ORIGIN: String = "web.access-control-allow-origin", None, Process, "Sites whose pages may use REST beside the coordinators' own, like `https://ops.example.com`, separated by commas; `*` for all, which is Flink's default.";
+    PERSISTENT_CATALOGS: String = "table.persistent-catalogs", None, Process, "Persistent SQL catalogs that exist without `CREATE CATALOG`, separated by commas. Set the same value on all coordinators.";
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "Interval of the workers' heartbeats to the leader. Flink: 10 s.";
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
 

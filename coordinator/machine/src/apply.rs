@@ -115,6 +115,11 @@ impl State {
                 if_revision,
             } => kv::put(self, index, key, value, *if_revision),
             Command::TakeOver { .. } | Command::RecoverJob { .. } => crate::recovery::dispatch(self, command),
+            Command::ChangeCatalog {
+                if_revision,
+                writes,
+                request,
+            } => crate::catalog::change(self, index, *if_revision, writes, request.as_ref()),
             Command::KvDelete { key } => kv::delete(self, key),
             Command::RecordTimeline { entries, .. } => crate::timeline::record(self, entries),
             Command::KvBatch { .. } | Command::ZooKeeper { .. } => {

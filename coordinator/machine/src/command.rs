@@ -2,6 +2,7 @@
 
 use crate::operations::{InitialState, OperationRequest, OperationStep};
 use crate::state::{JobFailure, JobStatus, KvEntry, SlotAssignment};
+use holdfast_common::catalog::DefinitionWrites;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use prost::bytes::Bytes;
@@ -304,6 +305,15 @@ pub enum Command {
         epoch: LeaderEpoch,
         /// The current versions of the events.
         entries: Vec<crate::state::TimelineEntry>,
+    },
+    /// Changes the persistent SQL catalogs. From feature level 3 on.
+    ChangeCatalog {
+        /// The revision that the writes were computed from: refused if another is current.
+        if_revision: u64,
+        /// What changes.
+        writes: DefinitionWrites,
+        /// The client's idempotency key.
+        request: Option<String>,
     },
     /// Writes a key of the small key-value space that users and drills have.
     KvPut {

@@ -3,7 +3,7 @@
 //! A *job record* is a job's state at one log position, without secrets. The leader stores one whenever the job's
 //! [`RecordKey`] changes. Checkpoints need no record, because [`rebuild`] replays their completion from their manifests.
 //!
-//! Only jobs are recovered. Snapshot storage has neither the key-value space nor ZooKeeper's data tree.
+//! Only jobs are recovered. Snapshot storage has neither the SQL catalogs, the key-value space nor ZooKeeper's data tree.
 
 use crate::apply::ApplyResult;
 use crate::command::{CheckpointDetails, Command, Rejection, Response};

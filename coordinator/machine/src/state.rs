@@ -1,6 +1,7 @@
 //! The replicated state. Its fields are public for reading; only `apply` changes them.
 
 use crate::operations::{EncodedStateMapping, Operation, ParallelismBounds, ReplacedScript};
+use holdfast_common::catalog::CatalogStore;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_tree::DataTree;
@@ -41,6 +42,8 @@ pub struct State {
     pub kv: OrdMap<String, KvEntry>,
     /// Bytes of its keys and values.
     pub kv_bytes: usize,
+    /// The persistent SQL catalogs.
+    pub catalog: CatalogStore,
     /// The last failovers by their ids.
     pub timeline: OrdMap<String, TimelineEntry>,
     /// The znodes and sessions of ZooKeeper's clients. Only [`crate::Command::ZooKeeper`] reads or changes it.

@@ -79,6 +79,8 @@ mod tests {
             (Method::GET, "/jobs/1/result", Some(TokenRole::Admin)),
             (Method::HEAD, "/jobs/1/result", Some(TokenRole::Admin)),
             (Method::GET, "/jobs/1/yarn-cancel", Some(TokenRole::Admin)),
+            (Method::GET, "/catalog", Some(TokenRole::ReadOnly)),
+            (Method::POST, "/catalog", Some(TokenRole::Admin)),
             (Method::PATCH, "/jobs/1", Some(TokenRole::Admin)),
         ] {
             assert_eq!(needed(&method, path), right, "{path}");

@@ -38,6 +38,7 @@ fn action(method: &Method, path: &str) -> Option<&'static str> {
         ["jobs", _, "checkpoints"] => "checkpoint",
         ["jobs", _, "updates"] => "update",
         ["jobs", _, "rescales" | "resource-requirements"] => "rescale",
+        ["catalog"] => "catalog",
         ["members" | "leader", ..] => "membership",
         _ => "change",
     })

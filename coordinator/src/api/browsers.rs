@@ -117,7 +117,9 @@ impl BrowserPolicy {
             RequestOrigin::Foreign => {
                 "cross-origin request rejected; 'web.access-control-allow-origin' lists the allowed origins"
             }
-            RequestOrigin::Known(_) if (path == "/jobs" || path.ends_with("/updates")) && !self.submit => {
+            RequestOrigin::Known(_)
+                if (path == "/jobs" || path == "/catalog" || path.ends_with("/updates")) && !self.submit =>
+            {
                 "web pages may not run scripts here: 'web.submit.enable' is false"
             }
             RequestOrigin::Known(_)

@@ -46,6 +46,11 @@ impl ApiError {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
+    /// Whether the log has rejected a compare-and-set.
+    pub(crate) fn is_wrong_revision(&self) -> bool {
+        self.status == StatusCode::PRECONDITION_FAILED
+    }
+
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, message)
     }

@@ -23,6 +23,7 @@ mod members;
 mod metrics;
 mod operations;
 mod page;
+mod persistent_catalog;
 mod recorder;
 mod recovery;
 mod results;
@@ -105,6 +106,8 @@ pub(crate) struct Api {
     unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::TimelineEvent>>,
     /// Held while one request of a ZooKeeper import is compared with the tree and written.
     importing: tokio::sync::Mutex<()>,
+    /// Held while DDL is executed on the persistent catalogs and logged.
+    changing_catalog: tokio::sync::Mutex<()>,
 }
 
 /// The inputs of one response, read together.
@@ -132,6 +135,7 @@ impl Api {
             history: history::MetricsHistory::default(),
             recoveries: parking_lot::Mutex::default(),
             unwritten: tokio::sync::watch::Sender::default(),
+            changing_catalog: tokio::sync::Mutex::default(),
             importing: tokio::sync::Mutex::default(),
             catalog_changes: Default::default(),
             deps,

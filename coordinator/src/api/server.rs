@@ -158,6 +158,7 @@ fn local() -> Router<Arc<Api>> {
 fn needs_leader() -> Router<Arc<Api>> {
     flink::needs_leader()
         .merge(super::operations::routes())
+        .merge(super::persistent_catalog::routes())
         .route("/problems", get(cluster::problems))
         .route("/timeline", get(timeline::timeline))
         .route("/overview", get(cluster::overview))

@@ -3,7 +3,8 @@
 use super::catalogs::change_catalogs;
 use super::config::with_request;
 use super::operations::restore::{Restore, with_restore};
-use super::{Api, ApiError, ApiState, QueryParams};
+use super::persistent_catalog::{self, read_statements, require_secrets};
+use super::{Api, ApiError, ApiState, QueryParams, access};
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -17,7 +18,7 @@ use holdfast_machine::command::{Command, Response as Answered, SubmitOptions};
 use holdfast_planner::PlannedJob;
 use holdfast_raft::ProposeError;
 use holdfast_rest::model::{ExplainResponse, explain_job, job_idempotency_key};
-use holdfast_sql::{AnalyzedScript, JobKind, ScriptStep, SqlSession};
+use holdfast_sql::{AnalyzedScript, JobKind, ScriptStep, SqlSession, without_stored_definitions};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,12 +82,19 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Api
 
 /// A key that was used for another script is a mistake; taken for a repetition, this script would never run.
 fn refuse_another_script(submitted: Option<&str>, body: &[u8]) -> Result<(), ApiError> {
+    // The stored definitions may have changed between two tries.
+    let repeated = String::from_utf8_lossy(body);
     match submitted {
-        Some(sql) if !body.is_empty() && sql.as_bytes() != body => Err(ApiError::new(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "this Idempotency-Key belongs to a job with another script: use a new key for every submission, \
+        Some(sql)
+            if !body.is_empty()
+                && without_stored_definitions(sql) != without_stored_definitions(&repeated) =>
+        {
+            Err(ApiError::new(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "this Idempotency-Key belongs to a job with another script: use a new key for every submission, \
              and reuse one only with the same script",
-        )),
+            ))
+        }
         _ => Ok(()),
     }
 }
@@ -160,11 +168,18 @@ pub(super) async fn planned_with(
 
 /// Takes a script apart into its jobs.
 pub(super) async fn agenda(api: &Api, sql: String) -> Result<AnalyzedScript, ApiError> {
-    let reading = api
-        .deps
-        .planner
-        .run_limited(move |registry| SqlSession::default().read(&sql, registry));
-    let agenda = reading.await??;
+    agenda_of_submission(api, &sql, None).await
+}
+
+/// As [`agenda`], for a request that may be a repetition.
+pub(super) async fn agenda_of_submission(
+    api: &Api,
+    sql: &str,
+    key: Option<&str>,
+) -> Result<AnalyzedScript, ApiError> {
+    let mut session = SqlSession::default();
+    session.idempotency_key = key.map(str::to_owned);
+    let (_, agenda) = read_statements(api, &session, sql).await?;
     agenda.require_job()?;
     Ok(agenda)
 }
@@ -172,7 +187,7 @@ pub(super) async fn agenda(api: &Api, sql: String) -> Result<AnalyzedScript, Api
 /// Refuses what one request cannot do.
 fn check_submission(agenda: &AnalyzedScript, key: Option<&str>) -> Result<(), ApiError> {
     let jobs = agenda.jobs().count();
-    let refusal = if jobs == 0 {
+    let refusal = if jobs == 0 && agenda.scripts().next().is_some() {
         "the script only explains its jobs: send it to /v1/sql/explain"
     } else if agenda
         .steps
@@ -182,7 +197,7 @@ fn check_submission(agenda: &AnalyzedScript, key: Option<&str>) -> Result<(), Ap
         "STOP JOB needs a client: run the script with `holdfast sql`, or send PATCH /v1/jobs/ID"
     } else if agenda
         .jobs()
-        .take(jobs - 1)
+        .take(jobs.saturating_sub(1))
         .any(|job| job.kind == JobKind::Insert { waits: true })
     {
         "'table.dml-sync' makes each job wait for the previous one, which is not supported in a REST request: \
@@ -210,9 +225,18 @@ fn job_json(job: JobId, existing: bool) -> Value {
 }
 
 /// The first job's fields, and all jobs.
-fn accepted(jobs: Vec<Value>, agenda: &AnalyzedScript) -> Response {
+fn accepted(jobs: Vec<Value>, agenda: &AnalyzedScript, catalog_changes: &[String]) -> Response {
     let mut body = jobs.first().cloned().unwrap_or_default();
     body["jobs"] = jobs.into();
+    if agenda.uses_persistent_catalog {
+        body["catalog_changes"] = json!(catalog_changes);
+        let results = agenda.steps.iter().filter_map(|step| match step {
+            ScriptStep::Rows { columns, rows } => Some(json!({ "columns": columns, "rows": rows })),
+            ScriptStep::Text(text) => Some(json!({ "text": text })),
+            _ => None,
+        });
+        body["results"] = results.collect();
+    }
     if !agenda.without_effect.is_empty() {
         body["without_effect"] = json!(agenda.without_effect);
     }
@@ -242,15 +266,25 @@ pub(crate) async fn submit(
     let key = idempotency_key(&headers)?;
     let key = key.as_deref();
     let read = async {
-        let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
+        let agenda = agenda_of_submission(&api, &sql_text(&headers, &body)?, key).await?;
         check_submission(&agenda, key).map(|()| agenda)
     };
     let agenda = match read.await {
         Ok(agenda) => agenda,
         // A retry may come without its script.
         Err(error) => {
+            // Its first try may have dropped what its jobs read, and need not have submitted all of them.
+            if key.is_some_and(|key| persistent_catalog::has_applied(&api, key, &body)) {
+                let text = "an earlier try of this submission has changed the catalog, and the script cannot be read again now: \
+                            see /v1/jobs for its jobs";
+                return Err(ApiError::new(StatusCode::CONFLICT, text));
+            }
             let job = submitted_before(&api, key, &body)?.ok_or(error)?;
-            return Ok(accepted(vec![job_json(job, true)], &AnalyzedScript::default()));
+            return Ok(accepted(
+                vec![job_json(job, true)],
+                &AnalyzedScript::default(),
+                &[],
+            ));
         }
     };
     let mut prepared = Vec::new();
@@ -261,6 +295,7 @@ pub(crate) async fn submit(
             prepared.push((script, PreparedSubmission::InLog(job), None));
             continue;
         }
+        require_secrets(script)?;
         let (mut planned, restore) = planned(&api, &script.sql, &settings).await?;
         if let Some(reason) = restore.as_ref().and_then(|restore| restore.refusal.as_ref()) {
             return Err(ApiError::new(
@@ -287,8 +322,18 @@ pub(crate) async fn submit(
         prepared.push((script, PreparedSubmission::Planned(planned, key, options), report));
     }
     let (mut ids, mut jobs) = (Vec::new(), Vec::new());
-    let mut is_repeated = true;
-    for (script, job, report) in prepared {
+    let mut is_repeated = !prepared.is_empty();
+    let mut prepared = prepared.into_iter();
+    let mut catalog_changes = Vec::new();
+    for step in &agenda.steps {
+        if let ScriptStep::ChangePersistentCatalog(script) = step {
+            let changed = persistent_catalog::change(&api, script, access::user(&headers).as_deref()).await;
+            catalog_changes.extend(changed.map_err(|error| error.after_jobs(&ids))?);
+        }
+        let next = matches!(step, ScriptStep::Run(_)).then(|| prepared.next());
+        let Some((script, job, report)) = next.flatten() else {
+            continue;
+        };
         let (id, existing) = match job {
             PreparedSubmission::InLog(id) => (id, true),
             PreparedSubmission::Planned(planned, key, options) => {
@@ -323,7 +368,7 @@ pub(crate) async fn submit(
                 .map_err(|error| error.after_jobs(&ids))?;
         }
     }
-    Ok(accepted(jobs, &agenda))
+    Ok(accepted(jobs, &agenda, &catalog_changes))
 }
 
 /// Logs a job. Returns its id, and whether the log had it before.

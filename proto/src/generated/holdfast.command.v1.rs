@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -83,7 +83,37 @@ pub mod proposal {
         ZookeeperBatch(::prost::bytes::Bytes),
         #[prost(message, tag = "91")]
         KvBatch(super::KvBatch),
+        #[prost(message, tag = "100")]
+        ChangeCatalog(super::ChangeCatalog),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeCatalog {
+    #[prost(uint64, tag = "1")]
+    pub if_revision: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub writes: ::prost::alloc::vec::Vec<CatalogDefinition>,
+    #[prost(string, optional, tag = "3")]
+    pub request: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CatalogDefinition {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub name: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent in a write that removes the definition.
+    #[prost(string, optional, tag = "3")]
+    pub sql: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CatalogRecord {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub definitions: ::prost::alloc::vec::Vec<CatalogDefinition>,
+    #[prost(string, repeated, tag = "3")]
+    pub requests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Key-value writes that share one entry. Each has its own session, and no two have the same key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -745,7 +775,7 @@ pub mod rejection {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRecord {
-    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 10, 20")]
+    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 10, 20, 30")]
     pub body: ::core::option::Option<snapshot_record::Body>,
 }
 /// Nested message and enum types in `SnapshotRecord`.
@@ -771,6 +801,9 @@ pub mod snapshot_record {
         /// An encoded holdfast.zookeeper.v1.TreeRecord. From feature level 3 on.
         #[prost(bytes, tag = "20")]
         Zookeeper(::prost::bytes::Bytes),
+        /// From feature level 3 on.
+        #[prost(message, tag = "30")]
+        Catalog(super::CatalogRecord),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

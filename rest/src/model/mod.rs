@@ -1,5 +1,6 @@
 //! The JSON bodies of the REST API. Field names are Flink's where Flink has the route, and never change once released.
 
+mod catalog;
 mod checkpoints;
 mod cluster;
 mod damage;
@@ -14,6 +15,7 @@ mod warnings;
 mod workers;
 mod zookeeper;
 
+pub use catalog::*;
 pub use checkpoints::*;
 pub use cluster::*;
 pub use damage::*;

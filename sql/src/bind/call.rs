@@ -19,7 +19,7 @@ pub(crate) fn function(scope: &ExprScope<'_>, syntax: &ast::Function) -> Result<
     // A script's own function hides a built-in one, so that a release which adds that name changes no job.
     if let FunctionArguments::List(_) = syntax.args
         && let Ok(written) = QualifiedName::of(&name::parts(&syntax.name), pos)
-        && let Some(function) = UserFunctions::find(&written)
+        && let Some(function) = UserFunctions::find(&written)?
     {
         if syntax.over.is_some() || syntax.filter.is_some() || !syntax.within_group.is_empty() {
             let text = format!("{written} is a scalar function, which takes no OVER, FILTER or WITHIN GROUP");

@@ -181,7 +181,7 @@ impl<'a> Binder<'a> {
             return alias(plan.clone(), qualifier, pos);
         }
         let ctes = self.ctes.iter().map(|(name, _)| name.as_str());
-        match self.catalog.relation_or_suggest(&name, ctes)?.1 {
+        match &self.catalog.relation_or_suggest(&name, ctes)?.1 {
             Relation::View { plan, .. } => alias(LogicalPlan::clone(plan), qualifier, pos),
             Relation::Table { table, .. } => {
                 let source = Arc::new(ScanSource(self.catalog.used(table, &name)?));

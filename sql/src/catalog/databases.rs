@@ -1,11 +1,14 @@
 //! Catalogs and their databases, and what a qualified name means.
 
+use super::persistent::{PERSISTENT_TYPE, PersistentCatalogs};
 use crate::error::{PlanError, Pos, Result, hint};
 use crate::parse::ddl::TableOption;
 use crate::parse::name::QualifiedName;
+use holdfast_common::catalog::DefinitionKind;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-const DEFAULT_CATALOG: &str = "default_catalog";
+pub(super) const DEFAULT_CATALOG: &str = "default_catalog";
 const DEFAULT_DATABASE: &str = "default_database";
 const IN_MEMORY: &str = "generic_in_memory";
 
@@ -58,6 +61,7 @@ impl CatalogDatabases {
 pub(crate) struct Databases {
     catalogs: BTreeMap<String, CatalogDatabases>,
     pub current: DatabaseName,
+    pub persistent: Rc<PersistentCatalogs>,
 }
 
 impl Default for Databases {
@@ -67,6 +71,7 @@ impl Default for Databases {
                 DEFAULT_CATALOG.to_owned(),
                 CatalogDatabases::new(DEFAULT_DATABASE),
             )]),
+            persistent: Rc::default(),
             current: DatabaseName {
                 catalog: DEFAULT_CATALOG.to_owned(),
                 name: DEFAULT_DATABASE.to_owned(),
@@ -76,27 +81,43 @@ impl Default for Databases {
 }
 
 impl Databases {
-    pub(crate) fn catalogs(&self) -> impl Iterator<Item = &str> + Clone {
-        self.catalogs.keys().map(String::as_str)
+    /// The script's catalogs and the persistent ones.
+    pub(crate) fn catalogs(&self) -> BTreeSet<String> {
+        let stored = self.persistent.names(&[DefinitionKind::Catalog], &[]);
+        self.catalogs.keys().cloned().chain(stored).collect()
+    }
+
+    /// Whether the script has a catalog of its own with this name.
+    pub(crate) fn declares(&self, catalog: &str) -> bool {
+        self.catalogs.contains_key(catalog)
     }
 
     fn members(&self, catalog: &str, pos: Pos) -> Result<&CatalogDatabases> {
         self.catalogs.get(catalog).ok_or_else(|| {
-            let hint = hint(catalog, "catalogs", self.catalogs());
+            let hint = hint(catalog, "catalogs", self.catalogs().iter().map(String::as_str));
             PlanError::new(pos, format!("unknown catalog '{catalog}'{hint}"))
         })
     }
 
-    pub(crate) fn of_catalog(&self, catalog: &str, pos: Pos) -> Result<&BTreeSet<String>> {
-        Ok(&self.members(catalog, pos)?.all)
+    pub(crate) fn of_catalog(&self, catalog: &str, pos: Pos) -> Result<Vec<String>> {
+        Ok(match self.persistent.has_catalog(catalog) {
+            true => self.persistent.names(&[DefinitionKind::Database], &[catalog]),
+            false => self.members(catalog, pos)?.all.iter().cloned().collect(),
+        })
     }
 
     /// Rejects a database that is not there.
     pub(crate) fn check(&self, database: &DatabaseName, pos: Pos) -> Result<()> {
-        let all = self.of_catalog(&database.catalog, pos)?;
-        if all.contains(&database.name) || self.members(&database.catalog, pos)?.is_external {
+        let exists = if self.persistent.has_catalog(&database.catalog) {
+            self.persistent.get(&database.key()).is_some()
+        } else {
+            let members = self.members(&database.catalog, pos)?;
+            members.is_external || members.all.contains(&database.name)
+        };
+        if exists {
             return Ok(());
         }
+        let all = self.of_catalog(&database.catalog, pos)?;
         let hint = hint(&database.name, "databases", all.iter().map(String::as_str));
         Err(PlanError::new(
             pos,
@@ -130,7 +151,7 @@ impl Databases {
     }
 
     /// What the name of a database means, whether it is there or not.
-    pub(super) fn database(&self, name: &QualifiedName) -> Result<DatabaseName> {
+    pub(crate) fn database(&self, name: &QualifiedName) -> Result<DatabaseName> {
         let mut parts = name.qualifiers.clone();
         parts.push(name.last.value.clone());
         self.complete(&parts, name)
@@ -156,7 +177,7 @@ impl Databases {
         ))
     }
 
-    pub(super) fn remove(&mut self, database: &DatabaseName, pos: Pos) -> Result<()> {
+    pub(crate) fn remove(&mut self, database: &DatabaseName, pos: Pos) -> Result<()> {
         if *database == self.current {
             return Err(PlanError::new(
                 pos,
@@ -190,21 +211,10 @@ impl Databases {
             return Err(PlanError::unsupported(
                 kind.pos,
                 &format!("a catalog of the type '{}'", kind.value),
-                &format!("the types are 'iceberg', 'jdbc' and '{IN_MEMORY}'"),
+                &format!("the types are '{PERSISTENT_TYPE}', 'iceberg', 'jdbc' and '{IN_MEMORY}'"),
             ));
         }
-        let known = ["type", "default-database", "property-version"];
-        if let Some(other) = options
-            .iter()
-            .find(|option| !known.contains(&option.key.as_str()))
-        {
-            let hint = hint(&other.key, "options", known.into_iter());
-            return Err(PlanError::new(
-                other.pos,
-                format!("unknown catalog option '{}'{hint}", other.key),
-            ));
-        }
-        let default = option("default-database").map_or("default", |option| &option.value);
+        let default = default_database_of(options)?.unwrap_or("default");
         self.add_catalog(name, if_not_exists, default, false, pos)
             .map(drop)
     }
@@ -228,10 +238,11 @@ impl Databases {
             members.all.clear();
         }
         self.catalogs.insert(name.to_owned(), members);
+        self.persistent.hidden.borrow_mut().insert(name.to_owned());
         Ok(true)
     }
 
-    pub(super) fn remove_catalog(&mut self, name: &str, if_exists: bool, pos: Pos) -> Result<()> {
+    pub(crate) fn remove_catalog(&mut self, name: &str, if_exists: bool, pos: Pos) -> Result<()> {
         if name == self.current.catalog {
             return Err(PlanError::new(
                 pos,
@@ -242,16 +253,41 @@ impl Databases {
             self.members(name, pos)?;
         }
         self.catalogs.remove(name);
+        self.persistent.hidden.borrow_mut().remove(name);
         Ok(())
     }
 
     pub(crate) fn use_catalog(&mut self, name: &str, pos: Pos) -> Result<()> {
         if name != self.current.catalog {
+            let stored = self
+                .persistent
+                .has_catalog(name)
+                .then(|| self.persistent.default_database(name));
             self.current = DatabaseName {
                 catalog: name.to_owned(),
-                name: self.members(name, pos)?.default.clone(),
+                name: match stored.flatten() {
+                    Some(default) => default,
+                    None => self.members(name, pos)?.default.clone(),
+                },
             };
         }
         Ok(())
     }
+}
+
+/// The option `default-database` of a catalog that has no other options of its own.
+pub(crate) fn default_database_of(options: &[TableOption]) -> Result<Option<&str>> {
+    let known = ["type", "default-database", "property-version"];
+    if let Some(other) = options
+        .iter()
+        .find(|option| !known.contains(&option.key.as_str()))
+    {
+        let hint = hint(&other.key, "options", known.into_iter());
+        return Err(PlanError::new(
+            other.pos,
+            format!("unknown catalog option '{}'{hint}", other.key),
+        ));
+    }
+    let default = options.iter().rfind(|option| option.key == "default-database");
+    Ok(default.map(|option| option.value.as_str()))
 }

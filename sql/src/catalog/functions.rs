@@ -3,7 +3,8 @@
 //! Any expression may call one, and most places that bind expressions have no catalog. Like the [feature level](crate::level),
 //! the functions in scope are therefore a value of the thread that plans the script.
 
-use super::databases::{DatabaseName, Databases};
+use super::databases::{DatabaseName, Databases, FullName};
+use super::persistent::PersistentCatalogs;
 use crate::error::{PlanError, Result};
 use crate::parse::function::FunctionLifetime;
 use crate::parse::name::QualifiedName;
@@ -60,8 +61,16 @@ impl FunctionKey {
 
 type SharedFunctions = Rc<RefCell<BTreeMap<FunctionKey, Rc<UserFunction>>>>;
 
+/// What a call can name.
+#[derive(Clone)]
+struct FunctionScope {
+    declared: SharedFunctions,
+    current: DatabaseName,
+    persistent: Rc<PersistentCatalogs>,
+}
+
 thread_local! {
-    static IN_SCOPE: RefCell<Option<(SharedFunctions, DatabaseName)>> = const { RefCell::new(None) };
+    static IN_SCOPE: RefCell<Option<FunctionScope>> = const { RefCell::new(None) };
 }
 
 /// The functions of one script.
@@ -73,23 +82,41 @@ pub(crate) struct UserFunctions {
 }
 
 impl UserFunctions {
-    /// Lets the expressions that this thread binds from now on call these functions, with `current` as their database.
-    pub(crate) fn enter(&self, current: &DatabaseName) {
-        IN_SCOPE.set(Some((Rc::clone(&self.all), current.clone())));
+    /// Lets the expressions that this thread binds from now on call these functions and the stored ones.
+    pub(crate) fn enter(&self, databases: &Databases) {
+        IN_SCOPE.set(Some(FunctionScope {
+            declared: Rc::clone(&self.all),
+            current: databases.current.clone(),
+            persistent: Rc::clone(&databases.persistent),
+        }));
     }
 
-    /// The function in scope that a call names.
-    pub(crate) fn find(name: &QualifiedName) -> Option<Rc<UserFunction>> {
+    /// As [`Self::enter`], for the time of `work`.
+    pub(super) fn within<T>(&self, databases: &Databases, work: impl FnOnce() -> T) -> T {
+        let outer = IN_SCOPE.take();
+        self.enter(databases);
+        let done = work();
+        IN_SCOPE.set(outer);
+        done
+    }
+
+    /// The function in scope that a call names. It fails for a stored one that can no longer be bound.
+    pub(crate) fn find(name: &QualifiedName) -> Result<Option<Rc<UserFunction>>> {
         use FunctionLifetime::{Permanent, Temporary, TemporarySystem};
-        IN_SCOPE.with_borrow(|scope| {
-            let (all, current) = scope.as_ref().filter(|(all, _)| !all.borrow().is_empty())?;
-            let find = |lifetime| {
-                all.borrow()
-                    .get(&FunctionKey::of(name, lifetime, current)?)
-                    .cloned()
-            };
-            [TemporarySystem, Temporary, Permanent].into_iter().find_map(find)
-        })
+        let Some(scope) = IN_SCOPE.with_borrow(Clone::clone) else {
+            return Ok(None);
+        };
+        let key = |lifetime| FunctionKey::of(name, lifetime, &scope.current);
+        let find = |lifetime| scope.declared.borrow().get(&key(lifetime)?).cloned();
+        let declared = [TemporarySystem, Temporary, Permanent].into_iter().find_map(find);
+        match key(Permanent).filter(|_| declared.is_none()) {
+            Some(FunctionKey {
+                database: Some(database),
+                name,
+                ..
+            }) => scope.persistent.function(&FullName { database, name }),
+            _ => Ok(declared),
+        }
     }
 
     /// The names that need no qualifier in a database.
@@ -166,7 +193,9 @@ impl UserFunctions {
 
     /// Forgets the permanent functions of databases that have been dropped.
     pub(crate) fn retain_existing(&mut self, databases: &Databases) {
-        let exists = |database: &DatabaseName| databases.check(database, Default::default()).is_ok();
+        let exists = |database: &DatabaseName| {
+            databases.declares(&database.catalog) && databases.check(database, Default::default()).is_ok()
+        };
         let is_kept = |key: &FunctionKey| {
             key.lifetime != FunctionLifetime::Permanent || key.database.iter().all(exists)
         };

@@ -6,12 +6,14 @@ mod external;
 mod functions;
 mod legacy_options;
 mod like;
+mod persistent;
 mod replace;
 mod table;
 
-pub(crate) use databases::{DatabaseName, FullName};
+pub(crate) use databases::{DatabaseName, FullName, default_database_of};
 pub(crate) use external::{CatalogAnswers, CatalogQuestion, CatalogSubject, DEFINITION_COMMENT};
 pub(crate) use functions::{UserFunction, UserFunctions};
+pub(crate) use persistent::{FIRST_STORED_LINE, PERSISTENT_TYPE, PersistentCatalogs};
 pub(crate) use table::{CatalogTable, ScanSource, scanned_table};
 
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
@@ -23,8 +25,10 @@ use databases::Databases;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::LogicalPlan;
 use external::ExternalCatalogs;
+use holdfast_common::catalog::DefinitionKind;
 use holdfast_common::limits::SQL_PARTS_MAX;
 use holdfast_dataflow::catalog::CatalogAction;
+use persistent::DefinitionVersions;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +45,7 @@ pub(crate) enum Relation {
     },
     View {
         plan: Arc<LogicalPlan>,
-        query_text: String,
+        query_text: Arc<str>,
     },
 }
 
@@ -63,6 +67,8 @@ pub(crate) struct Catalog {
     pub replaces: bool,
     pub functions: UserFunctions,
     relations: BTreeMap<RelationKey, Relation>,
+    /// The stored definitions that each relation has used.
+    built_on: BTreeMap<RelationKey, DefinitionVersions>,
     /// Columns and options that LIKE has copied: few words can make many.
     copied: usize,
     dropped: BTreeSet<FullName>,
@@ -83,8 +89,13 @@ impl Catalog {
         Ok(get(temporary).or_else(|| get(!temporary)))
     }
 
+    /// Whether the script itself has a table or view of this name.
+    pub(crate) fn declares(&self, name: &QualifiedName) -> bool {
+        matches!(self.find(name, true), Ok(Some(_)))
+    }
+
     /// The table or view of a name.
-    pub(crate) fn relation(&self, name: &QualifiedName) -> Result<(&RelationKey, &Relation)> {
+    pub(crate) fn relation(&self, name: &QualifiedName) -> Result<(RelationKey, Relation)> {
         self.relation_or_suggest(name, std::iter::empty())
     }
 
@@ -93,11 +104,22 @@ impl Catalog {
         &self,
         name: &QualifiedName,
         others: impl Iterator<Item = &'a str>,
-    ) -> Result<(&RelationKey, &Relation)> {
-        if let Some(found) = self.find(name, true)? {
-            return Ok(found);
+    ) -> Result<(RelationKey, Relation)> {
+        let persistent = &self.databases.persistent;
+        if let Some((key, relation)) = self.find(name, true)? {
+            if let Some(versions) = self.built_on.get(key) {
+                persistent.inherit(versions);
+            }
+            return Ok((key.clone(), relation.clone()));
         }
         let wanted = self.databases.full_name(name)?;
+        if let Some(stored) = persistent.relation(&wanted)? {
+            let key = RelationKey {
+                name: wanted,
+                temporary: false,
+            };
+            return Ok((key, stored));
+        }
         self.databases.check(&wanted.database, name.pos)?;
         self.external.ask_for_table(&wanted, name.pos);
         let mut hint = match self.relations.keys().find(|key| key.name.name == wanted.name) {
@@ -107,6 +129,11 @@ impl Catalog {
             }
             None => did_you_mean(&wanted.name, self.within(&wanted.database).map(|(name, _)| name)),
         };
+        if hint.is_empty() {
+            let stored =
+                persistent.names_in(&[DefinitionKind::Table, DefinitionKind::View], &wanted.database);
+            hint = did_you_mean(&wanted.name, stored.iter().map(String::as_str));
+        }
         if hint.is_empty() {
             hint = did_you_mean(&wanted.name, others);
         }
@@ -153,7 +180,7 @@ impl Catalog {
         table.spec.connector.is_empty() || self.completed.borrow().contains(&table.declared)
     }
 
-    fn table(&self, name: &QualifiedName, wanted_by: &str) -> Result<(&Arc<CatalogTable>, &CreateTable)> {
+    fn table(&self, name: &QualifiedName, wanted_by: &str) -> Result<(Arc<CatalogTable>, Arc<CreateTable>)> {
         match self.relation(name)?.1 {
             Relation::Table { table, definition } => Ok((table, definition)),
             Relation::View { .. } => Err(PlanError::new(
@@ -166,7 +193,7 @@ impl Catalog {
     /// The target of an INSERT.
     pub(crate) fn sink(&self, name: &QualifiedName) -> Result<Arc<CatalogTable>> {
         let (table, _) = self.table(name, "INSERT INTO")?;
-        Ok(Arc::new(self.used(table, name)?.written()))
+        Ok(Arc::new(self.used(&table, name)?.written()))
     }
 
     /// The key of a new relation; with IF NOT EXISTS, none if the name is taken.
@@ -195,7 +222,9 @@ impl Catalog {
     pub(crate) fn add_view(&mut self, view: CreateView, plan: LogicalPlan) -> Result<()> {
         if let Some(key) = self.free(&view.name, view.temporary, view.if_not_exists)? {
             let plan = Arc::new(plan);
-            let query_text = view.query_text;
+            let query_text = view.query_text.into();
+            self.built_on
+                .insert(key.clone(), self.databases.persistent.dependencies());
             self.relations.insert(key, Relation::View { plan, query_text });
         }
         Ok(())
@@ -206,14 +235,11 @@ impl Catalog {
         let Some(key) = self.free(&definition.name, definition.temporary, definition.if_not_exists)? else {
             return Ok(());
         };
-        if let Some(like) = &definition.like {
-            let (table, base) = self.table(&like.base, "LIKE")?;
-            self.completed.borrow_mut().insert(table.declared);
-            definition = like::merge(base, &definition, like)?;
-            self.count_copy(&definition, pos)?;
-        }
+        definition = self.without_like(definition, pos)?;
         let properties = self.external.adopt(&key, &mut definition)?;
         let table = Arc::new(bind(&definition, key.name.short(), pos)?);
+        self.built_on
+            .insert(key.clone(), self.databases.persistent.dependencies());
         if let Some(properties) = properties {
             self.external
                 .create_table(&key.name, &table, definition.if_not_exists, properties);
@@ -221,6 +247,17 @@ impl Catalog {
         let definition = Arc::new(definition);
         self.relations.insert(key, Relation::Table { table, definition });
         Ok(())
+    }
+
+    /// A definition with what its LIKE takes over.
+    pub(crate) fn without_like(&mut self, mut definition: CreateTable, pos: Pos) -> Result<CreateTable> {
+        if let Some(like) = &definition.like {
+            let (table, base) = self.table(&like.base, "LIKE")?;
+            self.completed.borrow_mut().insert(table.declared);
+            definition = like::merge(&base, &definition, like)?;
+            self.count_copy(&definition, pos)?;
+        }
+        Ok(definition)
     }
 
     fn count_copy(&mut self, definition: &CreateTable, pos: Pos) -> Result<()> {
@@ -297,13 +334,11 @@ impl Catalog {
         }
     }
 
-    fn rename(&mut self, name: &QualifiedName, to: &QualifiedName) -> Result<()> {
-        let (old, relation) = self.relation(name)?;
-        let old = old.clone();
-        let mut relation = relation.clone();
-        let mut new = old.clone();
-        new.name.name.clone_from(&to.last.value);
-        if !to.qualifiers.is_empty() && self.databases.full_name(to)? != new.name {
+    /// The full name after `RENAME TO`.
+    pub(crate) fn renamed(&self, name: &QualifiedName, to: &QualifiedName) -> Result<FullName> {
+        let mut new = self.databases.full_name(name)?;
+        new.name.clone_from(&to.last.value);
+        if !to.qualifiers.is_empty() && self.databases.full_name(to)? != new {
             return Err(PlanError::new(
                 to.pos,
                 format!(
@@ -311,6 +346,15 @@ impl Catalog {
                 ),
             ));
         }
+        Ok(new)
+    }
+
+    fn rename(&mut self, name: &QualifiedName, to: &QualifiedName) -> Result<()> {
+        let (old, mut relation) = self.relation(name)?;
+        let new = RelationKey {
+            name: self.renamed(name, to)?,
+            temporary: old.temporary,
+        };
         if self.relations.contains_key(&new) {
             return Err(taken_already(to));
         }
@@ -320,6 +364,8 @@ impl Catalog {
             (table.name, table.spec.name) = (new.name.short(), new.name.short());
         }
         self.relations.remove(&old);
+        self.built_on
+            .insert(new.clone(), self.databases.persistent.dependencies());
         self.relations.insert(new, relation);
         Ok(())
     }
@@ -331,10 +377,10 @@ impl Catalog {
         bind: BindTable,
         change: impl FnOnce(&mut CreateTable),
     ) -> Result<()> {
-        let key = self.relation(name)?.0.clone();
+        let key = self.relation(name)?.0;
         let (old, definition) = self.table(name, "ALTER TABLE")?;
         let declared = old.declared;
-        let mut definition = definition.clone();
+        let mut definition = CreateTable::clone(&definition);
         change(&mut definition);
         self.count_copy(&definition, name.pos)?;
         let table = Arc::new(bind(&definition, key.name.short(), declared)?);

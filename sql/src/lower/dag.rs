@@ -1,6 +1,7 @@
 //! Operators before chaining: a DAG in which equal operators over equal inputs are shared.
 
 use super::retractions::OperatorLineage;
+use crate::catalog::FIRST_STORED_LINE;
 use arrow::datatypes::SchemaRef;
 use datafusion_expr::Expr;
 use holdfast_dataflow::identity::schema_text;
@@ -89,7 +90,8 @@ struct DagNodeInfo {
 impl Dag {
     /// Records a line of the script for the next operator; 0 is none.
     pub(super) fn add_line(&mut self, line: u32) {
-        self.lines.extend(Some(line).filter(|line| *line > 0));
+        self.lines
+            .extend(Some(line).filter(|line| (1..FIRST_STORED_LINE).contains(line)));
     }
 
     /// Records the lines in which the columns of expressions are named.
@@ -139,7 +141,8 @@ impl Dag {
     }
 
     /// Adds an operator, or finds the equal one. Sinks are never shared: two equal INSERTs write twice.
-    pub(super) fn add_from(&mut self, node: DagNode, lines: BTreeSet<u32>) -> usize {
+    pub(super) fn add_from(&mut self, node: DagNode, mut lines: BTreeSet<u32>) -> usize {
+        lines.retain(|line| *line < FIRST_STORED_LINE);
         let key = format!(
             "{}|{}|{:?}|{:?}",
             node.spec.properties().text(),

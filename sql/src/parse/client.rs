@@ -174,7 +174,7 @@ impl ScriptParser<'_> {
         self.expect_words(&["AS"])?;
         let start = self.pos();
         let query = self.query()?;
-        let query_text = self.text_since(start).to_owned();
+        let query_text = self.hinted_text_since(start).to_owned();
         Ok(CreateView {
             name,
             temporary,

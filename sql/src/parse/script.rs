@@ -9,7 +9,7 @@ use crate::error::{PlanError, Pos, Result};
 use holdfast_common::limits::SQL_RETRIES_MAX;
 use sqlparser::ast::{Expr, Ident, Query};
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 
 /// A parser over the whole script, which also keeps its text.
 pub(crate) struct ScriptParser<'a> {
@@ -23,16 +23,26 @@ pub(crate) struct ScriptParser<'a> {
 /// All statements of a script up to the first that cannot be read, and why that one cannot.
 pub(crate) fn parse(text: &str) -> (Vec<Statement>, Result<()>) {
     let mut statements = Vec::new();
-    let end = read(text, &mut statements);
+    let end = read(text, 0, &mut statements);
     (statements, end)
 }
 
-fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
+/// All statements of a text, with the positions that they would have after so many empty lines.
+pub(crate) fn parse_after(lines_before: u32, text: &str) -> Result<Vec<Statement>> {
+    let mut statements = Vec::new();
+    read(text, lines_before, &mut statements).map(|()| statements)
+}
+
+fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>) -> Result<()> {
     let dialect = FlinkDialect::default();
     let text = &*characters::read(text)?;
-    let tokens = Tokenizer::new(&dialect, text)
+    let mut tokens = Tokenizer::new(&dialect, text)
         .tokenize_with_location()
         .map_err(|e| PlanError::syntax(e.location.into(), format!("syntax error: {}", e.message)))?;
+    for token in &mut tokens {
+        token.span.start.line += u64::from(lines_before);
+        token.span.end.line += u64::from(lines_before);
+    }
     let mut tokens = super::function::unquote_bodies(tokens)?;
     super::match_recognize::rewrite(&mut tokens)?;
     super::short_forms::apply_unicode_escapes(&mut tokens);
@@ -52,7 +62,10 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     let parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut script = ScriptParser {
         text,
-        offsets: ByteOffsets::of(text),
+        offsets: ByteOffsets {
+            lines_before,
+            ..ByteOffsets::of(text)
+        },
         end,
         dialect: &dialect,
         parser,
@@ -210,6 +223,23 @@ impl<'a> ScriptParser<'a> {
         self.text
             .get(self.offsets.byte(start)..self.offsets.byte(end))
             .unwrap_or_default()
+    }
+
+    /// As [`Self::text_since`], with the hints that follow the last token.
+    pub(super) fn hinted_text_since(&self, start: Pos) -> &'a str {
+        let is_blank =
+            |at: &usize| matches!(self.parser.token_at(*at).token, Token::Whitespace(_) | Token::EOF);
+        let last = (0..self.parser.index()).rfind(|at| !is_blank(at)).unwrap_or(0);
+        let following = (last + 1..).map(|at| self.parser.token_at(at));
+        let hint = following
+            .take_while(|t| matches!(t.token, Token::Whitespace(_)))
+            .filter(|t| matches!(&t.token, Token::Whitespace(Whitespace::MultiLineComment(text)) if text.starts_with('+')))
+            .last();
+        hint.and_then(|hint| {
+            self.text
+                .get(self.offsets.byte(start)..self.offsets.byte(hint.span.end.into()))
+        })
+        .unwrap_or_else(|| self.text_since(start))
     }
 
     /// Takes the text up to the statement's end.
@@ -402,6 +432,8 @@ impl<'a> ScriptParser<'a> {
 
 /// The offsets of positions in a text.
 pub(super) struct ByteOffsets {
+    /// What positions count before the first line.
+    lines_before: u32,
     /// Characters before each line.
     lines: Vec<usize>,
     /// Bytes before each character, and before the end.
@@ -412,6 +444,7 @@ impl ByteOffsets {
     pub(super) fn of(text: &str) -> Self {
         let line_ends = text.chars().zip(1..).filter(|(c, _)| *c == '\n');
         ByteOffsets {
+            lines_before: 0,
             lines: std::iter::once(0)
                 .chain(line_ends.map(|(_, count)| count))
                 .collect(),
@@ -428,7 +461,7 @@ impl ByteOffsets {
         let all = self.characters.len() - 1;
         let line = pos
             .line
-            .checked_sub(1)
+            .checked_sub(1 + self.lines_before)
             .and_then(|line| self.lines.get(line as usize));
         line.map_or(all, |before| {
             all.min(before + pos.column.saturating_sub(1) as usize)

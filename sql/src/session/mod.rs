@@ -3,15 +3,19 @@
 //! Every job becomes a script of its own: the definitions before it, then its statement. That script is what the log holds
 //! and what [`crate::plan()`] takes. Its statements keep their lines and columns, so an error in it has its position in the
 //! user's text. A session's only state is the text of its definitions, which it reads again before new statements, and what
-//! they use of external catalogs.
+//! they use of external and persistent catalogs.
 
 mod excerpt;
 mod function;
 mod job;
+mod persistent;
+mod pins;
 mod resolve;
 pub(crate) mod script;
 mod show;
 
+pub use persistent::ensure_catalog;
+pub use pins::without_stored_definitions;
 pub use show::functions;
 
 use crate::catalog::{CatalogAnswers, CatalogSubject};
@@ -19,6 +23,7 @@ use crate::error::{PlanError, Pos};
 use crate::parse::statement::StopMode;
 use crate::warning::PlanWarning;
 use excerpt::Excerpt;
+use holdfast_common::catalog::{CatalogStore, DefinitionKey, request_prefix};
 use holdfast_dataflow::catalog::CatalogRequest;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +35,11 @@ pub struct SqlSession {
     names: BTreeSet<String>,
     /// The tables of external catalogs that the definitions use, as comments of [`resolve`].
     resolved: BTreeSet<String>,
+    /// The persistent catalogs. The caller sets them before a text is read; afterwards they have that text's changes.
+    pub catalog: CatalogStore,
+    /// The key of the submission that the next text belongs to. Changes that an earlier try has made are not made again.
+    pub idempotency_key: Option<String>,
+    has_consulted_catalog: bool,
 }
 
 /// What a text asks for.
@@ -41,6 +51,8 @@ pub struct AnalyzedScript {
     pub without_effect: BTreeSet<String>,
     /// Likely mistakes that do not stop a job, in the order of the text.
     pub warnings: BTreeSet<PlanWarning>,
+    /// It reads or changes a persistent catalog, and so has a purpose without a job.
+    pub uses_persistent_catalog: bool,
 }
 
 /// One thing for a client to do.
@@ -61,6 +73,8 @@ pub enum ScriptStep {
     Text(String),
     /// Apply the changes of external catalogs that no job follows.
     ChangeCatalogs(Vec<CatalogRequest>),
+    /// Have the leader change the persistent catalogs.
+    ChangePersistentCatalog(CatalogScript),
     /// `SHOW JOBS`
     ShowJobs,
     /// `STOP JOB`
@@ -71,6 +85,15 @@ pub enum ScriptStep {
     Clear,
     /// `QUIT` or `EXIT`; no step follows.
     Quit,
+}
+
+/// The statements between two jobs that change persistent catalogs. The leader executes all of them or none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CatalogScript {
+    /// The statements, with the definitions before them.
+    pub sql: String,
+    /// It is the same in every try of a submission with a [`SqlSession::idempotency_key`].
+    pub idempotency_key: Option<String>,
 }
 
 /// `STOP JOB 'id' [WITH SAVEPOINT] [WITH DRAIN]`
@@ -97,6 +120,8 @@ pub struct JobScript {
     pub settings: BTreeMap<String, String>,
     /// The changes of external catalogs that the coordinator applies before it accepts the job.
     pub changes: Vec<CatalogRequest>,
+    /// A stored definition whose secrets the job needs, and which its script has only in masked form.
+    pub masked: Option<DefinitionKey>,
 }
 
 impl JobScript {
@@ -141,11 +166,22 @@ impl AnalyzedScript {
         })
     }
 
-    /// Rejects a text without a job to run or to explain.
+    /// The changes of persistent catalogs among the steps.
+    pub fn catalog_scripts(&self) -> impl Iterator<Item = &CatalogScript> {
+        self.steps.iter().filter_map(|step| match step {
+            ScriptStep::ChangePersistentCatalog(script) => Some(script),
+            _ => None,
+        })
+    }
+
+    /// Rejects a text without a job to run or to explain, unless it uses a persistent catalog.
     ///
     /// # Errors
     /// If it has none.
     pub fn require_job(&self) -> Result<(), PlanError> {
+        if self.uses_persistent_catalog {
+            return Ok(());
+        }
         self.scripts().next().map(drop).ok_or_else(script::no_job)
     }
 }
@@ -161,6 +197,12 @@ impl SqlSession {
         text: &str,
         registry: &dyn ConnectorRegistry,
     ) -> Result<AnalyzedScript, PlanError> {
+        let prefix = self.idempotency_key.as_ref().map(|key| request_prefix(key, text));
+        let (text, mut pinned) = pins::split(text);
+        if !self.definitions.text().is_empty() {
+            // The text's own pins count lines from its beginning.
+            pinned.clone_from(&self.definitions.pins);
+        }
         let sql = format!("{}{text}", self.definitions.text());
         let first_line = self.next_line();
         let mut resolved = self.resolved.clone();
@@ -174,7 +216,12 @@ impl SqlSession {
             let read = crate::with_script(&sql, registry, |script| {
                 script.first_line = first_line;
                 script.catalog.external.answers = answers.clone();
-                script.read(&sql).inspect_err(|_| {
+                script.pinned.clone_from(&pinned);
+                script.request_prefix.clone_from(&prefix);
+                script.persistent().store.replace(self.catalog.clone());
+                let read = script.read(&sql);
+                self.has_consulted_catalog = script.persistent().is_consulted.get();
+                read.inspect_err(|_| {
                     question = script
                         .catalog
                         .external
@@ -185,7 +232,12 @@ impl SqlSession {
                 script.collect_warnings(registry);
                 let mut definitions = std::mem::take(&mut script.definitions);
                 definitions.end_line();
-                Ok((script.analyzed(&sql), definitions, show::names(&script.catalog)))
+                Ok((
+                    script.analyzed(&sql),
+                    definitions,
+                    show::names(&script.catalog),
+                    script.persistent().store.take(),
+                ))
             });
             if let Some((question, is_defining)) = question {
                 match resolve::answer(&question, registry, &mut answers).map_err(|e| e.without_secrets(&sql))
@@ -196,7 +248,7 @@ impl SqlSession {
                 }
                 continue;
             }
-            let (mut analyzed, definitions, names) = read?;
+            let (mut analyzed, definitions, names, catalog) = read?;
             // A SHOW among the statements of a job does not keep it from being planned without its servers.
             match failed_listing {
                 Some(error) if analyzed.scripts().next().is_none() => return Err(error),
@@ -210,9 +262,19 @@ impl SqlSession {
                 definitions,
                 names,
                 resolved,
+                catalog,
+                idempotency_key: None,
+                has_consulted_catalog: self.has_consulted_catalog,
             };
             return Ok(analyzed);
         }
+    }
+
+    /// Whether the outcome of the last [`Self::read`], an error too, depends on [`Self::catalog`]. A caller needs to fetch the
+    /// current catalogs only then.
+    #[must_use]
+    pub fn has_consulted_catalog(&self) -> bool {
+        self.has_consulted_catalog
     }
 
     /// The number that the first line of the next text has in errors. Lower ones belong to earlier texts.

@@ -1,25 +1,32 @@
 //! Analyses a script's statements in order: applies the definitions, binds the jobs and records the client's steps.
 
 use super::excerpt::Excerpt;
-use super::function;
 use super::job::{self, BoundJob};
-use super::{AnalyzedScript, JobKind, JobScript, ScriptStep, StopJob, resolve, show};
+use super::pins::{self, Pins};
+use super::{AnalyzedScript, CatalogScript, JobKind, JobScript, ScriptStep, StopJob, resolve, show};
+use super::{function, persistent};
 use crate::bind;
 use crate::bind::query::{Binder, rename};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, PersistentCatalogs};
 use crate::error::{PlanError, PlanErrorKind, Pos, Result};
+use crate::parse::ddl::CreateTable;
+use crate::parse::hints::Hints;
 use crate::parse::script::parse;
 use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
 use crate::settings::SessionSettings;
 use crate::warning::PlanWarning;
 use holdfast_common::config::{backends, canonical_name};
 
+use holdfast_common::catalog::{DefinitionKind, StoredDefinitions};
 use holdfast_common::config::Configuration;
 use holdfast_common::config::options::{SAVEPOINT_DIR, STATE_BACKEND};
+use holdfast_common::features::PERSISTENT_CATALOGS;
 use holdfast_common::limits::{SCRIPT_JOBS_MAX, SCRIPT_STEPS_BYTES_MAX};
+use holdfast_common::secrets::is_masked;
 use holdfast_dataflow::catalog::CatalogRequest;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
+use sqlparser::ast::Query;
 use std::collections::HashSet;
 
 /// What the statements so far have made.
@@ -41,6 +48,27 @@ pub(crate) struct ScriptAnalyzer {
     changes_before_jobs: Vec<usize>,
     /// The statement that is being read is a definition.
     pub(super) is_defining: bool,
+    /// The stored definitions that statements have used when they were read before.
+    pub(super) pinned: Pins,
+    /// Those that they use now.
+    used: Pins,
+    /// The pins of each step that has a script, as comments.
+    step_pins: Vec<String>,
+    /// What the idempotency keys of [`CatalogScript`]s begin with.
+    pub(super) request_prefix: Option<String>,
+    open_change: Option<OpenCatalogChange>,
+}
+
+/// The changes of persistent catalogs since the last job.
+struct OpenCatalogChange {
+    /// Their statements, among the script's own definitions.
+    statements: Excerpt,
+    /// The index of their step.
+    step: usize,
+    /// The index in [`ScriptAnalyzer::step_pins`].
+    pins: usize,
+    /// An earlier try of the submission has made them.
+    is_applied: bool,
 }
 
 pub(super) fn no_job() -> PlanError {
@@ -53,6 +81,11 @@ pub(super) fn no_job() -> PlanError {
 impl ScriptAnalyzer {
     /// Takes all statements of a text, up to the first that is wrong.
     pub(crate) fn read(&mut self, sql: &str) -> Result<()> {
+        let (sql, pins) = pins::split(sql);
+        if let Some(pos) = pins.keys().next() {
+            crate::level::require(PERSISTENT_CATALOGS, "a persistent catalog", *pos)?;
+        }
+        self.pinned.extend(pins);
         self.catalog
             .external
             .answers
@@ -61,7 +94,16 @@ impl ScriptAnalyzer {
         self.changes_taken = self.changes_taken.max(resolve::applied_in(sql));
         let (statements, end) = parse(sql);
         statements.into_iter().try_for_each(|s| self.statement(s))?;
+        self.close_change();
         end
+    }
+
+    pub(super) fn persistent(&self) -> &PersistentCatalogs {
+        &self.catalog.databases.persistent
+    }
+
+    fn pin_comments(&self, pins: &Pins) -> String {
+        pins::comments(pins, &self.persistent().store.borrow().definitions)
     }
 
     /// The graph of the script's only job.
@@ -96,6 +138,7 @@ impl ScriptAnalyzer {
     }
 
     fn warn(&mut self, warning: PlanWarning) {
+        let warning = self.persistent().located_warning(warning);
         if warning.pos.line >= self.first_line {
             self.analyzed.warnings.insert(warning);
         }
@@ -113,15 +156,21 @@ impl ScriptAnalyzer {
         let mut analyzed = self.numbered(sql);
         let definitions = &self.catalog.external.answers.definitions;
         let mut applied = self.changes_before_jobs.iter().copied();
+        let mut pins = self.step_pins.iter();
         for step in &mut analyzed.steps {
-            match step {
-                ScriptStep::Run(job) => {
-                    resolve::append_comments(&mut job.sql, definitions, applied.next().unwrap_or(0))
+            let (sql, applied) = match step {
+                ScriptStep::Run(job) => (&mut job.sql, applied.next().unwrap_or(0)),
+                ScriptStep::Explain(sql) | ScriptStep::ChangePersistentCatalog(CatalogScript { sql, .. }) => {
+                    (sql, 0)
                 }
-                ScriptStep::Explain(sql) => resolve::append_comments(sql, definitions, 0),
-                _ => {}
-            }
+                _ => continue,
+            };
+            resolve::append_comments(sql, definitions, applied);
+            sql.extend(pins.next().map(String::as_str));
         }
+        let persistent = self.persistent();
+        analyzed.uses_persistent_catalog |=
+            persistent.is_consulted.get() && !persistent.store.borrow().definitions.is_empty();
         analyzed
     }
 
@@ -138,6 +187,7 @@ impl ScriptAnalyzer {
         let mut analyzed = std::mem::take(&mut self.analyzed);
         if let [ScriptStep::Run(only)] = analyzed.steps.as_mut_slice() {
             sql.clone_into(&mut only.sql);
+            self.step_pins = vec![self.pin_comments(&self.used)];
             return analyzed;
         }
         let all = analyzed.jobs().count();
@@ -196,7 +246,9 @@ impl ScriptAnalyzer {
             hints,
             kind,
         } = statement;
-        self.catalog.functions.enter(&self.catalog.databases.current);
+        let pinned = self.pinned.remove(&pos).unwrap_or_default();
+        self.persistent().begin(pos, pinned, pos.line < self.first_line);
+        self.catalog.functions.enter(&self.catalog.databases);
         let kind = self.without_or_replace(kind, pos)?;
         for name in &hints.others {
             self.no_effect(format!("the hint {name}"), pos);
@@ -204,9 +256,14 @@ impl ScriptAnalyzer {
         self.catalog.hints = hints;
         self.is_defining = matches!(kind, StatementKind::Define(_));
         match kind {
+            StatementKind::Define(definition) if persistent::is_change(&self.catalog, &definition) => {
+                self.change_persistent(*definition, &text, pos)?;
+                // A view that exists already has not been bound, and so has not taken its hints.
+                self.catalog.hints = Hints::default();
+            }
             StatementKind::Define(definition) => {
                 self.define(*definition, pos)?;
-                self.definitions.add(pos, &text);
+                self.keep(pos, &text);
             }
             StatementKind::Inserts(inserts) => {
                 if inserts
@@ -225,19 +282,7 @@ impl ScriptAnalyzer {
                 let job = BoundJob::of_query(&self.catalog, &self.settings, *query, pos)?;
                 self.job(job, explained, &text, pos)?;
             }
-            StatementKind::CreateTableAs(mut table, query) => {
-                let insert = job::complete_table(&self.catalog, &mut table, *query, pos)?;
-                // Later jobs need the table without the job that fills it.
-                let declaration = show::declaration(&self.catalog.databases.full_name(&table.name)?, &table);
-                let declaration = match self.catalog.replaces {
-                    true => declaration.replacen("CREATE", "CREATE OR REPLACE", 1),
-                    false => declaration,
-                };
-                self.define(Definition::CreateTable(table), pos)?;
-                let job = BoundJob::of_inserts(&self.catalog, &self.settings, &[insert])?;
-                self.job(job, false, &text, pos)?;
-                self.definitions.add(pos, &declaration);
-            }
+            StatementKind::CreateTableAs(table, query) => self.create_table_as(table, *query, &text, pos)?,
             StatementKind::OrReplace(_) => {
                 return Err(PlanError::syntax(pos, "syntax error: OR REPLACE is repeated"));
             }
@@ -258,7 +303,104 @@ impl ScriptAnalyzer {
             // The steps of an earlier text have applied them.
             self.take_changes();
         }
+        self.used.insert(pos, self.persistent().used());
         self.catalog.hints.check_taken()
+    }
+
+    /// Adds a statement to the definitions that later scripts repeat.
+    fn keep(&mut self, pos: Pos, text: &str) {
+        let used = self.persistent().used();
+        if let Some(change) = &mut self.open_change {
+            change.statements.add(pos, text, used.clone());
+        }
+        self.definitions.add(pos, text, used);
+    }
+
+    fn create_table_as(
+        &mut self,
+        mut table: Box<CreateTable>,
+        query: Query,
+        text: &str,
+        pos: Pos,
+    ) -> Result<()> {
+        let insert = job::complete_table(&self.catalog, &mut table, query, pos)?;
+        let name = self.catalog.databases.full_name(&table.name)?;
+        // Later jobs need the table without the job that fills it.
+        let declaration = show::declaration(&name, &table);
+        let declaration = match self.catalog.replaces {
+            true => declaration.replacen("CREATE", "CREATE OR REPLACE", 1),
+            false => declaration,
+        };
+        let definition = Definition::CreateTable(table);
+        let is_persistent = persistent::is_change(&self.catalog, &definition);
+        if is_persistent {
+            // In the script of its job, the pin says that the table has been created.
+            let key = name.key(DefinitionKind::Table);
+            if !self.persistent().is_pinned(&key) {
+                self.change_persistent(definition, &declaration, pos)?;
+            }
+            self.persistent().has_catalog(&name.database.catalog);
+            self.persistent().get(&key);
+        } else {
+            self.define(definition, pos)?;
+        }
+        let job = BoundJob::of_inserts(&self.catalog, &self.settings, &[insert])?;
+        self.job(job, false, text, pos)?;
+        if !is_persistent {
+            self.keep(pos, &declaration);
+        }
+        Ok(())
+    }
+
+    /// Takes a statement that changes a persistent catalog. No later script repeats it.
+    fn change_persistent(&mut self, definition: Definition, text: &str, pos: Pos) -> Result<()> {
+        self.analyzed.uses_persistent_catalog = true;
+        self.persistent().is_consulted.set(true);
+        self.persistent().begin(pos, StoredDefinitions::new(), false);
+        let mut change = self.open_change.take().unwrap_or_else(|| self.new_change());
+        change.statements.add(pos, text, StoredDefinitions::new());
+        if !change.is_applied {
+            persistent::apply(&mut self.catalog, definition, text, pos)?;
+        }
+        self.open_change = Some(change);
+        // What a job pins must not depend on whether the change was made in this try.
+        self.persistent().begin(pos, StoredDefinitions::new(), false);
+        Ok(())
+    }
+
+    fn new_change(&mut self) -> OpenCatalogChange {
+        let step = self.analyzed.steps.len();
+        let key = self
+            .request_prefix
+            .as_ref()
+            .map(|prefix| format!("{prefix}-{step}"));
+        let is_applied = key
+            .as_ref()
+            .is_some_and(|key| self.persistent().store.borrow().requests.contains(key));
+        self.analyzed
+            .steps
+            .push(ScriptStep::ChangePersistentCatalog(CatalogScript {
+                sql: String::new(),
+                idempotency_key: key,
+            }));
+        self.step_pins.push(String::new());
+        OpenCatalogChange {
+            statements: self.definitions.clone(),
+            step,
+            pins: self.step_pins.len() - 1,
+            is_applied,
+        }
+    }
+
+    fn close_change(&mut self) {
+        let Some(change) = self.open_change.take() else {
+            return;
+        };
+        self.step_pins[change.pins] = self.pin_comments(&change.statements.pins);
+        if let ScriptStep::ChangePersistentCatalog(script) = &mut self.analyzed.steps[change.step] {
+            change.statements.text().clone_into(&mut script.sql);
+            self.steps_bytes += script.sql.len() + self.step_pins[change.pins].len();
+        }
     }
 
     /// Tells the catalog whether a statement replaces what has its name, and returns the rest of the statement.
@@ -410,7 +552,17 @@ impl ScriptAnalyzer {
     }
 
     fn job(&mut self, job: BoundJob, explained: bool, text: &str, pos: Pos) -> Result<()> {
-        let sql = self.definitions.with(pos, text);
+        let script = self.definitions.with(pos, text, self.persistent().used());
+        let sql = script.text().to_owned();
+        let comments = self.pin_comments(&script.pins);
+        self.steps_bytes += comments.len();
+        self.step_pins.push(comments);
+        for key in self.persistent().outdated() {
+            self.no_effect(
+                format!("the change of the {key} on older temporary tables and views"),
+                pos,
+            );
+        }
         let kind = job.kind;
         self.jobs.push(job.clone());
         if explained {
@@ -424,6 +576,15 @@ impl ScriptAnalyzer {
                 ),
             ));
         }
+        self.close_change();
+        // The script's own functions do not record what they are built on.
+        let functions = script
+            .pins
+            .into_values()
+            .flatten()
+            .filter(|(key, _)| key.kind == DefinitionKind::Function);
+        let mut needed = self.persistent().dependencies().into_iter().chain(functions);
+        let masked = needed.find_map(|(key, sql)| is_masked(&sql).then_some(key));
         self.first_job.get_or_insert(job);
         let settings = self.settings.written.clone();
         // A client may run a query late or not at all, so changes wait for the next INSERT.
@@ -440,6 +601,7 @@ impl ScriptAnalyzer {
                 kind,
                 settings,
                 changes,
+                masked,
             }),
             pos,
         )

@@ -11,6 +11,7 @@ use crate::types::{self, Length, SqlType};
 use arrow::array::StringArray;
 use arrow::compute::kernels::comparison::{ilike, like};
 use arrow::datatypes::{Field, Fields};
+use holdfast_common::catalog::DefinitionKind::{Function, Table, View};
 use holdfast_common::secrets;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +39,17 @@ pub(super) fn result(
             (vec!["key", "value"], rows.collect())
         }
         ShowStatement::Create(name) => {
-            let (key, relation) = catalog.relation(name)?;
+            let (key, relation) = &match catalog.relation(name) {
+                Ok(found) => found,
+                // A stored view whose table is gone is shown all the same, so that it can be fixed.
+                Err(error) => {
+                    let stored = catalog
+                        .databases
+                        .persistent
+                        .find_relation(&catalog.databases.full_name(name)?);
+                    return Ok(ScriptStep::Text(secrets::hide_script(&stored.ok_or(error)?.1)));
+                }
+            };
             let (kind, body) = match relation {
                 Relation::Table { definition, .. } => ("TABLE", table_body(definition, "\n")),
                 Relation::View { query_text, .. } => {
@@ -68,13 +79,19 @@ fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) ->
 fn list(catalog: &Catalog, listing: &ShowListing, pos: Pos) -> Result<ResultTable> {
     let databases = &catalog.databases;
     Ok(match listing {
-        ShowListing::Catalogs => sorted("catalog name", databases.catalogs()),
+        ShowListing::Catalogs => {
+            databases.persistent.is_consulted.set(true);
+            sorted("catalog name", databases.catalogs().iter().map(String::as_str))
+        }
         ShowListing::Databases(of) => {
             let of = of.as_ref().map_or(&databases.current.catalog, |name| &name.value);
-            let declared = databases.of_catalog(of, pos)?.iter().map(String::as_str);
+            let declared = databases.of_catalog(of, pos)?;
             sorted(
                 "database name",
-                declared.chain(catalog.external.databases(of, pos)?),
+                declared
+                    .iter()
+                    .map(String::as_str)
+                    .chain(catalog.external.databases(of, pos)?),
             )
         }
         ShowListing::Tables(of) | ShowListing::Views(of) => {
@@ -83,19 +100,24 @@ fn list(catalog: &Catalog, listing: &ShowListing, pos: Pos) -> Result<ResultTabl
             let all = matches!(listing, ShowListing::Tables(_));
             let database = named.as_ref().unwrap_or(&databases.current);
             let stored = all.then(|| catalog.external.tables(database, pos)).transpose()?;
+            let kinds: &[_] = if all { &[Table, View] } else { &[View] };
+            let persistent = databases.persistent.names_in(kinds, database);
             let within = catalog.within(database);
             let wanted = within.filter(|(_, relation)| all || matches!(relation, Relation::View { .. }));
             sorted(
                 if all { "table name" } else { "view name" },
-                wanted.map(|(name, _)| name).chain(stored.into_iter().flatten()),
+                wanted
+                    .map(|(name, _)| name)
+                    .chain(stored.into_iter().flatten())
+                    .chain(persistent.iter().map(String::as_str)),
             )
         }
-        ShowListing::Columns(name) => describe(catalog.relation(name)?.1),
+        ShowListing::Columns(name) => describe(&catalog.relation(name)?.1),
         ShowListing::Functions(of) | ShowListing::UserFunctions(of) => {
             let named = of.as_ref().map(|name| databases.existing(name)).transpose()?;
-            let own = catalog
-                .functions
-                .names(named.as_ref().unwrap_or(&databases.current));
+            let database = named.as_ref().unwrap_or(&databases.current);
+            let mut own = catalog.functions.names(database);
+            own.extend(databases.persistent.names_in(&[Function], database));
             let built_in = registry::names().filter(|_| matches!(listing, ShowListing::Functions(_)));
             sorted("function name", built_in.chain(own.iter().map(String::as_str)))
         }
@@ -127,14 +149,18 @@ pub fn functions() -> Vec<&'static str> {
 pub(super) fn names(catalog: &Catalog) -> BTreeSet<String> {
     let databases = &catalog.databases;
     let mut names = BTreeSet::new();
-    names.extend(databases.catalogs().map(str::to_owned));
+    names.extend(databases.catalogs());
+    names.extend(
+        databases
+            .persistent
+            .names_in(&[Function, Table, View], &databases.current),
+    );
     names.extend(catalog.functions.names(&databases.current));
     names.extend(
         databases
             .of_catalog(&databases.current.catalog, Pos::default())
             .into_iter()
-            .flatten()
-            .cloned(),
+            .flatten(),
     );
     for (name, relation) in catalog.within(&databases.current) {
         names.insert(name.to_owned());
@@ -255,7 +281,7 @@ pub(super) fn declaration(name: &FullName, table: &CreateTable) -> String {
 fn column_text(column: &ColumnDef) -> String {
     let ty = column.kind.declared();
     let mut words = vec![quoted(&column.name.value)];
-    words.extend(ty.map(|ty| type_text(ty) + if ty.nullable { "" } else { " NOT NULL" }));
+    words.extend(ty.map(|ty| types::declared_name(ty) + if ty.nullable { "" } else { " NOT NULL" }));
     words.extend(extras(&column.kind));
     words.extend(
         column
@@ -267,7 +293,7 @@ fn column_text(column: &ColumnDef) -> String {
 }
 
 /// What follows a table's name in CREATE TABLE.
-fn table_body(table: &CreateTable, line_end: &str) -> String {
+pub(super) fn table_body(table: &CreateTable, line_end: &str) -> String {
     let names = |names: &[Ident]| {
         names
             .iter()

@@ -13,6 +13,7 @@ mod kernels;
 mod levels;
 mod lines;
 mod non_deterministic;
+mod persistent;
 mod reference;
 mod repeated_rows;
 mod sessions;

@@ -50,6 +50,7 @@ mod moved;
 mod opensearch;
 mod operators;
 mod partitions;
+mod persistent_catalog;
 mod prometheus;
 mod queries;
 mod query_rows;

@@ -5,9 +5,9 @@ use super::update::{self, JobUpdate, UpdateAction, UpdatePreview};
 use crate::args::{ApplyArgs, ChangeFlags, OutputFormat};
 use crate::client::plan::plan_on_cluster;
 use crate::client::resolve::{has_ended, named};
-use crate::client::script::SqlScript;
+use crate::client::script::{ScriptFile, SqlScript};
 use crate::client::submit::{new_idempotency_key, send_submission, setting_of, settings_query};
-use crate::client::{connect, operation};
+use crate::client::{catalog, connect, operation};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::state_report;
@@ -26,8 +26,8 @@ struct DeclaredJob<'a> {
 
 /// `apply`.
 pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
-    let scripts = args.files.iter().map(|file| SqlScript::with_jobs(file));
-    let scripts = scripts.collect::<Result<Vec<_>, _>>()?;
+    let files = args.files.iter().map(|file| ScriptFile::read(file));
+    let scripts = ScriptFile::scripts(&files.collect::<Result<Vec<_>, _>>()?, &args.target).await?;
     let settings = args.flags.settings.settings();
     let declared = declared(&scripts, setting_of(&settings, JOB_NAME.info.key))?;
     let query = settings_query(&settings)?;
@@ -56,6 +56,11 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
         ))),
     };
 
+    if outcome.is_ok() && !args.flags.dry_run {
+        for script in &scripts {
+            catalog::change_all(&client, script).await?;
+        }
+    }
     for (job, change) in declared.iter().zip(&mut changes) {
         if matches!(change.action, UpdateAction::Created | UpdateAction::Updated) && !args.flags.dry_run {
             if outcome.is_ok() {

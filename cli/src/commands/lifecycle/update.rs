@@ -1,6 +1,7 @@
 //! `update`, and the steps of it that `apply` shares: the cluster explains a change, and then makes it.
 
 use crate::args::{ChangeFlags, OutputFormat, UpdateArgs};
+use crate::client::catalog;
 use crate::client::connect;
 use crate::client::operation::{PendingOperation, REQUEST_DEADLINE, duration_text};
 use crate::client::resolve::resolve;
@@ -127,7 +128,9 @@ pub(super) fn inserts(script: &SqlScript) -> Result<Vec<&JobScript>, CliError> {
             "the SELECT in line {} has no INSERT INTO: only jobs that write to tables are updated",
             query.pos.line
         )),
-        None if jobs.is_empty() => refuse("the script only explains its jobs: remove EXPLAIN".to_owned()),
+        None if jobs.is_empty() && script.agenda.scripts().next().is_some() => {
+            refuse("the script only explains its jobs: remove EXPLAIN".to_owned())
+        }
         None => Ok(jobs),
     }
 }
@@ -186,7 +189,12 @@ pub(super) async fn execute(
 
 /// `update`.
 pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
-    let script = SqlScript::with_jobs(&args.file)?;
+    let script = SqlScript::with_jobs(&args.file, &args.job.target, None).await?;
+    if script.agenda.scripts().next().is_none() {
+        return Err(script.locate(CliError::usage(
+            "the script has no INSERT INTO, and an update takes one",
+        )));
+    }
     let [new] = inserts(&script)?[..] else {
         return Err(script.locate(CliError::usage(
             "the script has several jobs, and an update takes one: put the INSERTs between EXECUTE STATEMENT SET BEGIN and \
@@ -202,6 +210,9 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     let output = args.job.target.output;
     if let (OutputFormat::Table, Some(state)) = (output, &change.state) {
         print(&state_report::text(state));
+    }
+    if change.reason.is_none() && !args.flags.dry_run {
+        catalog::change_all(&client, &script).await?;
     }
     let mut outcome = Ok(());
     if let Some(reason) = &change.reason {

@@ -5,7 +5,7 @@ use super::{
     report_resumed_jobs, runner,
 };
 use crate::args::{SuperviseArgs, UpArgs};
-use crate::client::script::SqlScript;
+use crate::client::script::ScriptFile;
 use crate::error::CliError;
 use crate::output::console::{CONSOLE, print};
 use crate::setup::signals::stop_signal;
@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn detached(
     dir: &Path,
     args: &UpArgs,
-    scripts: &[SqlScript],
+    scripts: &[ScriptFile],
     rollback: &SettingsRollback,
 ) -> Result<Exit, CliError> {
     let log_dir = dir.join("log");
@@ -108,7 +108,7 @@ async fn forward_failures(dir: PathBuf, supervisor: ProcessIdentity, failures: w
 async fn leave_running(
     dir: &Path,
     failures: &mut watch::Receiver<Vec<String>>,
-    scripts: &[SqlScript],
+    scripts: &[ScriptFile],
     rollback: &SettingsRollback,
 ) -> Result<Exit, CliError> {
     let healthy = health::wait(dir, failures, CONSOLE).await?;
@@ -118,9 +118,9 @@ async fn leave_running(
     if !scripts.is_empty() {
         report_resumed_jobs(&client).await?;
     }
-    let exit = runner(dir, AfterSubmit::Detach)
-        .run(scripts, std::future::pending())
-        .await?;
+    let mut runner = runner(dir, AfterSubmit::Detach);
+    let scripts = ScriptFile::scripts(scripts, &runner.target).await?;
+    let exit = runner.run(&scripts, std::future::pending()).await?;
     if exit != Exit::Ok {
         return Ok(exit);
     }

@@ -9,7 +9,7 @@ pub use down::down;
 
 use crate::args::{ClusterTarget, OutputFormat, UpArgs};
 use crate::client::plan::plan_locally;
-use crate::client::script::SqlScript;
+use crate::client::script::ScriptFile;
 use crate::error::CliError;
 use crate::output::console::{CONSOLE, print};
 use crate::output::plural;
@@ -168,14 +168,16 @@ fn print_start(dir: &Path, layout: &ClusterLayout) {
     }
 }
 
-fn scripts(files: &[PathBuf]) -> Result<Vec<SqlScript>, CliError> {
+fn scripts(files: &[PathBuf]) -> Result<Vec<ScriptFile>, CliError> {
     let mut scripts = Vec::new();
     for file in files {
-        let script = SqlScript::with_jobs(file)?;
-        for sql in script.agenda.scripts() {
-            plan_locally(&script, sql)?;
+        let file = ScriptFile::read(file)?;
+        if let Some(script) = &file.script {
+            for sql in script.agenda.scripts() {
+                plan_locally(script, sql)?;
+            }
         }
-        scripts.push(script);
+        scripts.push(file);
     }
     Ok(scripts)
 }
@@ -185,7 +187,7 @@ async fn use_cluster(
     dir: &Path,
     running: &SupervisorHandle,
     runner: &mut ScriptRunner,
-    scripts: &[SqlScript],
+    scripts: &[ScriptFile],
     rollback: &SettingsRollback,
 ) -> Result<Exit, CliError> {
     let mut given_up = running.given_up();
@@ -198,9 +200,10 @@ async fn use_cluster(
     }
     let client = connect::client(dir)?;
     report_resumed_jobs(&client).await?;
+    let scripts = ScriptFile::scripts(scripts, &runner.target).await?;
     runner.supervisor_events = Some(running.subscribe());
     tokio::select! {
-        outcome = runner.run(scripts, std::future::pending()) => outcome,
+        outcome = runner.run(&scripts, std::future::pending()) => outcome,
         failure = first_failure(given_up) => Err(failure),
     }
 }

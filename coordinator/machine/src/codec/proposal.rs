@@ -4,7 +4,9 @@ use super::operations::{initial_state_from, initial_state_to, request_from, requ
 use super::state::{
     checkpoint_from, checkpoint_to, failure_from, failure_to, slot_from, slot_to, worker_from, worker_to,
 };
-use super::{CodecError, Result, malformed, status_from, status_to, timeline, unknown, wide, wide_bytes};
+use super::{
+    CodecError, Result, catalog, malformed, status_from, status_to, timeline, unknown, wide, wide_bytes,
+};
 use crate::command::{
     CheckpointDetails, Command, FailureCause, KvChange, KvWrite, Proposal, SessionSeq, SubmitOptions,
 };
@@ -52,6 +54,7 @@ impl Command {
             | Self::SubmitJob { .. }
             | Self::CancelJob { .. }
             | Self::AcceptRestore { .. }
+            | Self::ChangeCatalog { .. }
             | Self::RequestOperation { .. }
             | Self::SetParallelismBounds { .. }
             | Self::TakeOver { .. }
@@ -376,6 +379,18 @@ fn checkpoint_command_to(command: &Command) -> Wire {
             objects: objects.clone(),
             obstacles: obstacles.clone(),
         }),
+        Command::ChangeCatalog {
+            if_revision,
+            writes,
+            request,
+        } => Wire::ChangeCatalog(pb::ChangeCatalog {
+            if_revision: *if_revision,
+            writes: writes
+                .iter()
+                .map(|(key, sql)| catalog::definition_to(key, sql.as_deref()))
+                .collect(),
+            request: request.clone(),
+        }),
         Command::AcceptRestore { job: id, checkpoint } => Wire::AcceptRestore(pb::AcceptRestore {
             job: job(*id),
             checkpoint: checkpoint.map(|id| id.0),
@@ -586,6 +601,11 @@ fn checkpoint_command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             restorable: c.restorable.into_iter().map(CheckpointId).collect(),
             objects: c.objects,
             obstacles: c.obstacles,
+        },
+        Wire::ChangeCatalog(c) => Command::ChangeCatalog {
+            if_revision: c.if_revision,
+            writes: catalog::writes_from(c.writes)?,
+            request: c.request,
         },
         Wire::AcceptRestore(c) => Command::AcceptRestore {
             job: job_from(&c.job)?,

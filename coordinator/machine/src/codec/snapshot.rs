@@ -4,14 +4,14 @@
 //! being `End` with the number of records before it), the digest of the records (16 bytes), crc32c of everything before it
 //! (u32). Knows no files.
 //!
-//! ZooKeeper's data tree has no records until it is used, so a state without it keeps the bytes and the digest that earlier
-//! releases compute.
+//! ZooKeeper's data tree and the SQL catalogs have no records until they are used, so a state without them keeps the bytes and
+//! the digest that earlier releases compute.
 
 use super::state::{
     cluster_from, cluster_to, job_from, job_to, leader_from, leader_to, session_from, session_to,
     worker_from, worker_to,
 };
-use super::{CodecError, Result, malformed, timeline, unknown, wide, wide_bytes};
+use super::{CodecError, Result, catalog, malformed, timeline, unknown, wide, wide_bytes};
 use crate::state::{KvEntry, State};
 use holdfast_common::JobId;
 use holdfast_common::inject::{self, bugs};
@@ -206,6 +206,9 @@ impl State {
         for entry in self.timeline.values() {
             written = put(Body::Timeline(timeline::entry_to(entry)));
         }
+        if self.catalog.revision > 0 {
+            written = put(Body::Catalog(catalog::store_to(&self.catalog)));
+        }
         match tree {
             _ if self.zookeeper.position() == 0 => {}
             TreeForm::Records => {
@@ -331,6 +334,10 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
             };
             state.kv_bytes += kv.key.len() + entry.value.len();
             once(state.kv.insert(kv.key, entry))
+        }
+        Body::Catalog(record) => {
+            let earlier = std::mem::replace(&mut state.catalog, catalog::store_from(record)?);
+            once((earlier.revision > 0).then_some(earlier))
         }
         Body::Timeline(entry) => {
             let entry = timeline::entry_from(entry)?;

@@ -3,9 +3,9 @@
 use super::rescales::require_slots;
 use super::restore::{allows_loss, require_key_groups};
 use super::{ApiState, conflict, job_of, report_for_log, request, request_id, require_level};
-use crate::api::submit::{FixedPlanSettings, agenda, idempotency_key, planned_with, sql_text};
+use crate::api::submit::{FixedPlanSettings, agenda_of_submission, idempotency_key, planned_with, sql_text};
 use crate::api::view::operations as views;
-use crate::api::{Api, ApiError};
+use crate::api::{Api, ApiError, access, persistent_catalog};
 use crate::leader::cleaner::stored;
 use crate::leader::io::{ManifestCache, read_manifest};
 use crate::leader::operations::current_state;
@@ -20,7 +20,7 @@ use holdfast_dataflow::compatibility::{ChangedSetting, StateReport, compare};
 use holdfast_machine::operations::OperationKind;
 use holdfast_machine::state::Job;
 use holdfast_planner::PlannedJob;
-use holdfast_sql::JobKind;
+use holdfast_sql::{AnalyzedScript, JobKind};
 use holdfast_storage::savepoint::operator_bytes;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +33,17 @@ struct UpdateDraft {
     planned: PlannedJob,
     report: StateReport,
     is_unchanged: bool,
+    agenda: AnalyzedScript,
+}
+
+impl UpdateDraft {
+    /// Executes the script's DDL in persistent catalogs.
+    async fn change_catalog(&self, api: &Api, headers: &HeaderMap) -> Result<(), ApiError> {
+        for script in self.agenda.catalog_scripts().collect::<Vec<_>>() {
+            persistent_catalog::change(api, script, access::user(headers).as_deref()).await?;
+        }
+        Ok(())
+    }
 }
 
 /// The settings that differ, but for those that the cluster sets or that count only when a job starts.
@@ -83,9 +94,10 @@ async fn draft(
     job: &Job,
     settings: &SettingsMap,
     script: String,
+    key: Option<&str>,
 ) -> Result<UpdateDraft, ApiError> {
     require_level(api)?;
-    let agenda = agenda(api, script).await?;
+    let agenda = agenda_of_submission(api, &script, key).await?;
     let sql = match agenda.jobs().collect::<Vec<_>>()[..] {
         [only] if matches!(only.kind, JobKind::Insert { .. }) => only.sql.clone(),
         _ => {
@@ -127,6 +139,7 @@ async fn draft(
         sql,
         planned,
         report,
+        agenda,
     })
 }
 
@@ -138,7 +151,14 @@ pub(super) async fn explain(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<Value>, ApiError> {
-    let draft = draft(&api, &*job_of(&api, &job)?, &settings, sql_text(&headers, &body)?).await?;
+    let draft = draft(
+        &api,
+        &*job_of(&api, &job)?,
+        &settings,
+        sql_text(&headers, &body)?,
+        None,
+    )
+    .await?;
     let refusal = draft.report.refusal(allows_loss(&draft.planned.graph));
     Ok(Json(
         json!({ "unchanged": draft.is_unchanged, "state": draft.report, "refusal": refusal }),
@@ -179,8 +199,13 @@ pub(super) async fn update(
             job.id
         )));
     }
-    let draft = draft(&api, &job, &settings, sql_text(&headers, &body)?).await?;
+    let draft = draft(&api, &job, &settings, sql_text(&headers, &body)?, Some(&id)).await?;
+    draft
+        .agenda
+        .jobs()
+        .try_for_each(persistent_catalog::require_secrets)?;
     if draft.is_unchanged {
+        draft.change_catalog(&api, &headers).await?;
         return Ok(Json(json!({ "unchanged": true })).into_response());
     }
     let graph = &draft.planned.graph;
@@ -189,6 +214,7 @@ pub(super) async fn update(
         return Err(conflict(format!("cannot update job {}: {reason}", job.id)));
     }
     require_slots(&api, &job, graph.parallelism)?;
+    draft.change_catalog(&api, &headers).await?;
     api.deps.planner.cache_plan(&draft.sql, &draft.planned);
     let kind = OperationKind::Update {
         sql: draft.sql,

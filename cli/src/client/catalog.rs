@@ -1,0 +1,53 @@
+//! Reads and changes the cluster's persistent catalogs.
+
+use super::connect;
+use super::script::SqlScript;
+use super::submit::new_idempotency_key;
+use crate::args::ClusterTarget;
+use crate::error::CliError;
+use holdfast_common::catalog::CatalogStore;
+use holdfast_rest::client::{Idempotency, Method, RestClient, RestError, RestRequest, StatusCode};
+use holdfast_rest::model::CatalogListing;
+use holdfast_sql::CatalogScript;
+
+/// The catalogs, with their secrets masked. There are none unless a cluster runs or is named.
+pub async fn fetch(target: &ClusterTarget) -> Result<CatalogStore, CliError> {
+    let client = match connect::connect(target) {
+        Err(_) if !connect::is_named(target) => return Ok(CatalogStore::default()),
+        connected => connected?,
+    };
+    match client
+        .read::<CatalogListing>(&RestRequest::get("/v1/catalog"))
+        .await
+    {
+        // An earlier release.
+        Err(RestError::Rejected {
+            status: StatusCode::NOT_FOUND,
+            ..
+        }) => Ok(CatalogStore::default()),
+        listing => Ok(listing?.into()),
+    }
+}
+
+/// Has the leader execute one change of a script, exactly once.
+pub async fn change(client: &RestClient, script: &SqlScript, change: &CatalogScript) -> Result<(), CliError> {
+    let key = change.idempotency_key.clone().unwrap_or_else(new_idempotency_key);
+    let request = RestRequest::new(Method::POST, "/v1/catalog", Idempotency::Idempotent)
+        .header("content-type", "application/sql")
+        .header("idempotency-key", &key)
+        .body(change.sql.clone())
+        .slow();
+    client
+        .call(&request)
+        .await
+        .map(drop)
+        .map_err(|error| script.locate(error.into()))
+}
+
+/// Has the leader execute all changes of a script.
+pub async fn change_all(client: &RestClient, script: &SqlScript) -> Result<(), CliError> {
+    for one in script.agenda.catalog_scripts() {
+        change(client, script, one).await?;
+    }
+    Ok(())
+}
