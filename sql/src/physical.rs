@@ -8,7 +8,7 @@ use crate::functions::BoundFunction;
 use crate::functions::nondeterministic::{self, NonDeterministic, ValueGenerator};
 use crate::functions::operators::{choice, logic, text_equality};
 use crate::sqltext;
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::kernels::boolean::{and_kleene, or_kleene};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -470,11 +470,16 @@ impl PhysicalExpr for ShortCircuitExpr {
                 break;
             }
             let next = if *fallible && deciding > 0 {
-                let undecided: BooleanArray = before
-                    .iter()
-                    .map(|value| Some(value != Some(!self.is_and)))
-                    .collect();
-                condition.evaluate_selection(batch, &undecided)?
+                let open = if self.is_and {
+                    before.values().clone()
+                } else {
+                    !before.values()
+                };
+                let undecided = match before.nulls() {
+                    Some(nulls) => &open | &!nulls.inner(),
+                    None => open,
+                };
+                condition.evaluate_selection(batch, &BooleanArray::new(undecided, None))?
             } else {
                 condition.evaluate(batch)?
             };

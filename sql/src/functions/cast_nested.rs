@@ -1,13 +1,13 @@
 //! CAST of ROW, ARRAY and MAP: to the same kind of type, with fields matched by position, and to STRING.
 
 use super::nested::{self, Lists};
+use super::text_column::{write_joined, write_text};
 use super::{FunctionError, KernelResult, cast, string_at};
-use arrow::array::{Array, ArrayRef, StringArray, new_null_array};
+use arrow::array::{Array, ArrayRef, new_null_array};
 use arrow::compute::concat;
 use arrow::datatypes::DataType;
 use holdfast_dataflow::nested::map_types;
 use holdfast_dataflow::zone::Zone;
-use std::sync::Arc;
 
 /// Casts what is inside. With `is_try` the whole value is NULL if a part of it fails.
 pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> KernelResult {
@@ -62,41 +62,40 @@ fn to_text(array: &ArrayRef, zone: Zone) -> KernelResult {
         string_at(texts, i).unwrap_or("NULL")
     }
     let texts = |array: &ArrayRef| cast::convert(array, &DataType::Utf8, false, zone);
-    let out: StringArray = match array.data_type() {
+    match array.data_type() {
         DataType::Struct(fields) => {
             let fields = (0..fields.len())
                 .map(|i| texts(&nested::field(array, i)?))
                 .collect::<Result<Vec<_>, _>>()?;
-            let row = |i| {
-                fields
-                    .iter()
-                    .map(|field| at(field, i))
-                    .collect::<Vec<_>>()
-                    .join(", ")
-            };
-            (0..array.len())
-                .map(|i| array.is_valid(i).then(|| format!("({})", row(i))))
-                .collect()
+            write_text(array.len(), |row, out| {
+                out.push('(');
+                write_joined(fields.iter().map(|field| at(field, row)), ", ", out);
+                array.is_valid(row).then(|| out.push(')'))
+            })
         }
         DataType::List(_) => {
             let lists = Lists::of(array)?;
             let values = texts(&lists.values)?;
-            let rows = lists
-                .ranges()
-                .map(|range| Some(range?.map(|i| at(&values, i)).collect::<Vec<_>>()));
-            rows.map(|row| Some(format!("[{}]", row?.join(", ")))).collect()
+            write_text(array.len(), |row, out| {
+                out.push('[');
+                write_joined(lists.range(row)?.map(|i| at(&values, i)), ", ", out);
+                out.push(']');
+                Some(())
+            })
         }
         _ => {
             let maps = Lists::of(array)?;
             let (keys, values) = (texts(maps.entries().0)?, texts(maps.entries().1)?);
-            let entry = |i| format!("{}={}", at(&keys, i), at(&values, i));
-            let rows = maps
-                .ranges()
-                .map(|range| Some(range?.map(entry).collect::<Vec<_>>()));
-            rows.map(|row| Some(format!("{{{}}}", row?.join(", ")))).collect()
+            write_text(array.len(), |row, out| {
+                out.push('{');
+                for (n, i) in maps.range(row)?.enumerate() {
+                    out.extend([if n > 0 { ", " } else { "" }, at(&keys, i), "=", at(&values, i)]);
+                }
+                out.push('}');
+                Some(())
+            })
         }
-    };
-    Ok(Arc::new(out))
+    }
 }
 
 #[cfg(test)]
@@ -110,7 +109,7 @@ mod tests {
     #[test]
     fn elements_of_nulls_and_of_rows_that_were_sliced_off_fail_no_cast() {
         let rows = ["before", "1", "hidden", "2", "after"].map(|text| Some(vec![Some(text)]));
-        let texts = Lists::of_texts(&rows)
+        let texts = Lists::of_texts(rows)
             .arrays(&array(DataType::Utf8))
             .unwrap()
             .slice(1, 3);

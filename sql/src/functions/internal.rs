@@ -84,8 +84,10 @@ fn elements(call: &Invocation<'_>) -> KernelResult {
     let multisets = Lists::of(&call.args[0])?;
     let (values, counts) = multisets.entries();
     let copies = |index| std::iter::repeat_n((0, index), int_at(counts, index).unwrap_or(0).max(0) as usize);
-    let rows = multisets
-        .ranges()
-        .map(|range| Some(range?.flat_map(copies).collect()));
-    Lists::gather(&[values], rows)?.arrays(call.result)
+    let choose = |row, picks: &mut Vec<_>| {
+        multisets
+            .range(row)
+            .map(|range| picks.extend(range.flat_map(copies)))
+    };
+    Lists::gather(&[values], call.rows, choose)?.arrays(call.result)
 }

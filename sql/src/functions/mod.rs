@@ -9,6 +9,7 @@ pub(crate) mod cast;
 mod cast_nested;
 mod error;
 pub(crate) mod floats;
+mod identities;
 pub(crate) mod internal;
 mod java_parse;
 pub(crate) mod java_time;

@@ -1,16 +1,19 @@
 //! Values of ROW, ARRAY and MAP: their construction, access and comparison.
 
-use super::{FunctionError, Invocation, KernelResult, floats, long_at, string_at, strings};
+use super::identities::{Identities, IdentitySet};
+use super::{FunctionError, Invocation, KernelResult, long_at, string_at};
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringArray, StructArray, UInt32Array,
-    new_null_array,
+    Array, ArrayBuilder, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringBuilder, StructArray,
+    UInt32Array, new_null_array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{and_kleene, interleave, is_null, nullif, take};
 use arrow::datatypes::DataType;
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+
+/// An element, as the number of its source and its index there.
+pub(crate) type Pick = (usize, usize);
 
 /// A column of arrays, or of maps as arrays of their entries.
 pub(crate) struct Lists {
@@ -59,24 +62,35 @@ impl Lists {
     }
 
     /// Rows of strings.
-    pub(crate) fn of_texts(rows: &[Option<Vec<Option<&str>>>]) -> Lists {
-        let lengths: Vec<_> = rows.iter().map(|row| row.as_ref().map(Vec::len)).collect();
-        Lists::new(
-            &lengths,
-            Arc::new(rows.iter().flatten().flatten().copied().collect::<StringArray>()),
-        )
+    pub(crate) fn of_texts<'a, Row>(rows: impl IntoIterator<Item = Option<Row>>) -> Lists
+    where
+        Row: IntoIterator<Item = Option<&'a str>>,
+    {
+        let mut values = StringBuilder::new();
+        let append = |row: Option<Row>| {
+            let start = values.len();
+            values.extend(row?);
+            Some(values.len() - start)
+        };
+        let lengths: Vec<_> = rows.into_iter().map(append).collect();
+        Lists::new(&lengths, Arc::new(values.finish()))
     }
 
-    /// Rows of elements, each named by one of the sources and its index there.
+    /// Rows of the elements that `choose` puts into an empty list. A row for which it returns `None` is NULL.
     pub(crate) fn gather(
         sources: &[&ArrayRef],
-        rows: impl Iterator<Item = Option<Vec<(usize, usize)>>>,
+        rows: usize,
+        mut choose: impl FnMut(usize, &mut Vec<Pick>) -> Option<()>,
     ) -> Result<Lists, FunctionError> {
-        let (mut lengths, mut picks) = (Vec::new(), Vec::new());
-        for row in rows {
-            lengths.push(row.as_ref().map(Vec::len));
-            picks.extend(row.into_iter().flatten());
-        }
+        let mut picks = Vec::with_capacity(sources.iter().map(|source| source.len()).sum());
+        let mut of_row = Vec::new();
+        let append = |row| {
+            of_row.clear();
+            choose(row, &mut of_row)?;
+            picks.extend_from_slice(&of_row);
+            Some(of_row.len())
+        };
+        let lengths: Vec<_> = (0..rows).map(append).collect();
         let sources: Vec<&dyn Array> = sources.iter().map(|source| source.as_ref()).collect();
         let values = interleave(&sources, &picks)?;
         Ok(Lists::new(&lengths, values))
@@ -126,24 +140,24 @@ impl Lists {
                 "the key of a MAP is NULL; replace it with COALESCE".into(),
             ));
         }
-        let keys = identities(&self.values)?;
-        let last_of_each = |range: Range<usize>| {
-            let (mut indexes, mut picks) = (HashMap::new(), Vec::new());
-            for i in range {
-                let index = *indexes.entry(&keys[i]).or_insert(picks.len());
-                match picks.get_mut(index) {
-                    Some(pick) => *pick = (0, i),
+        let keys = Identities::of(&self.values)?;
+        let mut seen = IdentitySet::default();
+        let last_of_each = |row, picks: &mut Vec<Pick>| {
+            seen.clear();
+            for i in self.range(row)? {
+                match seen.insert(&keys[i]) {
+                    Some(earlier) => picks[earlier] = (0, i),
                     None => picks.push((0, i)),
                 }
             }
-            picks
+            Some(())
         };
         let entries = rows(
             vec![Arc::clone(&self.values), Arc::clone(values)],
             None,
             entry.data_type(),
         )?;
-        let kept = Lists::gather(&[&entries], self.ranges().map(|range| range.map(last_of_each)))?;
+        let kept = Lists::gather(&[&entries], self.offsets.len() - 1, last_of_each)?;
         let maps = MapArray::try_new(
             Arc::clone(entry),
             kept.offsets,
@@ -183,53 +197,6 @@ pub(crate) fn field(rows: &ArrayRef, index: usize) -> KernelResult {
         .map_err(FunctionError::from)
 }
 
-/// For each value, bytes that are equal only for equal values of its type. The order of a map's entries is ignored.
-pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, FunctionError> {
-    // NULL is one byte, all else begins with its length: values in a row cannot be mistaken for others.
-    let each = |bytes: &dyn Fn(usize) -> Vec<u8>| {
-        let framed = |bytes: Vec<u8>| [&[1][..], &bytes.len().to_le_bytes(), &bytes].concat();
-        Ok((0..array.len())
-            .map(|i| {
-                if array.is_null(i) {
-                    vec![0]
-                } else {
-                    framed(bytes(i))
-                }
-            })
-            .collect())
-    };
-    match array.data_type() {
-        DataType::Null => Ok(vec![vec![0]; array.len()]),
-        DataType::Boolean => each(&|i| vec![u8::from(array.as_boolean().value(i))]),
-        DataType::Utf8 => each(&|i| strings(array).value(i).into()),
-        DataType::Binary => each(&|i| array.as_binary::<i32>().value(i).into()),
-        DataType::Struct(_) => {
-            let fields = array
-                .as_struct()
-                .columns()
-                .iter()
-                .map(identities)
-                .collect::<Result<Vec<_>, _>>()?;
-            each(&|i| fields.iter().flat_map(|field| &field[i]).copied().collect())
-        }
-        ty @ (DataType::List(_) | DataType::Map(..)) => {
-            let lists = Lists::of(array)?;
-            let mut inner = identities(&lists.values)?;
-            if matches!(ty, DataType::Map(..)) {
-                lists.ranges().flatten().for_each(|range| inner[range].sort());
-            }
-            each(&|i| inner[lists.range(i).unwrap_or_default()].concat())
-        }
-        ty => {
-            let width = ty
-                .primitive_width()
-                .ok_or_else(|| FunctionError::Internal(format!("{ty} cannot be compared")))?;
-            let data = floats::canonical(array)?.to_data();
-            each(&|i| data.buffers()[0][(data.offset() + i) * width..][..width].into())
-        }
-    }
-}
-
 /// `a = b`
 pub(crate) fn equal(call: &Invocation<'_>) -> KernelResult {
     Ok(Arc::new(same(&call.args[0], &call.args[1], false)?))
@@ -249,10 +216,8 @@ fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray,
             and_kleene(&all, &same(&field(a, i)?, &field(b, i)?, false)?).map_err(FunctionError::from)
         });
     }
-    let same = identities(a)?
-        .into_iter()
-        .zip(identities(b)?)
-        .map(|(a, b)| a == b);
+    let (left, right) = (Identities::of(a)?, Identities::of(b)?);
+    let same = (0..a.len()).map(|i| left[i] == right[i]);
     let nulls = NullBuffer::union(a.logical_nulls().as_ref(), b.logical_nulls().as_ref());
     Ok(BooleanArray::new(
         same.collect(),
@@ -263,8 +228,10 @@ fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray,
 /// For each row, the list of its values in these columns.
 fn across<'a>(columns: impl Iterator<Item = &'a ArrayRef>, rows: usize) -> Result<Lists, FunctionError> {
     let columns: Vec<&ArrayRef> = columns.collect();
-    let picks = |row| Some((0..columns.len()).map(|column| (column, row)).collect());
-    Lists::gather(&columns, (0..rows).map(picks))
+    Lists::gather(&columns, rows, |row, picks| {
+        picks.extend((0..columns.len()).map(|column| (column, row)));
+        Some(())
+    })
 }
 
 /// `ROW(a, b)`
@@ -309,7 +276,7 @@ pub(crate) fn value_at(call: &Invocation<'_>) -> KernelResult {
         };
         return pick(values, (0..call.rows).map(index));
     }
-    let (keys, wanted) = (identities(keys)?, identities(wanted)?);
+    let (keys, wanted) = (Identities::of(keys)?, Identities::of(wanted)?);
     pick(
         values,
         (0..call.rows).map(|row| maps.range(row)?.rfind(|i| keys[*i] == wanted[row])),

@@ -2,11 +2,10 @@
 //! time of day depend on the job's time zone.
 
 use super::{FunctionError, KernelResult};
-use arrow::array::{Array, ArrayRef, AsArray, Date32Array, PrimitiveArray};
-use arrow::buffer::NullBuffer;
+use arrow::array::{Array, ArrayRef, AsArray, Date32Array, PrimitiveArray, PrimitiveBuilder};
 use arrow::datatypes::{
-    ArrowTimestampType, DataType, Date32Type, Time32MillisecondType, TimeUnit, TimestampMicrosecondType,
-    TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
+    ArrowPrimitiveType, ArrowTimestampType, DataType, Date32Type, Time32MillisecondType, TimeUnit,
+    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
 };
 use chrono::{DateTime, Datelike, Months, NaiveDateTime, TimeDelta, Timelike};
 use holdfast_dataflow::zone::Zone;
@@ -68,62 +67,43 @@ pub(crate) fn instant_at(array: &ArrayRef, i: usize) -> Option<NaiveDateTime> {
     }
 }
 
-/// Tells which rows of a timestamp array are in the same second as the row before. Neighbours in a stream mostly are, and what
-/// does not depend on the fraction is then computed once for them.
-pub(crate) struct SecondRuns<'a> {
-    /// Empty for an array of another type.
-    ticks: &'a [i64],
-    per_second: i64,
-    nulls: Option<&'a NullBuffer>,
-    second: Range<i64>,
-}
-
-impl<'a> SecondRuns<'a> {
-    pub(crate) fn new(array: &'a ArrayRef) -> Self {
-        let (ticks, per_second) = ticks(array).unwrap_or((&[], 1));
-        Self {
-            ticks,
-            per_second,
-            nulls: array.nulls(),
-            second: 0..0,
-        }
-    }
-
-    /// Whether a row is in the second of the row that was asked for before. A NULL is in none.
-    #[inline]
-    pub(crate) fn continues(&mut self, row: usize) -> bool {
-        let is_valid = self.nulls.is_none_or(|nulls| nulls.is_valid(row));
-        match self.ticks.get(row).filter(|_| is_valid) {
-            Some(tick) if self.second.contains(tick) => return true,
-            Some(tick) => {
-                let fraction = tick.rem_euclid(self.per_second);
-                self.second = tick.saturating_sub(fraction)..tick.saturating_add(self.per_second - fraction);
-            }
-            None => self.second = 0..0,
-        }
-        false
-    }
+/// The runs of rows that are in the same second. Neighbours in a stream mostly are, and what does not depend on the fraction
+/// is then computed once for them. A NULL is a run of its own, and so is each date or time.
+pub(crate) fn second_runs(array: &ArrayRef) -> impl Iterator<Item = Range<usize>> {
+    let (ticks, per_second) = ticks(array).unwrap_or((&[], 1));
+    let (rows, nulls) = (array.len(), array.nulls());
+    let is_valid = move |row| nulls.is_none_or(|nulls| nulls.is_valid(row));
+    let run_from = move |start: usize| {
+        let Some(tick) = ticks.get(start).filter(|_| is_valid(start)) else {
+            return (start < rows).then_some(start..start + 1);
+        };
+        let fraction = tick.rem_euclid(per_second);
+        let second = tick.saturating_sub(fraction)..tick.saturating_add(per_second - fraction);
+        let end = (start + 1..ticks.len()).find(|row| !second.contains(&ticks[*row]) || !is_valid(*row));
+        Some(start..end.unwrap_or(rows))
+    };
+    std::iter::successors(run_from(0), move |run| run_from(run.end))
 }
 
 /// `value` of each row of a date, time or timestamp array. It must not depend on the fraction of a second.
-#[inline]
-pub(crate) fn by_second<'a, T: Copy + 'a>(
-    array: &'a ArrayRef,
-    mut value: impl FnMut(usize) -> Option<T> + 'a,
-) -> impl Iterator<Item = Option<T>> + 'a {
-    let (mut runs, mut latest) = (SecondRuns::new(array), None);
-    (0..array.len()).map(move |row| {
-        if !runs.continues(row) {
-            latest = value(row);
+pub(crate) fn by_second<T: ArrowPrimitiveType>(
+    array: &ArrayRef,
+    value: impl Fn(usize) -> Option<T::Native>,
+) -> PrimitiveArray<T> {
+    let mut values = PrimitiveBuilder::<T>::with_capacity(array.len());
+    for run in second_runs(array) {
+        match value(run.start) {
+            Some(value) => values.append_value_n(value, run.len()),
+            None => values.append_nulls(run.len()),
         }
-        latest
-    })
+    }
+    values.finish()
 }
 
 /// The DATE of each timestamp, in local time.
 pub(crate) fn local_dates(array: &ArrayRef, zone: Zone) -> ArrayRef {
     let days = |row| Some(local_at(array, row, zone)?.date().num_days_from_ce() - EPOCH_DAYS_FROM_CE);
-    Arc::new(by_second(array, days).collect::<Date32Array>())
+    Arc::new(by_second::<Date32Type>(array, days))
 }
 
 /// Whether a type is TIMESTAMP_LTZ.

@@ -3,8 +3,8 @@
 use super::java_parse::PatternParser;
 use super::java_time;
 use super::prepared::{PreparedArgument, constant_text};
-use super::text_column::{try_write_text, write_text};
-use super::time::{SecondRuns, from_instants, instant_at, split, to_instant, zone_of};
+use super::text_column::{try_write_text, write_text_runs};
+use super::time::{from_instants, instant_at, second_runs, split, to_instant, zone_of};
 use super::{FunctionError, Invocation, KernelResult, long_at, string_at, strings};
 use arrow::array::Int64Array;
 use arrow::datatypes::DataType;
@@ -80,15 +80,8 @@ pub(crate) fn date_format(call: &Invocation<'_>) -> KernelResult {
     let Some(pattern) = pattern.filter(|pattern| !pattern.has_fraction()) else {
         return formatted(call, Formatter::New, zone, |i| instant_at(time, i));
     };
-    let (mut runs, mut latest, mut is_valid) = (SecondRuns::new(time), String::new(), false);
-    write_text(call.rows, |i, out| {
-        if !runs.continues(i) {
-            latest.clear();
-            is_valid = instant_at(time, i)
-                .map(|at| pattern.write(at, zone, &mut latest))
-                .is_some();
-        }
-        is_valid.then(|| out.push_str(&latest))
+    write_text_runs(call.rows, second_runs(time), |i, out| {
+        instant_at(time, i).map(|at| pattern.write(at, zone, out))
     })
 }
 

@@ -2,7 +2,8 @@
 
 use crate::testing::{bind_expression, function_examples};
 use arrow::array::{
-    Array, ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray,
+    Array, ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, StringArray,
+    TimestampMillisecondArray,
 };
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -52,6 +53,10 @@ proptest! {
             "LOWER(s)", "CHAR_LENGTH(s)", "REPLACE(s, p, 'x')", "SPLIT_INDEX(s, p, n)", "LOCATE(p, s)", "s LIKE p",
             "REGEXP_EXTRACT(s, p)", "DATE_FORMAT(ts, 'yyyy-MM-dd HH:mm:ss')", "DATE_FORMAT(ts, 'ss.SSS')",
             "EXTRACT(SECOND FROM ts)", "CAST(ts AS DATE)", "CAST(l AS DECIMAL(4, 1)) * 0.5",
+            "PRINTF(p || '%5s %,d', s, l)", "JSON_OBJECT(p VALUE s, 'a' VALUE l ABSENT ON NULL)", "JSON_STRING(MAP[p, ts, 'a', ts])",
+            "JSON_QUERY(JSON_STRING(SPLIT(s, p)), '$[' || CAST(n AS STRING) || ':]')", "ARRAY_DISTINCT(SPLIT(s, p))",
+            "ARRAY_EXCEPT(SPLIT(s, '/'), SPLIT(s, p))", "ARRAY_SORT(ARRAY[s, p, 'a'], n > 0, l > 0)", "STR_TO_MAP(s, '/', 'B')",
+            "ARRAY_SLICE(SPLIT(s, p), n, CAST(l AS INT))", "REGEXP_EXTRACT_ALL(s, '(a)?B')", "CAST(ROW(s, ARRAY[l]) AS STRING)",
         ] {
             let expr = bind_expression(COLUMNS, text, batch.schema_ref()).unwrap();
             let all = expr.evaluate(&batch).unwrap();
@@ -60,6 +65,18 @@ proptest! {
                 prop_assert_eq!(all.slice(row, 1).to_data(), alone.to_data(), "{} of row {}", text, row);
             }
         }
+    }
+
+    #[test]
+    fn strings_equal_constants_of_any_length(
+        texts in prop::collection::vec(prop::option::of("(aaaaaa|a{254})?[ab\0]{0,2}"), 200),
+        constants in prop::collection::vec("(aaaaaa|a{254})?[ab]{0,2}", 1..5),
+    ) {
+        let rows: Vec<_> = texts.iter().map(|text| (text.clone(), String::new(), 0, None)).collect();
+        let batch = batch(&rows);
+        let expr = bind_expression(COLUMNS, &format!("s IN ('{}')", constants.join("', '")), batch.schema_ref()).unwrap();
+        let expected: BooleanArray = texts.iter().map(|text| Some(constants.contains(text.as_ref()?))).collect();
+        prop_assert_eq!(expr.evaluate(&batch).unwrap().to_data(), expected.to_data());
     }
 
     #[test]

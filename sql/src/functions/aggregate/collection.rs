@@ -3,12 +3,14 @@
 use super::AggregateSite;
 use crate::bind::{self, Typed, operator};
 use crate::error::{PlanError, Result};
+use crate::functions::identities::Identities;
 use crate::functions::nested::{self, Lists};
 use crate::functions::registry::{Category, aggregate};
 use crate::functions::scalar::json::binding::{constructor, serialized, string};
 use crate::functions::scalar::json::write::{OnNull, braces, brackets};
-use crate::functions::{FunctionError, Invocation, KernelResult, collect_text, string_at};
-use arrow::array::{Array, AsArray, Int32Array, StringArray};
+use crate::functions::text_column::{value_at, write_joined, write_text};
+use crate::functions::{FunctionError, Invocation, KernelResult, string_at, strings};
+use arrow::array::{Array, Int32Array};
 use arrow::datatypes::DataType;
 use holdfast_dataflow::operator::AggregateFunction;
 use std::collections::BTreeMap;
@@ -88,21 +90,20 @@ fn bind_json_object(site: &mut AggregateSite<'_>) -> Result<Typed> {
 }
 
 fn join(call: &Invocation<'_>) -> KernelResult {
-    let lists = call.args[0].as_list::<i32>().iter();
-    let joined = lists
-        .zip(call.args[1].as_string::<i32>())
-        .map(|(list, separator)| {
-            let (list, separator) = (list?, separator?);
-            let texts: Vec<&str> = list.as_string::<i32>().iter().flatten().collect();
-            (!texts.is_empty()).then(|| texts.join(separator))
-        });
-    Ok(Arc::new(joined.collect::<StringArray>()))
+    let lists = Lists::of(&call.args[0])?;
+    let (texts, separators) = (strings(&lists.values), strings(&call.args[1]));
+    write_text(call.rows, |row, out| {
+        let mut parts = lists.range(row)?.filter_map(|i| value_at(texts, i)).peekable();
+        parts.peek()?;
+        write_joined(parts, value_at(separators, row)?, out);
+        Some(())
+    })
 }
 
 /// `COLLECT`: each value that is not NULL with its count.
 fn multiset(call: &Invocation<'_>) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
-    let identities = nested::identities(&lists.values)?;
+    let identities = Identities::of(&lists.values)?;
     let (mut lengths, mut indexes, mut counts) = (Vec::new(), Vec::new(), Vec::new());
     for range in lists.ranges() {
         // In one order, whatever that of the rows was: equal multisets are equal maps.
@@ -127,14 +128,9 @@ fn multiset(call: &Invocation<'_>) -> KernelResult {
 fn json_array(call: &Invocation<'_>, on_null: &OnNull) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
     let value = |index| on_null.value(&lists.values, index);
-    collect_text(call, |row| {
-        Some(brackets(
-            &lists
-                .range(row)
-                .unwrap_or_default()
-                .filter_map(value)
-                .collect::<Vec<_>>(),
-        ))
+    write_text(call.rows, |row, out| {
+        brackets(lists.range(row).unwrap_or_default().filter_map(value), out);
+        Some(())
     })
 }
 
@@ -148,9 +144,10 @@ fn json_object(call: &Invocation<'_>, on_null: &OnNull) -> KernelResult {
         ));
     }
     let member = |index| string_at(keys, index).zip(on_null.value(values, index));
-    collect_text(call, |row| {
-        Some(braces(
-            lists.range(row).unwrap_or_default().filter_map(member).collect(),
-        ))
+    let mut members = Vec::new();
+    write_text(call.rows, |row, out| {
+        members.extend(lists.range(row).unwrap_or_default().filter_map(member));
+        braces(&mut members, out);
+        Some(())
     })
 }

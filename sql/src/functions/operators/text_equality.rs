@@ -1,4 +1,4 @@
-//! `text = 'a'` and `text IN ('a', 'b')` with few constants. Most rows differ from them in their length, which is cheaper to
+//! `text = 'a'` and `text IN ('a', 'b')` with few constants. A row's length and its first bytes are cheaper to
 //! compare than DataFusion's hash of each row.
 
 use crate::functions::{BoundFunction, Invocation, KernelResult, strings};
@@ -44,16 +44,40 @@ fn as_call(value: &Expr, constants: &[Expr], schema: &DFSchema) -> Option<Expr> 
     Some(function.call(vec![value.clone()]))
 }
 
+/// The bytes of a string that its [`head`] holds.
+const HEAD_BYTES: usize = 7;
+
+/// The first bytes of the string with which `bytes` begin, and its length up to 255.
+#[inline]
+fn head(bytes: &[u8], length: usize) -> u64 {
+    let word = match bytes.first_chunk() {
+        Some(chunk) => u64::from_le_bytes(*chunk),
+        None => bytes
+            .iter()
+            .rev()
+            .fold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
+    let mask = (1 << (8 * length.min(HEAD_BYTES))) - 1;
+    (word & mask) << 8 | length.min(255) as u64
+}
+
+/// Whether a row matches is hard to predict, so heads are compared without a branch, and only the rows that pass in full.
 fn is_one_of(call: &Invocation<'_>, constants: &[String]) -> KernelResult {
     let texts = strings(&call.args[0]);
     let (offsets, bytes) = (texts.value_offsets(), texts.value_data());
-    let values = BooleanBuffer::collect_bool(texts.len(), |row| {
-        let text = &bytes[offsets[row] as usize..offsets[row + 1] as usize];
-        let is_like = |constant: &[u8]| constant.len() == text.len() && constant.first() == text.first();
-        constants
-            .iter()
-            .map(String::as_bytes)
-            .any(|constant| is_like(constant) && constant == text)
-    });
-    Ok(Arc::new(BooleanArray::new(values, texts.nulls().cloned())))
+    let heads = offsets
+        .windows(2)
+        .map(|ends| head(&bytes[ends[0] as usize..], (ends[1] - ends[0]) as usize));
+    let heads: Vec<u64> = heads.collect();
+    let mut any = BooleanBuffer::new_unset(heads.len());
+    for constant in constants {
+        let wanted = head(constant.as_bytes(), constant.len());
+        let mut equal = BooleanBuffer::collect_bool(heads.len(), |row| heads[row] == wanted);
+        let is_equal = |row| texts.value(row) == constant;
+        if constant.len() > HEAD_BYTES && !equal.set_indices().all(is_equal) {
+            equal = BooleanBuffer::collect_bool(heads.len(), |row| heads[row] == wanted && is_equal(row));
+        }
+        any = &any | &equal;
+    }
+    Ok(Arc::new(BooleanArray::new(any, texts.nulls().cloned())))
 }

@@ -6,8 +6,9 @@ use crate::functions::operators::decimal::ArithmeticOp;
 use crate::functions::registry::{Category, FunctionCall, generic, kernel};
 use crate::functions::signature::ArgType::{Double, Long, TextOrLong};
 use crate::functions::signature::{ArgDef, Returns, arg};
+use crate::functions::text_column::write_text;
 use crate::functions::{
-    BoundFunction, FunctionError, Invocation, Kernel, KernelResult, collect_text, int_at, long_at, string_at,
+    BoundFunction, FunctionError, Invocation, Kernel, KernelResult, int_at, long_at, string_at,
 };
 use crate::types;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array, PrimitiveArray};
@@ -16,6 +17,7 @@ use arrow::datatypes::{
     Int64Type,
 };
 use datafusion_common::ScalarValue;
+use std::fmt::Write as _;
 use std::sync::Arc;
 
 const X: ArgDef = arg("x", Double);
@@ -243,16 +245,19 @@ fn round_type(ty: &DataType, digits: Option<&ScalarValue>) -> DataType {
 }
 
 fn bin(call: &Invocation<'_>) -> KernelResult {
-    collect_text(call, |i| long_at(&call.args[0], i).map(|n| format!("{n:b}")))
+    write_text(call.rows, |i, out| {
+        write!(out, "{:b}", long_at(&call.args[0], i)?).ok()
+    })
 }
 
 /// A string is written as its UTF-8 bytes, two digits each.
 fn hex(call: &Invocation<'_>) -> KernelResult {
     let array = &call.args[0];
-    let digits = |text: &str| text.bytes().map(|byte| format!("{byte:02X}")).collect();
-    collect_text(call, |i| match array.data_type() {
-        DataType::Utf8 => string_at(array, i).map(digits),
-        _ => long_at(array, i).map(|n| format!("{n:X}")),
+    write_text(call.rows, |i, out| match array.data_type() {
+        DataType::Utf8 => string_at(array, i)?
+            .bytes()
+            .try_for_each(|byte| write!(out, "{byte:02X}").ok()),
+        _ => write!(out, "{:X}", long_at(array, i)?).ok(),
     })
 }
 
@@ -443,7 +448,7 @@ fn round_integer(value: i128, places: i32, truncates: bool) -> i128 {
 }
 
 /// Rounds the shortest decimal form of a double, so that 2.675 becomes 2.68 as its reader expects.
-pub(super) fn round_double(value: f64, digits: i32, truncates: bool) -> f64 {
+fn round_double(value: f64, digits: i32, truncates: bool) -> f64 {
     if !value.is_finite() {
         return value;
     }

@@ -1,12 +1,12 @@
 //! The kernels of the array and map functions. Among elements, NULL is an ordinary value that equals itself.
 
-use crate::functions::nested::{self, Lists, identities, pick};
-use crate::functions::{FunctionError, Invocation, KernelResult, collect_text, floats, int_at, string_at};
+use crate::functions::identities::{Identities, IdentitySet};
+use crate::functions::nested::{self, Lists, pick};
+use crate::functions::text_column::{value_at, write_joined, write_text};
+use crate::functions::{FunctionError, Invocation, KernelResult, floats, int_at, strings};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array};
 use arrow::datatypes::DataType;
 use std::cmp::Ordering;
-use std::collections::HashSet;
-use std::ops::Range;
 use std::sync::Arc;
 
 pub(super) fn cardinality(call: &Invocation<'_>) -> KernelResult {
@@ -32,7 +32,7 @@ pub(super) fn element(call: &Invocation<'_>) -> KernelResult {
 /// The position of the second argument in the first, from 1; 0 if it is not found.
 fn positions(call: &Invocation<'_>) -> Result<Vec<Option<i32>>, FunctionError> {
     let lists = Lists::of(&call.args[0])?;
-    let (values, wanted) = (identities(&lists.values)?, identities(&call.args[1])?);
+    let (values, wanted) = (Identities::of(&lists.values)?, Identities::of(&call.args[1])?);
     let position = |row| {
         Some(
             lists
@@ -62,41 +62,43 @@ pub(super) fn position(call: &Invocation<'_>) -> KernelResult {
     ))
 }
 
-/// Arrays of those elements that `choose` names for each row.
+/// Arrays of those elements that `choose` leaves in a list of the row's elements, in the order in which it leaves them.
 fn chosen(
     call: &Invocation<'_>,
     lists: &Lists,
-    choose: impl Fn(usize, Range<usize>) -> Option<Vec<usize>>,
+    mut choose: impl FnMut(usize, &mut Vec<usize>) -> Option<()>,
 ) -> KernelResult {
-    let picks = |row| {
-        Some(
-            choose(row, lists.range(row)?)?
-                .into_iter()
-                .map(|i| (0, i))
-                .collect(),
-        )
-    };
-    Lists::gather(&[&lists.values], (0..call.rows).map(picks))?.arrays(call.result)
+    let mut elements = Vec::new();
+    let chosen = Lists::gather(&[&lists.values], call.rows, |row, picks| {
+        elements.clear();
+        elements.extend(lists.range(row)?);
+        choose(row, &mut elements)?;
+        picks.extend(elements.iter().map(|i| (0, *i)));
+        Some(())
+    });
+    chosen?.arrays(call.result)
 }
 
 pub(super) fn reverse(call: &Invocation<'_>) -> KernelResult {
-    chosen(call, &Lists::of(&call.args[0])?, |_, range| {
-        Some(range.rev().collect())
+    chosen(call, &Lists::of(&call.args[0])?, |_, elements| {
+        elements.reverse();
+        Some(())
     })
 }
 
 pub(super) fn remove(call: &Invocation<'_>) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
-    let (values, unwanted) = (identities(&lists.values)?, identities(&call.args[1])?);
-    chosen(call, &lists, |row, range| {
-        Some(range.filter(|i| values[*i] != unwanted[row]).collect())
+    let (values, unwanted) = (Identities::of(&lists.values)?, Identities::of(&call.args[1])?);
+    chosen(call, &lists, |row, elements| {
+        elements.retain(|i| values[*i] != unwanted[row]);
+        Some(())
     })
 }
 
 /// `ARRAY_SLICE(array, first [, last])`: from 1, negative from the end; 0 is the first, too.
 pub(super) fn slice(call: &Invocation<'_>) -> KernelResult {
-    chosen(call, &Lists::of(&call.args[0])?, |row, range| {
-        let length = range.len() as i64;
+    chosen(call, &Lists::of(&call.args[0])?, |row, elements| {
+        let length = elements.len() as i64;
         let position = |n: i32| {
             if n < 0 {
                 (i64::from(n) + length + 1).max(0) as usize
@@ -108,27 +110,24 @@ pub(super) fn slice(call: &Invocation<'_>) -> KernelResult {
             .args
             .get(2)
             .map_or(Some(i32::MAX), |last| int_at(last, row))?;
-        Some(
-            range
-                .take(position(last))
-                .skip(position(int_at(&call.args[1], row)?).saturating_sub(1))
-                .collect(),
-        )
+        let skipped = position(int_at(&call.args[1], row)?).saturating_sub(1);
+        elements.truncate(position(last));
+        elements.drain(..skipped.min(elements.len()));
+        Some(())
     })
 }
 
 /// The elements of all arguments, one after the other.
 fn joined(call: &Invocation<'_>) -> Result<Lists, FunctionError> {
     let all = call.args.iter().map(Lists::of).collect::<Result<Vec<_>, _>>()?;
-    let picks = |row| {
-        let mut picks = Vec::new();
+    let picks = |row, picks: &mut Vec<_>| {
         for (source, lists) in all.iter().enumerate() {
             picks.extend(lists.range(row)?.map(|i| (source, i)));
         }
-        Some(picks)
+        Some(())
     };
     let sources: Vec<&ArrayRef> = all.iter().map(|lists| &lists.values).collect();
-    Lists::gather(&sources, (0..call.rows).map(picks))
+    Lists::gather(&sources, call.rows, picks)
 }
 
 pub(super) fn concat(call: &Invocation<'_>) -> KernelResult {
@@ -138,10 +137,12 @@ pub(super) fn concat(call: &Invocation<'_>) -> KernelResult {
 /// `ARRAY_DISTINCT` and `ARRAY_UNION`.
 pub(super) fn distinct(call: &Invocation<'_>) -> KernelResult {
     let lists = joined(call)?;
-    let values = identities(&lists.values)?;
-    chosen(call, &lists, |_, range| {
-        let mut seen = HashSet::new();
-        Some(range.filter(|i| seen.insert(&values[*i])).collect())
+    let values = Identities::of(&lists.values)?;
+    let mut seen = IdentitySet::default();
+    chosen(call, &lists, |_, elements| {
+        seen.clear();
+        elements.retain(|i| seen.insert(&values[*i]).is_none());
+        Some(())
     })
 }
 
@@ -156,15 +157,18 @@ pub(super) fn except(call: &Invocation<'_>) -> KernelResult {
 /// The distinct elements of the first array that the second one has, or those that it lacks.
 fn filter_by_other(call: &Invocation<'_>, shared: bool) -> KernelResult {
     let (lists, others) = (Lists::of(&call.args[0])?, Lists::of(&call.args[1])?);
-    let (values, other_values) = (identities(&lists.values)?, identities(&others.values)?);
-    chosen(call, &lists, |row, range| {
-        let other: HashSet<_> = other_values[others.range(row)?].iter().collect();
-        let mut seen = HashSet::new();
-        Some(
-            range
-                .filter(|i| other.contains(&values[*i]) == shared && seen.insert(&values[*i]))
-                .collect(),
-        )
+    let (values, other_values) = (Identities::of(&lists.values)?, Identities::of(&others.values)?);
+    let mut other = IdentitySet::default();
+    let mut seen = IdentitySet::default();
+    chosen(call, &lists, |row, elements| {
+        other.clear();
+        for i in others.range(row)? {
+            other.insert(&other_values[i]);
+        }
+        seen.clear();
+        elements
+            .retain(|i| other.find(&values[*i]).is_some() == shared && seen.insert(&values[*i]).is_none());
+        Some(())
     })
 }
 
@@ -178,34 +182,38 @@ pub(super) fn prepend(call: &Invocation<'_>) -> KernelResult {
 
 fn add(call: &Invocation<'_>, at_end: bool) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
-    let picks = |row| {
-        let mut picks: Vec<_> = lists.range(row)?.map(|i| (0, i)).collect();
+    let picks = |row, picks: &mut Vec<_>| {
+        picks.extend(lists.range(row)?.map(|i| (0, i)));
         picks.insert(if at_end { picks.len() } else { 0 }, (1, row));
-        Some(picks)
+        Some(())
     };
-    Lists::gather(&[&lists.values, &call.args[1]], (0..call.rows).map(picks))?.arrays(call.result)
+    Lists::gather(&[&lists.values, &call.args[1]], call.rows, picks)?.arrays(call.result)
 }
 
 /// `ARRAY_SORT(array [, ascending [, nulls first]])`; by default NULL is the least.
 pub(super) fn sort(call: &Invocation<'_>) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
     let order = floats::comparator(&lists.values, &lists.values)?;
-    chosen(call, &lists, |row, range| {
+    chosen(call, &lists, |row, elements| {
         let flag = |n: usize, default| match call.args.get(n) {
             Some(flags) => flags.is_valid(row).then(|| flags.as_boolean().value(row)),
             None => Some(default),
         };
         let ascending = flag(1, true)?;
-        let (nulls, mut values): (Vec<usize>, Vec<usize>) = range.partition(|i| lists.values.is_null(*i));
-        values.sort_by(|a, b| if ascending { order(*a, *b) } else { order(*b, *a) });
-        Some(
-            if flag(2, ascending)? {
-                [nulls, values]
-            } else {
-                [values, nulls]
-            }
-            .concat(),
-        )
+        // The comparator puts NULLs first.
+        elements.sort_unstable_by(|a, b| if ascending { order(*a, *b) } else { order(*b, *a) });
+        let nulls = || elements.iter().filter(|i| lists.values.is_null(**i)).count();
+        let moved = if flag(2, ascending)? == ascending {
+            0
+        } else {
+            nulls()
+        };
+        if ascending {
+            elements.rotate_left(moved);
+        } else {
+            elements.rotate_right(moved);
+        }
+        Some(())
     })
 }
 
@@ -233,16 +241,16 @@ fn extreme(call: &Invocation<'_>, better: Ordering) -> KernelResult {
 /// `ARRAY_JOIN(array, delimiter [, text for NULL])`
 pub(super) fn join(call: &Invocation<'_>) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
-    collect_text(call, |row| {
-        let null = match call.args.get(2) {
-            Some(null) => Some(string_at(null, row)?),
+    let (texts, delimiters) = (strings(&lists.values), strings(&call.args[1]));
+    let replacements = call.args.get(2).map(strings);
+    write_text(call.rows, |row, out| {
+        let null = match replacements {
+            Some(replacements) => Some(value_at(replacements, row)?),
             None => None,
         };
-        let texts: Vec<&str> = lists
-            .range(row)?
-            .filter_map(|i| string_at(&lists.values, i).or(null))
-            .collect();
-        Some(texts.join(string_at(&call.args[1], row)?))
+        let parts = lists.range(row)?.filter_map(|i| value_at(texts, i).or(null));
+        write_joined(parts, value_at(delimiters, row)?, out);
+        Some(())
     })
 }
 

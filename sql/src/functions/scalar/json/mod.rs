@@ -6,30 +6,22 @@ mod read;
 mod value;
 pub(crate) mod write;
 
-use super::string::kernels::map;
+use super::string::kernels::write_each;
 use crate::functions::registry::{Category, generic, kernel};
 use crate::functions::signature::{ArgDef, ArgType, Returns, arg};
 
 const TEXT: ArgDef = arg("text", ArgType::OnlyText);
 
 /// As in Flink, only the text up to the second quote must be valid JSON: further quotes need no escape.
-fn unquote(text: &str) -> String {
+fn unquote(text: &str, out: &mut String) {
+    let start = out.len();
     let inner = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-    let Some(inner) = inner.filter(|_| value::Json::parse(text).is_ok()) else {
-        return text.to_owned();
-    };
-    serde_json::from_str(text).unwrap_or_else(|_| {
-        let mut escaped = String::from('"');
-        let mut is_escaped = false;
-        for c in inner.chars() {
-            if c == '"' && !is_escaped {
-                escaped.push('\\');
-            }
-            is_escaped = c == '\\' && !is_escaped;
-            escaped.push(c);
-        }
-        serde_json::from_str(&(escaped + "\"")).unwrap_or_else(|_| text.to_owned())
-    })
+    let inner =
+        inner.filter(|inner| inner.bytes().all(|byte| byte >= b' ') && value::Json::parse(text).is_ok());
+    if inner.and_then(|inner| value::unescape(inner, out)).is_none() {
+        out.truncate(start);
+        out.push_str(text);
+    }
 }
 
 #[rustfmt::skip]
@@ -70,10 +62,10 @@ pub(crate) const CATEGORY: Category = Category {
             .fallible()
             .doc("Marks a string as JSON, so that `JSON_OBJECT` and `JSON_ARRAY` do not quote it.")
             .example("JSON_OBJECT('a' VALUE JSON('[1, 2]'))", r#"{"a":[1,2]}"#),
-        kernel("JSON_QUOTE", &[TEXT], Returns::Text, |c| map(c, write::quoted_ascii))
+        kernel("JSON_QUOTE", &[TEXT], Returns::Text, |c| write_each(c, write::quoted_ascii))
             .doc("Quotes and escapes a string as a JSON string.")
             .example("JSON_QUOTE('abc')", r#""abc""#),
-        kernel("JSON_UNQUOTE", &[TEXT], Returns::Text, |c| map(c, unquote))
+        kernel("JSON_UNQUOTE", &[TEXT], Returns::Text, |c| write_each(c, unquote))
             .doc("Unquotes a JSON string, and returns any other text unchanged.")
             .example(r#"JSON_UNQUOTE('"abc"')"#, "abc"),
     ],

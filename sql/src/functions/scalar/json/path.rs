@@ -1,11 +1,11 @@
 //! Paths into JSON, in the dialect that Flink takes: `lax $.a['b c'][0]`, `[*]`, `..name`, `[1:3]`, `[0,2]`,
 //! `[?(@.n > 1)]` and `.length()`.
 
-use super::value::{Json, deeper};
+use super::value::{Json, JsonBuffers, deeper};
 use super::write;
 use crate::functions::FunctionError;
-use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::fmt::Write as _;
 
 /// A path with its mode.
 #[derive(Debug)]
@@ -68,28 +68,6 @@ impl JsonPath {
             steps,
             counts: counted.is_some(),
         })
-    }
-
-    /// The JSON at the path. A path that can find several values gives an array of them.
-    pub(super) fn find<'a>(&self, document: Json<'a>) -> Result<Option<Cow<'a, str>>, FunctionError> {
-        let is_single = |step: &&PathStep| {
-            matches!(step, PathStep::Member(_)) || matches!(step, PathStep::Indexes(all) if all.len() == 1)
-        };
-        let (single, several) = self
-            .steps
-            .split_at(self.steps.iter().take_while(is_single).count());
-        let start = follow(single, vec![document])?;
-        let found = if several.is_empty() || (start.is_empty() && !self.lax) {
-            start.first().map(|value| Cow::Borrowed(value.0))
-        } else {
-            let all: Vec<&str> = follow(several, start)?.iter().map(|value| value.0).collect();
-            Some(write::brackets(&all).into())
-        };
-        if self.counts {
-            let found = found.as_deref().map(Json).filter(|value| !value.is_scalar());
-            return Ok(found.map(|value| value.children().len().to_string().into()));
-        }
-        Ok(found.filter(|value| !Json(value).is_null()))
     }
 }
 
@@ -163,7 +141,11 @@ fn filter(condition: &str) -> Option<PathStep> {
         .iter()
         .find_map(|(sign, matches)| Some((rest.strip_prefix(sign)?.trim(), *matches)))?;
     let constant = match quoted(constant) {
-        Some((text, "")) => write::quoted(text),
+        Some((text, "")) => {
+            let mut json = String::new();
+            write::quoted(text, &mut json);
+            json
+        }
         _ => Json::parse(constant)
             .ok()
             .filter(|value| value.0 == constant)?
@@ -173,71 +155,139 @@ fn filter(condition: &str) -> Option<PathStep> {
     Some(PathStep::Filter(steps(path.trim())?, Some((orderings, constant))))
 }
 
-fn follow<'a>(steps: &[PathStep], mut values: Vec<Json<'a>>) -> Result<Vec<Json<'a>>, FunctionError> {
-    for step in steps {
-        for value in std::mem::take(&mut values) {
-            step.apply(value, 0, &mut values)?;
-            if values.len() > FOUND_MAX {
-                return Err(FunctionError::LimitExceeded(format!(
-                    "the JSON path matches more than {FOUND_MAX} values"
-                )));
-            }
-        }
-    }
-    Ok(values)
+/// What a path has found.
+#[derive(Clone, Copy)]
+pub(super) enum PathMatch<'a> {
+    Value(Json<'a>),
+    /// An array of the values that the search holds, for a path that can find several.
+    Several,
+    /// The result of `.length()`.
+    Count(usize),
 }
 
-impl PathStep {
-    fn apply<'a>(
-        &self,
-        value: Json<'a>,
-        depth: usize,
-        found: &mut Vec<Json<'a>>,
-    ) -> Result<(), FunctionError> {
-        let index =
-            |n: i64, all: &[Json<'_>]| usize::try_from(if n < 0 { n + all.len() as i64 } else { n }).ok();
-        match self {
-            PathStep::Member(name) => found.extend(
-                value
-                    .members()
-                    .and_then(|mut all| all.remove(name))
-                    .map(|raw| Json(raw.get())),
-            ),
+impl PathMatch<'_> {
+    pub(super) fn is_array(self) -> bool {
+        matches!(self, Self::Several) || matches!(self, Self::Value(value) if value.is_array())
+    }
+
+    pub(super) fn is_object(self) -> bool {
+        matches!(self, Self::Value(value) if value.is_object())
+    }
+}
+
+/// Follows paths, with memory that the rows of a batch share.
+#[derive(Default)]
+pub(super) struct PathSearch<'a> {
+    found: Vec<Json<'a>>,
+    /// A stack, with the children of each value that a step is looking into.
+    children: Vec<Json<'a>>,
+    pub(super) buffers: JsonBuffers<'a>,
+}
+
+impl<'a> PathSearch<'a> {
+    /// The JSON at a path, unless it is `null`.
+    pub(super) fn find(
+        &mut self,
+        path: &JsonPath,
+        document: Json<'a>,
+    ) -> Result<Option<PathMatch<'a>>, FunctionError> {
+        let is_single = |step: &&PathStep| {
+            matches!(step, PathStep::Member(_)) || matches!(step, PathStep::Indexes(all) if all.len() == 1)
+        };
+        let (single, several) = path
+            .steps
+            .split_at(path.steps.iter().take_while(is_single).count());
+        self.children.clear();
+        self.found.clear();
+        self.found.push(document);
+        self.follow(single, 0)?;
+        if !several.is_empty() && (path.lax || !self.found.is_empty()) {
+            self.follow(several, 0)?;
+            return Ok(Some(if path.counts {
+                PathMatch::Count(self.found.len())
+            } else {
+                PathMatch::Several
+            }));
+        }
+        let value = self.found.pop();
+        if path.counts {
+            let count = |value| self.buffers.children(value, &mut self.children).len();
+            return Ok(value
+                .filter(|value| !value.is_scalar())
+                .map(count)
+                .map(PathMatch::Count));
+        }
+        Ok(value.filter(|value| !value.is_null()).map(PathMatch::Value))
+    }
+
+    /// Appends the latest match as JSON.
+    pub(super) fn write(&mut self, found: PathMatch<'a>, out: &mut String) -> Result<(), FunctionError> {
+        match found {
+            PathMatch::Value(value) => self.buffers.write(value, 0, out)?,
+            PathMatch::Several => self.buffers.write_array(self.found.iter().copied(), 0, out)?,
+            PathMatch::Count(count) => _ = write!(out, "{count}"),
+        }
+        Ok(())
+    }
+
+    /// Replaces the found values from `start` on by those that the steps lead to.
+    fn follow(&mut self, steps: &[PathStep], start: usize) -> Result<(), FunctionError> {
+        for step in steps {
+            let end = self.found.len();
+            for i in start..end {
+                self.apply(step, self.found[i], 0)?;
+                if self.found.len() - end > FOUND_MAX {
+                    return Err(FunctionError::LimitExceeded(format!(
+                        "the JSON path matches more than {FOUND_MAX} values"
+                    )));
+                }
+            }
+            self.found.drain(start..end);
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, step: &PathStep, value: Json<'a>, depth: usize) -> Result<(), FunctionError> {
+        let start = self.children.len();
+        match step {
+            PathStep::Member(_) => {}
             PathStep::Indexes(_) | PathStep::Slice(..) if !value.is_array() => {}
-            PathStep::Indexes(indexes) => {
-                let all = value.children();
-                found.extend(indexes.iter().filter_map(|n| all.get(index(*n, &all)?)));
-            }
+            PathStep::Filter(..) if !value.is_array() => self.children.push(value),
+            _ => _ = self.buffers.children(value, &mut self.children),
+        }
+        let all = &self.children[start..];
+        let index = |n: i64| usize::try_from(if n < 0 { n + all.len() as i64 } else { n }).ok();
+        match step {
+            PathStep::Member(name) => self.found.extend(value.member(name)),
+            PathStep::Indexes(indexes) => self
+                .found
+                .extend(indexes.iter().filter_map(|n| all.get(index(*n)?))),
             PathStep::Slice(from, to) => {
-                let all = value.children();
-                found.extend(
-                    all.iter()
-                        .take(index(*to, &all).unwrap_or(0))
-                        .skip(index(*from, &all).unwrap_or(0)),
-                );
+                let before_end = all.iter().take(index(*to).unwrap_or(0));
+                self.found.extend(before_end.skip(index(*from).unwrap_or(0)));
             }
-            PathStep::Children => found.extend(value.children()),
+            PathStep::Children => self.found.extend(all),
             PathStep::Descend => {
-                found.push(value);
-                for child in value.children() {
-                    self.apply(child, deeper(depth)?, found)?;
+                self.found.push(value);
+                for i in start..self.children.len() {
+                    self.apply(step, self.children[i], deeper(depth)?)?;
                 }
             }
             PathStep::Filter(path, test) => {
-                for candidate in if value.is_array() {
-                    value.children()
-                } else {
-                    vec![value]
-                } {
-                    let there = follow(path, vec![candidate])?.pop();
+                for i in start..self.children.len() {
+                    let kept = self.found.len();
+                    self.found.push(self.children[i]);
+                    self.follow(path, kept)?;
+                    let there = self.found.drain(kept..).next_back();
                     let matches = test.as_ref().map_or(there.is_some(), |(orderings, constant)| {
                         let order = there.and_then(|there| order(there, Json(constant)));
                         order.map_or(*orderings == UNEQUAL, |order| orderings.contains(&order))
                     });
-                    found.extend(matches.then_some(candidate));
+                    self.found.extend(matches.then_some(self.children[i]));
                 }
             }
         }
+        self.children.truncate(start);
         Ok(())
     }
 }
@@ -246,9 +296,7 @@ impl PathStep {
 fn order(a: Json<'_>, b: Json<'_>) -> Option<Ordering> {
     match (a.0.parse::<f64>(), b.0.parse::<f64>()) {
         (Ok(a), Ok(b)) => a.partial_cmp(&b),
-        _ if a.0.starts_with('"') && b.0.starts_with('"') => {
-            Some(a.text().map_err(drop).cmp(&b.text().map_err(drop)))
-        }
+        _ if a.is_string() && b.is_string() => Some(a.content().cmp(&b.content())),
         _ => (a == b).then_some(Ordering::Equal),
     }
 }

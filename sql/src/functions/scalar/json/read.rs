@@ -2,11 +2,13 @@
 //!
 //! The first three take the document, the path, and the defaults for ON EMPTY and ON ERROR.
 
-use super::path::JsonPath;
-use super::value::Json;
+use super::path::{JsonPath, PathMatch, PathSearch};
+use super::value::{Json, JsonBuffers};
 use crate::functions::nested::Lists;
-use crate::functions::{FunctionError, Invocation, KernelResult, cast, string_at, strings, try_text};
-use arrow::array::{Array, ArrayRef, BooleanArray, StringArray};
+use crate::functions::prepared::PreparedArgument;
+use crate::functions::text_column::{try_write_text, value_at};
+use crate::functions::{FunctionError, Invocation, KernelResult, cast, string_at, strings};
+use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
 use std::sync::Arc;
 
@@ -36,144 +38,132 @@ pub(super) enum JsonKind {
     Object,
 }
 
-/// Applies `take` to the value at the path of each row. `take` returns `None` for a value that is not what `wanted` names.
-fn texts(
-    call: &Invocation<'_>,
+/// Lets `take` append the value at the path of each row. `take` returns false for a value that is not what `wanted` names.
+fn texts<'a>(
+    call: &Invocation<'a>,
     clauses: &QueryClauses,
     wanted: &str,
-    take: impl Fn(Json<'_>) -> Option<Result<String, FunctionError>>,
+    take: impl Fn(&mut PathSearch<'a>, PathMatch<'a>, &mut String) -> Result<bool, FunctionError>,
 ) -> KernelResult {
-    let mut cache = None;
-    try_text(call, |row| {
-        let document = string_at(&call.args[0], row)?;
-        let text = string_at(&call.args[1], row)?;
-        let nothing = || FunctionError::InvalidArgument(format!("the JSON has no {wanted} at '{text}'"));
-        let outcome = cached_path(&mut cache, text).and_then(|path| {
-            let found = match Json::parse(document) {
-                Err(_) if path.lax => None,
-                document => path.find(document?)?,
-            };
-            match found.and_then(|found| take(Json(&found))) {
-                None if !path.lax => Err(nothing()),
-                taken => taken.transpose(),
+    let documents = strings(&call.args[0]);
+    let mut paths = PreparedArgument::new(&call.args[1]);
+    let mut search = PathSearch::default();
+    try_write_text(call.rows, |row, out| {
+        let document = value_at(documents, row)?;
+        let path = match paths.try_get(row, JsonPath::parse)? {
+            Ok(path) => path,
+            Err(error) => return clauses.on_error(call, row, || error, out),
+        };
+        let found = match Json::parse(document) {
+            Err(_) if path.lax => Ok(None),
+            document => document.and_then(|document| search.find(path, document)),
+        };
+        let nothing = || {
+            let path = string_at(&call.args[1], row).unwrap_or_default();
+            FunctionError::InvalidArgument(format!("the JSON has no {wanted} at '{path}'"))
+        };
+        let start = out.len();
+        match found.and_then(|found| found.map_or(Ok(false), |found| take(&mut search, found, out))) {
+            Ok(true) => Some(Ok(())),
+            Ok(false) if path.lax => fallback(&call.args[2], row, clauses.error_on_empty.then(nothing), out),
+            Ok(false) => clauses.on_error(call, row, nothing, out),
+            Err(error) => {
+                out.truncate(start);
+                clauses.on_error(call, row, || error, out)
             }
-        });
-        match outcome {
-            Ok(Some(text)) => Some(Ok(text)),
-            Ok(None) => clauses.on_empty(call, row, nothing()),
-            Err(error) => clauses.on_error(call, row, error),
         }
     })
 }
 
-/// Parses a path unless it is the previous row's.
-fn cached_path<'c, 't>(
-    cache: &'c mut Option<(&'t str, JsonPath)>,
-    text: &'t str,
-) -> Result<&'c JsonPath, FunctionError> {
-    cache.take_if(|(known, _)| *known != text);
-    let (_, path) = match cache {
-        Some(cached) => cached,
-        None => cache.insert((text, JsonPath::parse(text)?)),
-    };
-    Ok(path)
-}
-
 impl QueryClauses {
-    fn on_empty(
-        self,
-        call: &Invocation<'_>,
-        row: usize,
-        error: FunctionError,
-    ) -> Option<Result<String, FunctionError>> {
-        fallback(&call.args[2], row, self.error_on_empty.then_some(error))
-    }
-
     fn on_error(
         self,
         call: &Invocation<'_>,
         row: usize,
-        error: FunctionError,
-    ) -> Option<Result<String, FunctionError>> {
-        fallback(&call.args[3], row, self.error_on_error.then_some(error))
+        error: impl FnOnce() -> FunctionError,
+        out: &mut String,
+    ) -> Option<Result<(), FunctionError>> {
+        fallback(&call.args[3], row, self.error_on_error.then(error), out)
     }
 }
 
-/// The error if there is one, and otherwise the row's default.
+/// Returns the error if there is one, and otherwise appends the row's default.
 fn fallback(
     defaults: &ArrayRef,
     row: usize,
     error: Option<FunctionError>,
-) -> Option<Result<String, FunctionError>> {
+    out: &mut String,
+) -> Option<Result<(), FunctionError>> {
     match error {
         Some(error) => Some(Err(error)),
-        None => string_at(defaults, row).map(|text| Ok(text.to_owned())),
+        None => string_at(defaults, row).map(|text| out.push_str(text)).map(Ok),
     }
 }
 
 pub(super) fn value(call: &Invocation<'_>, clauses: &QueryClauses) -> KernelResult {
-    let texts = texts(call, clauses, "scalar", |found| {
-        found.is_scalar().then(|| found.text())
+    let texts = texts(call, clauses, "scalar", |search, found, out| {
+        match found {
+            PathMatch::Value(value) if value.is_scalar() => search.buffers.write_text(value, out)?,
+            PathMatch::Count(_) => search.write(found, out)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
     })?;
     let values = cast::convert(&texts, call.result, true, call.zone)?;
     if values.null_count() == texts.null_count() {
         return Ok(values);
     }
-    let replaced = try_text(call, |row| match string_at(&texts, row)? {
-        text if values.is_valid(row) => Some(Ok(text.to_owned())),
-        text => clauses.on_error(
-            call,
-            row,
-            FunctionError::InvalidArgument(format!(
-                "cannot cast '{text}' to {}",
-                crate::types::name(call.result)
-            )),
-        ),
+    let ty = crate::types::name(call.result);
+    let replaced = try_write_text(call.rows, |row, out| {
+        let text = string_at(&texts, row)?;
+        if values.is_null(row) {
+            let error = || FunctionError::InvalidArgument(format!("cannot cast '{text}' to {ty}"));
+            return clauses.on_error(call, row, error, out);
+        }
+        out.push_str(text);
+        Some(Ok(()))
     })?;
     cast::convert(&replaced, call.result, false, call.zone)
 }
 
 pub(super) fn exists(call: &Invocation<'_>, clauses: &QueryClauses) -> KernelResult {
-    cast::convert(
-        &texts(call, clauses, "value", |_| Some(Ok("TRUE".into())))?,
-        call.result,
-        false,
-        call.zone,
-    )
+    let texts = texts(call, clauses, "value", |_, _, out| {
+        out.push_str("TRUE");
+        Ok(true)
+    })?;
+    cast::convert(&texts, call.result, false, call.zone)
 }
 
 pub(super) fn query(call: &Invocation<'_>, clauses: &QueryClauses) -> KernelResult {
     let as_text = *call.result == DataType::Utf8;
-    let texts = texts(
-        call,
-        clauses,
-        if as_text { "array or object" } else { "array" },
-        |found| {
-            let wraps = match clauses.wrapper {
-                ArrayWrapper::Without => false,
-                ArrayWrapper::Conditional => !found.is_array(),
-                ArrayWrapper::Unconditional => true,
-            };
-            if wraps {
-                return Some(found.written(0).map(|text| format!("[{text}]")));
-            }
-            (found.is_array() || (as_text && found.is_object())).then(|| found.written(0))
-        },
-    )?;
+    let wanted = if as_text { "array or object" } else { "array" };
+    let texts = texts(call, clauses, wanted, |search, found, out| {
+        let wraps = match clauses.wrapper {
+            ArrayWrapper::Without => false,
+            ArrayWrapper::Conditional => !found.is_array(),
+            ArrayWrapper::Unconditional => true,
+        };
+        let is_wanted = wraps || found.is_array() || (as_text && found.is_object());
+        if is_wanted {
+            out.extend(wraps.then_some('['));
+            search.write(found, out)?;
+            out.extend(wraps.then_some(']'));
+        }
+        Ok(is_wanted)
+    })?;
     if as_text {
         return Ok(texts);
     }
-    let rows: Vec<_> = strings(&texts)
+    let mut buffers = JsonBuffers::default();
+    let mut elements = Vec::new();
+    let lengths: Vec<_> = strings(&texts)
         .iter()
-        .map(|text| Some(Json(text?).children()))
+        .map(|text| Some(buffers.children(Json(text?), &mut elements).len()))
         .collect();
-    let lengths: Vec<_> = rows.iter().map(|row| row.as_ref().map(Vec::len)).collect();
-    let elements = rows
-        .iter()
-        .flatten()
-        .flatten()
-        .map(|e| (!e.is_null()).then(|| e.text()).transpose());
-    Lists::new(&lengths, Arc::new(elements.collect::<Result<StringArray, _>>()?)).arrays(call.result)
+    let values = try_write_text(elements.len(), |i, out| {
+        (!elements[i].is_null()).then(|| buffers.write_text(elements[i], out))
+    })?;
+    Lists::new(&lengths, values).arrays(call.result)
 }
 
 /// FALSE for NULL.

@@ -242,7 +242,7 @@ pub(super) fn str_to_map(call: &Invocation<'_>) -> KernelResult {
         compiled if compiled.regex.is_some() => Ok(compiled),
         compiled => check(pattern)?.map_or(Ok(compiled), Err),
     };
-    let (mut keys, mut values) = (vec![None; call.rows], vec![None; call.rows]);
+    let (mut keys, mut values) = (vec![None::<Vec<_>>; call.rows], vec![None; call.rows]);
     for row in 0..call.rows {
         let arg = |n: usize, default| call.args.get(n).map_or(Some(default), |arg| string_at(arg, row));
         let (Some(text), Some(between), Some(inside)) = (arg(0, ""), arg(1, ","), arg(2, "=")) else {
@@ -258,5 +258,5 @@ pub(super) fn str_to_map(call: &Invocation<'_>) -> KernelResult {
         let side = |n: usize| Some(pairs.iter().map(|pair| pair.get(n).copied()).collect());
         (keys[row], values[row]) = (side(0), side(1));
     }
-    Lists::of_texts(&keys).maps(&Lists::of_texts(&values).values, call.result)
+    Lists::of_texts(keys).maps(&Lists::of_texts(values).values, call.result)
 }

@@ -13,7 +13,7 @@ use crate::functions::signature::ArgType::{Int, Text};
 use crate::functions::signature::{ArgDef, Returns, arg, check_literal};
 use crate::functions::text_column::{try_write_text, value_at};
 use crate::functions::{FunctionError, Invocation, KernelResult, int_at, string_at, strings};
-use arrow::array::{AsArray, BooleanArray, Int32Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Int32Array, StringBuilder};
 use arrow::datatypes::Int32Type;
 use backtracking::either;
 use cache::{CachedRegex, compiled};
@@ -152,13 +152,17 @@ fn group(call: &Invocation<'_>, i: usize, default: usize) -> Option<usize> {
         .map_or(Some(default), |group| int_at(group, i)?.try_into().ok())
 }
 
+/// A pattern, with room for the groups of a match.
+fn with_locations(pattern: &str) -> Result<(regex::CaptureLocations, Rc<CachedRegex>), FunctionError> {
+    compiled(pattern).map(|pattern| (pattern.regex.capture_locations(), pattern))
+}
+
 fn extract(call: &Invocation<'_>) -> KernelResult {
     let (texts, mut patterns) = (strings(&call.args[0]), PreparedArgument::new(&call.args[1]));
     let groups = call.args.get(2).map(|groups| groups.as_primitive::<Int32Type>());
-    let prepare = |pattern| compiled(pattern).map(|pattern| (pattern.regex.capture_locations(), pattern));
     try_write_text(call.rows, |i, out| {
         let text = value_at(texts, i)?;
-        let (locations, pattern) = match patterns.try_get(i, prepare)? {
+        let (locations, pattern) = match patterns.try_get(i, with_locations)? {
             Ok(prepared) => prepared,
             Err(error) => return Some(Err(error)),
         };
@@ -178,15 +182,27 @@ fn extract(call: &Invocation<'_>) -> KernelResult {
 }
 
 fn extract_all(call: &Invocation<'_>) -> KernelResult {
-    let rows = each(call, |regex, text, i| {
-        let group = group(call, i, 1).filter(|group| *group < regex.captures_len())?;
-        Some(
-            find_all(regex, text)
-                .map(|found| Some(regex.captures_at(text, found.start())?.get(group)?.as_str()))
-                .collect(),
-        )
-    })?;
-    Lists::of_texts(&rows).arrays(call.result)
+    let (texts, mut patterns) = (strings(&call.args[0]), PreparedArgument::new(&call.args[1]));
+    let mut values = StringBuilder::new();
+    let mut append = |i| {
+        let text = value_at(texts, i)?;
+        let (locations, pattern) = match patterns.try_get(i, with_locations)? {
+            Ok(prepared) => prepared,
+            Err(error) => return Some(Err(error)),
+        };
+        let group = group(call, i, 1).filter(|group| *group < locations.len())?;
+        let mut count = 0;
+        for found in find_all(&pattern.regex, text) {
+            pattern.regex.captures_read_at(locations, text, found.start());
+            values.append_option(locations.get(group).map(|(start, end)| &text[start..end]));
+            count += 1;
+        }
+        Some(Ok(count))
+    };
+    let lengths = (0..call.rows)
+        .map(|i| append(i).transpose())
+        .collect::<Result<Vec<_>, _>>()?;
+    Lists::new(&lengths, Arc::new(values.finish())).arrays(call.result)
 }
 
 fn matches(call: &Invocation<'_>) -> KernelResult {
@@ -215,17 +231,24 @@ fn position(call: &Invocation<'_>) -> KernelResult {
 /// `STR_TO_MAP(text [, between pairs, inside of a pair])`: both delimiters are regular expressions.
 fn str_to_map(call: &Invocation<'_>) -> KernelResult {
     let (mut between, mut inside) = (RegexCache::default(), RegexCache::default());
-    let (mut keys, mut values) = (vec![None; call.rows], vec![None; call.rows]);
-    for i in 0..call.rows {
+    let (mut keys, mut values) = (StringBuilder::new(), StringBuilder::new());
+    let mut lengths = vec![None; call.rows];
+    let mut pairs = Vec::new();
+    for (i, length) in lengths.iter_mut().enumerate() {
         let arg = |n: usize, default| call.args.get(n).map_or(Some(default), |arg| string_at(arg, i));
         let (Some(text), Some(first), Some(second)) = (arg(0, ""), arg(1, ","), arg(2, "=")) else {
             continue;
         };
-        let mut pairs: Vec<&str> = between.get(first)?.split(text).collect();
+        pairs.extend(between.get(first)?.split(text));
         while pairs.pop_if(|pair| pair.is_empty()).is_some() {}
         let inside = inside.get(second)?;
-        let side = |n| Some(pairs.iter().map(|pair| inside.splitn(pair, 2).nth(n)).collect());
-        (keys[i], values[i]) = (side(0), side(1));
+        *length = Some(pairs.len());
+        for pair in pairs.drain(..) {
+            let mut sides = inside.splitn(pair, 2);
+            keys.append_option(sides.next());
+            values.append_option(sides.next());
+        }
     }
-    Lists::of_texts(&keys).maps(&Lists::of_texts(&values).values, call.result)
+    let values: ArrayRef = Arc::new(values.finish());
+    Lists::new(&lengths, Arc::new(keys.finish())).maps(&values, call.result)
 }

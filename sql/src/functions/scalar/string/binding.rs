@@ -6,8 +6,9 @@ use crate::error::Result;
 use crate::functions::registry::FunctionCall;
 use crate::functions::signature::ArgType::{Any, Bytes, Long};
 use crate::functions::signature::{arg, coerce_arguments};
+use crate::functions::text_column::write_text;
 use crate::functions::time::instant_at;
-use crate::functions::{BoundFunction, Invocation, KernelResult, collect_text, long_at};
+use crate::functions::{BoundFunction, Invocation, KernelResult, long_at};
 use crate::{level, types};
 use arrow::array::{Array, AsArray, BinaryArray};
 use arrow::datatypes::DataType;
@@ -63,13 +64,12 @@ fn as_in_java(value: Typed) -> Result<Typed> {
             })
         }
         DataType::Timestamp(..) => BoundFunction::new("ISO_TEXT", DataType::Utf8, |call| {
-            collect_text(call, |row| {
+            write_text(call.rows, |row, out| {
                 let at = instant_at(&call.args[0], row)?;
                 let has_seconds = at.second() > 0 || at.nanosecond() > 0;
-                Some(
-                    at.format(if has_seconds { "%FT%T%.f" } else { "%FT%R" })
-                        .to_string(),
-                )
+                at.format(if has_seconds { "%FT%T%.f" } else { "%FT%R" })
+                    .write_to(out)
+                    .ok()
             })
         }),
         _ => return Ok(value),

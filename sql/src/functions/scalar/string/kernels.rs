@@ -3,18 +3,12 @@
 use crate::functions::needle::Needle;
 use crate::functions::nested::Lists;
 use crate::functions::prepared::PreparedArgument;
-use crate::functions::text_column::{all_bytes, copy_text, value_at, write_text};
-use crate::functions::{
-    FunctionError, Invocation, KernelResult, collect_text, int_at, long_at, string_at, strings,
-};
+use crate::functions::text_column::{all_bytes, copy_text, value_at, write_joined, write_text};
+use crate::functions::{FunctionError, Invocation, KernelResult, int_at, long_at, string_at, strings};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, StringArray};
 use arrow::buffer::{Buffer, OffsetBuffer};
 use arrow::datatypes::{DataType, Int32Type};
 use std::sync::Arc;
-
-pub(crate) fn map(call: &Invocation<'_>, f: impl Fn(&str) -> String) -> KernelResult {
-    collect_text(call, |i| string_at(&call.args[0], i).map(&f))
-}
 
 /// Appends what `write` makes of each string.
 pub(crate) fn write_each(call: &Invocation<'_>, write: impl Fn(&str, &mut String)) -> KernelResult {
@@ -361,9 +355,11 @@ pub(super) fn concat_ws(call: &Invocation<'_>) -> KernelResult {
     let args: Vec<&StringArray> = call.args.iter().map(strings).collect();
     write_text(call.rows, |i, out| {
         let separator = value_at(args[0], i)?;
-        let mut parts = args[1..].iter().filter_map(|part| value_at(*part, i));
-        out.extend(parts.next());
-        parts.for_each(|part| out.extend([separator, part]));
+        write_joined(
+            args[1..].iter().filter_map(|part| value_at(*part, i)),
+            separator,
+            out,
+        );
         Some(())
     })
 }
@@ -412,12 +408,11 @@ pub(super) fn split(call: &Invocation<'_>) -> KernelResult {
         let keeps_empty = !text.is_empty() && !delimiter.is_empty();
         Some(
             text.split(delimiter)
-                .filter(|part| keeps_empty || !part.is_empty())
-                .map(Some)
-                .collect(),
+                .filter(move |part| keeps_empty || !part.is_empty())
+                .map(Some),
         )
     };
-    Lists::of_texts(&(0..call.rows).map(row).collect::<Vec<_>>()).arrays(call.result)
+    Lists::of_texts((0..call.rows).map(row)).arrays(call.result)
 }
 
 /// FALSE for NULL and for the empty string.

@@ -16,7 +16,7 @@ use kernels::{
 const TEXT: ArgDef = arg("text", Text);
 const CHARACTERS: ArgDef = arg("characters", Text).optional();
 const PRINTF_FORMAT: ArgDef =
-    arg("format", OnlyText).checked(|_, format| check_literal(format, printf::conversions));
+    arg("format", OnlyText).checked(|_, format| check_literal(format, printf::parse));
 
 fn is_decimal(text: &str) -> bool {
     cast::parse_float::<f64>(text.trim()).is_some()

@@ -1,10 +1,14 @@
 //! `PRINTF`: the conversions `s`, `d`, `x`, `f`, `b`, `n` and `%` of Java's formats, with the flags `-`, `0`, `+` and `,`.
 
-use crate::functions::scalar::math;
-use crate::functions::{FunctionError, Invocation, KernelResult, cast, string_at, try_text};
+use crate::functions::prepared::PreparedArgument;
+use crate::functions::scalar::string::kernels::split_after;
+use crate::functions::text_column::{try_write_text, value_at};
+use crate::functions::{FunctionError, Invocation, KernelResult, cast, strings};
 use crate::types;
 use arrow::datatypes::DataType;
-use regex::{Captures, Regex};
+use regex::Regex;
+use std::fmt::Write;
+use std::iter::repeat_n;
 use std::sync::LazyLock;
 
 /// A conversion, or else a lone `%`. Widths of four digits at most keep a result small.
@@ -12,19 +16,52 @@ static CONVERSION: LazyLock<Result<Regex, regex::Error>> = LazyLock::new(|| {
     Regex::new(r"%(?:(?:([0-9]{1,4})\$)?([-0+,]*)([0-9]{1,4})?(?:\.([0-9]{1,2}))?([sSdxXfbn%]))?")
 });
 
-/// The conversions of a format.
-pub(super) fn conversions(format: &str) -> Result<Vec<Captures<'_>>, FunctionError> {
-    let all: Vec<_> = CONVERSION
+pub(super) enum FormatPart<'a> {
+    Text(&'a str),
+    Value(Conversion<'a>),
+}
+
+pub(super) struct Conversion<'a> {
+    /// Counted from 1.
+    argument: usize,
+    flags: &'a str,
+    width: usize,
+    precision: Option<usize>,
+    letter: char,
+}
+
+/// The parts of a format.
+pub(super) fn parse(format: &str) -> Result<Vec<FormatPart<'_>>, FunctionError> {
+    let pattern = CONVERSION
         .as_ref()
-        .map_err(|error| FunctionError::Internal(error.to_string()))?
-        .captures_iter(format)
-        .collect();
-    if all.iter().any(|conversion| conversion.get(5).is_none()) {
-        return Err(FunctionError::InvalidPattern(format!(
-            "the format '{format}' is not supported; PRINTF supports %s, %d, %x, %f, %b, %n and %%"
-        )));
+        .map_err(|error| FunctionError::Internal(error.to_string()))?;
+    let mut parts = Vec::new();
+    let mut copied = 0;
+    let mut arguments = 1..;
+    for groups in pattern.captures_iter(format) {
+        let text = |group| groups.get(group).map_or("", |found| found.as_str());
+        let number = |group| text(group).parse::<usize>().ok();
+        let (Some(whole), Some(letter)) = (groups.get(0), text(5).chars().next()) else {
+            return Err(FunctionError::InvalidPattern(format!(
+                "the format '{format}' is not supported; PRINTF supports %s, %d, %x, %f, %b, %n and %%"
+            )));
+        };
+        parts.push(FormatPart::Text(&format[copied..whole.start()]));
+        copied = whole.end();
+        parts.push(match letter {
+            '%' => FormatPart::Text("%"),
+            'n' => FormatPart::Text("\n"),
+            _ => FormatPart::Value(Conversion {
+                argument: number(1).or_else(|| arguments.next()).unwrap_or(0),
+                flags: text(2),
+                width: number(3).unwrap_or(0),
+                precision: number(4),
+                letter,
+            }),
+        });
     }
-    Ok(all)
+    parts.push(FormatPart::Text(&format[copied..]));
+    Ok(parts)
 }
 
 /// NULL where an argument is missing or does not fit its conversion, as in Flink.
@@ -34,92 +71,126 @@ pub(super) fn printf(call: &Invocation<'_>) -> KernelResult {
         .iter()
         .map(|arg| cast::convert(arg, &DataType::Utf8, false, call.zone))
         .collect::<Result<Vec<_>, _>>()?;
-    try_text(call, |row| {
-        let format = string_at(&texts[0], row)?;
-        let written = conversions(format).map(|conversions| {
-            let (mut out, mut copied, mut next) = (String::new(), 0, 1..);
-            for conversion in conversions {
-                let whole = conversion.get(0)?;
-                out += &format[copied..whole.start()];
-                copied = whole.end();
-                match &conversion[5] {
-                    "%" => out.push('%'),
-                    "n" => out.push('\n'),
-                    _ => {
-                        let n = number(&conversion, 1)
-                            .or_else(|| next.next())
-                            .filter(|n| *n > 0)?;
-                        out += &convert(
-                            &conversion,
-                            string_at(texts.get(n)?, row),
-                            call.args[n].data_type(),
-                        )?;
-                    }
+    let types = call.args.iter().map(|arg| arg.data_type());
+    let arguments: Vec<_> = texts.iter().map(strings).zip(types).skip(1).collect();
+    let mut formats = PreparedArgument::new(&texts[0]);
+    let mut text = String::new();
+    try_write_text(call.rows, |row, out| {
+        let parts = match formats.try_get(row, parse)? {
+            Ok(parts) => parts,
+            Err(error) => return Some(Err(error)),
+        };
+        for part in parts {
+            match part {
+                FormatPart::Text(text) => out.push_str(text),
+                FormatPart::Value(conversion) => {
+                    let (values, ty) = *arguments.get(conversion.argument.checked_sub(1)?)?;
+                    conversion.convert(value_at(values, row), ty, &mut text)?;
+                    conversion.justify(&text, out);
                 }
             }
-            Some(out + &format[copied..])
-        });
-        written.transpose()
+        }
+        Some(Ok(()))
     })
 }
 
-fn number(conversion: &Captures<'_>, group: usize) -> Option<usize> {
-    conversion.get(group)?.as_str().parse().ok()
-}
-
-fn convert(conversion: &Captures<'_>, value: Option<&str>, ty: &DataType) -> Option<String> {
-    let (flags, letter) = (&conversion[2], &conversion[5]);
-    let (width, precision) = (number(conversion, 3).unwrap_or(0), number(conversion, 4));
-    let text = match (letter, value) {
-        ("b" | "s" | "S", Some(truth)) if *ty == DataType::Boolean => truth.to_lowercase(),
-        ("b", _) => value.is_some().to_string(),
-        (_, None) => "null".to_owned(),
-        ("s" | "S", Some(text)) => text.chars().take(precision.unwrap_or(usize::MAX)).collect(),
-        ("d", Some(digits)) if types::is_integer(ty) => flagged(digits, flags, width),
-        ("x" | "X", Some(digits)) if types::is_integer(ty) => {
-            let bits = digits.parse::<i64>().ok()? as u64 & (u64::MAX >> (64 - 8 * ty.primitive_width()?));
-            flagged(&format!("{bits:x}"), flags, width)
+impl Conversion<'_> {
+    /// Sets `text` to a value, which comes as the text of its cast.
+    fn convert(&self, value: Option<&str>, ty: &DataType, text: &mut String) -> Option<()> {
+        text.clear();
+        match (self.letter, value) {
+            ('b' | 's' | 'S', Some(truth)) if *ty == DataType::Boolean => {
+                text.push_str(truth);
+                text.make_ascii_lowercase();
+            }
+            ('b', _) => write!(text, "{}", value.is_some()).ok()?,
+            (_, None) => text.push_str("null"),
+            ('s' | 'S', Some(all)) => text.push_str(split_after(all, self.precision.unwrap_or(usize::MAX)).0),
+            ('d', Some(digits)) if types::is_integer(ty) => {
+                text.push_str(digits);
+                self.apply_flags(text);
+            }
+            ('x' | 'X', Some(digits)) if types::is_integer(ty) => {
+                let bits =
+                    digits.parse::<i64>().ok()? as u64 & (u64::MAX >> (64 - 8 * ty.primitive_width()?));
+                write!(text, "{bits:x}").ok()?;
+                self.apply_flags(text);
+            }
+            ('f', Some(word @ ("NaN" | "Infinity" | "-Infinity"))) if types::is_float(ty) => {
+                text.extend((word == "Infinity" && self.flags.contains('+')).then_some('+'));
+                text.push_str(word);
+            }
+            ('f', Some(digits)) if types::is_numeric(ty) && !types::is_integer(ty) => {
+                match ty {
+                    DataType::Float32 => write!(text, "{}", f64::from(digits.parse::<f32>().ok()?)).ok()?,
+                    _ if digits.contains('E') => write!(text, "{}", digits.parse::<f64>().ok()?).ok()?,
+                    _ => text.push_str(digits),
+                }
+                round(text, self.precision.unwrap_or(6));
+                self.apply_flags(text);
+            }
+            _ => return None,
         }
-        ("f", Some(digits)) if types::is_numeric(ty) && !types::is_integer(ty) => {
-            let places = precision.unwrap_or(6);
-            flagged(
-                &format!(
-                    "{:.places$}",
-                    math::round_double(digits.parse().ok()?, places as i32, false)
-                ),
-                flags,
-                width,
-            )
+        match self.letter {
+            'S' | 'X' if text.is_ascii() => text.make_ascii_uppercase(),
+            'S' => *text = text.to_uppercase(),
+            _ => {}
         }
-        _ => return None,
-    };
-    let text = if matches!(letter, "S" | "X") {
-        text.to_uppercase()
-    } else {
-        text
-    };
-    Some(if flags.contains('-') {
-        format!("{text:<width$}")
-    } else {
-        format!("{text:>width$}")
-    })
-}
-
-/// A number with its sign, its commas and its zeros.
-fn flagged(number: &str, flags: &str, width: usize) -> String {
-    let (sign, mut digits) = match number.strip_prefix('-') {
-        Some(digits) => ("-", digits.to_owned()),
-        None => (if flags.contains('+') { "+" } else { "" }, number.to_owned()),
-    };
-    let mut whole = digits.find('.').unwrap_or(digits.len());
-    while flags.contains(',') && whole > 3 {
-        whole -= 3;
-        digits.insert(whole, ',');
+        Some(())
     }
-    let width = if flags.contains('0') {
-        width.saturating_sub(sign.len())
-    } else {
-        0
-    };
-    format!("{sign}{digits:0>width$}")
+
+    /// Gives a number its sign, its commas and its zeros.
+    fn apply_flags(&self, number: &mut String) {
+        if self.flags.contains('+') && !number.starts_with('-') {
+            number.insert(0, '+');
+        }
+        let start = usize::from(number.starts_with(['+', '-']));
+        let mut whole = number.find('.').unwrap_or(number.len());
+        while self.flags.contains(',') && whole > start + 3 {
+            whole -= 3;
+            number.insert(whole, ',');
+        }
+        if self.flags.contains('0') {
+            for at in start..start + self.width.saturating_sub(number.len()) {
+                number.insert(at, '0');
+            }
+        }
+    }
+
+    fn justify(&self, text: &str, out: &mut String) {
+        let blanks = repeat_n(' ', self.width - text.chars().take(self.width).count());
+        if self.flags.contains('-') {
+            out.push_str(text);
+            out.extend(blanks);
+        } else {
+            out.extend(blanks);
+            out.push_str(text);
+        }
+    }
+}
+
+/// Brings a number without an exponent to so many places. Java rounds the digits half up, and fills with zeros.
+fn round(number: &mut String, places: usize) {
+    let point = number.find('.').unwrap_or(number.len());
+    if point < number.len() {
+        number.remove(point);
+    }
+    let mut end = point + places;
+    let rounds_up = number.as_bytes().get(end).is_some_and(|digit| *digit >= b'5');
+    number.truncate(end);
+    if rounds_up {
+        number.truncate(number.trim_end_matches('9').len());
+        match number.pop() {
+            Some(digit @ '0'..='8') => number.push(char::from(digit as u8 + 1)),
+            sign => {
+                number.extend(sign);
+                number.push('1');
+                end += 1;
+            }
+        }
+    }
+    number.extend(repeat_n('0', end - number.len()));
+    if places > 0 {
+        number.insert(end - places, '.');
+    }
 }

@@ -123,7 +123,7 @@ fn extract(call: &Invocation<'_>, field: TimeField) -> KernelResult {
         TimeField::Millisecond | TimeField::Microsecond | TimeField::Nanosecond => {
             (0..call.rows).map(value).collect()
         }
-        _ => by_second(&call.args[0], value).collect(),
+        _ => by_second(&call.args[0], value),
     };
     Ok(Arc::new(values))
 }
