@@ -42,7 +42,8 @@ pub(crate) enum Length {
     Fixed(u64),
     /// Cut.
     Max(u64),
-    /// Digits of a second: those of a TIME, or fewer than a timestamp's Arrow type has.
+    /// Digits of a second: those of a TIME, or fewer than a timestamp's Arrow type has. An array of timestamps has those of
+    /// its elements.
     Digits(u64),
 }
 
@@ -157,7 +158,14 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
             ..
         } => plain(DAY_TIME),
         T::Array(ArrayElemTypeDef::AngleBracket(element)) => {
-            sized(nested::array(from_ast(element, pos)?.data), pos)
+            let element = from_ast(element, pos)?;
+            let length = element
+                .length
+                .filter(|_| holds_timestamps(&element.data) && level::has_exact_expressions());
+            Ok(SqlType {
+                length,
+                ..sized(nested::array(element.data), pos)?
+            })
         }
         T::Map(key, value) => sized(
             nested::map(from_ast(key, pos)?.data, from_ast(value, pos)?.data),
@@ -374,6 +382,19 @@ pub(crate) fn precision(unit: TimeUnit) -> u32 {
 /// An interval, as a literal or as a value.
 pub(crate) fn is_interval(ty: &DataType) -> bool {
     matches!(ty, DataType::Interval(_) | DataType::Duration(_))
+}
+
+/// A type without the ARRAYs around it.
+pub(crate) fn innermost(ty: &DataType) -> &DataType {
+    match ty {
+        DataType::List(element) => innermost(element.data_type()),
+        _ => ty,
+    }
+}
+
+/// A timestamp, or an array of them.
+pub(crate) fn holds_timestamps(ty: &DataType) -> bool {
+    matches!(innermost(ty), DataType::Timestamp(..))
 }
 
 /// TINYINT to BIGINT.

@@ -54,7 +54,9 @@ pub(super) fn refuse(table: &TableSpec, reason: &str) -> ConnectorError {
 
 /// How the values' options begin: `value.format` has `value.json.…` beside it.
 fn value_prefix(table: &TableSpec) -> &'static str {
-    match is_upsert(table) || table.options.contains_key("value.format") {
+    match is_upsert(table)
+        || table.options.contains_key("value.format") && !table.options.contains_key("format")
+    {
         true => "value.",
         false => "",
     }
@@ -63,7 +65,14 @@ fn value_prefix(table: &TableSpec) -> &'static str {
 /// Checks the names of all options, and hands them out.
 pub(super) fn options(table: &TableSpec) -> Result<Options<'_>, ConnectorError> {
     let has = |key: &str| table.options.contains_key(key);
-    if has("format") && has("value.format") {
+    // Flink takes both, and reads only 'format' and its options.
+    if let (Some(format), Some(other)) = (table.options.get("format"), table.options.get("value.format"))
+        && (format != other
+            || table
+                .options
+                .keys()
+                .any(|key| key.starts_with(&format!("value.{format}."))))
+    {
         return Err(refuse(
             table,
             "'format' and 'value.format' mean the same; set only the second",

@@ -100,6 +100,11 @@ fn wrong_tables_are_refused_with_the_reason() {
         (spec("properties.security.protocol=SASL_SSL"), "Kerberos"),
         (spec("topic-pattern=a.*"), "together with 'topic'"),
         (spec("topic=a,b"), "a;b"),
+        (spec("format=csv"), "set only the second"),
+        (
+            spec("format=json|value.json.ignore-parse-errors=true"),
+            "set only the second",
+        ),
         (spec("key.fields=id"), "'key.format'"),
         (spec("key.format=json|key.fields=x"), "not a physical column"),
         (
@@ -204,4 +209,10 @@ fn the_manual_names_every_option() {
     {
         assert!(page.contains(&format!("{key}`")), "the manual lacks {key}");
     }
+}
+
+#[test]
+fn the_format_may_be_named_by_both_options() {
+    let table = spec("format=json|json.ignore-parse-errors=true");
+    assert!(super::table::options(&table).is_ok());
 }

@@ -486,8 +486,7 @@ impl ExprScope<'_> {
         }
         if value.ty == target.data && target.length.is_none() {
             let input = self.pending.map(|pending| pending.plan);
-            let is_widened =
-                matches!(value.ty, DataType::Timestamp(..)) && precision::is_declared(&value.expr, input);
+            let is_widened = types::holds_timestamps(&value.ty) && precision::is_declared(&value.expr, input);
             return Ok(match is_widened {
                 true => Typed::new(cast::widened(value.expr, &value.ty), value.ty, pos),
                 false => Typed { pos, ..value },

@@ -255,7 +255,7 @@ fn assign(
 
 /// A value in the declared type of its column, with that type's precision or length.
 fn fitted(value: Typed, declared: &SqlType, enforcer: LengthEnforcer, column: &str) -> Result<Typed> {
-    let is_timestamp = matches!(value.ty, DataType::Timestamp(..));
+    let is_timestamp = types::holds_timestamps(&value.ty);
     match (declared.length, enforcer) {
         (Some(Length::Digits(_)), _) if is_timestamp && level::has_exact_expressions() => {
             Ok(operator::cast_to(value, declared, false))

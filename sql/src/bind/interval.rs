@@ -48,8 +48,23 @@ pub(super) fn bind(scope: &ExprScope<'_>, syntax: &ast::Interval) -> Result<Type
     }
     match may_be_alias {
         true => scope.bind(value),
-        false => literal::interval(syntax, scope.pos),
+        false if matches!(value, ast::Expr::Value(_)) || syntax.last_field.is_some() => {
+            literal::interval(syntax, scope.pos)
+        }
+        false => of_count(scope.bind(value)?, syntax, scope.pos),
     }
+}
+
+/// `INTERVAL n DAY`, which is `n * INTERVAL '1' DAY`.
+fn of_count(count: Typed, syntax: &ast::Interval, pos: Pos) -> Result<Typed> {
+    if !types::is_numeric(&count.ty) || !crate::level::has_exact_expressions() {
+        return literal::interval(syntax, pos);
+    }
+    let unit = ast::Interval {
+        value: Box::new(ast::Expr::value(ast::Value::SingleQuotedString("1".into()))),
+        ..syntax.clone()
+    };
+    operator::arithmetic(count, ArithmeticOp::Multiply, literal::interval(&unit, pos)?, pos)
 }
 
 /// The months and the milliseconds of a constant interval.

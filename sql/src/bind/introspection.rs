@@ -9,7 +9,7 @@ use crate::plan::precision;
 use crate::types::{self, Length, SqlType};
 use arrow::datatypes::DataType;
 use datafusion_common::{DFSchema, ScalarValue};
-use datafusion_expr::{Expr, ExprSchemable};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use sqlparser::ast::{FunctionArg, FunctionArgExpr};
 
 #[rustfmt::skip]
@@ -62,7 +62,7 @@ fn type_of(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> 
         (Some(ScalarValue::Utf8(Some(text))), _) => Some(Length::Fixed(text.chars().count() as u64)),
         (Some(ScalarValue::Binary(Some(bytes))), _) => Some(Length::Fixed(bytes.len() as u64)),
         (_, DataType::Time32(_)) => Some(Length::Digits(precision::of(&value.expr, input).unwrap_or(0))),
-        (_, DataType::Timestamp(..)) => precision::of(&value.expr, input).map(Length::Digits),
+        (_, ty) if types::holds_timestamps(ty) => precision::of(&value.expr, input).map(Length::Digits),
         _ => BoundFunction::of(&value.expr).and_then(cast::target_length),
     };
     let mut name = types::declared_name(&SqlType {
@@ -72,19 +72,34 @@ fn type_of(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> 
     if is_serializable {
         name = serializable(&name);
     }
-    let nothing = DFSchema::empty();
-    if !is_nullable(&value.expr, input.map_or(&nothing, |plan| plan.schema())) {
+    if !is_nullable(&value.expr, input) {
         name += " NOT NULL";
     }
     Ok(Typed::literal(name.into(), call.pos))
 }
 
-fn is_nullable(value: &Expr, columns: &DFSchema) -> bool {
-    match (value, BoundFunction::of(value)) {
-        (Expr::ScalarFunction(call), Some(function)) if function.name == "CAST" => {
-            call.args.iter().any(|arg| is_nullable(arg, columns))
+fn is_nullable(value: &Expr, input: Option<&LogicalPlan>) -> bool {
+    match (value, input) {
+        (Expr::ScalarFunction(call), _) if call.name() == "CAST" => {
+            call.args.iter().any(|arg| is_nullable(arg, input))
         }
-        _ => value.nullable(columns).unwrap_or(true),
+        (Expr::Alias(alias), _) => is_nullable(&alias.expr, input),
+        (Expr::Column(column), Some(plan)) => {
+            let index = plan.schema().maybe_index_of_column(column);
+            index.is_none_or(|index| is_nullable_column(plan, index))
+        }
+        (_, Some(plan)) => value.nullable(plan.schema()).unwrap_or(true),
+        (_, None) => value.nullable(&DFSchema::empty()).unwrap_or(true),
+    }
+}
+
+/// A plan's schema takes every cast for nullable, so views and subqueries are looked into.
+fn is_nullable_column(plan: &LogicalPlan, index: usize) -> bool {
+    match plan {
+        LogicalPlan::Projection(projection) => is_nullable(&projection.expr[index], Some(&projection.input)),
+        LogicalPlan::SubqueryAlias(alias) => is_nullable_column(&alias.input, index),
+        LogicalPlan::Filter(filter) => is_nullable_column(&filter.input, index),
+        _ => plan.schema().field(index).is_nullable(),
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(String, Typed)>> {
     fields.iter().map(|field| named(field.name())).collect()
 }
 
-/// `array[n]`, `map[key]`, `row['name']`
+/// `array[n]`, `map[key]`, `row['name']`, `row[n]`
 fn item(of: Typed, index: Typed) -> Result<Typed> {
     let pos = of.pos;
     if is_variant(&of.ty) {
@@ -142,6 +142,11 @@ fn item(of: Typed, index: Typed) -> Result<Typed> {
     }
     if let (DataType::Struct(_), Some(name)) = (&of.ty, index.as_text()) {
         return field(of, &Ident::new(name));
+    }
+    if let (DataType::Struct(fields), Some(ScalarValue::Int32(Some(n @ 1..)))) = (&of.ty, index.as_literal())
+        && let Some(name) = fields.get(*n as usize - 1).map(|field| Ident::new(field.name()))
+    {
+        return field(of, &name);
     }
     let (of, by) = (types::name(&of.ty), types::name(&index.ty));
     Err(PlanError::new(

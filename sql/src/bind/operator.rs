@@ -87,6 +87,16 @@ fn comparable(left: Typed, right: Typed, pos: Pos) -> Result<(Typed, Typed)> {
     Ok((comparand(left, &ty)?, comparand(right, &ty)?))
 }
 
+/// The same for <, <=, >, >= and BETWEEN. Flink casts a string to a number for them, but rejects = and <> between the two.
+fn orderable(left: Typed, right: Typed, pos: Pos) -> Result<(Typed, Typed)> {
+    match (left.ty.clone(), right.ty.clone()) {
+        (DataType::Utf8, number) | (number, DataType::Utf8) if types::is_numeric(&number) => {
+            Ok((coerce(left, &number)?, coerce(right, &number)?))
+        }
+        _ => comparable(left, right, pos),
+    }
+}
+
 /// A value in the type in which it is compared. A string that is compared with a time is NULL if it cannot be parsed, because
 /// one row must not fail the job. A literal that cannot be parsed is an error in the statement.
 pub(crate) fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
@@ -114,13 +124,11 @@ pub(super) fn saturates(typed: &Typed, to: &DataType) -> bool {
 
 /// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS [NOT] DISTINCT FROM
 pub(crate) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Result<Typed> {
-    // Flink casts a string to a number for <, <=, > and >=, but rejects = and <> between them.
     let orders = matches!(op, Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq);
-    let (left, right) = match (left.ty.clone(), right.ty.clone()) {
-        (DataType::Utf8, number) | (number, DataType::Utf8) if orders && types::is_numeric(&number) => {
-            (coerce(left, &number)?, coerce(right, &number)?)
-        }
-        _ => comparable(left, right, pos)?,
+    let (left, right) = if orders {
+        orderable(left, right, pos)?
+    } else {
+        comparable(left, right, pos)?
     };
     if left.ty.is_nested() {
         return nested::compare(left, op, right, pos);
@@ -179,8 +187,8 @@ pub(crate) fn boolean(typed: Typed, context: &str) -> Result<Typed> {
 
 /// `x [NOT] BETWEEN low AND high`
 pub(crate) fn between(value: Typed, negated: bool, low: Typed, high: Typed, pos: Pos) -> Result<Typed> {
-    let (value_low, low) = comparable(value.clone(), low, pos)?;
-    let (value_high, high) = comparable(value, high, pos)?;
+    let (value_low, low) = orderable(value.clone(), low, pos)?;
+    let (value_high, high) = orderable(value, high, pos)?;
     if let Some(bound) = [&low, &high].into_iter().find(|bound| bound.ty.is_nested()) {
         return Err(nested::unordered(&bound.ty, pos));
     }
@@ -206,10 +214,31 @@ pub(crate) fn between(value: Typed, negated: bool, low: Typed, high: Typed, pos:
     Ok(Typed::new(expr, DataType::Boolean, pos))
 }
 
+/// Flink reads the literals of `n IN ('1', '2')` as numbers, and those of `s IN (1, 2)` as strings.
+fn list_item(item: Typed, wanted: &DataType) -> Result<Typed> {
+    if !level::has_exact_expressions() || item.as_literal().is_none() {
+        return Ok(item);
+    }
+    match item.as_text().map(str::trim) {
+        Some(text) if types::is_numeric(wanted) && text.parse::<f64>().is_ok_and(f64::is_finite) => {
+            let digits = sqlparser::ast::Value::Number(text.trim_start_matches(['+', '-']).to_owned(), false);
+            let number = literal::value(&digits, item.pos)?;
+            let negative = number
+                .as_literal()
+                .filter(|_| text.starts_with('-'))
+                .and_then(literal::negate);
+            Ok(negative.map_or(number, |negative| Typed::literal(negative, item.pos)))
+        }
+        None if *wanted == DataType::Utf8 && types::is_numeric(&item.ty) => coerce(item, wanted),
+        _ => Ok(item),
+    }
+}
+
 /// `x [NOT] IN (a, b, c)`
 pub(crate) fn in_list(value: Typed, list: Vec<Typed>, negated: bool, pos: Pos) -> Result<Typed> {
     let value = valued(value);
-    let list: Vec<Typed> = list.into_iter().map(valued).collect();
+    let list = list.into_iter().map(|item| list_item(valued(item), &value.ty));
+    let list = list.collect::<Result<Vec<_>>>()?;
     let mut ty = value.ty.clone();
     for item in &list {
         let string = |t: &DataType| *t == DataType::Utf8;

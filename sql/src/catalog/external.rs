@@ -507,6 +507,14 @@ impl Catalog {
                 .map(|o| (o.key.clone(), Some(o.value.clone())))
                 .collect(),
             Alteration::Reset(keys) => keys.iter().map(|key| (key.clone(), None)).collect(),
+            Alteration::Schema(_) => {
+                let advice = "change it with another client of the catalog";
+                return Err(PlanError::unsupported(
+                    name.pos,
+                    "changing the schema of an Iceberg table",
+                    advice,
+                ));
+            }
             Alteration::Rename(_) => {
                 let advice = "rename it with another client of the catalog";
                 return Err(PlanError::unsupported(

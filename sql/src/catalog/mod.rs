@@ -1,5 +1,6 @@
 //! The script's tables and views by their names. Knows nothing of connectors beyond the options' text.
 
+mod alter;
 mod databases;
 mod dead_letter;
 mod external;
@@ -296,9 +297,13 @@ impl Catalog {
         else {
             return Ok(Vec::new());
         };
+        Ok(self.views_reading(|table| table.name == name))
+    }
+
+    fn views_reading(&self, is_wanted: impl Fn(&CatalogTable) -> bool) -> Vec<String> {
         let reads = |node: &LogicalPlan| match node {
             LogicalPlan::TableScan(scan) => {
-                Ok(scanned_table(&scan.source).is_some_and(|table| table.name == name))
+                Ok(scanned_table(&scan.source).is_some_and(|table| is_wanted(table.as_ref())))
             }
             _ => Ok(false),
         };
@@ -306,7 +311,7 @@ impl Catalog {
             Relation::View { plan, .. } => plan.exists(reads).unwrap_or_default(),
             Relation::Table { .. } => false,
         });
-        Ok(views.map(|(key, _)| key.name.short()).collect())
+        views.map(|(key, _)| key.name.short()).collect()
     }
 
     pub(crate) fn alter(
@@ -327,6 +332,19 @@ impl Catalog {
         self.alter_external(name, change)?;
         match change {
             Alteration::Rename(to) => self.rename(name, to),
+            Alteration::Schema(change) => {
+                let (table, definition) = self.table(name, "ALTER TABLE")?;
+                // A view's plan is bound to the old columns.
+                if let Some(view) = self.views_reading(|read| read.declared == table.declared).first() {
+                    let text = format!(
+                        "the view {view} reads the table {name}: drop the view, and create it again after ALTER TABLE"
+                    );
+                    return Err(PlanError::new(name.pos, text));
+                }
+                let mut changed = definition.clone();
+                changed.change_schema(change, name.pos)?;
+                self.redefine(name, bind, |table| *table = changed)
+            }
             Alteration::Set(options) => self.redefine(name, bind, |table| table.set_options(options)),
             Alteration::Reset(keys) => self.redefine(name, bind, |table| {
                 table.options.retain(|o| !keys.contains(&o.key))

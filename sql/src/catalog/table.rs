@@ -64,7 +64,10 @@ impl CatalogTable {
             self.option_pos.insert(key.clone(), pos);
             if key == "connector" {
                 self.spec.connector = value;
-            } else {
+            } else if key != "property-version"
+                || !crate::level::reached(holdfast_common::features::UNKNOWN_KEYS)
+            {
+                // Each of Flink's connectors takes 'property-version' and ignores it.
                 self.spec.options.insert(key, value);
             }
         }

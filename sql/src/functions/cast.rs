@@ -106,7 +106,7 @@ pub(crate) fn written_value(expr: &Expr) -> Option<&Expr> {
     let lacks_digits = function.parameters::<CastParameters>()?.source_digits.is_none();
     call.args
         .first()
-        .filter(|_| lacks_digits && function.result == DataType::Utf8)
+        .filter(|_| lacks_digits && *types::innermost(&function.result) == DataType::Utf8)
 }
 
 /// Gives a cast to text the declared precision of its TIME or TIMESTAMP, which Arrow's types do not carry. Any other
@@ -147,31 +147,37 @@ fn in_precision(texts: &ArrayRef, of: &DataType, digits: usize) -> KernelResult 
     })
 }
 
-/// Times, or arrays of them, as text in a precision.
-fn written(times: &ArrayRef, digits: usize, zone: Zone) -> KernelResult {
-    let text = |array: &ArrayRef| convert(array, &DataType::Utf8, false, zone);
-    if !matches!(times.data_type(), DataType::List(_)) {
-        return in_precision(&text(times)?, times.data_type(), digits);
+/// Times, or arrays of them, as text or arrays of text in a precision.
+fn written(times: &ArrayRef, to: &DataType, digits: usize, zone: Zone) -> KernelResult {
+    let text = |array: &ArrayRef| convert(array, to, false, zone);
+    let elements =
+        |to: &DataType| cast_nested::map_inner(times, to, &|times, to| written(times, to, digits, zone));
+    match (times.data_type(), to) {
+        (DataType::List(_), DataType::List(_)) => elements(to),
+        (DataType::List(_), _) => text(&elements(&holdfast_dataflow::nested::array(DataType::Utf8))?),
+        (of, _) => in_precision(&text(times)?, of, digits),
     }
-    let texts = holdfast_dataflow::nested::array(DataType::Utf8);
-    text(&cast_nested::map_inner(times, &texts, &|elements, _| {
-        written(elements, digits, zone)
-    })?)
+}
+
+/// Times, or arrays of them, with so many digits of a second.
+fn truncated(times: &ArrayRef, digits: u16) -> KernelResult {
+    if times.data_type().is_nested() {
+        return cast_nested::map_inner(times, times.data_type(), &|times, _| truncated(times, digits));
+    }
+    let cut = |i| Some(time::instant_at(times, i)?.trunc_subsecs(digits));
+    time::from_instants((0..times.len()).map(cut), times.data_type())
 }
 
 fn evaluate(call: &Invocation<'_>, parameters: &CastParameters) -> KernelResult {
     let out = match parameters.source_digits {
-        Some(digits) => written(&call.args[0], digits as usize, call.zone)?,
+        Some(digits) => written(&call.args[0], call.result, digits as usize, call.zone)?,
         None => convert(&call.args[0], call.result, parameters.is_try, call.zone)?,
     };
     let characters = |length: u64| usize::try_from(length).unwrap_or(usize::MAX);
     Ok(match parameters.length {
         Some(Length::Fixed(length)) => fit(&out, true, characters(length)),
         Some(Length::Max(length)) => fit(&out, false, characters(length)),
-        Some(Length::Digits(digits)) => {
-            let truncated = |i| Some(time::instant_at(&out, i)?.trunc_subsecs(digits as u16));
-            time::from_instants((0..call.rows).map(truncated), call.result)?
-        }
+        Some(Length::Digits(digits)) => truncated(&out, digits as u16)?,
         None => out,
     })
 }

@@ -238,8 +238,11 @@ impl ScriptParser<'_> {
             Alteration::Set(ddl::options(self)?)
         } else if self.take_words(&["RESET"]) {
             Alteration::Reset(self.list(|script| script.string("an option's name in single quotes"))?)
+        } else if let Some(change) = super::alter::schema_change(self, &name)? {
+            crate::level::require_patterns_and_functions("changing a table's schema", pos)?;
+            Alteration::Schema(change)
         } else {
-            return Err(self.rejection(self.pos(), "ALTER ...", "RENAME TO, SET or RESET"));
+            return Err(self.rejection(self.pos(), "ALTER ...", "ADD, MODIFY, DROP, RENAME, SET or RESET"));
         };
         Ok(Definition::Alter {
             name,

@@ -27,6 +27,23 @@ pub(crate) struct CreateTable {
 }
 
 impl CreateTable {
+    /// A definition with nothing in it.
+    pub(super) fn named(name: QualifiedName) -> Self {
+        Self {
+            name,
+            temporary: false,
+            if_not_exists: false,
+            columns: Vec::new(),
+            watermark: None,
+            primary_key: None,
+            comment: None,
+            partitioned_by: Vec::new(),
+            options: Vec::new(),
+            with_pos: Pos::default(),
+            like: None,
+        }
+    }
+
     /// Lays options over the table's.
     pub(crate) fn set_options(&mut self, options: &[TableOption]) {
         let keys: HashSet<&String> = options.iter().map(|option| &option.key).collect();
@@ -148,23 +165,24 @@ pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Re
     let if_not_exists = script.if_not_exists();
     let name = script.name()?;
     let mut table = CreateTable {
-        name,
         temporary,
         if_not_exists,
-        columns: Vec::new(),
-        watermark: None,
-        primary_key: None,
-        comment: None,
-        partitioned_by: Vec::new(),
-        options: Vec::new(),
-        with_pos: Pos::default(),
-        like: None,
+        ..CreateTable::named(name)
     };
     if !matches!(
         script.peek_word(0).as_deref(),
         Some("COMMENT" | "PARTITIONED" | "WITH" | "LIKE" | "AS")
     ) {
-        script.list(|script| element(script, &mut table))?;
+        script.list(|script| {
+            let columns = table.columns.len();
+            element(script, &mut table)?;
+            if table.columns.len() > columns
+                && !matches!(script.parser.peek_token_ref().token, Token::Comma | Token::RParen)
+            {
+                return Err(script.unexpected("',' or ')' after the column"));
+            }
+            Ok(())
+        })?;
     }
     table.comment = script.comment()?;
     if script.peek_word(0).as_deref() == Some("DISTRIBUTED") {
@@ -213,7 +231,7 @@ fn like(script: &mut ScriptParser<'_>) -> Result<LikeClause> {
 }
 
 /// A column, a watermark or a constraint.
-fn element(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> {
+pub(super) fn element(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> {
     let pos = script.pos();
     match (script.peek_word(0).as_deref(), script.peek_word(1).as_deref()) {
         (Some("WATERMARK"), Some("FOR")) => {
@@ -310,13 +328,15 @@ fn column(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> 
         ColumnKind::Physical(ty)
     };
     let pos = script.pos();
-    if script.take_words(&["PRIMARY", "KEY"]) {
+    let is_named = script.take_words(&["CONSTRAINT"]);
+    if is_named {
+        script.ident()?;
+        script.expect_words(&["PRIMARY", "KEY"])?;
+    }
+    if is_named || script.take_words(&["PRIMARY", "KEY"]) {
         primary_key(script, table, pos, vec![name.clone()])?;
     }
     let comment = script.comment()?;
-    if !matches!(script.parser.peek_token_ref().token, Token::Comma | Token::RParen) {
-        return Err(script.unexpected("',' or ')' after the column"));
-    }
     table.columns.push(ColumnDef { name, kind, comment });
     Ok(())
 }

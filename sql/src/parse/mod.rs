@@ -1,5 +1,6 @@
 //! From script text to statements with positions. Knows the grammar, not the catalog.
 
+pub(crate) mod alter;
 pub(crate) mod boundary;
 pub(crate) mod characters;
 mod client;

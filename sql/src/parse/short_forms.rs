@@ -16,6 +16,31 @@ pub(super) fn keyword(token: &TokenWithSpan) -> Keyword {
     }
 }
 
+/// Words that begin a clause in other dialects, and are ordinary names in Flink's.
+const FOREIGN_KEYWORDS: &[Keyword] = {
+    use Keyword::*;
+    &[
+        ANALYZE, CLUSTER, DISTRIBUTE, EXCLUDE, FORMAT, OPERATOR, OUTPUT, RETURNING, SAMPLE, SETTINGS, SORT,
+        TOP, VIEW,
+    ]
+};
+
+/// Makes them names, unless their clause follows: the binder rejects that with a better message.
+fn free_foreign_keywords(tokens: &mut [TokenWithSpan], significant: &[usize]) {
+    for (index, &at) in significant.iter().enumerate() {
+        let next = significant.get(index + 1).map(|next| &tokens[*next]);
+        let is_clause = next
+            .is_some_and(|next| keyword(next) == Keyword::BY || matches!(next.token, Token::Number(..)))
+            || index > 0 && keyword(&tokens[significant[index - 1]]) == Keyword::LATERAL;
+        if let Token::Word(word) = &mut tokens[at].token
+            && !is_clause
+            && FOREIGN_KEYWORDS.contains(&word.keyword)
+        {
+            word.keyword = Keyword::NoKeyword;
+        }
+    }
+}
+
 /// Brackets or a CASE around a token.
 enum Open {
     Brackets,
@@ -28,8 +53,9 @@ enum Open {
 }
 
 /// Writes `TRIM(LEADING FROM s)` as `TRIM(LEADING ' ' FROM s)`, and `WHEN 1, 2 THEN` as `WHEN [1, 2] THEN`.
-pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+pub(super) fn rewrite(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let significant = significant(&tokens);
+    free_foreign_keywords(&mut tokens, &significant);
     let mut inserted = Vec::new();
     let mut open = Vec::new();
     for (index, &at) in significant.iter().enumerate() {

@@ -100,6 +100,7 @@ pub(crate) enum Alteration {
     Rename(QualifiedName),
     Set(Vec<TableOption>),
     Reset(Vec<String>),
+    Schema(super::alter::SchemaChange),
 }
 
 /// A question about definitions.

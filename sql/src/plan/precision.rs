@@ -83,7 +83,7 @@ fn digits(expr: &Expr, of_column: OfColumn<'_>) -> Option<u64> {
             let function = BoundFunction::of(expr)?;
             match function.name {
                 _ if function.parameters::<AddedToDate>().is_some() => Some(6),
-                "+" => digits(call.args.first()?, of_column),
+                "+" | "[]" => digits(call.args.first()?, of_column),
                 "INTERVAL" | "TIMESTAMPADD" | "FLOOR" | "CEIL" => digits(call.args.last()?, of_column),
                 MatchReference::NAME => digits(call.args.first()?, of_column),
                 "GREATEST" | "LEAST" | "ARRAY" => {
@@ -122,7 +122,7 @@ fn in_inputs<'a>(inputs: impl IntoIterator<Item = &'a LogicalPlan>, column: &Col
 /// The precision of a plan's column.
 fn of_output(plan: &LogicalPlan, index: usize) -> Option<u64> {
     let (relation, field) = plan.schema().qualified_field(index);
-    if !crate::types::is_temporal(field.data_type()) {
+    if !crate::types::is_temporal(crate::types::innermost(field.data_type())) {
         return None;
     }
     match super::node(plan)?.column_lineage(index) {

@@ -254,3 +254,16 @@ fn a_unicode_string_is_allowed_wherever_a_string_is() {
     let shown = holdfast_common::secrets::hide_script(table);
     assert!(!shown.contains("se,") && !shown.contains("me'"), "{shown}");
 }
+
+#[test]
+fn a_view_keeps_the_types_of_its_columns() {
+    let prelude = "CREATE TABLE base (j INT, us TIMESTAMP(6)) WITH ('connector' = 'datagen');
+                   CREATE VIEW t AS SELECT j, CAST(1 AS BIGINT) AS n, CAST(ARRAY[us] AS ARRAY<TIMESTAMP(2)>) AS a FROM base";
+    for (expression, expected) in [
+        ("TYPEOF(n)", "STRING: BIGINT NOT NULL"),
+        ("TYPEOF(j)", "STRING: INT"),
+        ("CAST(a AS STRING)", "STRING: [2013-01-31 23:59:59.99]"),
+    ] {
+        assert_eq!(evaluate(prelude, &format!("{expression} WHERE j = 2")), expected);
+    }
+}

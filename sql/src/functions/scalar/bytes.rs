@@ -2,12 +2,14 @@
 
 use crate::bind::Typed;
 use crate::error::PlanError;
-use crate::functions::registry::{Category, kernel};
+use crate::functions::registry::{Category, FunctionCall, generic, kernel};
 use crate::functions::signature::ArgType::{Bytes, Int, OnlyText};
-use crate::functions::signature::{ArgDef, Returns, arg, check_literal};
+use crate::functions::signature::{ArgDef, Returns, arg, check_literal, coerce_arguments};
 use crate::functions::text_column::{try_write_text, write_text};
 use crate::functions::{FunctionError, Invocation, KernelResult, int_at, string_at, strings, try_text};
+use crate::{level, types};
 use arrow::array::{Array, AsArray, BinaryArray, Int32Array};
+use arrow::datatypes::{DataType, Float32Type, Float64Type, Int64Type};
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use datafusion_common::ScalarValue;
@@ -44,8 +46,8 @@ pub(crate) const CATEGORY: Category = Category {
             .fallible()
             .doc("Returns the SHA-2 digest of 224, 256, 384 or 512 bits in hexadecimal digits.")
             .example("LEFT(SHA2('abc', 256), 16)", "ba7816bf8f01cfea"),
-        kernel("HASH_CODE", &[TEXT], Returns::Int, hash_code)
-            .doc("Returns the absolute value of Java's `String.hashCode()`.")
+        generic("HASH_CODE", "HASH_CODE(value)", bind_hash_code)
+            .doc("Returns Java's `hashCode()` of an integer, FLOAT, DOUBLE or BOOLEAN, and its absolute value for a string.")
             .example("HASH_CODE('abc')", "96354"),
         kernel("TO_BASE64", &[DATA], Returns::Text, to_base64)
             .doc("Encodes as Base64.")
@@ -131,6 +133,39 @@ fn sha2(call: &Invocation<'_>) -> KernelResult {
 }
 
 /// Java's hash of a string, without its sign.
+fn bind_hash_code(call: &FunctionCall) -> Result<Typed, PlanError> {
+    let [value] = call.exactly()?;
+    let is_primitive =
+        types::is_integer(&value.ty) || types::is_float(&value.ty) || value.ty == DataType::Boolean;
+    let (function, args) = match is_primitive && level::has_exact_expressions() {
+        true => (call.function(DataType::Int32, primitive_hash_code), vec![value]),
+        false => (
+            call.function(DataType::Int32, hash_code),
+            coerce_arguments(call, &[TEXT])?,
+        ),
+    };
+    Ok(Typed::call(function, args, call.pos))
+}
+
+fn primitive_hash_code(call: &Invocation<'_>) -> KernelResult {
+    let values = &call.args[0];
+    let folded = |bits: u64| (bits ^ (bits >> 32)) as i32;
+    let of_double = |x: f64| folded(if x.is_nan() { f64::NAN } else { x }.to_bits());
+    let of_float = |x: f32| (if x.is_nan() { f32::NAN } else { x }).to_bits().cast_signed();
+    let hashes: Int32Array = match values.data_type() {
+        DataType::Boolean => {
+            Int32Array::from_unary(values.as_boolean(), |truth| if truth { 1231 } else { 1237 })
+        }
+        DataType::Int64 => values
+            .as_primitive::<Int64Type>()
+            .unary(|n| folded(n.cast_unsigned())),
+        DataType::Float64 => values.as_primitive::<Float64Type>().unary(of_double),
+        DataType::Float32 => values.as_primitive::<Float32Type>().unary(of_float),
+        _ => return Ok(arrow::compute::cast(values, &DataType::Int32)?),
+    };
+    Ok(Arc::new(hashes))
+}
+
 fn hash_code(call: &Invocation<'_>) -> KernelResult {
     let hash = |text: &str| {
         text.encode_utf16()

@@ -26,8 +26,15 @@ enum PathStep {
     Children,
     /// The value and all below it.
     Descend,
-    /// Elements that have a value at a path, which compares to a constant by one of the orderings.
-    Filter(Vec<PathStep>, Option<(&'static [Ordering], String)>),
+    /// Elements that pass all tests of one of the alternatives.
+    Filter(Vec<Vec<FilterTest>>),
+}
+
+/// Whether there is a value at a path, which compares to a constant by one of the orderings.
+#[derive(Debug)]
+struct FilterTest {
+    path: Vec<PathStep>,
+    comparison: Option<(&'static [Ordering], String)>,
 }
 
 const COMPARISONS: [(&str, &[Ordering]); 6] = [
@@ -113,7 +120,9 @@ fn bracket(text: &str) -> Option<(PathStep, &str)> {
     }
     if let Some(condition) = text.strip_prefix("?(") {
         let (condition, after) = condition.split_once(")]")?;
-        return Some((filter(condition.trim().strip_prefix('@')?)?, after));
+        let tests = |all| split_unquoted(all, "&&").into_iter().map(filter_test).collect();
+        let alternatives = split_unquoted(condition, "||").into_iter().map(tests);
+        return Some((PathStep::Filter(alternatives.collect::<Option<_>>()?), after));
     }
     let (inside, after) = text.split_once(']')?;
     let number = |text: &str| text.trim().parse().ok();
@@ -132,9 +141,37 @@ fn bracket(text: &str) -> Option<(PathStep, &str)> {
     Some((step, after))
 }
 
-fn filter(condition: &str) -> Option<PathStep> {
+/// The operands of `&&` or `||`, each of which begins with `@`.
+fn split_unquoted<'t>(text: &'t str, operator: &str) -> Vec<&'t str> {
+    let mut operands = Vec::new();
+    let mut start = 0;
+    let mut quote = None;
+    for (at, c) in text.char_indices() {
+        match (quote, c) {
+            (None, '\'' | '"') => quote = Some(c),
+            (Some(open), _) if open == c => quote = None,
+            (None, _)
+                if text[at..]
+                    .strip_prefix(operator)
+                    .is_some_and(|rest| rest.trim_start().starts_with('@')) =>
+            {
+                operands.push(&text[start..at]);
+                start = at + operator.len();
+            }
+            _ => {}
+        }
+    }
+    operands.push(&text[start..]);
+    operands
+}
+
+fn filter_test(text: &str) -> Option<FilterTest> {
+    let condition = text.trim().strip_prefix('@')?;
     let Some(at) = condition.find(['=', '!', '<', '>']) else {
-        return Some(PathStep::Filter(steps(condition)?, None));
+        return Some(FilterTest {
+            path: steps(condition)?,
+            comparison: None,
+        });
     };
     let (path, rest) = condition.split_at(at);
     let (constant, orderings) = COMPARISONS
@@ -152,7 +189,10 @@ fn filter(condition: &str) -> Option<PathStep> {
             .0
             .to_owned(),
     };
-    Some(PathStep::Filter(steps(path.trim())?, Some((orderings, constant))))
+    Some(FilterTest {
+        path: steps(path.trim())?,
+        comparison: Some((orderings, constant)),
+    })
 }
 
 /// What a path has found.
@@ -273,22 +313,39 @@ impl<'a> PathSearch<'a> {
                     self.apply(step, self.children[i], deeper(depth)?)?;
                 }
             }
-            PathStep::Filter(path, test) => {
+            PathStep::Filter(alternatives) => {
                 for i in start..self.children.len() {
-                    let kept = self.found.len();
-                    self.found.push(self.children[i]);
-                    self.follow(path, kept)?;
-                    let there = self.found.drain(kept..).next_back();
-                    let matches = test.as_ref().map_or(there.is_some(), |(orderings, constant)| {
-                        let order = there.and_then(|there| order(there, Json(constant)));
-                        order.map_or(*orderings == UNEQUAL, |order| orderings.contains(&order))
-                    });
-                    self.found.extend(matches.then_some(self.children[i]));
+                    for tests in alternatives {
+                        if self.passes(tests, self.children[i])? {
+                            self.found.push(self.children[i]);
+                            break;
+                        }
+                    }
                 }
             }
         }
         self.children.truncate(start);
         Ok(())
+    }
+
+    fn passes(&mut self, tests: &[FilterTest], value: Json<'a>) -> Result<bool, FunctionError> {
+        for test in tests {
+            let kept = self.found.len();
+            self.found.push(value);
+            self.follow(&test.path, kept)?;
+            let there = self.found.drain(kept..).next_back();
+            let passes = test
+                .comparison
+                .as_ref()
+                .map_or(there.is_some(), |(orderings, constant)| {
+                    let order = there.and_then(|there| order(there, Json(constant)));
+                    order.map_or(*orderings == UNEQUAL, |order| orderings.contains(&order))
+                });
+            if !passes {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }
 

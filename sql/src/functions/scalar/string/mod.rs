@@ -140,7 +140,7 @@ pub(crate) const CATEGORY: Category = Category {
             .example("ELT(2, 'red', 'tan', 'sky')", "tan"),
         generic("PRINTF", "PRINTF(format STRING [, value ANY, ...])", binding::printf)
             .fallible()
-            .doc("Formats values with Java's conversions `%s`, `%d`, `%x`, `%f`, `%b` and `%n`.")
+            .doc("Formats values with Java's conversions `%s`, `%c`, `%d`, `%o`, `%x`, `%e`, `%f`, `%b` and `%n`.")
             .example("PRINTF('%s: %05d', 'id', 42)", "id: 00042"),
     ],
 };

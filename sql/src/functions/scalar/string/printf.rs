@@ -1,4 +1,4 @@
-//! `PRINTF`: the conversions `s`, `d`, `x`, `f`, `b`, `n` and `%` of Java's formats, with the flags `-`, `0`, `+` and `,`.
+//! `PRINTF`: Java's conversions `s`, `c`, `d`, `o`, `x`, `e`, `f`, `b`, `n` and `%`, with the flags `-`, `0`, `+` and `,`.
 
 use crate::functions::prepared::PreparedArgument;
 use crate::functions::scalar::string::kernels::split_after;
@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 /// A conversion, or else a lone `%`. Widths of four digits at most keep a result small.
 static CONVERSION: LazyLock<Result<Regex, regex::Error>> = LazyLock::new(|| {
-    Regex::new(r"%(?:(?:([0-9]{1,4})\$)?([-0+,]*)([0-9]{1,4})?(?:\.([0-9]{1,2}))?([sSdxXfbn%]))?")
+    Regex::new(r"%(?:(?:([0-9]{1,4})\$)?([-0+,]*)([0-9]{1,4})?(?:\.([0-9]{1,2}))?([sScCdoxXeEfbBn%]))?")
 });
 
 pub(super) enum FormatPart<'a> {
@@ -43,7 +43,7 @@ pub(super) fn parse(format: &str) -> Result<Vec<FormatPart<'_>>, FunctionError> 
         let number = |group| text(group).parse::<usize>().ok();
         let (Some(whole), Some(letter)) = (groups.get(0), text(5).chars().next()) else {
             return Err(FunctionError::InvalidPattern(format!(
-                "the format '{format}' is not supported; PRINTF supports %s, %d, %x, %f, %b, %n and %%"
+                "the format '{format}' is not supported; PRINTF supports %s, %c, %d, %o, %x, %e, %f, %b, %n and %%"
             )));
         };
         parts.push(FormatPart::Text(&format[copied..whole.start()]));
@@ -98,33 +98,44 @@ impl Conversion<'_> {
     /// Sets `text` to a value, which comes as the text of its cast.
     fn convert(&self, value: Option<&str>, ty: &DataType, text: &mut String) -> Option<()> {
         text.clear();
-        match (self.letter, value) {
-            ('b' | 's' | 'S', Some(truth)) if *ty == DataType::Boolean => {
+        let letter = self.letter.to_ascii_lowercase();
+        match (letter, value) {
+            ('b' | 's', Some(truth)) if *ty == DataType::Boolean => {
                 text.push_str(truth);
                 text.make_ascii_lowercase();
             }
             ('b', _) => write!(text, "{}", value.is_some()).ok()?,
             (_, None) => text.push_str("null"),
-            ('s' | 'S', Some(all)) => text.push_str(split_after(all, self.precision.unwrap_or(usize::MAX)).0),
+            ('s', Some(all)) => text.push_str(split_after(all, self.precision.unwrap_or(usize::MAX)).0),
+            ('c', Some(code)) if types::is_integer(ty) && *ty != DataType::Int64 => {
+                text.push(char::from_u32(code.parse().ok()?)?)
+            }
             ('d', Some(digits)) if types::is_integer(ty) => {
                 text.push_str(digits);
                 self.apply_flags(text);
             }
-            ('x' | 'X', Some(digits)) if types::is_integer(ty) => {
+            ('o' | 'x', Some(digits)) if types::is_integer(ty) => {
                 let bits =
                     digits.parse::<i64>().ok()? as u64 & (u64::MAX >> (64 - 8 * ty.primitive_width()?));
-                write!(text, "{bits:x}").ok()?;
+                match letter {
+                    'o' => write!(text, "{bits:o}").ok()?,
+                    _ => write!(text, "{bits:x}").ok()?,
+                }
                 self.apply_flags(text);
             }
-            ('f', Some(word @ ("NaN" | "Infinity" | "-Infinity"))) if types::is_float(ty) => {
+            ('e' | 'f', Some(word @ ("NaN" | "Infinity" | "-Infinity"))) if types::is_float(ty) => {
                 text.extend((word == "Infinity" && self.flags.contains('+')).then_some('+'));
                 text.push_str(word);
             }
+            ('e', Some(digits)) if types::is_float(ty) => {
+                scientific(double(digits, ty)?, self.precision.unwrap_or(6), text)?;
+                self.apply_flags(text);
+            }
             ('f', Some(digits)) if types::is_numeric(ty) && !types::is_integer(ty) => {
-                match ty {
-                    DataType::Float32 => write!(text, "{}", f64::from(digits.parse::<f32>().ok()?)).ok()?,
-                    _ if digits.contains('E') => write!(text, "{}", digits.parse::<f64>().ok()?).ok()?,
-                    _ => text.push_str(digits),
+                if *ty == DataType::Float32 || digits.contains('E') {
+                    write!(text, "{}", double(digits, ty)?).ok()?;
+                } else {
+                    text.push_str(digits);
                 }
                 round(text, self.precision.unwrap_or(6));
                 self.apply_flags(text);
@@ -132,8 +143,8 @@ impl Conversion<'_> {
             _ => return None,
         }
         match self.letter {
-            'S' | 'X' if text.is_ascii() => text.make_ascii_uppercase(),
-            'S' => *text = text.to_uppercase(),
+            'A'..='Z' if text.is_ascii() => text.make_ascii_uppercase(),
+            'A'..='Z' => *text = text.to_uppercase(),
             _ => {}
         }
         Some(())
@@ -167,6 +178,29 @@ impl Conversion<'_> {
             out.push_str(text);
         }
     }
+}
+
+/// The FLOAT or DOUBLE that has this text. Java widens a FLOAT before it formats it.
+fn double(text: &str, ty: &DataType) -> Option<f64> {
+    match ty {
+        DataType::Float32 => text.parse::<f32>().ok().map(f64::from),
+        _ => text.parse().ok(),
+    }
+}
+
+/// Writes `1.50e+03` to an empty string.
+fn scientific(value: f64, places: usize, text: &mut String) -> Option<()> {
+    write!(text, "{value:e}").ok()?;
+    let (mantissa, exponent) = text.split_once('e')?;
+    let mut exponent: i32 = exponent.parse().ok()?;
+    text.truncate(mantissa.len());
+    round(text, places);
+    let start = usize::from(value.is_sign_negative());
+    if text[start..].starts_with("10") {
+        text.remove(start + 1);
+        exponent += 1;
+    }
+    write!(text, "e{exponent:+03}").ok()
 }
 
 /// Brings a number without an exponent to so many places. Java rounds the digits half up, and fills with zeros.

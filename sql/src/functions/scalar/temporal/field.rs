@@ -6,7 +6,7 @@ use crate::functions::registry::FunctionCall;
 use crate::functions::scalar::math::Rounding;
 use crate::functions::time::{by_second, from_instants, instant_at, local_at, to_instant, to_local, zone_of};
 use crate::functions::{BoundFunction, Invocation, KernelResult};
-use crate::types;
+use crate::{level, types};
 use arrow::array::Int64Array;
 use arrow::datatypes::DataType;
 use chrono::{Datelike, Days, Months, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Timelike};
@@ -231,6 +231,17 @@ pub(crate) fn bind_round_to(rounding: Rounding, unit: TimeField, time: Typed, po
             unit.name()
         );
         return Err(PlanError::new(time.pos, message));
+    }
+    // Flink takes a DATE for a time during that day.
+    if (rounding, unit, &time.ty) == (Rounding::Ceil, TimeField::Day, &DataType::Date32)
+        && level::has_exact_expressions()
+    {
+        let args = vec![Typed::literal(1i64.into(), pos), time];
+        return Ok(Typed::call(
+            super::arithmetic::add_function(unit, DataType::Date32),
+            args,
+            pos,
+        ));
     }
     let kernel = move |call: &Invocation<'_>, unit: &TimeField| round_to(call, rounding, *unit);
     let function = BoundFunction::with_parameters(name, time.ty.clone(), unit, kernel);
