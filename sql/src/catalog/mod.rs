@@ -341,7 +341,7 @@ impl Catalog {
                     );
                     return Err(PlanError::new(name.pos, text));
                 }
-                let mut changed = definition.clone();
+                let mut changed = Arc::unwrap_or_clone(definition);
                 changed.change_schema(change, name.pos)?;
                 self.redefine(name, bind, |table| *table = changed)
             }

@@ -314,6 +314,9 @@ fn alter(catalog: &Catalog, written: &QualifiedName, if_exists: bool, change: Al
             persistent.set(&key, None);
         }
         (Alteration::Set(options), Definition::CreateTable(table)) => table.set_options(&options),
+        (Alteration::Schema(change), Definition::CreateTable(table)) => {
+            table.change_schema(&change, written.pos)?
+        }
         (Alteration::Reset(keys), Definition::CreateTable(table)) => {
             table.options.retain(|option| !keys.contains(&option.key))
         }

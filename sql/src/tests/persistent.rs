@@ -120,6 +120,11 @@ fn each_statement_is_seen_by_the_next_session() {
             "d,e | a,z",
         ),
         (
+            "ALTER TABLE c.e.u ADD n INT FIRST; ALTER TABLE c.e.u DROP a",
+            "DESCRIBE e.u",
+            "n,z",
+        ),
+        (
             "USE c.d; CREATE VIEW e.w AS SELECT * FROM v",
             "USE e; DESCRIBE w",
             "b",
@@ -191,6 +196,7 @@ fn a_mistake_is_reported_in_the_script_and_changes_nothing() {
         ),
         ("DROP TABLE v", "write DROP VIEW"),
         ("DROP FUNCTION f", "no function 'c.d.f'"),
+        ("ALTER TABLE t ADD a INT", "defined twice"),
         ("ALTER TABLE t RENAME TO v", "already exists"),
         ("ALTER TABLE tt SET ('a' = 'b')", "did you mean 't'"),
         (
