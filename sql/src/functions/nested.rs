@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// An element, as the number of its source and its index there.
-pub(crate) type Pick = (usize, usize);
+pub(crate) type ElementPick = (usize, usize);
 
 /// A column of arrays, or of maps as arrays of their entries.
 pub(crate) struct Lists {
@@ -80,7 +80,7 @@ impl Lists {
     pub(crate) fn gather(
         sources: &[&ArrayRef],
         rows: usize,
-        mut choose: impl FnMut(usize, &mut Vec<Pick>) -> Option<()>,
+        mut choose: impl FnMut(usize, &mut Vec<ElementPick>) -> Option<()>,
     ) -> Result<Lists, FunctionError> {
         let mut picks = Vec::with_capacity(sources.iter().map(|source| source.len()).sum());
         let mut of_row = Vec::new();
@@ -142,7 +142,7 @@ impl Lists {
         }
         let keys = Identities::of(&self.values)?;
         let mut seen = IdentitySet::default();
-        let last_of_each = |row, picks: &mut Vec<Pick>| {
+        let last_of_each = |row, picks: &mut Vec<ElementPick>| {
             seen.clear();
             for i in self.range(row)? {
                 match seen.insert(&keys[i]) {
