@@ -118,6 +118,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
             repaired: None,
             event_time: None,
             pending_records: None,
+            emit_lag_ms: None,
             operators: Vec::new(),
             ..task.report.clone()
         }),

@@ -320,6 +320,8 @@ pub enum SourceLag {
     Unknown,
     /// Counts the records that it has not read yet. Called from any thread, also while the reader is not polled.
     PendingRecords(Arc<dyn Fn() -> u64 + Send + Sync>),
+    /// Milliseconds since the moment up to which it has emitted its input. Called like [`Self::PendingRecords`].
+    EmitLag(Arc<dyn Fn() -> u64 + Send + Sync>),
     /// It makes its times up, so their distance from the clock means nothing.
     GeneratedTimes,
 }
@@ -329,6 +331,7 @@ impl std::fmt::Debug for SourceLag {
         match self {
             Self::Unknown => f.write_str("Unknown"),
             Self::PendingRecords(count) => f.debug_tuple("PendingRecords").field(&count()).finish(),
+            Self::EmitLag(lag_ms) => f.debug_tuple("EmitLag").field(&lag_ms()).finish(),
             Self::GeneratedTimes => f.write_str("GeneratedTimes"),
         }
     }

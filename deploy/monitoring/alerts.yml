@@ -68,11 +68,12 @@ groups:
       - alert: HoldfastEventTimeLag
         expr: >-
           max by (job, job_id, job_name) (holdfast_watermarkLag) > 15 * 60 * 1000
+          or max by (job, job_id, job_name) (holdfast_currentEmitEventTimeLag) > 15 * 60 * 1000
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: >-
-            The watermark of job {{ $labels.job_name }} is more than 15 minutes behind the clock.
+            The watermark or a CDC source of job {{ $labels.job_name }} is more than 15 minutes behind the clock.
       - alert: HoldfastSourceBacklogGrows
         expr: >-
           sum by (job, job_id, job_name) (holdfast_pendingRecords) > 10000

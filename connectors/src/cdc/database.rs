@@ -186,6 +186,11 @@ pub(super) trait CdcDatabase: Sized {
     /// A position after every transaction that queries see now, which the log reaches without further writes.
     async fn high_watermark(&mut self) -> CdcResult<ChangeLogPosition>;
 
+    /// The end of the log, which may be before the newest commits. It writes nothing.
+    async fn log_end(&mut self) -> CdcResult<ChangeLogPosition> {
+        self.high_watermark().await
+    }
+
     /// Waits until queries see the transactions that are in the log now.
     async fn await_commits(&mut self) -> CdcResult<()>;
 

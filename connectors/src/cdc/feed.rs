@@ -71,6 +71,8 @@ pub(super) struct TableFeed<'a> {
     routes: HashMap<SourceTableName, Rc<TableRoute>>,
     last_route: Option<Rc<TableRoute>>,
     delivered_at: Instant,
+    /// The time up to which the log was read at the last flush.
+    complete_to_ms: u64,
 }
 
 pub(super) fn missing_column(table: &CdcTable, name: &SourceTableName, column: &str) -> CdcError {
@@ -112,6 +114,7 @@ impl<'a> TableFeed<'a> {
             routes: HashMap::new(),
             last_route: None,
             delivered_at: Instant::now(),
+            complete_to_ms: 0,
             table,
         }
     }
@@ -478,16 +481,22 @@ impl<'a> TableFeed<'a> {
     pub(super) async fn flush(
         &mut self,
         log: &impl ChangeLog,
+        read_to_ms: u64,
         control: &mut WireConnection,
     ) -> CdcResult<bool> {
         if self.is_ahead {
             return Ok(false);
         }
         self.decide(control).await?;
+        self.complete_to_ms = read_to_ms.min(self.subscription.clock.now_ms());
         self.position.log = Some(log.position());
         self.position.rows_skipped = self.position.rows_skipped.max(self.rows_seen);
         if self.pending.kinds.iter().all(Option::is_none) {
             self.pending.take_batch(&self.table)?;
+            let CdcSubscription { deliveries, link, .. } = &*self.subscription;
+            if deliveries.capacity() == deliveries.max_capacity() {
+                link.emitted_to_ms.fetch_max(self.complete_to_ms, Relaxed);
+            }
             if self.subscription.position.as_ref() == Some(&self.position) {
                 return Ok(false);
             }
@@ -511,7 +520,11 @@ impl<'a> TableFeed<'a> {
         let _ = self
             .subscription
             .deliveries
-            .send(CdcDelivery { rows, position })
+            .send(CdcDelivery {
+                rows,
+                position,
+                complete_to_ms: self.complete_to_ms,
+            })
             .await;
         self.subscription.wake.wake();
         self.delivered_at = Instant::now();

@@ -12,6 +12,7 @@ use super::session::CaptureSession;
 use super::table::CdcTable;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::JobId;
+use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{RowKind, SourceContext, Wake};
 use holdfast_dataflow::warnings::Warnings;
 use holdfast_jdbc::SqlDialect;
@@ -33,6 +34,8 @@ pub(super) struct CdcDelivery {
     pub rows: Option<(RecordBatch, Vec<RowKind>)>,
     /// After the rows; `None` if the table cannot continue from there.
     pub position: Option<CdcPosition>,
+    /// The time up to which the table's changes are delivered with these rows; 0 if it is not known.
+    pub complete_to_ms: u64,
 }
 
 /// What a reader and its hub tell each other beside rows.
@@ -44,6 +47,8 @@ pub(super) struct CdcReaderLink {
     pub has_checkpoint: AtomicBool,
     /// How far PostgreSQL's slot may advance for this table; 0 if not at all.
     pub confirmed_lsn: AtomicU64,
+    /// The time up to which the reader has emitted the table's changes; 0 if it is not known.
+    pub emitted_to_ms: AtomicU64,
     pub failure: OnceLock<CdcError>,
 }
 
@@ -53,6 +58,7 @@ pub(super) struct CdcSubscription {
     pub link: Arc<CdcReaderLink>,
     pub deliveries: mpsc::Sender<CdcDelivery>,
     pub wake: Wake,
+    pub clock: SharedClock,
     pub warnings: Arc<Warnings>,
     /// The last one that was delivered or restored. The next session begins there.
     pub position: Option<CdcPosition>,
@@ -90,6 +96,7 @@ pub(super) fn subscribe(
         link: link.clone(),
         deliveries,
         wake: context.wake.clone(),
+        clock: context.clock.clone(),
         warnings: context.warnings.clone(),
         is_restored: position.is_some(),
         position,

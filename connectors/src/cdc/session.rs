@@ -24,6 +24,8 @@ const READ_PAUSE: Duration = Duration::from_millis(1);
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// How often the captured tables are compared with the database's.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the log's end is asked for, which tells an idle source from one that lags.
+const PROBE_INTERVAL_MS: u64 = 1000;
 
 pub(super) struct CaptureSession<'a, D: CdcDatabase> {
     pub database: D,
@@ -39,6 +41,10 @@ pub(super) struct CaptureSession<'a, D: CdcDatabase> {
     silence: Duration,
     /// The transactions that the last check of the tables has seen.
     checked: Option<SnapshotView>,
+    /// The time up to which the log is read; 0 if it is not known.
+    read_to_ms: u64,
+    /// A time, and the log's end at that time, which is not reached yet.
+    probe: Option<(u64, ChangeLogPosition)>,
 }
 
 /// The database's tables that a table of the script reads, each with the columns that it reads.
@@ -161,6 +167,8 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             unflushed_since: None,
             silence: Duration::ZERO,
             checked: None,
+            read_to_ms: 0,
+            probe: None,
         })
     }
 
@@ -180,6 +188,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                 self.check_captured().await?;
                 checked_at = Instant::now();
             }
+            self.probe_lag().await?;
             let ready: Vec<usize> = (0..self.feeds.len())
                 .filter(|index| self.feeds[*index].wants_chunk())
                 .collect();
@@ -196,6 +205,22 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                 };
                 self.advance_snapshot(index, scan).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Advances `read_to_ms` while no commit does.
+    async fn probe_lag(&mut self) -> CdcResult<()> {
+        let (Some((log, _)), Some(feed)) = (&self.log, self.feeds.first()) else {
+            return Ok(());
+        };
+        let now_ms = feed.subscription.clock.now_ms();
+        if self.probe.is_none() && now_ms.abs_diff(self.read_to_ms) >= PROBE_INTERVAL_MS {
+            self.probe = Some((now_ms, self.database.log_end().await?));
+        }
+        if let Some((probed_ms, _)) = self.probe.take_if(|(_, end)| log.has_reached(end)) {
+            self.read_to_ms = probed_ms;
+            self.unflushed_since.get_or_insert_with(Instant::now);
         }
         Ok(())
     }
@@ -226,7 +251,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         let mut is_left = false;
         if let Some((log, _)) = &self.log {
             for feed in &mut self.feeds {
-                is_left |= feed.flush(log, self.database.control()).await?;
+                is_left |= feed.flush(log, self.read_to_ms, self.database.control()).await?;
             }
         }
         self.unflushed_since = is_left.then(Instant::now);
@@ -256,6 +281,9 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                     {
                         self.checked = self.database.check_tables(&mut self.feeds).await?;
                     }
+                    self.read_to_ms = self
+                        .read_to_ms
+                        .max(log.change().commit_ms.try_into().unwrap_or_default());
                     let mut is_full = false;
                     for index in &table.readers {
                         let feed = &mut self.feeds[*index];

@@ -5,8 +5,10 @@ use super::hub::{self, CdcDelivery, CdcHub, CdcReaderLink};
 use super::position::{CdcPosition, ChangeLogPosition};
 use super::table::{CdcStartup, CdcTable};
 use holdfast_common::CheckpointId;
+use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
+    SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_jdbc::SqlDialect;
@@ -79,6 +81,7 @@ impl Source for CdcSource {
             link,
             deliveries,
             position,
+            clock: context.clock,
             saved_lsn: None,
             completed_lsns: VecDeque::new(),
         }))
@@ -88,6 +91,7 @@ impl Source for CdcSource {
 struct CdcReader {
     table: Arc<CdcTable>,
     hub: Arc<CdcHub>,
+    clock: SharedClock,
     link: Arc<CdcReaderLink>,
     deliveries: mpsc::Receiver<CdcDelivery>,
     /// After the emitted rows; `None` while there is none from which the table could continue.
@@ -131,6 +135,9 @@ impl SourceReader for CdcReader {
                 Err(TryRecvError::Disconnected) => return Err(self.failure()),
             };
             self.position = delivery.position;
+            self.link
+                .emitted_to_ms
+                .fetch_max(delivery.complete_to_ms, Relaxed);
             if let Some((rows, kinds)) = delivery.rows {
                 let batch = SourceBatch { split: 0, rows };
                 return Ok(match self.table.changelog {
@@ -148,6 +155,22 @@ impl SourceReader for CdcReader {
 
     fn idle_time(&self, _split: usize) -> Option<Duration> {
         self.is_reading_snapshot().then_some(Duration::ZERO)
+    }
+
+    fn lag(&self) -> SourceLag {
+        if self.table.startup == CdcStartup::SnapshotOnly {
+            return SourceLag::Unknown;
+        }
+        let link = self.link.clone();
+        let clock = self.clock.clone();
+        let started_ms = clock.now_ms();
+        SourceLag::EmitLag(Arc::new(move || {
+            let since_ms = match link.emitted_to_ms.load(Relaxed) {
+                0 => started_ms,
+                emitted_to_ms => emitted_to_ms,
+            };
+            clock.now_ms().saturating_sub(since_ms)
+        }))
     }
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {

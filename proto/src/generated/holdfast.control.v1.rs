@@ -240,6 +240,9 @@ pub struct TaskReport {
     /// Of a source that knows how many records it has not read yet.
     #[prost(uint64, optional, tag = "80")]
     pub pending_records: ::core::option::Option<u64>,
+    /// Of a source that knows up to which moment it has emitted its input: the time since then.
+    #[prost(uint64, optional, tag = "84")]
+    pub emit_lag_ms: ::core::option::Option<u64>,
     /// Of a source that makes its times up, so that they have no lag.
     #[prost(bool, tag = "81")]
     pub has_generated_times: bool,

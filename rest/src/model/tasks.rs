@@ -95,6 +95,9 @@ pub struct IoMetrics {
     /// Records that a source has not read yet; left out if it does not know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_records: Option<u64>,
+    /// Milliseconds by which a CDC source is behind its database; left out for other sources.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub emit_lag: Option<u64>,
     /// Milliseconds of CPU time on slot threads.
     #[serde(default)]
     pub accumulated_cpu_time: u64,
@@ -235,6 +238,7 @@ impl IoMetrics {
                 .into_iter()
                 .chain(b.pending_records)
                 .reduce(u64::saturating_add),
+            emit_lag: a.emit_lag.max(b.emit_lag),
             accumulated_cpu_time: a.accumulated_cpu_time + b.accumulated_cpu_time,
         })
     }

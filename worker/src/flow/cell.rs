@@ -314,6 +314,10 @@ impl TaskCell {
                 Some(SourceLag::PendingRecords(count)) => Some(count()),
                 _ => None,
             },
+            emit_lag_ms: match c.source_lag.get() {
+                Some(SourceLag::EmitLag(lag_ms)) => Some(lag_ms()),
+                _ => None,
+            },
             has_generated_times: matches!(c.source_lag.get(), Some(SourceLag::GeneratedTimes)),
             dead_letter_records: read(&c.dead_letters),
             cpu_time_ms: read(&c.cpu_us) / 1000,

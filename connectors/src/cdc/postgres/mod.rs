@@ -107,6 +107,14 @@ impl PostgresSource {
         })
     }
 
+    async fn query_position(&mut self, sql: &str) -> CdcResult<ChangeLogPosition> {
+        let [lsn] = self.control.query_row(sql).await?;
+        Ok(ChangeLogPosition::Wal(WalPosition {
+            lsn: parse_lsn(&lsn)?,
+            ..self.server
+        }))
+    }
+
     /// Waits until the transactions that have written something by now have ended.
     async fn await_transactions(&mut self, timeout: Duration) -> CdcResult<()> {
         let began = Instant::now();
@@ -396,11 +404,11 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn high_watermark(&mut self) -> CdcResult<ChangeLogPosition> {
-        let [lsn] = self.control.query_row(HIGH_WATERMARK).await?;
-        Ok(ChangeLogPosition::Wal(WalPosition {
-            lsn: parse_lsn(&lsn)?,
-            ..self.server
-        }))
+        self.query_position(HIGH_WATERMARK).await
+    }
+
+    async fn log_end(&mut self) -> CdcResult<ChangeLogPosition> {
+        self.query_position("SELECT pg_current_wal_flush_lsn()").await
     }
 
     async fn await_commits(&mut self) -> CdcResult<()> {

@@ -263,6 +263,9 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
     page.add(Metric::LateRecords, &labels, counts.late_records_dropped);
     page.add(Metric::BadRecords, &labels, counts.bad_records_skipped);
     page.add(Metric::DeadLetters, &labels, counts.dead_letter_records);
+    if let Some(lag_ms) = counts.emit_lag {
+        page.add(Metric::EmitLag, &labels, lag_ms);
+    }
     if let Some(pending) = counts.pending_records {
         page.add(Metric::PendingRecords, &labels, pending);
     }

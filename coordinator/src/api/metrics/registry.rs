@@ -66,6 +66,7 @@ metrics! {
     LateRecords = "counter" "holdfast_numLateRecordsDropped" "Late rows that were dropped because their window had closed.";
     BadRecords = "counter" "holdfast_numBadRecordsSkipped" "Rows that failed to parse and were skipped, as a table option allows.";
     DeadLetters = "counter" "holdfast_numDeadLetterRecords" "Records that were written to dead-letter tables since the attempt started.";
+    EmitLag = "gauge" "holdfast_currentEmitEventTimeLag" "Milliseconds by which a CDC source is behind its database.";
     PendingRecords = "gauge" "holdfast_pendingRecords" "Records that a Kafka source has not read yet.";
     WatermarkLag = "gauge" "holdfast_watermarkLag" "Milliseconds by which the lowest watermark of a vertex is behind the clock.";
     Parallelism = "gauge" "holdfast_parallelism" "Subtasks of a vertex.";

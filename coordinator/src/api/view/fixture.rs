@@ -204,6 +204,7 @@ pub(crate) fn running() -> (State, LiveView) {
             blocked_row: None,
             repaired: None,
             pending_records: None,
+            emit_lag_ms: None,
             has_generated_times: false,
             dead_letter_records: 0,
             cpu_time_ms: 0,

@@ -43,6 +43,7 @@ fn io_metrics(report: &TaskReport, duration_ms: u64) -> IoMetrics {
         bad_records_skipped: report.bad_records_skipped,
         dead_letter_records: report.dead_letter_records,
         pending_records: report.pending_records,
+        emit_lag: report.emit_lag_ms,
         accumulated_cpu_time: report.cpu_time_ms,
     }
 }
