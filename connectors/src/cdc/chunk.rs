@@ -135,6 +135,27 @@ impl TableFeed<'_> {
         Ok(())
     }
 
+    pub(super) fn warn_of_waiting_snapshot(&self) {
+        let Some(cursor) = &self.cursor else { return };
+        self.warn("snapshots that wait for a table's commits", || {
+            format!(
+                "{}; a commit may be waiting for a synchronous replica, or an XA transaction is prepared; on MySQL and \
+                 with MyISAM or Aria, a table without a primary key needs a pause in its writes",
+                cursor.shape.name
+            )
+        });
+    }
+
+    /// Takes the withheld changes that a query of a table without a key does not see. `None` if that is not known.
+    fn take_unseen(&mut self, view: &SnapshotView) -> Option<Vec<WithheldRow>> {
+        let cursor = self.cursor.as_mut()?;
+        let withheld = cursor.withheld.as_mut()?;
+        withheld.retain(|change| view.sees(&change.transaction) != Some(true));
+        let is_unseen =
+            |change: &WithheldRow| cursor.shape.is_transactional && view.sees(&change.transaction).is_some();
+        withheld.iter().all(is_unseen).then(|| std::mem::take(withheld))
+    }
+
     fn finish_table(&mut self) {
         self.position.snapshot = CdcSnapshotProgress {
             tables: Arc::new(self.position.snapshot.tables.iter().skip(1).cloned().collect()),
@@ -253,12 +274,7 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         if let Some(cursor) = feed.cursor.as_mut().filter(|_| !is_emitted) {
             cursor.retries += 1;
             if cursor.retries == RETRIES_QUIET {
-                feed.warn("snapshots that wait for a table's commits", || {
-                    format!(
-                        "{}; on MySQL, a table without a primary key needs a pause in its writes",
-                        shape.name
-                    )
-                });
+                feed.warn_of_waiting_snapshot();
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             self.catch_up().await?;
@@ -321,26 +337,30 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         columns: &ChunkColumns,
     ) -> CdcResult<bool> {
         self.catch_up().await?;
-        let feed = &mut self.feeds[index];
-        let Some(withheld) = feed.cursor.as_mut().and_then(|cursor| cursor.withheld.as_mut()) else {
+        let Some(unseen) = self.feeds[index].take_unseen(view) else {
             return Ok(false);
         };
-        withheld.retain(|change| view.sees(&change.transaction) != Some(true));
-        if withheld
-            .iter()
-            .any(|change| view.sees(&change.transaction).is_none())
-        {
-            return Ok(false);
-        }
-        let unseen = std::mem::take(withheld);
         scan.send(&shape.chunk_query(&columns.selected, None, 0)).await?;
         let mut row = RowImage::default();
-        while next_row(scan, &mut row).await? {
+        let mut has_row = next_row(scan, &mut row).await?;
+        // Such a table stands still only once the query has locked it.
+        if !shape.is_transactional {
+            self.catch_up().await?;
+            if self.feeds[index].take_unseen(view).is_none() {
+                while has_row {
+                    has_row = next_row(scan, &mut row).await?;
+                }
+                return Ok(false);
+            }
+        }
+        let feed = &mut self.feeds[index];
+        while has_row {
             feed.pending
                 .push(&columns.projection, &row, Some(RowKind::Insert), 0);
             if feed.is_full() {
                 feed.deliver(false).await?;
             }
+            has_row = next_row(scan, &mut row).await?;
         }
         for change in unseen {
             feed.pending.push_kept(&change.values, change.kind);

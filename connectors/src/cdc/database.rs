@@ -5,6 +5,7 @@ use super::feed::TableFeed;
 use super::hub::CdcSubscription;
 use super::mysql::gtid::{Gtid, GtidSet};
 use super::position::ChangeLogPosition;
+use super::postgres::DescribedRelation;
 use super::rows::RowImage;
 use super::shape::{SourceColumn, SourceTableName, TableShape};
 use super::table::{CdcStartup, CdcTable, LogAccess};
@@ -14,6 +15,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 /// A table as the log describes it at one point.
+#[derive(Clone)]
 pub(super) struct LoggedTable {
     pub name: SourceTableName,
     pub columns: Vec<SourceColumn>,
@@ -103,6 +105,20 @@ impl SnapshotView {
     }
 }
 
+/// What a statement did to a table without logging rows.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum UnloggedEffect {
+    RemovedRows,
+    /// It may have removed others.
+    AddedRows,
+    /// It committed changes that the log has before the job's start position.
+    CommittedEarlierRows,
+    /// Of this column.
+    ChangedValues(String),
+    /// This column's values are the same, but are printed differently.
+    ChangedText(String),
+}
+
 pub(super) enum ChangeLogEvent {
     /// Nothing before [`ChangeLog::connection`] has more input.
     NeedsInput,
@@ -110,16 +126,18 @@ pub(super) enum ChangeLogEvent {
     Change(Rc<LoggedTable>),
     /// [`ChangeLog::position`] has advanced, and no change after it was returned.
     Boundary,
-    /// A statement removed rows without logging them. The text continues a sentence whose subject is the table.
-    Emptied(SourceTableName, &'static str),
-    /// A statement changed the values of this column without logging them. The text is as above.
-    Rewritten(SourceTableName, String, String),
+    /// The text continues a sentence whose subject is the table.
+    Unlogged(SourceTableName, UnloggedEffect, String),
+    /// PostgreSQL: the table and partition of the next change, if it is their first in the session or after DDL.
+    Described(Box<DescribedRelation>),
     /// Another table took this name.
     Replaced(SourceTableName),
     /// The log has changes of this table that cannot be read.
     Unreadable(SourceTableName, CdcError),
     /// [`CdcDatabase::explain`] must be called for this table.
     NeedsColumns(SourceTableName),
+    /// [`CdcDatabase::rewind`] must be called.
+    NeedsRewind,
 }
 
 pub(super) trait ChangeLog {
@@ -183,6 +201,11 @@ pub(super) trait CdcDatabase: Sized {
         Ok(())
     }
 
+    /// Makes the server send the log again from its last boundary.
+    async fn rewind(&mut self, _log: &mut Self::Log) -> CdcResult<()> {
+        Ok(())
+    }
+
     /// A position after every transaction that queries see now, which the log reaches without further writes.
     async fn high_watermark(&mut self) -> CdcResult<ChangeLogPosition>;
 
@@ -191,8 +214,9 @@ pub(super) trait CdcDatabase: Sized {
         self.high_watermark().await
     }
 
-    /// Waits until queries see the transactions that are in the log now.
-    async fn await_commits(&mut self) -> CdcResult<()>;
+    /// Whether queries see the transactions that were in the log at the first call. A commit that waits for a synchronous
+    /// replica stays invisible for any length of time.
+    async fn sees_earlier_commits(&mut self) -> CdcResult<bool>;
 
     /// Begins a read-only transaction on `scan`.
     async fn begin_snapshot(

@@ -13,6 +13,13 @@ pub(super) struct SourceColumnType {
     pub is_not_null: bool,
 }
 
+/// Continues a sentence whose subject is the column's table.
+pub(super) fn reformatted_column(column: &str) -> String {
+    format!(
+        "had the text of its column '{column}', which the job reads as STRING or BYTES, changed by ALTER TABLE"
+    )
+}
+
 /// The values that a type holds.
 #[derive(PartialEq, Eq)]
 enum ValueDomain<'a> {
@@ -61,6 +68,10 @@ impl SourceColumnType {
                 whole_digits: u64::MAX,
                 scale: u64::MAX,
             },
+            // A negative scale rounds to tens or more.
+            "numeric" if self.arguments.len() == 2 && number(1).is_none() => {
+                Other("numeric", &self.arguments)
+            }
             "decimal" | "numeric" | "dec" | "fixed" => Decimal {
                 whole_digits: size(10).saturating_sub(number(1).unwrap_or(0)),
                 scale: number(1).unwrap_or(0),
@@ -81,6 +92,23 @@ impl SourceColumnType {
                 Sized(time, size(if is_mysql { 0 } else { 6 }))
             }
             other => Other(other, &self.arguments),
+        }
+    }
+
+    /// Whether `new` prints an equal value differently, like 1.50 for 1.5.
+    pub(super) fn is_reformatted_by(&self, new: &Self, dialect: SqlDialect) -> bool {
+        use ValueDomain::{Decimal, Integer, Sized};
+        match (self.domain(dialect), new.domain(dialect)) {
+            // Without a declared scale, each value keeps its own.
+            (_, Decimal { scale: u64::MAX, .. }) | (Sized("char" | "text" | "bytes", _), _) => false,
+            (Integer { .. }, Decimal { scale, .. }) => scale > 0,
+            (Decimal { scale, .. }, Decimal { scale: new_scale, .. }) => scale != new_scale,
+            (Sized("bit", bits), Sized(_, new_bits)) => bits.div_ceil(8) != new_bits.div_ceil(8),
+            // Only MySQL pads the fraction of a second.
+            (Sized(time, digits), Sized(new_time, new_digits)) => {
+                time != new_time || dialect == SqlDialect::MySql && digits != new_digits
+            }
+            _ => false,
         }
     }
 
@@ -130,6 +158,7 @@ mod tests {
             ("bigint", "numeric(19,0)", true),
             ("numeric(6,2)", "numeric", true),
             ("numeric(6,2)", "numeric(6,1)", false),
+            ("integer", "numeric(12,-2)", false),
             ("character varying(5)", "text", true),
             ("text", "character varying(5)", false),
             ("character(2)", "character(3)", false),

@@ -4,7 +4,9 @@
 //! to bring that chunk up to date (`chunk.rs`).
 
 use super::chunk::{ChunkCursor, WithheldRow};
-use super::database::{BeforeImage, ChangeLog, LoggedChange, LoggedTable, LoggedTransaction, RowOperation};
+use super::database::{
+    BeforeImage, ChangeLog, LoggedChange, LoggedTable, LoggedTransaction, RowOperation, UnloggedEffect,
+};
 use super::error::{CdcError, CdcResult, START_AGAIN};
 use super::hub::{CdcDelivery, CdcSubscription};
 use super::position::{CdcPosition, ChangeLogPosition};
@@ -86,7 +88,7 @@ pub(super) fn missing_column(table: &CdcTable, name: &SourceTableName, column: &
 pub(super) fn identity_advice(name: &SourceTableName) -> String {
     format!(
         "the REPLICA IDENTITY of {name} logs too few of a row's old values for this query; run ALTER TABLE {} REPLICA \
-         IDENTITY FULL, or declare the table's PRIMARY KEY and set 'changelog-mode' = 'upsert'",
+         IDENTITY FULL, also for each partition, or declare the table's PRIMARY KEY and set 'changelog-mode' = 'upsert'",
         name.sql(SqlDialect::Postgres)
     )
 }
@@ -184,14 +186,6 @@ impl<'a> TableFeed<'a> {
                 .is_some_and(|own| !log.has_reached(own));
     }
 
-    /// Whether the feed has had a change of this version of a table, or is not reading yet.
-    pub(super) fn has_route(&self, logged: &Rc<LoggedTable>) -> bool {
-        let is_current = |route: &Rc<TableRoute>| Rc::ptr_eq(&route.logged, logged);
-        self.is_ahead
-            || self.last_route.as_ref().is_some_and(is_current)
-            || self.routes.get(&logged.name).is_some_and(is_current)
-    }
-
     /// `is_replaying` tells whether the change is older than the session, whose start has checked the table's columns.
     fn route(
         &mut self,
@@ -244,7 +238,8 @@ impl<'a> TableFeed<'a> {
                 name.sql(SqlDialect::Postgres)
             ),
             SqlDialect::MySql => {
-                "it was written without binlog_row_image = FULL, or its type or character set is not supported".to_owned()
+                "it was written without binlog_row_image = FULL, or its type or character set is not supported, \
+                 or the server does not tell its ENUM or SET label".to_owned()
             }
         };
         Err(CdcError::Permanent(format!(
@@ -351,35 +346,28 @@ impl<'a> TableFeed<'a> {
     }
 
     /// The pending rows must have been flushed.
-    pub(super) fn on_emptied(
+    pub(super) fn on_unlogged(
         &mut self,
         name: &SourceTableName,
+        effect: &UnloggedEffect,
         how: &str,
         transaction: LoggedTransaction,
     ) -> CdcResult<()> {
-        if self.table.matches(name) && self.outdates_rows(name, transaction) {
-            self.lose_rows(name, how)?;
+        use UnloggedEffect::{AddedRows, ChangedText, ChangedValues, CommittedEarlierRows, RemovedRows};
+        let matters = match effect {
+            RemovedRows | AddedRows => true,
+            CommittedEarlierRows => self.table.startup.has_snapshot(),
+            ChangedValues(column) => self.table.read_type(column).is_some(),
+            ChangedText(column) => self.table.reads_text_of(column),
+        };
+        if !(matters && self.table.matches(name) && self.outdates_rows(name, transaction)) {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    /// The pending rows must have been flushed.
-    pub(super) fn on_rewritten(
-        &mut self,
-        name: &SourceTableName,
-        column: &str,
-        how: &str,
-        transaction: LoggedTransaction,
-    ) -> CdcResult<()> {
-        let is_read = |read: &str| read.to_lowercase() == column.to_lowercase();
-        if self.table.matches(name)
-            && self.table.stored_columns().any(is_read)
-            && self.outdates_rows(name, transaction)
-            && self.position.has_rows
-        {
-            self.diverge(name, how)?;
+        match effect {
+            RemovedRows => self.lose_rows(name, how),
+            ChangedValues(_) | ChangedText(_) if !self.position.has_rows => Ok(()),
+            _ => self.diverge(name, how),
         }
-        Ok(())
     }
 
     /// Notes a statement that changed a table without logging its rows. Returns whether the job may have read some of them.

@@ -5,6 +5,7 @@ use super::mysql::layout::BinlogLayouts;
 use super::postgres::CapturedTable;
 use super::shape::{ChunkKey, SourceTableName};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A point between two transactions of PostgreSQL's write-ahead log.
@@ -28,6 +29,9 @@ pub(super) struct BinlogPosition {
     pub gtids: Option<GtidSet>,
     /// The columns that the captured tables had at this point.
     pub layouts: Arc<BinlogLayouts>,
+    /// The XA transactions that are prepared at this point, by id, with the tables that they change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub prepared: BTreeMap<String, BTreeSet<SourceTableName>>,
 }
 
 /// The number of a binlog file like `binlog.000012`.
@@ -85,6 +89,12 @@ pub(super) struct CdcPosition {
     pub captured: Arc<Vec<(SourceTableName, CapturedTable)>>,
     /// The transactions before this one had ended by that check.
     pub checked_xid: u32,
+    /// From here on, PostgreSQL's log must have every column that the job reads. Older changes may precede an added one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub columns_lsn: Option<u64>,
+    /// The object ids of the partitions that were added while the job ran, and have had no change yet.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unwritten_partitions: BTreeSet<String>,
     /// Whether any row was emitted. Until then a TRUNCATE has nothing to retract.
     pub has_rows: bool,
 }

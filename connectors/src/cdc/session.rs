@@ -1,11 +1,12 @@
 //! One set of connections to a database: it checks the tables, opens the log at the oldest of their positions, and then
 //! alternates between the log and the chunks of their snapshots.
 
-use super::database::{CdcDatabase, ChangeLog, ChangeLogEvent, SnapshotView};
+use super::database::{CdcDatabase, ChangeLog, ChangeLogEvent, LoggedTransaction, SnapshotView};
 use super::error::{CdcError, CdcResult};
 use super::feed::{TableFeed, missing_column};
 use super::hub::CdcSubscription;
 use super::position::{CdcPosition, CdcSnapshotProgress, ChangeLogPosition};
+use super::postgres::DescribedRelation;
 use super::shape::{TableShape, find_column};
 use super::table::{CdcStartup, CdcTable, LogAccess};
 use holdfast_jdbc::WireConnection;
@@ -26,6 +27,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the log's end is asked for, which tells an idle source from one that lags.
 const PROBE_INTERVAL_MS: u64 = 1000;
+/// The job warns of a snapshot that has waited this long for commits.
+const COMMIT_WAIT_QUIET: Duration = Duration::from_secs(5);
 
 pub(super) struct CaptureSession<'a, D: CdcDatabase> {
     pub database: D,
@@ -178,9 +181,8 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         for feed in &mut self.feeds {
             feed.deliver(true).await?;
         }
-        if self.log.is_some() && self.has_snapshot() {
-            self.database.await_commits().await?;
-        }
+        let mut may_scan = self.log.is_none() || !self.has_snapshot();
+        let mut quiet_since = Some(Instant::now());
         let mut scan = None;
         let mut checked_at = Instant::now();
         while self.log.is_some() || self.has_snapshot() {
@@ -189,8 +191,16 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                 checked_at = Instant::now();
             }
             self.probe_lag().await?;
+            may_scan = may_scan || self.database.sees_earlier_commits().await?;
+            if !may_scan
+                && quiet_since
+                    .take_if(|since| since.elapsed() >= COMMIT_WAIT_QUIET)
+                    .is_some()
+            {
+                self.feeds.iter().for_each(TableFeed::warn_of_waiting_snapshot);
+            }
             let ready: Vec<usize> = (0..self.feeds.len())
-                .filter(|index| self.feeds[*index].wants_chunk())
+                .filter(|index| may_scan && self.feeds[*index].wants_chunk())
                 .collect();
             if ready.is_empty() {
                 scan = None;
@@ -237,6 +247,24 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         Ok(())
     }
 
+    /// The log describes a table anew after DDL, whose effects must be known before a row is emitted.
+    async fn check_relation(
+        &mut self,
+        relation: &DescribedRelation,
+        transaction: LoggedTransaction,
+    ) -> CdcResult<()> {
+        let is_unseen = |view: &SnapshotView| view.sees(&transaction) != Some(true);
+        while !relation.table.readers.is_empty() && self.checked.as_ref().is_some_and(is_unseen) {
+            self.check_captured().await?;
+            if !self.feeds.iter().any(|feed| relation.is_unknown_to(feed)) {
+                break;
+            }
+            // The transaction that has created it may not be visible yet.
+            sleep(FOLLOW_INTERVAL).await;
+        }
+        self.feeds.iter_mut().try_for_each(|feed| relation.check(feed))
+    }
+
     /// Reads the log past every transaction that queries have seen so far, and flushes the feeds at that boundary.
     pub(super) async fn catch_up(&mut self) -> CdcResult<()> {
         if self.log.is_some() {
@@ -268,19 +296,6 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             match log.next_event()? {
                 ChangeLogEvent::Change(table) => {
                     self.is_at_boundary = false;
-                    // The log describes a table anew after DDL, whose effects must be known before a row is emitted.
-                    let transaction = log.change().transaction;
-                    if table
-                        .readers
-                        .iter()
-                        .any(|index| !self.feeds[*index].has_route(&table))
-                        && self
-                            .checked
-                            .as_ref()
-                            .is_some_and(|view| view.sees(&transaction) != Some(true))
-                    {
-                        self.checked = self.database.check_tables(&mut self.feeds).await?;
-                    }
                     self.read_to_ms = self
                         .read_to_ms
                         .max(log.change().commit_ms.try_into().unwrap_or_default());
@@ -300,21 +315,18 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                     self.feeds.iter_mut().for_each(|feed| feed.on_boundary(log));
                     self.unflushed_since.get_or_insert_with(Instant::now);
                 }
-                ChangeLogEvent::Emptied(name, how) => {
+                ChangeLogEvent::Unlogged(name, effect, how) => {
                     self.is_at_boundary = false;
                     let transaction = log.change().transaction;
                     self.flush().await?;
-                    self.feeds
-                        .iter_mut()
-                        .try_for_each(|feed| feed.on_emptied(&name, how, transaction))?;
+                    for feed in &mut self.feeds {
+                        feed.on_unlogged(&name, &effect, &how, transaction)?;
+                    }
                 }
-                ChangeLogEvent::Rewritten(name, column, how) => {
+                ChangeLogEvent::Described(relation) => {
                     self.is_at_boundary = false;
                     let transaction = log.change().transaction;
-                    self.flush().await?;
-                    self.feeds
-                        .iter_mut()
-                        .try_for_each(|feed| feed.on_rewritten(&name, &column, &how, transaction))?;
+                    self.check_relation(&relation, transaction).await?;
                 }
                 ChangeLogEvent::Replaced(name) => {
                     for feed in self
@@ -336,6 +348,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                     }
                 }
                 ChangeLogEvent::NeedsColumns(name) => self.database.explain(log, &name).await?,
+                ChangeLogEvent::NeedsRewind => self.database.rewind(log).await?,
                 ChangeLogEvent::NeedsInput => {
                     if self
                         .unflushed_since

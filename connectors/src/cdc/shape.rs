@@ -103,6 +103,8 @@ pub(super) struct TableShape {
     pub columns: Vec<SourceColumn>,
     /// A unique index without NULLs; empty if the table has none.
     pub key: Vec<ChunkKeyColumn>,
+    /// False for engines like MyISAM, where a query sees what was written after its transaction began.
+    pub is_transactional: bool,
 }
 
 fn integer(text: &[u8]) -> Option<i128> {

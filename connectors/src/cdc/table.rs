@@ -481,4 +481,21 @@ impl CdcTable {
             .filter(|column| column.source == CdcColumnSource::Stored);
         stored.map(|column| self.schema.field(column.field).name().as_str())
     }
+
+    /// The type as which the job reads a column of the database, if it reads it.
+    pub(super) fn read_type(&self, column: &str) -> Option<&DataType> {
+        let name = self
+            .stored_columns()
+            .find(|read| read.to_lowercase() == column.to_lowercase())?;
+        Some(self.schema.field_with_name(name).ok()?.data_type())
+    }
+
+    /// Whether the job's rows depend on how the database prints a column's values.
+    pub(super) fn reads_text_of(&self, column: &str) -> bool {
+        let mut read = self.read_type(column);
+        while let Some(DataType::List(element)) = read {
+            read = Some(element.data_type());
+        }
+        matches!(read, Some(DataType::Utf8 | DataType::Binary))
+    }
 }

@@ -6,7 +6,7 @@ use holdfast_common::clock::SystemClock;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    ConnectorError, RowKind, SourceContext, SourcePoll, SourceReader, SplitState, Wake,
+    ConnectorError, RowKind, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::warnings::Warnings;
@@ -158,6 +158,23 @@ impl Capture {
 
     pub fn await_checkpoint(&mut self) -> Result<()> {
         self.until("a checkpoint", Self::checkpoint)
+    }
+
+    pub fn lag_ms(&self) -> u64 {
+        match self.readers[0].lag() {
+            SourceLag::EmitLag(lag_ms) => lag_ms(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Waits for the warning of a snapshot that cannot begin.
+    pub fn expect_waiting_snapshot(&mut self) -> Result<()> {
+        self.until("the snapshot to wait", |capture| {
+            let warnings = capture.warnings.list();
+            warnings
+                .iter()
+                .any(|warning| warning.what.contains("snapshots that wait"))
+        })
     }
 
     pub fn rows(&self, table: usize) -> Vec<String> {

@@ -4,6 +4,7 @@ use crate::{create_random_tables, options, sorted_rows, start, start_writes, sto
 use anyhow::{Result, ensure};
 use tests::cluster::{Cluster, Options};
 use tests::database::{Product, Server};
+use tests::rest::Call;
 use tests::wait::{self, LATER};
 
 /// Each is a table of the sink, its columns, and the query that fills it.
@@ -117,6 +118,19 @@ fn the_copy_equals_the_source(product: Product) -> Result<()> {
             Ok(Some(()))
         })?;
     }
+    let await_lag = |what: &str, holds: fn(u64) -> bool| {
+        wait::until_true(what, LATER, || {
+            let page = cluster.rest().call(&Call::get("/metrics"), LATER)?.text();
+            let series = page
+                .lines()
+                .filter(|line| line.starts_with("holdfast_currentEmitEventTimeLag{"));
+            let lags = series.filter_map(|line| line.rsplit(' ').next()?.parse().ok());
+            Ok(lags.max().is_some_and(holds))
+        })
+    };
+    await_lag("an idle source to have no lag", |lag_ms| lag_ms < 3000)?;
+    source.kill_9()?;
+    await_lag("the lag to grow without the database", |lag_ms| lag_ms > 3000)?;
     cluster.down()
 }
 

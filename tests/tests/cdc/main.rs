@@ -1,10 +1,13 @@
 //! Change data capture from real PostgreSQL, MariaDB and MySQL servers. The servers' own clients judge.
 #![allow(clippy::unwrap_used)]
 
+mod binlog;
 mod capture;
 mod jobs;
 mod readers;
+mod undone;
 mod unlogged;
+mod visibility;
 
 use anyhow::{Context, Result, ensure};
 use std::net::TcpListener;

@@ -1,7 +1,7 @@
 //! The readers alone: each change exactly once, all types, and what happens to a table or a server under them.
 
 use crate::capture::{Capture, table};
-use crate::{create_random_tables, start, start_writes, stop_writes, unlogged};
+use crate::{binlog, create_random_tables, start, start_writes, stop_writes, undone, unlogged, visibility};
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{
     self, Binary, Boolean, Date32, Decimal128, Float32, Float64, Int32, Int64, Utf8,
@@ -123,6 +123,8 @@ fn type_cases(product: Product) -> Vec<(&'static str, &'static str, DataType, &'
             ("varchar(9) CHARACTER SET utf16", "'é🦀'", Utf8, "é🦀"),
             ("enum('a', 'it''s')", "'it''s'", Utf8, "it's"),
             ("set('a', 'b', 'c')", "'a,c'", list, "[a, c]"),
+            ("enum('?', '😀', 'a😁') COLLATE utf8mb4_bin", "'a😁'", Utf8, "a😁"),
+            ("set('😀', '?', '😁') COLLATE utf8mb4_bin", "'?,😁'", Utf8, "?,😁"),
             ("time(1)", "'-100:00:01.5'", Utf8, "-100:00:01.5"),
             ("datetime(6)", "'1960-01-02 03:04:05.678901'", stamp(None), "1960-01-02 03:04:05.678901"),
             ("datetime", "'0000-00-00 00:00:00'", stamp(None), "NULL"),
@@ -139,6 +141,10 @@ fn type_cases(product: Product) -> Vec<(&'static str, &'static str, DataType, &'
         ],
         _ => vec![("uuid", "'123e4567-e89b-12d3-a456-426614174000'", Utf8, "123e4567-e89b-12d3-a456-426614174000")],
     });
+    if product == Product::MariaDb {
+        cases.push(("inet6", "'1:0:2:0:4:5:6:0'", Utf8, "1::2:0:4:5:6:0"));
+        cases.push(("inet6", "'::102:304'", Utf8, "::1.2.3.4"));
+    }
     cases
 }
 
@@ -327,6 +333,7 @@ fn failover_and_purge(server: &mut Server) -> Result<()> {
 
 fn mysql_without_gtids(server: &mut Server) -> Result<()> {
     server.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE; SET GLOBAL gtid_mode = OFF_PERMISSIVE; SET GLOBAL gtid_mode = OFF")?;
+    server.sql("SET GLOBAL enforce_gtid_consistency = OFF")?;
     server.sql("DELETE FROM halt")?;
     let writer = start_writes(server)?;
     let mut capture = Capture::start(vec![table(
@@ -361,16 +368,28 @@ fn tls(server: &mut Server) -> Result<()> {
     Capture::start(vec![table(server, "guarded", ID_AND_N, &secured)])?.expect_rows(0, &["1\t1", "2\t2"])
 }
 
+fn the_lag_grows_until_a_change_is_emitted(server: &mut Server) -> Result<()> {
+    let mut capture = follow(server, "lagging")?;
+    server.sql("INSERT INTO lagging VALUES (3, 3)")?;
+    tests::wait::until_true("the lag to grow", tests::wait::SOON, || {
+        Ok(capture.lag_ms() > 2500)
+    })?;
+    capture.until("the lag to end", |capture| capture.lag_ms() < 2500)?;
+    capture.expect_copy(server, 0, "SELECT * FROM lagging")
+}
+
 type ReaderCase = fn(&mut Server) -> Result<()>;
 
 /// The cases share a server, which takes longer to start than they take to run.
 fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
     let mut server = start(product)?;
-    let common: [ReaderCase; 4] = [
+    let common: [ReaderCase; 6] = [
         snapshot_and_log_agree_on_all_types,
         altered_and_truncated_tables,
         patterns_metadata_and_startup_modes,
         restores_under_random_writes,
+        the_lag_grows_until_a_change_is_emitted,
+        unlogged::wider_types_read_as_text,
     ];
     let outcomes = common.iter().chain(own).map(|case| case(&mut server)).enumerate();
     let failures: Vec<_> = outcomes
@@ -391,6 +410,10 @@ fn cdc_readers_of_postgres() -> Result<()> {
             unlogged::partitions,
             unlogged::publications,
             unlogged::rewrites_of_postgres,
+            undone::catalog_changes,
+            undone::partition_identities,
+            undone::tables_that_join_a_pattern,
+            visibility::synchronous_standby,
             the_slot_follows_checkpoints,
             tls,
         ],
@@ -405,6 +428,17 @@ fn cdc_readers_of_mariadb() -> Result<()> {
         &[
             unlogged::rewrites_of_mysql,
             unlogged::mariadb_extensions,
+            binlog::rollbacks,
+            binlog::transaction_too_large_to_hold,
+            binlog::xa_transactions,
+            binlog::exchanged_partitions,
+            binlog::columns_several_statements_behind,
+            binlog::load_data_as_a_statement,
+            visibility::keyless_myisam,
+            binlog::old_time_formats,
+            binlog::two_phase_and_compressed_alter,
+            visibility::semi_synchronous_replica,
+            binlog::filtered_database,
             failover_and_purge,
             tls,
         ],
@@ -418,8 +452,17 @@ fn cdc_readers_of_mysql() -> Result<()> {
         Product::MySql,
         &[
             unlogged::rewrites_of_mysql,
+            binlog::transaction_too_large_to_hold,
+            binlog::xa_transactions,
+            binlog::exchanged_partitions,
+            binlog::columns_several_statements_behind,
+            visibility::keyless_myisam,
+            visibility::semi_synchronous_replica,
             failover_and_purge,
             mysql_without_gtids,
+            binlog::rollbacks,
+            binlog::transaction_too_large_to_hold,
+            visibility::semi_synchronous_replica,
             tls,
         ],
     )

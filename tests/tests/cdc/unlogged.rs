@@ -3,11 +3,11 @@
 use crate::capture::{Capture, table};
 use crate::readers::{ID_AND_N, create, follow};
 use anyhow::{Context, Result, ensure};
-use arrow::datatypes::DataType::{Decimal128, Int32};
+use arrow::datatypes::DataType::{Decimal128, Int32, Utf8};
 use holdfast_dataflow::graph::TableSpec;
 use tests::database::Server;
 
-fn expect_refusal(spec: TableSpec, cause: &str) -> Result<()> {
+pub fn expect_refusal(spec: TableSpec, cause: &str) -> Result<()> {
     let error = Capture::start(vec![spec])
         .err()
         .with_context(|| format!("no refusal for '{cause}'"))?;
@@ -16,7 +16,7 @@ fn expect_refusal(spec: TableSpec, cause: &str) -> Result<()> {
 }
 
 /// Runs statements while the job is down. Each is a transaction of its own.
-fn while_stopped(server: &Server, capture: &mut Capture, statements: &[&str]) -> Result<()> {
+pub fn while_stopped(server: &Server, capture: &mut Capture, statements: &[&str]) -> Result<()> {
     capture.await_checkpoint()?;
     capture.stop();
     for sql in statements {
@@ -47,8 +47,10 @@ pub fn deferrable_keys(server: &mut Server) -> Result<()> {
 pub fn partitions(server: &mut Server) -> Result<()> {
     let loaded = "CREATE TABLE @_d (LIKE @); INSERT INTO @_d VALUES (4, 4)";
     let attach = "ALTER TABLE @ ATTACH PARTITION @_d FOR VALUES IN (4)";
+    let widen = "ALTER TABLE @ ALTER n TYPE bigint";
+    let written = "CREATE TABLE @_d PARTITION OF @ FOR VALUES IN (4); INSERT INTO @ VALUES (4, 4)";
     let at_once = format!("BEGIN; {loaded}; {attach}; COMMIT");
-    let cases: [(&[&str], Option<&str>); 10] = [
+    let cases: [(&[&str], Option<&str>); 19] = [
         (&["DROP TABLE @_a"], Some("_a dropped or detached")),
         (
             &[
@@ -69,7 +71,32 @@ pub fn partitions(server: &mut Server) -> Result<()> {
             Some("'n' rewritten"),
         ),
         (&["VACUUM FULL ANALYZE @", "CLUSTER @_a USING @_a_pkey"], None),
-        (&["ALTER TABLE @ ALTER n TYPE bigint"], None),
+        (&["TRUNCATE @_a", widen], Some("emptied by TRUNCATE")),
+        (&[widen, "TRUNCATE @_a"], Some("emptied by TRUNCATE")),
+        (&["TRUNCATE @_a", "VACUUM FULL @"], Some("_a emptied by TRUNCATE")),
+        (&[written, "DROP TABLE @_d"], Some("_d dropped or detached")),
+        (&[written, "TRUNCATE @_d"], Some("_d emptied by TRUNCATE")),
+        (&[written, "VACUUM FULL @"], None),
+        (
+            &[loaded, attach, "DELETE FROM @_d"],
+            Some("_d attached with rows"),
+        ),
+        (&["ALTER TABLE @_a SET UNLOGGED"], Some("UNLOGGED")),
+        (
+            &[
+                "ALTER TABLE @_a SET UNLOGGED",
+                "UPDATE @_a SET n = 7",
+                "ALTER TABLE @_a SET LOGGED",
+            ],
+            Some("UNLOGGED for a time"),
+        ),
+        (
+            &[
+                "ALTER TABLE @ ADD other int DEFAULT 1",
+                "ALTER TABLE @ DROP other",
+            ],
+            None,
+        ),
         (
             &[
                 "CREATE TABLE @_d (LIKE @)",
@@ -137,6 +164,45 @@ pub fn publications(server: &mut Server) -> Result<()> {
     )?;
     server.sql("INSERT INTO relisted VALUES (4, 4)")?;
     capture.expect_error("relisted was")
+}
+
+pub fn wider_types_read_as_text(server: &mut Server) -> Result<()> {
+    let time = server.either(
+        ("timestamp(1)", "timestamp(3)", "timestamptz"),
+        ("datetime(1)", "datetime(1)", "datetime(3)"),
+    );
+    let cases = [
+        ("1.5", ("decimal(6, 1)", "decimal(8, 1)", "decimal(9, 2)")),
+        ("1", ("int", "decimal(12, 0)", "decimal(14, 2)")),
+        ("'2024-01-02 03:04:05.6'", time),
+    ];
+    for (index, (value, (first, same_text, other_text))) in cases.into_iter().enumerate() {
+        let name = format!("printed{index}");
+        let alter = server.either(
+            format!("SET timezone = 'UTC'; ALTER TABLE {name} ALTER v TYPE"),
+            format!("ALTER TABLE {name} MODIFY v"),
+        );
+        let insert = |id| format!("INSERT INTO {name} VALUES ({id}, {value})");
+        let all = format!("SELECT * FROM {name}");
+        server.sql(&format!(
+            "CREATE TABLE {name} (id int PRIMARY KEY, v {first}); {}",
+            insert(1)
+        ))?;
+        let mut capture = Capture::start(vec![table(server, &name, &[("id", Int32), ("v", Utf8)], &[])])?;
+        capture.expect_copy(server, 0, &all)?;
+        server.sql(&format!("{alter} {same_text}; {}", insert(2)))?;
+        capture.expect_copy(server, 0, &all)?;
+        server.sql(&format!("{alter} {other_text}; {}", insert(3)))?;
+        capture
+            .expect_error("had the text of its column 'v'")
+            .context(other_text)?;
+    }
+    let mut capture = follow(server, "counted")?;
+    let alter = server.either("ALTER n TYPE", "MODIFY n");
+    server.sql(&format!(
+        "ALTER TABLE counted {alter} decimal(14, 2); DELETE FROM counted WHERE id = 1"
+    ))?;
+    capture.expect_rows(0, &["2\t2"])
 }
 
 pub fn rewrites_of_postgres(server: &mut Server) -> Result<()> {

@@ -2,15 +2,18 @@
 
 use super::gtid::Gtid;
 use super::layout::{self, BinlogColumn, BinlogLayouts, ColumnAlteration};
+use super::query_event::{self, QueryEvent};
 use super::rows_event::{BinlogTable, RowsEventCursor, TableMapEvent};
 use super::statement::{self, BinlogStatement, IGNORED_ROWS};
+use super::transaction::{HeldEvent, HeldTransaction};
 use crate::cdc::bytes::LogBytes;
-use crate::cdc::database::{ChangeLogEvent, LoggedChange, LoggedTransaction, RowOperation};
+use crate::cdc::database::{ChangeLogEvent, LoggedChange, LoggedTransaction, RowOperation, UnloggedEffect};
+use crate::cdc::declared::reformatted_column;
 use crate::cdc::error::{CdcError, CdcResult, START_AGAIN};
 use crate::cdc::position::{BinlogPosition, file_number};
 use crate::cdc::shape::SourceTableName;
 use crate::cdc::table::CdcTable;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -22,7 +25,6 @@ const TABLE_MAPS_MAX: usize = 16_384;
 
 /// The codes of the events that matter.
 mod code {
-    pub(super) const QUERY: u8 = 2;
     pub(super) const ROTATE: u8 = 4;
     pub(super) const FORMAT_DESCRIPTION: u8 = 15;
     pub(super) const XID: u8 = 16;
@@ -53,11 +55,19 @@ enum BinlogTransactionState {
     Announced,
     Open,
     OpenXa,
+    /// MariaDB logs a two-phase `ALTER TABLE` when it starts and when it fails, too. That statement comes next.
+    UncommittedAlter,
+}
+
+/// What a transaction does to the position's prepared XA transactions.
+enum XaStep {
+    Prepared(String),
+    Ended(String),
 }
 
 /// What a table id stands for.
 enum MappedTable {
-    Ignored,
+    Ignored(SourceTableName),
     Read(Rc<BinlogTable>),
     Unreadable(SourceTableName, CdcError),
 }
@@ -97,6 +107,12 @@ pub(super) struct BinlogDecoder {
     /// A table map that waits for the catalog.
     unmapped: Option<(u64, Vec<u8>)>,
     rows: RowsEventCursor,
+    held: HeldTransaction,
+    /// Whether the server sends the held transaction once more.
+    is_rewound: bool,
+    xa_step: Option<XaStep>,
+    /// The tables that the open XA transaction changes. A table that is not captured may be by the time of its commit.
+    xa_tables: BTreeSet<SourceTableName>,
     /// The events of a compressed transaction, and where the next one begins.
     payload: (Vec<u8>, usize),
     events: VecDeque<ChangeLogEvent>,
@@ -107,15 +123,34 @@ fn malformed() -> CdcError {
     CdcError::malformed("binlog event")
 }
 
-/// Whether a query's status variables have a strict `sql_mode`. They begin with the flags (0) and the mode (1).
-fn has_strict_mode(mut variables: LogBytes<'_>) -> Option<bool> {
-    const STRICT_MODES: u64 = 0b11 << 21;
-    let mut code = variables.byte()?;
-    if code == 0 {
-        variables.take(4)?;
-        code = variables.byte()?;
+/// From the flags of MariaDB's GTID event, and what follows them.
+fn mariadb_state(mut body: LogBytes<'_>) -> Option<BinlogTransactionState> {
+    const STANDALONE: u8 = 1;
+    const GROUP_COMMIT_ID: u8 = 2;
+    const PREPARED_XA: u8 = 64;
+    const COMPLETED_XA: u8 = 128;
+    const START_OR_ROLLBACK_ALTER: u8 = 2 | 8;
+    let flags = body.byte()?;
+    if flags & GROUP_COMMIT_ID != 0 {
+        body.take(8)?;
     }
-    Some(code == 1 && variables.little(8)? & STRICT_MODES != 0)
+    let extra_flags = body.byte().filter(|_| flags & (PREPARED_XA | COMPLETED_XA) == 0);
+    Some(
+        if extra_flags.is_some_and(|extra| extra & START_OR_ROLLBACK_ALTER != 0) {
+            BinlogTransactionState::UncommittedAlter
+        } else if flags & STANDALONE != 0 {
+            BinlogTransactionState::Announced
+        } else if flags & PREPARED_XA != 0 {
+            BinlogTransactionState::OpenXa
+        } else {
+            BinlogTransactionState::Open
+        },
+    )
+}
+
+fn unsupported(name: &SourceTableName, how: &str) -> ChangeLogEvent {
+    let text = format!("{name} was changed {how}, which is not supported; {START_AGAIN}");
+    ChangeLogEvent::Unreadable(name.clone(), CdcError::Permanent(text))
 }
 
 impl BinlogDecoder {
@@ -142,10 +177,24 @@ impl BinlogDecoder {
             mapped: BTreeMap::new(),
             unmapped: None,
             rows: RowsEventCursor::default(),
+            held: HeldTransaction::default(),
+            is_rewound: false,
+            xa_step: None,
+            xa_tables: BTreeSet::new(),
             payload: (Vec::new(), 0),
             events: VecDeque::new(),
             change: LoggedChange::default(),
         }
+    }
+
+    /// Answers [`ChangeLogEvent::NeedsRewind`]: the next events come from a new stream that begins at the position.
+    pub(super) fn rewind(&mut self) {
+        *self = Self {
+            held: std::mem::take(&mut self.held),
+            is_rewound: true,
+            gtid: self.gtid,
+            ..Self::new(self.server.clone(), self.tables.clone(), self.position.clone())
+        };
     }
 
     /// The next event of what was decoded; `None` if [`Self::decode`] must be called.
@@ -155,6 +204,26 @@ impl BinlogDecoder {
                 return Ok(Some(ChangeLogEvent::Change(
                     self.rows.read(&mut self.change).ok_or_else(malformed)?,
                 )));
+            }
+            match self.held.pop() {
+                Some((
+                    HeldEvent::Rows {
+                        table,
+                        operation,
+                        event_ms,
+                    },
+                    bytes,
+                )) => {
+                    self.change.commit_ms = event_ms;
+                    self.rows
+                        .begin(table, operation, LogBytes(bytes))
+                        .ok_or_else(malformed)?;
+                    continue;
+                }
+                Some((HeldEvent::UnreadableRows(event) | HeldEvent::Statement(event), _)) => {
+                    return Ok(Some(*event));
+                }
+                None => {}
             }
             if let Some(event) = self.events.pop_front() {
                 if matches!(event, ChangeLogEvent::Boundary) {
@@ -186,6 +255,12 @@ impl BinlogDecoder {
             match (&mut self.position.gtids, self.gtid) {
                 (Some(gtids), Some(gtid)) => gtids.add(gtid),
                 _ => self.position.gtids = None,
+            }
+            let prepared = &mut self.position.prepared;
+            match self.xa_step.take() {
+                Some(XaStep::Prepared(id)) => drop(prepared.insert(id, std::mem::take(&mut self.xa_tables))),
+                Some(XaStep::Ended(id)) => drop(prepared.remove(&id)),
+                None => {}
             }
         }
         if has_committed || self.position.gtids.is_none() {
@@ -274,15 +349,20 @@ impl BinlogDecoder {
                     domain: body.little(4)?,
                     server,
                 };
-                let state = match body.byte()? {
-                    standalone if standalone & 1 != 0 => BinlogTransactionState::Announced,
-                    prepared if prepared & 64 != 0 => BinlogTransactionState::OpenXa,
-                    _ => BinlogTransactionState::Open,
-                };
-                self.begin(Some(gtid), state);
+                self.begin(Some(gtid), mariadb_state(body)?);
             }
-            code::QUERY => self.query(body)?,
-            code::XID | code::XA_PREPARE => self.commit(),
+            query_event::QUERY | query_event::EXECUTE_LOAD_QUERY | query_event::COMPRESSED_QUERY => {
+                self.query(&QueryEvent::parse(kind, body)?);
+            }
+            code::XID => self.commit(),
+            code::XA_PREPARE => {
+                let is_one_phase = body.byte()? != 0;
+                match is_one_phase {
+                    true => self.xa_step = None,
+                    false => self.held.roll_back(),
+                }
+                self.commit();
+            }
             code::TABLE_MAP => {
                 let id = body.little(8)? & 0xffff_ffff_ffff;
                 if self.mapped.get(&id).is_none_or(|(known, _)| known != body.0) {
@@ -322,6 +402,12 @@ impl BinlogDecoder {
         if self.mapped.len() > TABLE_MAPS_MAX {
             self.mapped.clear();
         }
+        match std::mem::take(&mut self.is_rewound) && self.gtid == gtid {
+            true => self.held.begin_again(),
+            false => self.held.begin(),
+        }
+        self.xa_step = None;
+        self.xa_tables.clear();
         self.gtid = gtid;
         self.state = state;
         let start = (self.file_number, self.offset);
@@ -335,7 +421,10 @@ impl BinlogDecoder {
     fn commit(&mut self) {
         self.state = BinlogTransactionState::Outside;
         self.has_committed = true;
-        self.events.push_back(ChangeLogEvent::Boundary);
+        self.events.push_back(match self.held.end() {
+            true => ChangeLogEvent::Boundary,
+            false => ChangeLogEvent::NeedsRewind,
+        });
     }
 
     fn is_captured(&self, name: &SourceTableName) -> bool {
@@ -347,7 +436,7 @@ impl BinlogDecoder {
         let name = map.name.clone();
         let layout = self.layouts.get(&name);
         let mapped = if !self.is_captured(&name) {
-            MappedTable::Ignored
+            MappedTable::Ignored(name)
         } else if may_ask && layout.is_none() {
             self.unmapped = Some((id, body.to_vec()));
             self.events.push_back(ChangeLogEvent::NeedsColumns(name));
@@ -374,71 +463,106 @@ impl BinlogDecoder {
     }
 
     fn rows(&mut self, kind: u8, operation: RowOperation, mut body: LogBytes<'_>) -> Option<()> {
-        let table = match &self
-            .mapped
-            .get(&body.little(6)?)
-            .map_or(&MappedTable::Ignored, |(_, mapped)| mapped)
-        {
-            MappedTable::Read(table) => table.clone(),
-            MappedTable::Ignored => return Some(()),
-            MappedTable::Unreadable(name, error) => {
-                self.events
-                    .push_back(ChangeLogEvent::Unreadable(name.clone(), error.clone()));
-                return Some(());
-            }
+        let Some((_, mapped)) = self.mapped.get(&body.little(6)?) else {
+            return Some(());
         };
-        let name = &table.logged.name;
-        match kind {
-            code::PARTIAL_UPDATE_ROWS => self.refuse(name, "with binlog_row_value_options = PARTIAL_JSON"),
-            code::COMPRESSED_ROWS_FIRST.. => self.refuse(name, "with log_bin_compress = ON"),
-            // The rows are logged before it is decided whether they are committed.
-            _ if self.state == BinlogTransactionState::OpenXa => self.refuse(name, "in an XA transaction"),
-            _ => {
+        let name = match mapped {
+            MappedTable::Read(table) => &table.logged.name,
+            MappedTable::Ignored(name) | MappedTable::Unreadable(name, _) => name,
+        };
+        if self.state == BinlogTransactionState::OpenXa {
+            self.xa_tables.insert(name.clone());
+        }
+        let refusal = match (mapped, kind) {
+            (MappedTable::Ignored(_), _) => return Some(()),
+            (MappedTable::Unreadable(_, error), _) => ChangeLogEvent::Unreadable(name.clone(), error.clone()),
+            (_, code::PARTIAL_UPDATE_ROWS) => {
+                unsupported(name, "with binlog_row_value_options = PARTIAL_JSON")
+            }
+            (_, code::COMPRESSED_ROWS_FIRST..) => unsupported(name, "with log_bin_compress = ON"),
+            (MappedTable::Read(table), _) => {
                 body.take(2)?;
                 if kind >= code::WRITE_ROWS {
                     let extra_bytes = usize::try_from(body.little(2)?).ok()?;
                     body.take(extra_bytes.checked_sub(2)?)?;
                 }
-                self.change.commit_ms = self.event_ms;
-                self.rows.begin(table.clone(), operation, body)?;
+                let rows = HeldEvent::Rows {
+                    table: table.clone(),
+                    operation,
+                    event_ms: self.event_ms,
+                };
+                self.held.push(rows, body.0);
+                return Some(());
             }
-        }
+        };
+        self.held.push(HeldEvent::UnreadableRows(Box::new(refusal)), &[]);
         Some(())
     }
 
-    fn refuse(&mut self, name: &SourceTableName, how: &str) {
-        let text = format!("{name} was changed {how}, which is not supported; {START_AGAIN}");
-        self.events.push_back(ChangeLogEvent::Unreadable(
-            name.clone(),
-            CdcError::Permanent(text),
-        ));
+    fn report(&mut self, event: ChangeLogEvent) {
+        self.held.push(HeldEvent::Statement(Box::new(event)), &[]);
     }
 
-    fn query(&mut self, mut body: LogBytes<'_>) -> Option<()> {
-        body.take(8)?;
-        let database_bytes = body.byte()?;
-        body.take(2)?;
-        let is_strict = has_strict_mode(LogBytes(body.prefixed(2)?)).unwrap_or_default();
-        let database = body.take(database_bytes.into())?;
-        let sql = body.0.get(1..)?;
+    fn report_unlogged(&mut self, table: &SourceTableName, effect: UnloggedEffect, how: &str) {
+        self.report(ChangeLogEvent::Unlogged(table.clone(), effect, how.to_owned()));
+    }
+
+    fn query(&mut self, event: &QueryEvent<'_>) {
         if self.state == BinlogTransactionState::Outside {
             self.begin(None, BinlogTransactionState::Announced);
         }
-        match sql {
+        match &*event.sql {
             b"BEGIN" => self.state = BinlogTransactionState::Open,
-            b"COMMIT" | b"ROLLBACK" => self.commit(),
-            _ if sql.starts_with(b"XA START") => self.state = BinlogTransactionState::OpenXa,
+            b"COMMIT" => self.commit(),
+            b"ROLLBACK" => {
+                self.held.roll_back();
+                self.commit();
+            }
+            _ if self.state == BinlogTransactionState::UncommittedAlter => self.commit(),
+            [b'X', b'A', b' ', rest @ ..] => self.follow_xa(&String::from_utf8_lossy(rest)),
             _ => {
-                let (sql, database) = (String::from_utf8_lossy(sql), String::from_utf8_lossy(database));
-                for statement in statement::parse(&sql, &database, self.server.folds_case) {
-                    self.apply(statement, is_strict);
+                let database = String::from_utf8_lossy(event.database);
+                for statement in statement::parse(&event.text(), &database, self.server.folds_case) {
+                    self.apply(statement, event.is_strict());
                 }
                 if self.state == BinlogTransactionState::Announced {
                     self.commit();
                 }
             }
         }
-        Some(())
+    }
+
+    /// The rows of an XA transaction are logged when it is prepared, and its outcome as a later transaction.
+    fn follow_xa(&mut self, statement: &str) {
+        let (verb, id) = statement.split_once(' ').unwrap_or_default();
+        match verb {
+            "START" => self.state = BinlogTransactionState::OpenXa,
+            "END" => self.xa_step = Some(XaStep::Prepared(id.to_owned())),
+            _ => {
+                match verb {
+                    "ROLLBACK" => self.held.roll_back(),
+                    _ if self.state == BinlogTransactionState::Announced => self.commit_prepared(id),
+                    _ => {}
+                }
+                self.xa_step = Some(XaStep::Ended(id.to_owned()));
+                self.commit();
+            }
+        }
+    }
+
+    fn commit_prepared(&mut self, id: &str) {
+        if let Some(tables) = self.position.prepared.get(id).cloned() {
+            for table in tables {
+                self.report(unsupported(&table, "in an XA transaction with two phases"));
+            }
+            return;
+        }
+        let how = format!(
+            "may have been changed by the XA transaction {id}, which was prepared before the job began"
+        );
+        for table in self.layouts.clone().tables() {
+            self.report_unlogged(table, UnloggedEffect::CommittedEarlierRows, &how);
+        }
     }
 
     fn set_layout(&mut self, name: SourceTableName, columns: Option<Vec<BinlogColumn>>) {
@@ -455,7 +579,7 @@ impl BinlogDecoder {
         if self.layouts.get(&name).is_some() {
             Arc::make_mut(&mut self.layouts).remove(&name);
             self.mapped.clear();
-            self.events.push_back(ChangeLogEvent::Emptied(name, how));
+            self.report_unlogged(&name, UnloggedEffect::RemovedRows, how);
         }
     }
 
@@ -466,18 +590,17 @@ impl BinlogDecoder {
         has_ignore: bool,
         is_strict: bool,
     ) {
-        let Some(before) = self.layouts.get(&table) else {
+        let Some(before) = self.layouts.get(&table).cloned() else {
             return;
         };
         let (is_strict, is_mariadb) = (is_strict && !has_ignore, self.server.is_mariadb);
-        for column in before {
+        for column in &before {
             let name = &column.name;
             let is_rewritten = alterations
                 .iter()
                 .any(|alteration| alteration.rewrites(column, is_strict, is_mariadb));
             if is_rewritten && has_ignore {
-                self.events
-                    .push_back(ChangeLogEvent::Emptied(table.clone(), IGNORED_ROWS));
+                self.report_unlogged(&table, UnloggedEffect::RemovedRows, IGNORED_ROWS);
             }
             let how = if alterations.iter().any(|alteration| alteration.removes(column)) {
                 format!(
@@ -486,12 +609,18 @@ impl BinlogDecoder {
             } else if is_rewritten {
                 format!("had the values of its column '{name}' rewritten by ALTER TABLE")
             } else {
+                if alterations.iter().any(|alteration| alteration.reformats(column)) {
+                    self.report_unlogged(
+                        &table,
+                        UnloggedEffect::ChangedText(name.clone()),
+                        &reformatted_column(name),
+                    );
+                }
                 continue;
             };
-            self.events
-                .push_back(ChangeLogEvent::Rewritten(table.clone(), name.clone(), how));
+            self.report_unlogged(&table, UnloggedEffect::ChangedValues(name.clone()), &how);
         }
-        self.set_layout(table, Some(layout::alter(before, alterations)));
+        self.set_layout(table, Some(layout::alter(&before, alterations)));
     }
 
     fn apply(&mut self, statement: BinlogStatement, is_strict: bool) {
@@ -517,7 +646,7 @@ impl BinlogDecoder {
                         self.drop_table(old.clone(), "was renamed");
                     }
                     if self.is_captured(new) {
-                        self.events.push_back(ChangeLogEvent::Replaced(new.clone()));
+                        self.report(ChangeLogEvent::Replaced(new.clone()));
                         self.set_layout(new.clone(), None);
                     }
                 }
@@ -534,9 +663,26 @@ impl BinlogDecoder {
                     self.drop_table(table, "was dropped");
                 }
             }
-            BinlogStatement::Empty(table, how) => self.events.push_back(ChangeLogEvent::Emptied(table, how)),
+            BinlogStatement::Empty(table, how) => {
+                self.report_unlogged(&table, UnloggedEffect::RemovedRows, how)
+            }
+            BinlogStatement::Fill(table, how) => self.report_unlogged(&table, UnloggedEffect::AddedRows, how),
             BinlogStatement::Write(table) => {
-                self.refuse(&table, "by a session whose binlog_format is not ROW")
+                if self.is_captured(&table) {
+                    self.report(unsupported(&table, "by a session whose binlog_format is not ROW"));
+                }
+            }
+            BinlogStatement::Savepoint(name) => self.held.set_savepoint(&name),
+            // The server also ignores accents when it compares the names.
+            BinlogStatement::RollbackTo(name) => {
+                if !self.held.roll_back_to(&name) {
+                    self.held.roll_back();
+                    let how =
+                        format!("may have been changed before a rollback to the unknown savepoint '{name}'");
+                    for table in self.layouts.clone().tables() {
+                        self.report_unlogged(table, UnloggedEffect::AddedRows, &how);
+                    }
+                }
             }
         }
     }

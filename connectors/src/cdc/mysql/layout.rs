@@ -3,6 +3,7 @@
 //! By default the binlog has neither the names of columns, nor their signs, character sets or `ENUM` labels. The catalog has
 //! them only for the present. So a position stores them, and each `ALTER TABLE` in the binlog is applied to them.
 
+use super::labels::{self, UNKNOWN_LABEL};
 use crate::cdc::declared::SourceColumnType;
 use crate::cdc::shape::{SourceTableName, SourceValueKind};
 use holdfast_jdbc::SqlDialect;
@@ -58,9 +59,38 @@ impl BinlogColumn {
         }
     }
 
-    /// Those of an `ENUM` or a `SET`.
-    pub(super) fn labels(&self) -> Vec<String> {
-        super::statement::string_literals(&self.column_type)
+    fn arguments(&self) -> &[String] {
+        self.declared.as_ref().map_or(&[], |declared| &declared.arguments)
+    }
+
+    /// Those of an `ENUM` or a `SET`; `None` for one that is not known.
+    pub(super) fn labels(&self) -> Vec<Option<String>> {
+        let known = |label: &String| (!label.contains(UNKNOWN_LABEL)).then(|| label.clone());
+        self.arguments().iter().map(known).collect()
+    }
+
+    /// Those of a time's seconds.
+    pub(super) fn fraction_digits(&self) -> usize {
+        let digits = self.arguments().first().and_then(|digits| digits.parse().ok());
+        digits.unwrap_or(0).min(6)
+    }
+
+    /// Takes from the catalog what the column's statement has not told.
+    fn complete(&mut self, now: &Self) {
+        self.name.clone_from(&now.name);
+        self.column_type.clone_from(&now.column_type);
+        if matches!(self.charset.as_str(), "" | "default")
+            || self.charset == "utf8" && now.charset == "utf8mb3"
+        {
+            self.charset.clone_from(&now.charset);
+        }
+        match &mut self.declared {
+            Some(declared) if declared.base == now.base_type() => {
+                labels::reconcile(&mut declared.arguments, now.arguments())
+            }
+            Some(_) => {}
+            None => self.declared.clone_from(&now.declared),
+        }
     }
 }
 
@@ -95,10 +125,7 @@ impl BinlogLayouts {
         let mut columns = self.remove(name).unwrap_or_else(|| current.to_vec());
         for column in columns.iter_mut().filter(|column| column.column_type.is_empty()) {
             if let Some(now) = current.iter().find(|now| now.is_named(&column.name)) {
-                *column = BinlogColumn {
-                    declared: column.declared.take().or_else(|| now.declared.clone()),
-                    ..now.clone()
-                };
+                column.complete(now);
             }
         }
         self.insert(name, columns);
@@ -144,6 +171,15 @@ pub(super) struct BinlogColumnDefinition {
     pub is_generated: bool,
 }
 
+impl BinlogColumnDefinition {
+    pub(super) fn column(&self, name: &str) -> BinlogColumn {
+        BinlogColumn {
+            charset: self.charset.clone().unwrap_or_default(),
+            ..BinlogColumn::defined(name, self.declared.clone())
+        }
+    }
+}
+
 impl ColumnAlteration {
     fn is_about(&self, column: &BinlogColumn) -> bool {
         matches!(self, Self::Change { old, .. } | Self::Rename { old, .. } | Self::Drop(old) if column.is_named(old))
@@ -153,6 +189,15 @@ impl ColumnAlteration {
     pub(super) fn removes(&self, column: &BinlogColumn) -> bool {
         self.is_about(column)
             && !matches!(self, Self::Change { name, .. } | Self::Rename { name, .. } if column.is_named(name))
+    }
+
+    /// Whether the column's values are printed differently afterwards.
+    pub(super) fn reformats(&self, column: &BinlogColumn) -> bool {
+        let Self::Change { definition, .. } = self else {
+            return false;
+        };
+        let types = column.declared.as_ref().zip(definition.declared.as_ref());
+        self.is_about(column) && types.is_some_and(|(old, new)| old.is_reformatted_by(new, SqlDialect::MySql))
     }
 
     /// Whether values of the column may have changed. A strict session fails where another replaces a value that does not fit.
@@ -189,20 +234,14 @@ impl ColumnAlteration {
 /// already reflect changes nothing.
 pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -> Vec<BinlogColumn> {
     use ColumnAlteration::{Add, Change, ConvertAll, Drop, Rename};
-    let converts_all = alterations
-        .iter()
-        .any(|alteration| matches!(alteration, ConvertAll(_)));
     let altered =
         |column: &BinlogColumn| match alterations.iter().find(|alteration| alteration.is_about(column)) {
             Some(Drop(_)) => None,
-            Some(Change { name, definition, .. }) => {
-                Some(BinlogColumn::defined(name, definition.declared.clone()))
-            }
+            Some(Change { name, definition, .. }) => Some(definition.column(name)),
             Some(Rename { name, .. }) => Some(BinlogColumn {
                 name: name.clone(),
                 ..column.clone()
             }),
-            _ if converts_all => Some(BinlogColumn::defined(&column.name, column.declared.clone())),
             _ => Some(column.clone()),
         };
     let mut columns: Vec<_> = before.iter().filter_map(altered).collect();
@@ -214,7 +253,7 @@ pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -
             alteration,
             columns.iter().position(|column| column.is_named(name)),
         ) {
-            (Add { definition, .. }, None) => BinlogColumn::defined(name, definition.declared.clone()),
+            (Add { definition, .. }, None) => definition.column(name),
             (Change { .. }, Some(index)) if *placement != ColumnPlacement::Default => columns.remove(index),
             _ => continue,
         };
@@ -227,6 +266,16 @@ pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -
                 .map(|index| index + 1),
         };
         columns.insert(index.unwrap_or(columns.len()), column);
+    }
+    for alteration in alterations {
+        let ConvertAll(charset) = alteration else { continue };
+        for column in columns
+            .iter_mut()
+            .filter(|column| !matches!(column.charset.as_str(), "" | "binary"))
+        {
+            column.column_type.clear();
+            column.charset.clone_from(charset);
+        }
     }
     columns
 }

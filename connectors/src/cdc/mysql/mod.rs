@@ -3,11 +3,15 @@
 mod binlog;
 pub(super) mod gtid;
 mod json;
+mod labels;
 pub(super) mod layout;
+mod query_event;
 mod rows_event;
 mod statement;
 mod stream;
+mod transaction;
 mod value;
+mod visibility;
 
 use super::database::{CdcDatabase, ChangeLog, ChangeLogEvent, SnapshotView};
 use super::error::{CdcError, CdcResult, START_AGAIN, with_advice};
@@ -16,19 +20,18 @@ use super::hub::CdcSubscription;
 use super::position::{BinlogPosition, ChangeLogPosition, file_number};
 use super::shape::{ChunkKeyColumn, ChunkKeyOrder, SourceColumn, SourceTableName, TableShape};
 use super::table::{CdcStartup, CdcTable, LogAccess};
-use binlog::BinlogServer;
+use binlog::{BinlogDecoder, BinlogServer};
 use gtid::GtidSet;
 use holdfast_dataflow::zone::Zone;
 use holdfast_jdbc::{SqlDialect, WireConnection};
 use layout::BinlogColumn;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use stream::{BinlogStream, FIRST_EVENT, GRANT_ADVICE};
+use std::time::Instant;
+use stream::{BinlogStream, FIRST_EVENT, GRANT_ADVICE, request_binlog};
 use value::BinlogEncoding;
+use visibility::{EarlierCommits, VisibilityHorizon};
 
-/// MySQL without GTIDs cannot say which commits a query sees. One that is in the binlog is taken to be visible after this time.
-const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
 const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'server_id', 'server_uuid', 'log_bin', \
     'binlog_format', 'binlog_row_image', 'binlog_checksum', 'log_bin_compress', 'gtid_mode', 'lower_case_table_names', \
     'time_zone', 'system_time_zone', 'read_only', 'log_slave_updates', 'log_replica_updates')";
@@ -44,6 +47,10 @@ pub(super) struct MySqlSource {
     show_status: &'static str,
     /// The current columns of the tables that were described.
     described: BTreeMap<SourceTableName, Vec<BinlogColumn>>,
+    /// Whether the positions of all tables have GTIDs.
+    starts_at_gtids: bool,
+    horizon: VisibilityHorizon,
+    earlier_commits: Option<EarlierCommits>,
 }
 
 fn literal(text: &str) -> String {
@@ -127,14 +134,10 @@ impl MySqlSource {
     }
 
     async fn stream(&self, from: BinlogPosition, tables: Vec<Arc<CdcTable>>) -> CdcResult<BinlogStream> {
-        BinlogStream::start(
-            &self.access.database,
-            self.server.clone(),
-            self.replica_id,
-            from,
-            tables,
-        )
-        .await
+        Ok(BinlogStream {
+            connection: request_binlog(&self.access.database, &self.server, self.replica_id, &from).await?,
+            decoder: BinlogDecoder::new(self.server.clone(), tables, from),
+        })
     }
 
     /// The position before the first transaction of this time or later. It reads only the file that was current then.
@@ -171,21 +174,19 @@ impl MySqlSource {
             literal(&name.schema),
             literal(&name.table)
         );
-        let rows = self.control.query(&sql).await?.into_iter();
-        Ok(rows
-            .map(|[name, column_type, charset, collation, is_nullable]| {
-                let constraint = if is_nullable == "NO" { "NOT NULL" } else { "" };
-                (
-                    BinlogColumn {
-                        declared: statement::declared_type(&format!("{column_type} {constraint}")),
-                        name,
-                        column_type,
-                        charset,
-                    },
-                    collation,
-                )
-            })
-            .collect())
+        let mut columns = Vec::new();
+        for [column_name, column_type, charset, collation, is_nullable] in self.control.query(&sql).await? {
+            let constraint = if is_nullable == "NO" { "NOT NULL" } else { "" };
+            let mut column = BinlogColumn {
+                declared: statement::declared_type(&format!("{column_type} {constraint}")),
+                name: column_name,
+                column_type,
+                charset,
+            };
+            labels::restore(&mut self.control, name, &mut column).await?;
+            columns.push((column, collation));
+        }
+        Ok(columns)
     }
 
     /// Where MariaDB's binlog stood for the connection's transaction, or else at the last commit.
@@ -249,6 +250,9 @@ impl CdcDatabase for MySqlSource {
                 "SHOW MASTER STATUS"
             },
             described: BTreeMap::new(),
+            starts_at_gtids: true,
+            horizon: VisibilityHorizon::new(Instant::now()),
+            earlier_commits: None,
             variables,
         })
     }
@@ -307,12 +311,19 @@ impl CdcDatabase for MySqlSource {
             kind: column.kind(),
             is_identity: true,
         };
+        let without_transactions = format!(
+            "SELECT 1 FROM information_schema.TABLES JOIN information_schema.ENGINES USING (ENGINE) \
+             WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} AND TRANSACTIONS = 'NO'",
+            literal(&name.schema),
+            literal(&name.table)
+        );
         let shape = TableShape {
             dialect: SqlDialect::MySql,
             name: name.clone(),
             relation: name.sql(SqlDialect::MySql),
             columns: columns.iter().map(column).collect(),
             key: key.unwrap_or_default(),
+            is_transactional: self.control.rows(&without_transactions).await?.is_empty(),
         };
         self.described.insert(name.clone(), columns);
         Ok(Some(shape))
@@ -328,7 +339,28 @@ impl CdcDatabase for MySqlSource {
         let sql = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME FROM information_schema.REFERENTIAL_CONSTRAINTS \
                    WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')";
         let cascading = self.control.query::<2>(sql).await?;
+        let status = self.control.query(self.show_status).await;
+        let [_, _, logged, ignored] = status
+            .map_err(|error| with_advice(error, GRANT_ADVICE))?
+            .pop()
+            .unwrap_or_default();
         for name in tables.iter().map(|shape| &shape.name) {
+            let is_in = |list: &str| {
+                list.split(',').any(|listed| {
+                    listed == name.schema || self.server.folds_case && listed.to_lowercase() == name.schema
+                })
+            };
+            let is_logged = if logged.is_empty() {
+                !is_in(&ignored)
+            } else {
+                is_in(&logged)
+            };
+            if !is_logged {
+                return Err(CdcError::Permanent(format!(
+                    "table '{}': the server does not log the changes of {name}; change its binlog-do-db or binlog-ignore-db",
+                    table.name
+                )));
+            }
             if cascading
                 .iter()
                 .any(|[schema, table]| *schema == name.schema && *table == name.table)
@@ -406,6 +438,7 @@ impl CdcDatabase for MySqlSource {
                 "the job's position is one of PostgreSQL".to_owned(),
             ));
         };
+        self.starts_at_gtids &= position.gtids.is_some();
         match &position.gtids {
             // A replica may still catch up.
             Some(own)
@@ -415,8 +448,8 @@ impl CdcDatabase for MySqlSource {
                     .is_some_and(|executed| !executed.includes(own)) =>
             {
                 Err(CdcError::Transient(format!(
-                    "the server lacks transactions that the job has read ({own}): it is a replica that lags, or a database \
-                 failover or a reset of the binlog has lost them; {START_AGAIN}"
+                    "the server lacks transactions that the job has read ({own}): they wait for a semi-synchronous replica, \
+                     or it is a replica that lags, or a database failover or a reset of the binlog has lost them; {START_AGAIN}"
                 )))
             }
             None if position.server != self.server.id => Err(CdcError::Permanent(format!(
@@ -479,39 +512,37 @@ impl CdcDatabase for MySqlSource {
         log.decoder.explain(name, &columns)
     }
 
+    async fn rewind(&mut self, log: &mut BinlogStream) -> CdcResult<()> {
+        let from = &log.decoder.position;
+        log.connection = request_binlog(&self.access.database, &self.server, self.replica_id, from).await?;
+        log.decoder.rewind();
+        Ok(())
+    }
+
     /// A commit is in the binlog before queries see it, but in `gtid_executed` only afterwards.
     async fn high_watermark(&mut self) -> CdcResult<ChangeLogPosition> {
         self.binlog_end().await.map(ChangeLogPosition::Binlog)
     }
 
-    async fn await_commits(&mut self) -> CdcResult<()> {
-        let began = Instant::now();
-        if self.server.is_mariadb {
-            let end = self.binlog_end().await?.coordinates();
-            while Self::visible_end(&mut self.control).await? < end && began.elapsed() < COMMIT_TIME_MAX {
-                tokio::time::sleep(COMMIT_TIME_MAX / 50).await;
-            }
-        } else if self.gtids().await?.is_none() {
-            tokio::time::sleep(COMMIT_TIME_MAX).await;
-        }
-        Ok(())
+    async fn sees_earlier_commits(&mut self) -> CdcResult<bool> {
+        self.poll_earlier_commits().await
     }
 
     async fn begin_snapshot(&mut self, scan: &mut WireConnection, _: &TableShape) -> CdcResult<SnapshotView> {
-        let now = Instant::now();
-        let executed = if self.server.is_mariadb {
+        let seen_before = if self.server.is_mariadb {
             None
+        } else if let Some(executed) = self.gtids().await? {
+            Some(SnapshotView::Gtids(executed))
         } else {
-            self.gtids().await?
+            Some(SnapshotView::ReadBefore(self.visibility_horizon().await?))
         };
         scan.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             .await?;
         scan.rows("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")
             .await?;
-        Ok(match executed {
-            Some(executed) => SnapshotView::Gtids(executed),
-            None if self.server.is_mariadb => SnapshotView::UpTo(Self::visible_end(scan).await?),
-            None => SnapshotView::ReadBefore(now.checked_sub(COMMIT_TIME_MAX).unwrap_or(now)),
+        Ok(match seen_before {
+            Some(view) => view,
+            None => SnapshotView::UpTo(Self::visible_end(scan).await?),
         })
     }
 }

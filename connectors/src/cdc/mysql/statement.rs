@@ -3,6 +3,7 @@
 //! The server has accepted the statement, so only names and types are picked out and everything else is skipped. A full
 //! parser would fail on each option that a later server adds.
 
+use super::labels::UNKNOWN_LABEL;
 use super::layout::{BinlogColumn, BinlogColumnDefinition, ColumnAlteration, ColumnPlacement};
 use crate::cdc::declared::SourceColumnType;
 use crate::cdc::shape::SourceTableName;
@@ -43,6 +44,10 @@ pub(super) enum BinlogStatement {
     DropDatabase(String),
     /// The text continues a sentence whose subject is the table.
     Empty(SourceTableName, &'static str),
+    /// It puts rows into the table. The text is as above.
+    Fill(SourceTableName, &'static str),
+    Savepoint(String),
+    RollbackTo(String),
     /// It changes rows, and is logged in their place.
     Write(SourceTableName),
 }
@@ -101,9 +106,15 @@ fn quoted(sql: &str, mark: char) -> (String, usize) {
     let mut characters = sql.char_indices().skip(1).peekable();
     while let Some((at, character)) = characters.next() {
         if character == '\\' && mark != '`' {
+            if matches!(characters.peek(), Some((_, '%' | '_'))) {
+                text.push(character);
+            }
             text.extend(characters.next().map(|(_, escaped)| match escaped {
                 'n' => '\n',
                 'r' => '\r',
+                't' => '\t',
+                'b' => '\x08',
+                'Z' => '\x1a',
                 '0' => '\0',
                 other => other,
             }));
@@ -114,17 +125,6 @@ fn quoted(sql: &str, mark: char) -> (String, usize) {
         }
     }
     (text, sql.len())
-}
-
-pub(super) fn string_literals(sql: &str) -> Vec<String> {
-    let text = |token| {
-        if let StatementToken::Text(text) = token {
-            Some(text)
-        } else {
-            None
-        }
-    };
-    tokens(sql).into_iter().filter_map(text).collect()
 }
 
 /// From a column's definition without its name.
@@ -275,6 +275,18 @@ impl<'a> StatementParser<'a> {
         items.iter().filter_map(text).collect()
     }
 
+    /// Those of an `ENUM` or a `SET`, without the trailing blanks that the server removes.
+    fn labels(mut self) -> Vec<String> {
+        self.eat_mark('(');
+        let label = |item: Self| match item.rest {
+            [StatementToken::Text(text) | StatementToken::QuotedName(text)] => {
+                text.trim_end_matches(' ').to_owned()
+            }
+            _ => UNKNOWN_LABEL.to_string(),
+        };
+        self.clauses().into_iter().map(label).collect()
+    }
+
     fn charset(&mut self) -> Option<String> {
         match self.rest.split_off_first()? {
             StatementToken::Word(name) | StatementToken::QuotedName(name) | StatementToken::Text(name) => {
@@ -300,7 +312,10 @@ impl<'a> StatementParser<'a> {
             ..SourceColumnType::default()
         };
         self.eat("PRECISION");
-        declared.arguments = self.arguments();
+        declared.arguments = match declared.base.as_str() {
+            "enum" | "set" => self.labels(),
+            _ => self.arguments(),
+        };
         while !self.rest.is_empty() {
             if self.eat_any(&["UNSIGNED", "ZEROFILL"]) {
                 declared.is_unsigned = true;
@@ -380,14 +395,47 @@ impl<'a> StatementParser<'a> {
         let if_not_exists = self.eat("IF NOT EXISTS");
         let table = self.table()?;
         let has_list = self.eat_mark('(') && !self.eat_any(&["LIKE", "SELECT"]);
-        let column = |(name, definition): (String, BinlogColumnDefinition)| {
-            BinlogColumn::defined(&name, definition.declared)
-        };
+        let column = |(name, definition): (String, BinlogColumnDefinition)| definition.column(&name);
         Some(BinlogStatement::Create {
             table,
             columns: has_list.then(|| self.listed_columns().map(column).collect()),
             if_not_exists,
         })
+    }
+
+    /// The effects of a clause that moves whole partitions or tablespaces, on both tables.
+    fn moved_rows(mut self, table: &SourceTableName) -> Option<Vec<BinlogStatement>> {
+        use BinlogStatement::{Drop, Empty, Fill};
+        let table = table.clone();
+        let other_table = |mut clause: Self| {
+            clause.name()?;
+            clause.eat_any(&["WITH TABLE", "TO TABLE"]);
+            clause.table()
+        };
+        Some(if self.eat("EXCHANGE PARTITION") {
+            let how = "had rows swapped by EXCHANGE PARTITION";
+            vec![Fill(table, how), Fill(other_table(self)?, how)]
+        } else if self.eat("CONVERT PARTITION") {
+            vec![
+                Empty(table, "lost rows by CONVERT PARTITION"),
+                Fill(other_table(self)?, "got rows by CONVERT PARTITION"),
+            ]
+        } else if self.eat("CONVERT TABLE") {
+            vec![Fill(table, "got rows by CONVERT TABLE"), Drop(self.table()?)]
+        } else if self.eat("IMPORT") {
+            vec![Fill(table, "got rows by IMPORT TABLESPACE")]
+        } else if self.eat_any(&["DROP PARTITION", "TRUNCATE PARTITION", "DISCARD"]) {
+            vec![Empty(table, "had a partition or tablespace dropped or truncated")]
+        } else {
+            return None;
+        })
+    }
+
+    /// Skips to the first of these words.
+    fn skip_to(&mut self, words: &[&str]) -> Option<()> {
+        let is_wanted = |token| words.iter().any(|word| is_word(token, word));
+        self.rest = &self.rest[self.rest.iter().position(is_wanted)?..];
+        Some(())
     }
 
     fn alter_table(mut self, has_ignore: bool) -> Option<Vec<BinlogStatement>> {
@@ -410,18 +458,8 @@ impl<'a> StatementParser<'a> {
             statements.push(BinlogStatement::Empty(table.clone(), IGNORED_ROWS));
         }
         for mut clause in self.clauses() {
-            let moves_rows = [
-                "DROP PARTITION",
-                "TRUNCATE PARTITION",
-                "EXCHANGE PARTITION",
-                "CONVERT PARTITION",
-                "CONVERT TABLE",
-            ];
-            if clause.eat_any(&moves_rows) || clause.eat_any(&["DISCARD", "IMPORT"]) {
-                statements.push(BinlogStatement::Empty(
-                    table.clone(),
-                    "had a partition or tablespace truncated or exchanged",
-                ));
+            if let Some(moves) = clause.moved_rows(&table) {
+                statements.extend(moves);
             } else if clause.eat("ADD SYSTEM VERSIONING") {
                 statements.push(BinlogStatement::Empty(
                     table.clone(),
@@ -446,9 +484,21 @@ impl<'a> StatementParser<'a> {
 
     fn statements(mut self) -> Option<Vec<BinlogStatement>> {
         if self.eat("SET STATEMENT") {
-            self.rest = &self.rest[self.rest.iter().position(|token| is_word(token, "FOR"))? + 1..];
+            self.skip_to(&["FOR"])?;
+            self.eat("FOR");
         }
-        let statement = if self.eat("TRUNCATE") {
+        if self.eat("WITH") {
+            self.skip_to(&["UPDATE", "DELETE"])?;
+        }
+        let statement = if self.eat("SAVEPOINT") {
+            BinlogStatement::Savepoint(self.name()?)
+        } else if self.eat("ROLLBACK TO") {
+            BinlogStatement::RollbackTo(self.name()?)
+        } else if self.eat("LOAD") {
+            self.skip_to(&["INTO"])?;
+            self.eat("INTO TABLE");
+            BinlogStatement::Write(self.table()?)
+        } else if self.eat("TRUNCATE") {
             self.eat("TABLE");
             BinlogStatement::Empty(self.table()?, "was emptied by TRUNCATE")
         } else if self.eat_any(&["DROP TABLE", "DROP TABLES"]) {
@@ -458,7 +508,12 @@ impl<'a> StatementParser<'a> {
                 .into_iter()
                 .map(|mut clause| clause.table().map(BinlogStatement::Drop))
                 .collect();
-        } else if self.eat_any(&["DROP DATABASE", "DROP SCHEMA", "CREATE OR REPLACE DATABASE"]) {
+        } else if self.eat_any(&[
+            "DROP DATABASE",
+            "DROP SCHEMA",
+            "CREATE OR REPLACE DATABASE",
+            "CREATE OR REPLACE SCHEMA",
+        ]) {
             self.eat("IF EXISTS");
             let name = self.name()?;
             BinlogStatement::DropDatabase(self.folded(name))
@@ -629,6 +684,10 @@ mod tests {
             (
                 "REPLACE INTO sums SELECT * FROM t",
                 vec![BinlogStatement::Write(name("shop", "sums"))],
+            ),
+            (
+                "WITH c AS (SELECT 1) UPDATE t SET a = 1",
+                vec![BinlogStatement::Write(name("shop", "t"))],
             ),
             (
                 "UPDATE t SET a = 1",

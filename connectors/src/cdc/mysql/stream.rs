@@ -4,9 +4,7 @@ use super::binlog::{BinlogDecoder, BinlogServer};
 use crate::cdc::database::{ChangeLog, ChangeLogEvent, LoggedChange};
 use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::cdc::position::{BinlogPosition, ChangeLogPosition};
-use crate::cdc::table::CdcTable;
 use holdfast_jdbc::{DatabaseUrl, SqlDialect, WireConnection};
-use std::sync::Arc;
 
 const COM_BINLOG_DUMP: u8 = 0x12;
 const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
@@ -21,7 +19,7 @@ const REPLICA_SETTINGS: &str = "SET @master_binlog_checksum = @@global.binlog_ch
     @source_heartbeat_period = 500000000, @mariadb_slave_capability = 4";
 
 pub(in crate::cdc) struct BinlogStream {
-    connection: WireConnection,
+    pub(super) connection: WireConnection,
     pub(super) decoder: BinlogDecoder,
 }
 
@@ -37,67 +35,62 @@ fn stream_error(error: holdfast_jdbc::Error) -> CdcError {
     }
 }
 
-impl BinlogStream {
-    pub(super) async fn start(
-        database: &DatabaseUrl,
-        server: BinlogServer,
-        replica_id: u32,
-        from: BinlogPosition,
-        tables: Vec<Arc<CdcTable>>,
-    ) -> CdcResult<Self> {
-        let mut connection = WireConnection::open(database, "", true).await?;
-        connection.rows(REPLICA_SETTINGS).await?;
-        let id = replica_id.to_le_bytes();
-        let dump = |file: &str, offset: u32| {
+/// Opens a connection on which the server sends its binlog from a position.
+pub(super) async fn request_binlog(
+    database: &DatabaseUrl,
+    server: &BinlogServer,
+    replica_id: u32,
+    from: &BinlogPosition,
+) -> CdcResult<WireConnection> {
+    let mut connection = WireConnection::open(database, "", true).await?;
+    connection.rows(REPLICA_SETTINGS).await?;
+    let id = replica_id.to_le_bytes();
+    let dump = |file: &str, offset: u32| {
+        [
+            &[COM_BINLOG_DUMP][..],
+            &offset.to_le_bytes(),
+            &[0; 2],
+            &id,
+            file.as_bytes(),
+        ]
+        .concat()
+    };
+    let command = match &from.gtids {
+        Some(gtids) if server.is_mariadb => {
+            let state = SqlDialect::MySql.literal(&gtids.to_string());
+            connection
+                .rows(&format!(
+                    "SET @slave_connect_state = {state}, @slave_gtid_strict_mode = 0"
+                ))
+                .await?;
+            dump("", 4)
+        }
+        Some(gtids) => {
+            let gtids = gtids.encode();
+            let length = u32::try_from(gtids.len()).unwrap_or(u32::MAX).to_le_bytes();
+            let (flags, no_file) = (BINLOG_THROUGH_GTID.to_le_bytes(), [0; 4]);
             [
-                &[COM_BINLOG_DUMP][..],
-                &offset.to_le_bytes(),
-                &[0; 2],
+                &[COM_BINLOG_DUMP_GTID][..],
+                &flags,
                 &id,
-                file.as_bytes(),
+                &no_file,
+                &FIRST_EVENT.to_le_bytes(),
+                &length,
+                &gtids,
             ]
             .concat()
-        };
-        let command = match &from.gtids {
-            Some(gtids) if server.is_mariadb => {
-                let state = SqlDialect::MySql.literal(&gtids.to_string());
-                connection
-                    .rows(&format!(
-                        "SET @slave_connect_state = {state}, @slave_gtid_strict_mode = 0"
-                    ))
-                    .await?;
-                dump("", 4)
-            }
-            Some(gtids) => {
-                let gtids = gtids.encode();
-                let length = u32::try_from(gtids.len()).unwrap_or(u32::MAX).to_le_bytes();
-                let (flags, no_file) = (BINLOG_THROUGH_GTID.to_le_bytes(), [0; 4]);
-                [
-                    &[COM_BINLOG_DUMP_GTID][..],
-                    &flags,
-                    &id,
-                    &no_file,
-                    &FIRST_EVENT.to_le_bytes(),
-                    &length,
-                    &gtids,
-                ]
-                .concat()
-            }
-            None => {
-                let too_far = |_| {
-                    CdcError::Permanent(format!(
-                        "without GTIDs, a binlog is not read beyond 4 GiB; {START_AGAIN}"
-                    ))
-                };
-                dump(&from.file, from.offset.try_into().map_err(too_far)?)
-            }
-        };
-        connection.mysql_command(&command).await?;
-        Ok(Self {
-            connection,
-            decoder: BinlogDecoder::new(server, tables, from),
-        })
-    }
+        }
+        None => {
+            let too_far = |_| {
+                CdcError::Permanent(format!(
+                    "without GTIDs, a binlog is not read beyond 4 GiB; {START_AGAIN}"
+                ))
+            };
+            dump(&from.file, from.offset.try_into().map_err(too_far)?)
+        }
+    };
+    connection.mysql_command(&command).await?;
+    Ok(connection)
 }
 
 impl ChangeLog for BinlogStream {

@@ -10,6 +10,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// The bytes that hold up to nine digits of a DECIMAL.
 const DECIMAL_BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
+/// By the number of fractional digits: the units of a second, and the bytes of MariaDB 5.3's TIME and DATETIME.
+const UNITS_PER_SECOND: [u64; 7] = [1, 10, 100, 1000, 10_000, 100_000, 1_000_000];
+const HIRES_TIME_BYTES: [usize; 7] = [3, 4, 4, 5, 5, 5, 6];
+const HIRES_DATE_TIME_BYTES: [usize; 7] = [5, 6, 6, 7, 7, 7, 8];
+/// That TIME counts from -839 hours.
+const HIRES_TIME_ZERO_S: u64 = 839 * 3600;
 /// MySQL's latin1 is Windows-1252: these are its characters from 0x80 to 0x9f.
 const LATIN1_HIGH: [u16; 32] = [
     0x20ac, 0x81, 0x201a, 0x192, 0x201e, 0x2026, 0x2020, 0x2021, 0x2c6, 0x2030, 0x160, 0x2039, 0x152, 0x8d,
@@ -91,7 +97,7 @@ impl BinlogEncoding {
                 );
             }
             Self::Inet4 => write!(out, "{}", Ipv4Addr::from_bits((padded() >> 96).try_into().ok()?)).ok()?,
-            Self::Inet6 => write!(out, "{}", Ipv6Addr::from_bits(padded())).ok()?,
+            Self::Inet6 => write_inet6(out, Ipv6Addr::from_bits(padded()))?,
             Self::Json => json::write_document(bytes, out)?,
             Self::Skipped => return None,
         }
@@ -122,16 +128,20 @@ pub(super) enum BinlogType {
     OldTime,
     OldDateTime,
     OldTimestamp,
+    /// MariaDB 5.3's formats with fractional digits. A table map does not tell them from the three above.
+    HiresTime(usize),
+    HiresDateTime(usize),
+    HiresTimestamp(usize),
     Bits {
         bytes: usize,
     },
     Enum {
         bytes: usize,
-        labels: Vec<String>,
+        labels: Vec<Option<String>>,
     },
     Set {
         bytes: usize,
-        labels: Vec<String>,
+        labels: Vec<Option<String>>,
     },
     /// Bytes after their length, which has `width` bytes.
     Text {
@@ -150,7 +160,10 @@ impl BinlogType {
     ) -> Option<Self> {
         let integer = |bytes| Self::Integer {
             bytes,
-            is_unsigned: column.column_type.contains("unsigned"),
+            is_unsigned: column
+                .declared
+                .as_ref()
+                .is_some_and(|declared| declared.is_unsigned),
         };
         let encoding = BinlogEncoding::of(column);
         let long = |encoding| {
@@ -182,6 +195,9 @@ impl BinlogType {
             19 => Self::Time(next()?.min(6)),
             18 => Self::DateTime(next()?.min(6)),
             17 => Self::Timestamp(next()?.min(6)),
+            11 if column.fraction_digits() > 0 => Self::HiresTime(column.fraction_digits()),
+            12 if column.fraction_digits() > 0 => Self::HiresDateTime(column.fraction_digits()),
+            7 if column.fraction_digits() > 0 => Self::HiresTimestamp(column.fraction_digits()),
             11 => Self::OldTime,
             12 => Self::OldDateTime,
             7 => Self::OldTimestamp,
@@ -295,6 +311,25 @@ impl BinlogType {
                 write_time(out, decimal_parts(digits % 1_000_000));
             }
             Self::OldTimestamp => write_instant(out, row.little(4)?),
+            Self::HiresTime(digits) => {
+                let units = row.big(HIRES_TIME_BYTES[digits])?;
+                let zero = HIRES_TIME_ZERO_S * UNITS_PER_SECOND[digits];
+                out.extend((units < zero).then_some(b'-'));
+                write_hires_time(out, units.abs_diff(zero), digits);
+            }
+            Self::HiresDateTime(digits) => {
+                let units = row.big(HIRES_DATE_TIME_BYTES[digits])?;
+                let units_per_day = 86_400 * UNITS_PER_SECOND[digits];
+                let days = units / units_per_day;
+                write_date(out, [days / 32 / 13, days / 32 % 13, days % 32]);
+                out.push(b' ');
+                write_hires_time(out, units % units_per_day, digits);
+            }
+            Self::HiresTimestamp(digits) => {
+                write_instant(out, row.big(4)?);
+                out.push(b'.');
+                write_number(out, row.big(digits.div_ceil(2))?, digits);
+            }
             Self::Bits { bytes } => out.extend_from_slice(row.take(bytes)?),
             Self::Enum { bytes, ref labels } => {
                 // Number 0 is the empty text, which stands for an invalid value.
@@ -302,6 +337,7 @@ impl BinlogType {
                     return Some(
                         labels
                             .get(index)
+                            .and_then(Option::as_ref)
                             .map(|label| out.extend_from_slice(label.as_bytes()))
                             .is_some(),
                     );
@@ -314,7 +350,7 @@ impl BinlogType {
                     .take(64)
                     .enumerate()
                     .filter(|(bit, _)| (bits >> bit) & 1 == 1);
-                let members: Vec<_> = members.map(|(_, label)| label.as_str()).collect();
+                let members: Vec<_> = members.filter_map(|(_, label)| label.as_deref()).collect();
                 out.extend(members.join(",").bytes());
                 return Some(members.len() == bits.count_ones() as usize);
             }
@@ -355,6 +391,36 @@ fn write_date(out: &mut Vec<u8>, parts: [u64; 3]) {
 
 fn write_time(out: &mut Vec<u8>, parts: [u64; 3]) {
     write_parts(out, parts, 2, b':');
+}
+
+fn write_hires_time(out: &mut Vec<u8>, units: u64, digits: usize) {
+    let seconds = units / UNITS_PER_SECOND[digits];
+    write_time(out, [seconds / 3600, seconds / 60 % 60, seconds % 60]);
+    out.push(b'.');
+    write_number(out, units % UNITS_PER_SECOND[digits], digits);
+}
+
+/// Unlike RFC 5952, MariaDB shortens a single zero too, and prints an IPv4-compatible address with dots.
+fn write_inet6(out: &mut Vec<u8>, address: Ipv6Addr) -> Option<()> {
+    if matches!(address.segments(), [0, 0, 0, 0, 0, 0, 1..=u16::MAX, _]) {
+        return write!(out, "::{}", address.to_ipv4()?).ok();
+    }
+    let text = address.to_string();
+    let groups: Vec<_> = text.split(':').collect();
+    match groups
+        .iter()
+        .position(|group| *group == "0")
+        .filter(|_| !text.contains("::"))
+    {
+        Some(zero) => write!(
+            out,
+            "{}::{}",
+            groups[..zero].join(":"),
+            groups[zero + 1..].join(":")
+        )
+        .ok(),
+        None => out.write_all(text.as_bytes()).ok(),
+    }
 }
 
 /// Hours, then six bits each of minutes and seconds.

@@ -3,9 +3,9 @@
 //! `TRUNCATE` of a partition, an `ALTER TABLE` that converts values, `VACUUM FULL` and `CLUSTER` all give a table a new file.
 //! Only the last two keep the rows' transaction ids, so one row from before the last check proves that nothing was changed.
 
-use super::{PostgresSource, literal, parse_view};
+use super::{PostgresSource, literal, parse_lsn, parse_view};
 use crate::cdc::database::SnapshotView;
-use crate::cdc::declared::SourceColumnType;
+use crate::cdc::declared::{SourceColumnType, reformatted_column};
 use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::cdc::feed::TableFeed;
 use crate::cdc::shape::SourceTableName;
@@ -18,9 +18,12 @@ use std::sync::Arc;
 /// A published table, as a position stores it. Its ids are the catalog's texts, which are only compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::cdc) struct CapturedTable {
-    oid: String,
+    pub(super) oid: String,
     /// The catalog's rows by which the publication has it.
     memberships: Vec<String>,
+    /// The transaction that last altered the publication's options, name or owner.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    publication_xid: String,
     /// Changes whenever any column is added or altered.
     definition: String,
     /// In a position, only those that the job reads.
@@ -37,6 +40,9 @@ struct CapturedColumn {
     xid: String,
     /// Whether older rows take its value from the catalog. Any rewrite of the table ends that, and so alters the column.
     has_missing_value: bool,
+    /// For each label of an enum, its id and the transaction that named it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    labels: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +51,8 @@ struct CapturedLeaf {
     file: String,
     /// The transactions that attached it and its ancestors; empty for a table without partitions.
     links: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unlogged: bool,
 }
 
 /// What the publication sends of a table.
@@ -68,6 +76,62 @@ fn named<'a>(table: &'a CapturedTable, name: &str) -> Option<(&'a String, &'a Ca
 /// SQL for how many transactions ago an id was given out. Ids wrap around.
 fn age(xid: &str) -> String {
     format!("(age({xid})::bigint & 4294967295)")
+}
+
+/// SQL for whether the row `t` is from before the feed's last check.
+fn precedes_last_check(feed: &TableFeed<'_>) -> String {
+    format!(
+        "{} > {}",
+        age("t.xmin"),
+        age(&format!("'{}'::xid", feed.position.checked_xid))
+    )
+}
+
+fn compare_columns(
+    feed: &TableFeed<'_>,
+    name: &SourceTableName,
+    known: &CapturedTable,
+    now: &CapturedTable,
+    is_rewritten: bool,
+) -> CdcResult<()> {
+    for (column, new) in &now.columns {
+        let Some(old) = known.columns.get(column) else {
+            continue;
+        };
+        let [from, to] = [old, new].map(|column| SourceColumnType::of_postgres(&column.type_name));
+        if old.number != new.number {
+            feed.diverge(name, &format!("had its column '{column}' replaced by another"))?;
+        } else if feed.table.reads_text_of(column) && from.is_reformatted_by(&to, SqlDialect::Postgres) {
+            feed.diverge(name, &reformatted_column(column))?;
+        } else if from == to && !old.labels.iter().all(|label| new.labels.contains(label)) {
+            feed.diverge(
+                name,
+                &format!("had a label of its column '{column}' renamed by ALTER TYPE"),
+            )?;
+        } else if is_rewritten && old.xid != new.xid {
+            let is_explained = match from == to {
+                true => old.has_missing_value,
+                false => from.is_kept_by(&to, SqlDialect::Postgres, false),
+            };
+            if !is_explained {
+                feed.diverge(
+                    name,
+                    &format!("had the values of its column '{column}' rewritten by ALTER TABLE"),
+                )?;
+            }
+            feed.warn(
+                "columns that ALTER TABLE rewrote; values that a USING clause changed are not in the log",
+                || format!("'{column}' of {name}"),
+            );
+        }
+    }
+    Ok(())
+}
+
+impl CapturedTable {
+    pub(super) fn has_leaf(&self, oid: &str) -> bool {
+        self.leaves.contains_key(oid)
+    }
 }
 
 impl PublishedTable {
@@ -136,29 +200,35 @@ impl PostgresSource {
         let oids = format!("ANY ({}::oid[])", literal(&format!("{{{}}}", oids.join(","))));
         let by_schema = match self.version >= 150_000 {
             true => {
-                "UNION ALL SELECT oid FROM pg_publication_namespace WHERE pnpubid = p.oid AND pnnspid = relnamespace"
+                // The table's dependency on its schema shows that it has been in another one.
+                "UNION ALL SELECT concat(s.oid, '/', d.xmin) FROM pg_publication_namespace s, pg_depend d \
+                 WHERE pnpubid = p.oid AND pnnspid = relnamespace AND classid = 'pg_class'::regclass AND objid = c.oid \
+                 AND refclassid = 'pg_namespace'::regclass"
             }
             false => "",
         };
         let sql = format!(
-            "SELECT c.oid, array_to_string(ARRAY(SELECT p.oid WHERE puballtables {by_schema} \
-               UNION ALL SELECT oid FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = c.oid ORDER BY 1), ' '), \
+            "SELECT c.oid, p.xmin, array_to_string(ARRAY(SELECT p.oid::text WHERE puballtables {by_schema} \
+               UNION ALL SELECT oid::text FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = c.oid ORDER BY 1), ' '), \
                (SELECT md5(string_agg(a.xmin::text, ' ' ORDER BY attnum)) FROM pg_attribute a WHERE attrelid = c.oid) \
              FROM pg_class c, pg_publication p WHERE c.oid = {oids} AND pubname = {}",
             literal(&self.access.publication)
         );
         let mut found = BTreeMap::new();
-        for [oid, memberships, definition] in self.control.query(&sql).await? {
+        for [oid, publication_xid, memberships, definition] in self.control.query(&sql).await? {
             let table = CapturedTable {
                 oid: oid.clone(),
                 memberships: memberships.split_whitespace().map(str::to_owned).collect(),
+                publication_xid,
                 definition,
                 ..CapturedTable::default()
             };
             found.insert(oid, table);
         }
         let sql = format!(
-            "SELECT attrelid, attname, attnum, format_type(atttypid, atttypmod), xmin, {} \
+            "SELECT attrelid, attname, attnum, format_type(atttypid, atttypmod), xmin, {}, \
+               (SELECT string_agg(concat(e.oid, '/', e.xmin), ' ' ORDER BY e.oid) FROM pg_type t, pg_enum e \
+                WHERE t.oid = atttypid AND enumtypid IN (t.oid, typelem, typbasetype)) \
              FROM pg_attribute WHERE attrelid = {oids} AND attnum > 0 AND NOT attisdropped",
             if self.version >= 110_000 {
                 "atthasmissing"
@@ -166,12 +236,14 @@ impl PostgresSource {
                 "false"
             }
         );
-        for [oid, name, number, type_name, xid, has_missing_value] in self.control.query(&sql).await? {
+        for [oid, name, number, type_name, xid, has_missing_value, labels] in self.control.query(&sql).await?
+        {
             let column = CapturedColumn {
                 number,
                 type_name,
                 xid,
                 has_missing_value: has_missing_value == "t",
+                labels: labels.split_whitespace().map(str::to_owned).collect(),
             };
             found.entry(oid).or_default().columns.insert(name, column);
         }
@@ -179,10 +251,16 @@ impl PostgresSource {
             "WITH RECURSIVE tree AS (SELECT oid AS root, oid AS part, '' AS links FROM pg_class WHERE oid = {oids} \
                UNION ALL SELECT root, inhrelid, links || ' ' || i.xmin::text FROM tree, pg_inherits i, pg_class c \
                WHERE inhparent = part AND c.oid = inhrelid AND relispartition) \
-             SELECT root, part, part::regclass, relfilenode, links FROM tree, pg_class c WHERE c.oid = part AND relkind = 'r'"
+             SELECT root, part, part::regclass, relfilenode, links, relpersistence \
+             FROM tree, pg_class c WHERE c.oid = part AND relkind = 'r'"
         );
-        for [root, oid, name, file, links] in self.control.query(&sql).await? {
-            let leaf = CapturedLeaf { name, file, links };
+        for [root, oid, name, file, links, persistence] in self.control.query(&sql).await? {
+            let leaf = CapturedLeaf {
+                name,
+                file,
+                links,
+                is_unlogged: persistence == "u",
+            };
             found.entry(root).or_default().leaves.insert(oid, leaf);
         }
         Ok(found)
@@ -191,8 +269,9 @@ impl PostgresSource {
     /// Stops the job if its rows no longer follow from the log. Returns which transactions the check has seen.
     pub(super) async fn check_catalog(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<SnapshotView> {
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; \
-                     SELECT txid_current_snapshot(), txid_snapshot_xmin(txid_current_snapshot()) & 4294967295";
-        let [view, horizon] = self.control.query_row(begin).await?;
+                     SELECT txid_current_snapshot(), txid_snapshot_xmin(txid_current_snapshot()) & 4294967295, \
+                     pg_current_wal_insert_lsn()";
+        let [view, horizon, lsn] = self.control.query_row(begin).await?;
         let mut published = self.published().await?;
         published.retain(|table| feeds.iter().any(|feed| feed.table.matches(&table.name)));
         let tables = self.inspect(&published).await?;
@@ -231,10 +310,73 @@ impl PostgresSource {
                     feed.table.pattern()
                 )));
             }
+            for (name, now) in &own {
+                self.check_additions(feed, name, now, parse_lsn(&lsn)?).await?;
+            }
+            feed.position
+                .unwritten_partitions
+                .retain(|oid| own.iter().any(|(_, now)| now.has_leaf(oid)));
             feed.position.captured = Arc::new(own);
             feed.position.checked_xid = horizon.parse().unwrap_or_default();
         }
         parse_view(&view).ok_or_else(|| CdcError::malformed("transaction snapshot"))
+    }
+
+    /// Checks and notes a table, partitions and columns that the feed has not known. `lsn` is the log's end.
+    async fn check_additions(
+        &mut self,
+        feed: &mut TableFeed<'_>,
+        name: &SourceTableName,
+        now: &CapturedTable,
+        lsn: u64,
+    ) -> CdcResult<()> {
+        if let Some(leaf) = now.leaves.values().find(|leaf| leaf.is_unlogged) {
+            feed.diverge(
+                name,
+                &format!(
+                    "has the UNLOGGED partition {0} (run ALTER TABLE {0} SET LOGGED)",
+                    leaf.name
+                ),
+            )?;
+        }
+        let captured = feed.position.captured.clone();
+        let known = captured
+            .iter()
+            .map(|(_, known)| known)
+            .find(|known| known.oid == now.oid);
+        if known.is_none_or(|known| !known.columns.keys().eq(now.columns.keys())) {
+            feed.position.columns_lsn = Some(lsn);
+        }
+        if captured.is_empty() || feed.awaits_snapshot(name) {
+            return Ok(());
+        }
+        if let Some(known) = known {
+            let added = now.leaves.keys().filter(|oid| !known.has_leaf(oid));
+            feed.position.unwritten_partitions.extend(added.cloned());
+        } else if feed.table.startup.has_snapshot() {
+            let is_unpublished = format!(
+                "{} OR {} > (SELECT {} {})",
+                precedes_last_check(feed),
+                age("t.xmin"),
+                age("r.xmin"),
+                self.listing(&now.oid)
+            );
+            for (oid, leaf) in &now.leaves {
+                if self.has_row(name, oid, leaf, &is_unpublished).await? {
+                    feed.diverge(name, "had rows before it was published under this name")?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `FROM` and `WHERE` for the row `r` by which the publication lists a table, unless it has the table through its schema.
+    fn listing(&self, oid: &str) -> String {
+        format!(
+            "FROM pg_publication_rel r, pg_publication p WHERE p.oid = prpubid AND pubname = {} AND prrelid = {}::oid",
+            literal(&self.access.publication),
+            literal(oid)
+        )
     }
 
     async fn compare(
@@ -246,6 +388,11 @@ impl PostgresSource {
     ) -> CdcResult<()> {
         if !known.memberships.is_empty() && !known.memberships.iter().any(|id| now.memberships.contains(id)) {
             feed.diverge(name, "was removed from the publication and added again")?;
+        } else if !known.publication_xid.is_empty() && known.publication_xid != now.publication_xid {
+            feed.diverge(
+                name,
+                "may have had operations left out for a time by ALTER PUBLICATION",
+            )?;
         }
         let mut replaced = Vec::new();
         for (oid, leaf) in &known.leaves {
@@ -256,14 +403,13 @@ impl PostgresSource {
                 )?,
                 Some(now) if now.file == leaf.file => {}
                 Some(now) => {
-                    let horizon = age(&format!("'{}'::xid", feed.position.checked_xid));
-                    let is_older = format!("{} > {horizon}", age("t.xmin"));
-                    if !self.has_row(name, oid, now, &is_older).await? {
+                    if !self.has_row(name, oid, now, &precedes_last_check(feed)).await? {
                         replaced.push((oid, now));
                     }
                 }
             }
         }
+        let mut added_with_new_file = Vec::new();
         for (oid, leaf) in now
             .leaves
             .iter()
@@ -275,6 +421,10 @@ impl PostgresSource {
                     &format!("had the partition {} attached with rows in it", leaf.name),
                 )?;
             }
+            // A table's first file is named by its id.
+            if leaf.file != *oid {
+                added_with_new_file.push((oid, leaf));
+            }
         }
         // ALTER TABLE rewrites all partitions or none.
         let is_rewritten = known.definition != now.definition
@@ -285,36 +435,27 @@ impl PostgresSource {
                     .keys()
                     .filter(|oid| now.leaves.contains_key(*oid))
                     .count();
-        for (oid, leaf) in replaced {
-            if !is_rewritten && !leaf.links.is_empty() && self.was_truncated(name, oid, leaf).await? {
+        compare_columns(feed, name, known, now, is_rewritten)?;
+        for (oid, leaf) in replaced.into_iter().chain(added_with_new_file) {
+            let partition = &leaf.name;
+            if leaf.links.is_empty() {
+                // The log has its TRUNCATE, and a table that a publication lists cannot become UNLOGGED.
+                let is_listed = format!("EXISTS (SELECT {})", self.listing(oid));
+                if !is_rewritten
+                    && !self.holds(&is_listed).await?
+                    && self.was_refilled(name, oid, leaf).await?
+                {
+                    feed.lose_rows(name, "was emptied by TRUNCATE, or was UNLOGGED for a time")?;
+                }
+            } else if is_rewritten {
+                let how =
+                    "was rewritten by ALTER TABLE, which hides whether a partition was emptied by TRUNCATE";
+                return feed.diverge(name, how);
+            } else if self.was_refilled(name, oid, leaf).await? || self.lacks_rows(name, oid, leaf).await? {
                 feed.diverge(
                     name,
-                    &format!("had its partition {} emptied by TRUNCATE", leaf.name),
+                    &format!("had its partition {partition} emptied by TRUNCATE, or UNLOGGED for a time"),
                 )?;
-            }
-        }
-        for (column, new) in &now.columns {
-            let Some(old) = known.columns.get(column) else {
-                continue;
-            };
-            if old.number != new.number {
-                feed.diverge(name, &format!("had its column '{column}' replaced by another"))?;
-            } else if is_rewritten && old.xid != new.xid {
-                let [from, to] = [old, new].map(|column| SourceColumnType::of_postgres(&column.type_name));
-                let is_explained = match from == to {
-                    true => old.has_missing_value,
-                    false => from.is_kept_by(&to, SqlDialect::Postgres, false),
-                };
-                if !is_explained {
-                    feed.diverge(
-                        name,
-                        &format!("had the values of its column '{column}' rewritten by ALTER TABLE"),
-                    )?;
-                }
-                feed.warn(
-                    "columns that ALTER TABLE rewrote; values that a USING clause changed are not in the log",
-                    || format!("'{column}' of {name}"),
-                );
             }
         }
         Ok(())
@@ -385,9 +526,26 @@ impl PostgresSource {
         self.has_row(root, oid, leaf, &condition).await
     }
 
-    /// For a partition with a new file and no old row, which `VACUUM FULL` of an empty or a busy one leaves too. `TRUNCATE`
-    /// resets the estimate of its rows until the next `ANALYZE`, and removes rows that the statistics do not count as deleted.
-    async fn was_truncated(
+    /// For a leaf with a new file and no old row, which `VACUUM FULL` of an empty or a busy one leaves too. `TRUNCATE` resets
+    /// the estimate of its rows until the next `ANALYZE`. `SET LOGGED` writes the rows in the transaction that makes the file.
+    async fn was_refilled(
+        &mut self,
+        root: &SourceTableName,
+        oid: &str,
+        leaf: &CapturedLeaf,
+    ) -> CdcResult<bool> {
+        let own = format!("FROM pg_class c WHERE c.oid = {}::oid", literal(oid));
+        let is_as_old_as_file = format!(
+            "t.xmin = ANY (ARRAY(SELECT c.xmin {own} \
+             UNION ALL SELECT c.xmin FROM pg_index, pg_class c WHERE c.oid = indexrelid AND indrelid = {}::oid))",
+            literal(oid)
+        );
+        Ok(self.holds(&format!("reltuples < 0 {own}")).await?
+            || self.has_row(root, oid, leaf, &is_as_old_as_file).await?)
+    }
+
+    /// Whether rows are gone that the statistics do not count as deleted.
+    async fn lacks_rows(
         &mut self,
         root: &SourceTableName,
         oid: &str,
@@ -395,7 +553,7 @@ impl PostgresSource {
     ) -> CdcResult<bool> {
         let rows = self.rows_of(root, oid, leaf).await?;
         self.holds(&format!(
-            "reltuples < 0 OR (SELECT count(*) {rows}) < pg_stat_get_tuples_inserted(oid) - pg_stat_get_tuples_deleted(oid) \
+            "(SELECT count(*) {rows}) < pg_stat_get_tuples_inserted(oid) - pg_stat_get_tuples_deleted(oid) \
              FROM pg_class WHERE oid = {}::oid",
             literal(oid)
         ))

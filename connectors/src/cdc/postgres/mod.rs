@@ -2,10 +2,12 @@
 
 mod catalog;
 pub(super) mod pgoutput;
+mod relation;
 mod slot;
 mod stream;
 
 pub(super) use catalog::CapturedTable;
+pub(super) use relation::DescribedRelation;
 pub(super) use slot::SlotDropper;
 
 use super::database::{CdcDatabase, SnapshotView};
@@ -25,7 +27,7 @@ use std::time::{Duration, Instant};
 use stream::WalStream;
 
 const POLL_PAUSE: Duration = Duration::from_millis(20);
-/// A transaction that runs for longer is not in the middle of its commit.
+/// A transaction that runs for longer is not in the middle of its commit, unless it waits for a synchronous standby.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Only flushed records are streamed, and a query can see an asynchronous commit before that. The commit of an empty message
 /// flushes the log without waiting for a standby.
@@ -45,6 +47,8 @@ pub(super) struct PostgresSource {
     server: WalPosition,
     /// The slot's position when it was acquired.
     confirmed_lsn: u64,
+    /// When the snapshot began to wait for commits, and a transaction id of that time.
+    earlier_commits: Option<(Instant, String)>,
 }
 
 fn literal(text: &str) -> String {
@@ -116,17 +120,20 @@ impl PostgresSource {
     }
 
     /// Waits until the transactions that have written something by now have ended.
-    async fn await_transactions(&mut self, timeout: Duration) -> CdcResult<()> {
-        let began = Instant::now();
+    async fn await_transactions(&mut self) -> CdcResult<()> {
         let [own] = self.control.query_row("SELECT txid_current()").await?;
-        let have_ended = format!(
-            "SELECT txid_snapshot_xmin(txid_current_snapshot()) > {}",
-            literal(&own)
-        );
-        while self.control.query_row(&have_ended).await? != ["t"] && began.elapsed() < timeout {
+        while !self.have_ended_up_to(&own).await? {
             tokio::time::sleep(POLL_PAUSE).await;
         }
         Ok(())
+    }
+
+    async fn have_ended_up_to(&mut self, xid: &str) -> CdcResult<bool> {
+        let sql = format!(
+            "SELECT txid_snapshot_xmin(txid_current_snapshot()) > {}",
+            literal(xid)
+        );
+        Ok(self.control.query_row(&sql).await? == ["t"])
     }
 
     /// The index that cuts a table into chunks: its replica identity, else its primary key, else another unique index.
@@ -226,6 +233,7 @@ impl CdcDatabase for PostgresSource {
                 timeline: 0,
             },
             confirmed_lsn: 0,
+            earlier_commits: None,
         })
     }
 
@@ -284,6 +292,7 @@ impl CdcDatabase for PostgresSource {
             },
             columns: self.control.query(&sql).await?.into_iter().map(column).collect(),
             key: self.key(&oid).await?,
+            is_transactional: true,
         }))
     }
 
@@ -411,8 +420,25 @@ impl CdcDatabase for PostgresSource {
         self.query_position("SELECT pg_current_wal_flush_lsn()").await
     }
 
-    async fn await_commits(&mut self) -> CdcResult<()> {
-        self.await_transactions(COMMIT_TIMEOUT).await
+    async fn sees_earlier_commits(&mut self) -> CdcResult<bool> {
+        let (since, xid) = match self.earlier_commits.clone() {
+            Some(earlier) => earlier,
+            None => {
+                let [xid] = self.control.query_row("SELECT txid_current()").await?;
+                self.earlier_commits.insert((Instant::now(), xid)).clone()
+            }
+        };
+        if since.elapsed() < COMMIT_TIMEOUT {
+            return self.have_ended_up_to(&xid).await;
+        }
+        // Without pg_read_all_stats, the state of another user's session is hidden.
+        let may_wait_for_standby = format!(
+            "SELECT 1 FROM pg_stat_activity WHERE current_setting('synchronous_standby_names') <> '' \
+             AND datname = current_database() AND (wait_event = 'SyncRep' OR state IS NULL) \
+             AND age(backend_xid) > age(({}::bigint & 4294967295)::text::xid)",
+            literal(&xid)
+        );
+        Ok(self.control.rows(&may_wait_for_standby).await?.is_empty())
     }
 
     async fn begin_snapshot(

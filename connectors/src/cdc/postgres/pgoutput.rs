@@ -2,9 +2,10 @@
 //!
 //! `pgoutput` is part of every server since version 10. It sends committed transactions whole and in commit order.
 
+use super::DescribedRelation;
 use crate::cdc::bytes::LogBytes;
 use crate::cdc::database::{
-    BeforeImage, ChangeLogEvent, LoggedChange, LoggedTable, LoggedTransaction, RowOperation,
+    BeforeImage, ChangeLogEvent, LoggedChange, LoggedTable, LoggedTransaction, RowOperation, UnloggedEffect,
 };
 use crate::cdc::rows::{ImageCell, RowImage};
 use crate::cdc::shape::{SourceColumn, SourceTableName, SourceValueKind};
@@ -19,6 +20,11 @@ const EPOCH_MS: i64 = 946_684_800_000;
 pub(in crate::cdc) struct PgOutputDecoder {
     tables: Vec<Arc<CdcTable>>,
     relations: BTreeMap<u64, Rc<LoggedTable>>,
+    /// The relation that was described last, until the change that it precedes. A partition is described after its root.
+    described: Option<u64>,
+    /// By root and partition: the columns of each replica identity that lacks some of its root's. The partition decides which
+    /// old values a change has, but the change names only the root.
+    narrow_identities: BTreeMap<u64, BTreeMap<u64, Vec<String>>>,
     is_in_transaction: bool,
     /// That of the last boundary.
     pub lsn: u64,
@@ -49,6 +55,8 @@ impl PgOutputDecoder {
         Self {
             tables,
             relations: BTreeMap::new(),
+            described: None,
+            narrow_identities: BTreeMap::new(),
             is_in_transaction: false,
             lsn,
             change: LoggedChange::default(),
@@ -91,10 +99,14 @@ impl PgOutputDecoder {
             b'T' => {
                 let count = message.big(4)?;
                 message.byte()?;
+                self.described = None;
                 for _ in 0..count {
-                    let name = self.relations.get(&message.big(4)?)?.name.clone();
+                    let id = message.big(4)?;
+                    self.describe(id, id, None)?;
+                    let name = self.relations.get(&id)?.name.clone();
+                    let how = "was emptied by TRUNCATE".to_owned();
                     self.events
-                        .push_back(ChangeLogEvent::Emptied(name, "was emptied by TRUNCATE"));
+                        .push_back(ChangeLogEvent::Unlogged(name, UnloggedEffect::RemovedRows, how));
                 }
             }
             // Origins, types and logical messages.
@@ -128,6 +140,7 @@ impl PgOutputDecoder {
         let readers = (0..self.tables.len())
             .filter(|index| self.tables[*index].matches(&name))
             .collect();
+        self.described = Some(id);
         self.relations.insert(
             id,
             Rc::new(LoggedTable {
@@ -139,8 +152,50 @@ impl PgOutputDecoder {
         Some(())
     }
 
+    fn describe(&mut self, id: u64, leaf: u64, operation: Option<RowOperation>) -> Option<()> {
+        let relation = DescribedRelation {
+            table: self.relations.get(&id)?.clone(),
+            oid: id.to_string(),
+            leaf_oid: leaf.to_string(),
+            leaf_name: self.relations.get(&leaf)?.name.clone(),
+            operation,
+            commit_lsn: self.lsn,
+        };
+        self.events
+            .push_back(ChangeLogEvent::Described(Box::new(relation)));
+        Some(())
+    }
+
+    /// Notes a partition's replica identity, and leaves in its root's only the columns that all partitions log.
+    fn narrow_identity(&mut self, root: u64, partition: u64) -> Option<()> {
+        let columns = self.relations.get(&partition)?.columns.iter();
+        let identity: Vec<_> = columns
+            .filter(|column| column.is_identity)
+            .map(|column| column.name.clone())
+            .collect();
+        let table = Rc::make_mut(self.relations.get_mut(&root)?);
+        let narrow = self.narrow_identities.entry(root).or_default();
+        let is_lacking = |column: &SourceColumn| column.is_identity && !identity.contains(&column.name);
+        // A partition without any takes no update and no deletion.
+        match !identity.is_empty() && table.columns.iter().any(is_lacking) {
+            true => narrow.insert(partition, identity),
+            false => narrow.remove(&partition),
+        };
+        for column in &mut table.columns {
+            column.is_identity &= narrow.values().all(|identity| identity.contains(&column.name));
+        }
+        Some(())
+    }
+
     fn row(&mut self, operation: RowOperation, mut message: LogBytes<'_>) -> Option<()> {
-        let table = self.relations.get(&message.big(4)?)?;
+        let id = message.big(4)?;
+        if let Some(leaf) = self.described.take() {
+            if leaf != id {
+                self.narrow_identity(id, leaf)?;
+            }
+            self.describe(id, leaf, Some(operation))?;
+        }
+        let table = self.relations.get(&id)?;
         if table.readers.is_empty() {
             return Some(());
         }
@@ -154,6 +209,17 @@ impl PgOutputDecoder {
         change.before.clear();
         if change.before_image != BeforeImage::Omitted {
             tuple(&mut message, &mut change.before)?;
+            let has_only = |identity: &Vec<String>| {
+                let mut cells = table.columns.iter().zip(&change.before.cells);
+                cells.all(|(column, cell)| *cell == ImageCell::Null || identity.contains(&column.name))
+            };
+            if self
+                .narrow_identities
+                .get(&id)
+                .is_some_and(|narrow| narrow.values().any(has_only))
+            {
+                change.before_image = BeforeImage::Identity;
+            }
             // The tag of the new row, if there is one.
             message.byte();
         }

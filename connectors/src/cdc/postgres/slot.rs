@@ -89,7 +89,7 @@ impl PostgresSource {
             };
         }
         // What a running transaction has written so far is not published, so the job must start after its commit.
-        self.await_transactions(Duration::MAX).await?;
+        self.await_transactions().await?;
         self.unpublished(tables).await
     }
 
