@@ -7,6 +7,7 @@ use crate::wait::{self, LATER, SOON};
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::Value;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 impl Cluster {
     /// Posts to a route below a job, whatever comes back.
@@ -14,7 +15,11 @@ impl Cluster {
     /// # Errors
     /// If no coordinator answers.
     pub fn post_to_job(&self, id: &JobId, route: &str, body: &str) -> Result<Reply> {
-        let call = Call::new(Method::POST, format!("/v1/jobs/{}/{route}", id.0));
+        // A slow answer makes the client repeat the request, which must not start a second update.
+        static REQUESTS: AtomicU64 = AtomicU64::new(0);
+        let key = format!("{:032x}", REQUESTS.fetch_add(1, Ordering::Relaxed));
+        let call =
+            Call::new(Method::POST, format!("/v1/jobs/{}/{route}", id.0)).header("idempotency-key", &key);
         self.rest().call(&call.body(body.as_bytes().to_vec()), SOON)
     }
 
