@@ -237,6 +237,10 @@ pub const PLAN_DEADLINE: Duration = Duration::from_secs(60);
 pub const RESULT_WAITING_BYTES_MAX: usize = 1 << 20;
 /// Rows of a query in one message or answer, unless a single row is larger.
 pub const RESULT_PAGE_BYTES: usize = 256 << 10;
+/// Statements of one session of the SQL gateway that wait or run, open queries included. Each holds its text or a page of rows.
+pub const SQL_GATEWAY_ACTIVE_OPERATIONS_MAX: usize = 32;
+/// Operations that one session of the SQL gateway keeps. Flink's JDBC driver never closes those without a result set.
+pub const SQL_GATEWAY_OPERATIONS_MAX: usize = 128;
 /// One row of a query as text: it must fit a message.
 pub const RESULT_ROW_BYTES_MAX: usize = RECORD_BYTES_MAX;
 /// How long the leader holds rows that a worker offers before it answers that the client has not taken them.

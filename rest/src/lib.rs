@@ -3,4 +3,5 @@
 //! The coordinator computes these bodies from its state; the command line, the local launcher and the drill read them.
 
 pub mod client;
+pub mod job_lookup;
 pub mod model;

@@ -15,6 +15,7 @@ mod bind;
 mod catalog;
 mod columns;
 mod common_subexpressions;
+mod completion;
 mod error;
 mod explain;
 mod functions;
@@ -40,11 +41,13 @@ pub use error::{PlanError, PlanErrorKind, Pos};
 pub use explain::explain;
 pub use parse::boundary::{Boundary, boundary};
 pub use parse::encoding::decode;
+pub use parse::outline::{StatementOutline, outline};
 pub use parse::statement::StopMode;
 pub use session::{
     AnalyzedScript, CatalogScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, ensure_catalog,
     functions, without_stored_definitions,
 };
+pub use settings::setting_has_effect;
 pub use types::name as type_name;
 pub use warning::PlanWarning;
 

@@ -177,6 +177,14 @@ impl SessionSettings {
     }
 }
 
+/// Whether `SET 'key' = 'value'` changes anything.
+///
+/// # Errors
+/// If a script may not set the key to this value.
+pub fn setting_has_effect(key: &str, value: &str) -> Result<bool> {
+    SessionSettings::default().set(key, value, Pos::default())
+}
+
 /// Every explicit setting of a job: the graph's `settings`.
 pub(crate) fn job_settings(config: &Configuration) -> BTreeMap<String, String> {
     config

@@ -3,7 +3,7 @@
 use super::problems;
 use crate::args::{OutputFormat, TopArgs};
 use crate::client::connect;
-use crate::client::resolve::{has_ended, resolve};
+use crate::client::resolve::resolve;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, bytes, count, or_dash, plural, printable, shortened, span};
@@ -11,6 +11,7 @@ use crate::setup::signals::stop_signal;
 use crate::shell::alternate_screen::AlternateScreen;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::job_lookup::has_ended;
 use holdfast_rest::model::{
     CheckpointStatistics, ClusterInfo, JobDetails, JobsOverview, TaskRates, VertexInfo,
 };

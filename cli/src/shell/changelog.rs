@@ -72,6 +72,7 @@ mod tests {
                 table.apply(&ResultRow {
                     kind: kind.to_owned(),
                     fields: vec![Some(value.to_owned())],
+                    nested: Vec::new(),
                 });
             }
             assert_eq!(

@@ -4,7 +4,6 @@ use super::ScriptRunner;
 use crate::client::connect;
 use crate::client::script::SqlScript;
 use crate::error::CliError;
-use holdfast_common::config::{Scope, options};
 use holdfast_common::secrets::hide_script;
 use holdfast_local::exit::Exit;
 use holdfast_sql::{Boundary, ScriptStep, SqlSession, boundary};
@@ -15,19 +14,12 @@ use rustyline::hint::Hinter;
 use rustyline::history::{FileHistory, History};
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
-use std::collections::BTreeSet;
 use std::path::Path;
 
 const PROMPT: &str = "holdfast> ";
 /// In the user's home.
 const HISTORY_FILE: &str = ".holdfast-sql-history";
 const HISTORY_ENTRIES_MAX: usize = 1000;
-const KEYWORDS: &str = "ALTER AND ARRAY BEGIN BETWEEN BIGINT BOOLEAN BYTES CASE CAST CATALOG CATALOGS CLEAR COLUMNS \
-    COMMENT CREATE CURRENT DATABASE DATABASES DATE DECIMAL DESCRIBE DESCRIPTOR DISTINCT DOUBLE DROP ELSE END ENFORCED \
-    EXCLUDING EXECUTE EXISTS EXIT EXPLAIN FLOAT FROM FUNCTIONS GROUP HAVING HELP HOP INCLUDING INSERT INT INTERVAL INTO \
-    JOB JOBS KEY LIKE LIMIT MAP METADATA NOT NULL OPTIONS OVERWRITING PARTITION PARTITIONED PRIMARY QUIT RENAME RESET ROW \
-    SELECT SET SHOW STATEMENT STOP STRING TABLE TABLES TEMPORARY THEN TIMESTAMP TIMESTAMP_LTZ TUMBLE UNION USE VALUES \
-    VARCHAR VIEW VIEWS VIRTUAL WATERMARK WHEN WHERE WITH";
 
 /// Takes statements until QUIT or Ctrl-D. A mistake or Ctrl-C ends only what has been entered.
 pub async fn run_prompt(mut script: SqlScript, mut runner: ScriptRunner) -> Result<Exit, CliError> {
@@ -125,55 +117,11 @@ fn statements(mut input: &str) -> Option<Vec<&str>> {
 /// What the editor knows of SQL and of the session.
 struct SqlHelper(SqlSession);
 
-impl SqlHelper {
-    /// Where the last word of a text begins, and what it can become.
-    fn completions(&self, text: &str) -> (usize, Vec<String>) {
-        let is_set = |before: &str| {
-            ["SET", "RESET"]
-                .iter()
-                .any(|word| word.eq_ignore_ascii_case(before.trim()))
-        };
-        if let Some((before, begun)) = text.split_once('\'').filter(|(before, _)| is_set(before)) {
-            let keys = options::all()
-                .into_iter()
-                .filter(|info| info.scope == Scope::Job && info.key.starts_with(begun));
-            return (
-                before.len() + 1,
-                keys.map(|info| format!("{}'", info.key)).collect(),
-            );
-        }
-        let is_word = |c: char| c.is_alphanumeric() || c == '_';
-        let start = text.trim_end_matches(is_word).len();
-        let (begun, upper) = (&text[start..], text[start..].to_uppercase());
-        if begun.is_empty() {
-            return (start, Vec::new());
-        }
-        // Names are case-sensitive. Keywords and functions follow the case of what has been typed.
-        let names = self
-            .0
-            .names()
-            .filter(|name| name.starts_with(begun) && name.chars().all(is_word));
-        let words = KEYWORDS
-            .split_whitespace()
-            .chain(holdfast_sql::functions())
-            .filter(|word| word.starts_with(&upper));
-        let words = words.map(|word| {
-            if begun == upper {
-                word.to_owned()
-            } else {
-                word.to_lowercase()
-            }
-        });
-        let all: BTreeSet<String> = names.map(str::to_owned).chain(words).collect();
-        (start, all.into_iter().collect())
-    }
-}
-
 impl Completer for SqlHelper {
     type Candidate = String;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        Ok(self.completions(&line[..at]))
+        Ok(self.0.completions(&line[..at]))
     }
 }
 
@@ -203,7 +151,6 @@ mod tests {
         let script = SqlScript::default()
             .then_statement("CREATE TABLE parcels (Weight INT);")
             .unwrap();
-        let words = SqlHelper(script.session);
         for (typed, start, word) in [
             ("sele", 0, "select"),
             ("SELECT UPP", 7, "UPPER"),
@@ -211,7 +158,7 @@ mod tests {
             ("DESCRIBE parc", 9, "parcels"),
             ("set 'parall", 5, "parallelism.default'"),
         ] {
-            assert_eq!(words.completions(typed), (start, vec![word.to_owned()]));
+            assert_eq!(script.session.completions(typed), (start, vec![word.to_owned()]));
         }
     }
 

@@ -173,6 +173,7 @@ mod tests {
             let row = ResultRow {
                 kind: "+I".into(),
                 fields: vec![cell.map(str::to_owned)],
+                nested: Vec::new(),
             };
             assert_eq!(Tableau::of_query(&columns, 10, cuts).row(&row), line);
         }

@@ -76,6 +76,11 @@ options! {
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "Interval of the workers' heartbeats to the leader. Flink: 10 s.";
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
 
+    // SQL gateway
+    SQL_GATEWAY_IDLE_TIMEOUT: Duration = "sql-gateway.session.idle-timeout", Some("10 min"), Process, "A session of the SQL gateway is closed after this long without a request; `0 ms` for never.";
+    SQL_GATEWAY_CHECK_INTERVAL: Duration = "sql-gateway.session.check-interval", Some("1 min"), Process, "Interval at which a coordinator closes idle sessions of the SQL gateway; `0 ms` for never.";
+    SQL_GATEWAY_SESSIONS_MAX: u32 = "sql-gateway.session.max-num", Some("1000"), Process, "Open sessions of the SQL gateway on one coordinator; 0 for no limit. Read-only tokens get at most half of them. Flink: 1000000, in a process of its own.";
+
     // ZooKeeper's protocol
     ZOOKEEPER_PORT: u16 = "zookeeper.port", None, Process, "Port at which a coordinator serves ZooKeeper's clients without TLS. Off unless it is set. ZooKeeper: `clientPort`.", Numbers(1, 65_535);
     ZOOKEEPER_SECURE_PORT: u16 = "zookeeper.secure-port", None, Process, "Port at which a coordinator serves ZooKeeper's clients with TLS (`security.ssl.zookeeper.*`). Off unless it is set. ZooKeeper: `secureClientPort`.", Numbers(1, 65_535);

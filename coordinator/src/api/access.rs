@@ -5,9 +5,13 @@ use super::ApiError;
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
-use holdfast_runtime::security::{TokenRole, tokens};
+use holdfast_runtime::security::{TokenHolder, TokenRole, tokens};
 
 pub(super) fn needed(method: &Method, path: &str) -> Option<TokenRole> {
+    // Each statement is checked when it runs.
+    if super::sql_gateway::is_session_path(path) {
+        return Some(TokenRole::ReadOnly);
+    }
     let path = path.strip_prefix("/v1").unwrap_or(path);
     let reads = method == Method::GET || method == Method::HEAD;
     // A query's rows are the tables' data, and fetching them takes them away from the query's own client.
@@ -28,7 +32,12 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 
 /// The name of the request's token, if the cluster knows it.
 pub(super) fn user(headers: &HeaderMap) -> Option<String> {
-    Some(tokens()?.holder_of(bearer(headers)?)?.name)
+    Some(holder(headers)?.name)
+}
+
+/// Who holds the request's token, if the cluster knows it.
+pub(super) fn holder(headers: &HeaderMap) -> Option<TokenHolder> {
+    tokens()?.holder_of(bearer(headers)?)
 }
 
 /// The answer to a request that lacks the right.

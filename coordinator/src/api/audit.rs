@@ -58,6 +58,18 @@ impl AuditEntry {
         })
     }
 
+    /// The entry of a statement that the SQL gateway denies or applies itself. The others become requests.
+    pub(super) fn of_statement(user: Option<String>, address: Option<IpAddr>) -> Self {
+        Self {
+            action: "statement",
+            request: "SQL gateway statement".to_owned(),
+            job: None,
+            user,
+            address,
+            is_forwarded: false,
+        }
+    }
+
     /// Logs the entry, and returns the response unchanged.
     pub(super) async fn log(mut self, mut response: Response) -> Response {
         if self.action == "submit" && response.status().is_success() {

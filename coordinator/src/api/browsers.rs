@@ -134,6 +134,12 @@ impl BrowserPolicy {
             {
                 "web pages may not rescale jobs here: 'web.rescale.enable' is false"
             }
+            // A statement can do both.
+            RequestOrigin::Known(_)
+                if super::sql_gateway::is_session_path(path) && !(self.submit && self.cancel) =>
+            {
+                "web pages may not use the SQL gateway here: 'web.submit.enable' or 'web.cancel.enable' is false"
+            }
             RequestOrigin::Known(_) => return None,
         };
         Some(ApiError::new(StatusCode::FORBIDDEN, refusal).into_response())

@@ -17,7 +17,7 @@ pub(crate) const NOT_LEADER: &str = "x-holdfast-not-leader";
 pub(crate) const OUTCOME_UNKNOWN: &str = "x-holdfast-outcome-unknown";
 
 /// A refusal.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ApiError {
     status: StatusCode,
     message: String,
@@ -84,6 +84,39 @@ impl ApiError {
             StatusCode::SERVICE_UNAVAILABLE => Self::outcome_unknown(message),
             status => Self::new(status, message),
         }
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// Reads the body of an error response.
+    pub(crate) fn of_response(status: StatusCode, body: &[u8]) -> Self {
+        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let number = |field: &str| u32::try_from(json[field].as_u64()?).ok();
+        let message = json["errors"][0]
+            .as_str()
+            .map_or_else(|| String::from_utf8_lossy(body), Into::into);
+        Self {
+            place: number("line").zip(number("column")),
+            ..Self::new(status, message)
+        }
+    }
+
+    /// The error for the statement that begins at `first_line` of the script. Only its message has the position, because
+    /// Flink's clients take a body with further fields for a result.
+    pub(crate) fn within_statement(mut self, first_line: u32) -> Self {
+        if let Some((line, column)) = self.place.take()
+            && let Some(reason) = self
+                .message
+                .strip_prefix(&format!("line {line}, column {column}: "))
+        {
+            self.message = match line.checked_sub(first_line) {
+                Some(before) => format!("line {}, column {column}: {reason}", before + 1),
+                None => format!("in an earlier statement: {reason}"),
+            };
+        }
+        self
     }
 
     pub(crate) fn outcome_unknown(message: impl Into<String>) -> Self {

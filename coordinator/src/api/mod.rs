@@ -29,6 +29,7 @@ mod recovery;
 mod results;
 mod routing;
 mod server;
+mod sql_gateway;
 mod submit;
 mod timeline;
 pub mod view;

@@ -103,6 +103,8 @@ pub(super) struct ResultQuery {
     cursor: Option<String>,
     wait: Option<u64>,
     limit: Option<usize>,
+    #[serde(default)]
+    nested: bool,
 }
 
 /// `GET /v1/jobs/:id/result`.
@@ -138,6 +140,12 @@ pub(super) async fn page(
     let rows = rows.into_iter().map(|row| ResultRow {
         kind: row.kind,
         fields: row.cells.into_iter().map(|cell| cell.text).collect(),
+        nested: row
+            .nested
+            .iter()
+            .filter(|_| asked.nested)
+            .map_while(|json| serde_json::from_str(json).ok())
+            .collect(),
     });
     let error = match api.clients.lock().get(&job.id) {
         Some(ResultClient::Gone(timeout)) => Some(abandoned(*timeout)),

@@ -81,7 +81,7 @@ pub(super) fn asks_for_stale(query: Option<&str>) -> bool {
     query.is_some_and(|q| q.split('&').any(|part| part == "stale=true" || part == "stale"))
 }
 
-async fn buffer(request: Request) -> Result<Buffered, ApiError> {
+pub(super) async fn buffer(request: Request) -> Result<Buffered, ApiError> {
     let (parts, body) = request.into_parts();
     let bytes_max = match parts.uri.path().ends_with(zookeeper::IMPORT_PATH) {
         true => zookeeper::IMPORT_BODY_BYTES_MAX,

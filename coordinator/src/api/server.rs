@@ -2,6 +2,7 @@
 
 use super::audit::AuditEntry;
 use super::hosts::AllowedHosts;
+use super::sql_gateway::{self, RestClientAddress, SqlGateway};
 use super::{
     Api, ApiDeps, ApiError, access, cluster, flink, history, jobs, kv, members, metrics, page, recorder,
     results, routing, submit, timeline, workers, zookeeper,
@@ -36,11 +37,14 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     let listener = Listener::from(listener).with_tls(Endpoint::Rest);
     let api = Arc::new(Api::new(deps));
     let router = router(api.clone());
+    let sql_gateway = Arc::new(SqlGateway::new(api.clone(), router.clone()));
+    let router = router.merge(sql_gateway::routes(&sql_gateway).method_not_allowed_fallback(wrong_method));
     let room = Arc::new(Semaphore::new(limits::REST_CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     connections.spawn(results::watch_clients(api.clone()));
     connections.spawn(recorder::record(api.clone()));
     connections.spawn(history::keep(api.clone()));
+    connections.spawn(sql_gateway.expire_sessions());
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else {
             return Ok(());
@@ -72,6 +76,7 @@ async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc
             if let Some(refusal) = hosts.refusal(&request, members) {
                 return Ok(refusal);
             }
+            request.extensions_mut().insert(RestClientAddress(address));
             let audited = AuditEntry::of(&request, address);
             let sender = api.browsers.sender(request.headers_mut(), members);
             let at_once = page::file(request.method(), request.uri().path())
@@ -101,7 +106,7 @@ async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc
     }
 }
 
-async fn routed(mut router: Router, request: Request) -> Response {
+pub(super) async fn routed(mut router: Router, request: Request) -> Response {
     let deadline = limits::REST_MEMBERS_DEADLINE + limits::REST_LEADER_WAIT;
     match tokio::time::timeout(deadline, router.call(request)).await {
         Ok(Ok(response)) => response,

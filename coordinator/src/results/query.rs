@@ -154,6 +154,7 @@ mod tests {
         let row = |number| QueryRow {
             kind: format!("{subtask}:{attempt}:{number}"),
             cells: Vec::new(),
+            nested: Vec::new(),
         };
         OfferedRows {
             attempt,

@@ -849,6 +849,9 @@ pub struct QueryRow {
     pub kind: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub cells: ::prost::alloc::vec::Vec<QueryCell>,
+    /// For each ARRAY, MAP and ROW column, its members' texts as JSON. Empty if they would make the row too large.
+    #[prost(string, repeated, tag = "3")]
+    pub nested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueryCell {

@@ -44,4 +44,8 @@ pub struct ResultRow {
     pub kind: String,
     /// Each column's value as text; `None` for NULL.
     pub fields: Vec<Option<String>>,
+    /// With `?nested=true`, the members of each ARRAY, MAP and ROW column: an array of its elements, entries or fields. An
+    /// entry is an array of its key and value, and every other value is text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nested: Vec<serde_json::Value>,
 }

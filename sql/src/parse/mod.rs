@@ -14,6 +14,7 @@ mod json;
 pub(crate) mod match_recognize;
 pub(crate) mod name;
 mod nesting;
+pub(crate) mod outline;
 pub(crate) mod script;
 mod short_forms;
 pub(crate) mod statement;

@@ -63,6 +63,7 @@ mod savepoints;
 mod secrets;
 mod security;
 mod sql_client;
+mod sql_gateway;
 mod stalled_event_time;
 mod standby;
 mod standstill;

@@ -12,6 +12,7 @@ pub mod discovery;
 pub mod fencing;
 mod health;
 mod leaderless;
+mod nested_results;
 mod offsets;
 pub mod plans;
 mod reported_warnings;

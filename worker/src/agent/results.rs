@@ -3,8 +3,8 @@
 //! A checkpoint waits until the client has the rows before its barrier. So a restart loses no row, and a bounded query, which
 //! ends with a checkpoint, finishes only after its last row has arrived.
 
-use super::discovery;
 use super::source_pause::SourcePauses;
+use super::{discovery, nested_results};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::{
     RESULT_OFFER_WAIT, RESULT_PAGE_BYTES, RESULT_ROW_BYTES_MAX, RESULT_WAITING_BYTES_MAX, RPC_DEADLINE,
@@ -106,7 +106,10 @@ struct UnconfirmedRows {
 
 /// What a row takes in memory, which is more than on the wire.
 fn bytes_of(row: &QueryRow) -> usize {
-    size_of::<QueryRow>() + size_of_val(row.cells.as_slice()) + row.encoded_len()
+    size_of::<QueryRow>()
+        + size_of_val(row.cells.as_slice())
+        + size_of_val(row.nested.as_slice())
+        + row.encoded_len()
 }
 
 #[derive(Default)]
@@ -122,7 +125,11 @@ impl ResultBuffer {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, row: QueryRow) -> Result<(), ConnectorError> {
+    fn push(&self, mut row: QueryRow) -> Result<(), ConnectorError> {
+        if !row.nested.is_empty() && bytes_of(&row) > RESULT_ROW_BYTES_MAX {
+            // A client that reads only the text still gets the row.
+            row.nested = Vec::new();
+        }
         let bytes = bytes_of(&row);
         if bytes > RESULT_ROW_BYTES_MAX {
             return Err(ConnectorError::Data(format!(
@@ -201,11 +208,13 @@ impl SinkWriter for CollectWriter {
     }
 
     fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        for (cells, kind) in self.connectors.cells(rows)?.into_iter().zip(kinds) {
+        let nested = nested_results::of_batch(rows, self.connectors.as_ref())?;
+        for ((cells, nested), kind) in self.connectors.cells(rows)?.into_iter().zip(nested).zip(kinds) {
             let cells = cells.into_iter().map(|text| QueryCell { text }).collect();
             self.outbox.push(QueryRow {
                 kind: kind.short().to_owned(),
                 cells,
+                nested,
             })?;
         }
         self.outbox.filled.notify_one();
@@ -281,6 +290,7 @@ mod tests {
     fn row(bytes: usize) -> QueryRow {
         QueryRow {
             kind: "+I".to_owned(),
+            nested: Vec::new(),
             cells: vec![QueryCell {
                 text: Some("x".repeat(bytes)),
             }],

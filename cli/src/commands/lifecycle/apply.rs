@@ -4,7 +4,6 @@
 use super::update::{self, JobUpdate, UpdateAction, UpdatePreview};
 use crate::args::{ApplyArgs, ChangeFlags, OutputFormat};
 use crate::client::plan::plan_on_cluster;
-use crate::client::resolve::{has_ended, named};
 use crate::client::script::{ScriptFile, SqlScript};
 use crate::client::submit::{new_idempotency_key, send_submission, setting_of, settings_query};
 use crate::client::{catalog, connect, operation};
@@ -14,6 +13,7 @@ use crate::output::state_report;
 use holdfast_common::config::options::JOB_NAME;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::job_lookup::{has_ended, named};
 use holdfast_rest::model::{JobSummary, JobsOverview};
 use serde_json::json;
 

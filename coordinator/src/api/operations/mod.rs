@@ -89,7 +89,7 @@ fn job_of(api: &Api, text: &str) -> Result<Arc<Job>, ApiError> {
 }
 
 /// A request's JSON. Flink takes an empty body for an empty object.
-fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
+pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, ApiError> {
     let json = if body.trim_ascii().is_empty() {
         &b"{}"[..]
     } else {

@@ -1,0 +1,28 @@
+//! The REST API of Flink's SQL Gateway on real clusters.
+
+mod catalog;
+mod client;
+mod failures;
+mod flink_clients;
+mod rows;
+mod statements;
+mod tokens;
+
+use tests::cluster::Options;
+
+const ENDLESS: &str = "CREATE TABLE endless (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '10')";
+const NOWHERE: &str = "CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole')";
+const INSERT: &str = "INSERT INTO nowhere SELECT n FROM endless";
+
+fn options(coordinators: u32) -> Options {
+    Options {
+        coordinators,
+        workers: 1,
+        slots: 6,
+        ..Options::default()
+    }
+    .set("rest.port", "26310")
+    .set("jobmanager.rpc.port", "26410")
+    .set("high-availability.raft.profile", "relaxed")
+    .set("heartbeat.timeout", "20 s")
+}
