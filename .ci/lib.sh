@@ -80,6 +80,12 @@ install_conda() {
     micromamba create -q -y -p "$dir" -c conda-forge "$@" && echo "$*" >"$dir/installed"
 }
 
+# with_deployment_tools COMMAND... : runs it with helm, kubectl, docker-compose and a Python that reads YAML.
+with_deployment_tools() {
+    local tools="$CARGO_TARGET_DIR/deployment-tools"
+    install_conda "$tools" kubernetes-helm=4 kubernetes-client=1.34 docker-compose=5 pyyaml && PATH="$tools/bin:$PATH" "$@"
+}
+
 install_java() {
     command -v javac >/dev/null && command -v mvn >/dev/null || install_packages default-jdk-headless maven
 }

@@ -1,13 +1,4 @@
-# The connect string is holdfast-zookeeper.NAMESPACE:2181. It leads to the coordinators that are ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: holdfast-zookeeper
-spec:
-  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
-  ports:
-    - {name: zookeeper, port: 2181}
----
+# Generated from deploy/helm/holdfast/templates/zookeeper.yaml by `deploy/helm/check --write`.
 # Other pods reach the port only from namespaces that carry the label.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -22,3 +13,13 @@ spec:
         - namespaceSelector: {matchLabels: {holdfast-zookeeper-client: "true"}}
       ports:
         - port: 2181
+---
+# The connect string is holdfast-zookeeper.NAMESPACE:2181. It leads to the coordinators that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-zookeeper
+spec:
+  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+  ports:
+    - {name: zookeeper, port: 2181}

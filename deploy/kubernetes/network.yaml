@@ -1,3 +1,4 @@
+# Generated from deploy/helm/holdfast/templates/network.yaml by `deploy/helm/check --write`.
 # Beside TLS and tokens: other pods reach only REST, and only from namespaces that carry the label.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -1,3 +1,13 @@
+# Generated from deploy/helm/holdfast/templates/workers.yaml by `deploy/helm/check --write`.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: holdfast-worker
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -10,18 +20,21 @@ spec:
     matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
+      labels:
+        app.kubernetes.io/component: worker
+        app.kubernetes.io/name: holdfast
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Longer than taskmanager.stop-timeout, in which jobs take a checkpoint and move.
-      terminationGracePeriodSeconds: 30
       securityContext:
+        fsGroup: 9999
+        runAsGroup: 9999
         runAsNonRoot: true
         runAsUser: 9999
-        runAsGroup: 9999
-        fsGroup: 9999
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      # Longer than taskmanager.stop-timeout, in which jobs take a checkpoint and move.
+      terminationGracePeriodSeconds: 30
       # By default Kubernetes waits five minutes before it replaces the pods of a lost node.
       tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
@@ -34,8 +47,13 @@ spec:
             matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
       containers:
         - name: worker
-          image: holdfast
           args: [worker, --config, /etc/holdfast/holdfast.yaml]
+          image: holdfast
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           envFrom:
             - secretRef: {name: holdfast-environment, optional: true}
           ports:
@@ -52,11 +70,6 @@ spec:
             - {name: config, mountPath: /etc/holdfast}
             - {name: security, mountPath: /etc/holdfast-security}
             - {name: tmp, mountPath: /tmp}
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
       volumes:
         - {name: config, configMap: {name: holdfast}}
         # Neither the tokens nor the key of REST: a job can read a worker's files.
@@ -68,12 +81,3 @@ spec:
               - {key: internal.pem, path: internal.pem}
               - {key: internal-ca.pem, path: internal-ca.pem}
         - {name: tmp, emptyDir: {}}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: holdfast-worker
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}

@@ -99,6 +99,7 @@ mod tests {
             pending_operators: 0,
             attempt: 1,
             restarts: 0,
+            query: false,
         });
         for (text, id) in [("B", "b1"), ("sales", "aa1"), ("old", "b1"), ("d2", "d2")] {
             assert_eq!(choose(text, &jobs).unwrap(), id);

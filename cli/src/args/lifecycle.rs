@@ -198,8 +198,17 @@ pub struct UpdateArgs {
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
     /// Scripts whose jobs each have a 'pipeline.name'
-    #[arg(value_name = "FILE.sql", required = true)]
+    #[arg(value_name = "FILE.sql", required_unless_present = "allow_empty")]
     pub files: Vec<PathBuf>,
+    /// Stop every other job of the cluster with a savepoint, except for SELECTs
+    #[arg(long)]
+    pub prune: bool,
+    /// Accept an empty list of scripts, with which --prune stops all jobs
+    #[arg(long, requires = "prune")]
+    pub allow_empty: bool,
+    /// How long to wait for a cluster that is still starting
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    pub connect_timeout: u32,
     /// How
     #[command(flatten)]
     pub flags: ChangeFlags,

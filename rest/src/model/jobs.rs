@@ -57,6 +57,9 @@ pub struct JobSummary {
     pub attempt: u32,
     /// Attempts after the first.
     pub restarts: u32,
+    /// Whether it is a `SELECT`, whose rows go to a client.
+    #[serde(default)]
+    pub query: bool,
 }
 
 /// Response of `/v1/jobs/:id`.

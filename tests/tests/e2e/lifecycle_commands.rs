@@ -171,6 +171,59 @@ fn a_job_is_stopped_and_continued_from_its_savepoint() {
 }
 
 #[test]
+fn apply_prunes_the_jobs_that_no_script_names() {
+    with_cluster("commands-prune", options(1), |cluster| {
+        write_script(cluster, "job.sql", "sums", SUMS)?;
+        write_script(cluster, "other.sql", "sums", OTHER_KEY)?;
+        write_script(cluster, "second.sql", "second", SUMS)?;
+        cli(cluster, "apply job.sql second.sql", 0, &["second created"])?;
+        let sums = running(cluster, "sums")?;
+        let second = running(cluster, "second")?;
+        let query = cluster.submit_running(
+            "SET 'client.heartbeat.timeout' = '1 h';
+             CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1'); SELECT n FROM t;",
+        )?;
+
+        cli(cluster, "apply job.sql", 0, &["sums unchanged"])?;
+        cli(cluster, "apply --prune", 2, &["FILE.sql"])?;
+        cli(cluster, "apply other.sql --prune", 2, &["second skipped"])?;
+        cli(
+            cluster,
+            "apply job.sql --prune --dry-run",
+            0,
+            &["second would be stopped"],
+        )?;
+        cluster.wait_checkpoints(&second, 1)?;
+
+        let applied = json(cluster, "apply job.sql --prune", 0)?;
+        let stop = &applied["jobs"][1];
+        ensure!(
+            stop["action"] == "stopped" && stop["jobid"] == second.0,
+            "{applied}"
+        );
+        cluster.wait_state(&second, "FINISHED", SOON)?;
+        let savepoint = text(&stop["operation"]["location"])?;
+        let restore = format!("apply second.sql -D execution.state-recovery.path={savepoint}");
+        cli(cluster, &restore, 0, &["kept", "second created"])?;
+        running(cluster, "second")?;
+
+        cli(
+            cluster,
+            "apply --prune --allow-empty",
+            0,
+            &["sums stopped with savepoint", "second stopped"],
+        )?;
+        cluster.wait_state(&sums, "FINISHED", SOON)?;
+        let numbers = copies(cluster, "second")?;
+        ensure!(
+            numbers.last().map(|last| last + 1) == Some(numbers.len() as u64),
+            "a number is missing"
+        );
+        cluster.wait_running(&query).map(drop)
+    });
+}
+
+#[test]
 fn a_job_is_applied_updated_and_rescaled_by_its_name() {
     with_cluster("commands-update", options(1), |cluster| {
         write_script(cluster, "job.sql", "sums", SUMS)?;

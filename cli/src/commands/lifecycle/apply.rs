@@ -1,5 +1,5 @@
 //! `apply`: makes the cluster run what the scripts say. Each job is found by its `pipeline.name`, and is created, updated or
-//! left alone. All jobs are checked before the first one changes.
+//! left alone; `--prune` stops the others. All jobs are checked before the first one changes.
 
 use super::update::{self, JobUpdate, UpdateAction, UpdatePreview};
 use crate::args::{ApplyArgs, ChangeFlags, OutputFormat};
@@ -16,6 +16,7 @@ use holdfast_rest::client::{RestClient, RestRequest};
 use holdfast_rest::job_lookup::{has_ended, named};
 use holdfast_rest::model::{JobSummary, JobsOverview};
 use serde_json::json;
+use std::time::Duration;
 
 /// One job of a script.
 struct DeclaredJob<'a> {
@@ -32,7 +33,9 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
     let declared = declared(&scripts, setting_of(&settings, JOB_NAME.info.key))?;
     let query = settings_query(&settings)?;
     let client = connect::connect(&args.target)?;
-    let known: JobsOverview = client.read(&RestRequest::get("/v1/jobs/overview")).await?;
+    let connect_timeout = Duration::from_secs(args.connect_timeout.into());
+    let overview = RestRequest::get("/v1/jobs/overview").deadline(connect_timeout);
+    let known: JobsOverview = client.read(&overview).await?;
     let is_text = args.target.output == OutputFormat::Table;
 
     let mut changes = Vec::new();
@@ -56,15 +59,24 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
         ))),
     };
 
+    let mut stops = match args.prune {
+        true => planned_stops(&declared, &known.jobs, args.flags.dry_run),
+        false => Vec::new(),
+    };
     if outcome.is_ok() && !args.flags.dry_run {
         for script in &scripts {
             catalog::change_all(&client, script).await?;
         }
     }
-    for (job, change) in declared.iter().zip(&mut changes) {
-        if matches!(change.action, UpdateAction::Created | UpdateAction::Updated) && !args.flags.dry_run {
+    // Stops come first: they free slots, and a renamed job must not write beside its predecessor.
+    let steps = stops.iter_mut().map(|stop| (None, stop));
+    for (job, change) in steps.chain(declared.iter().map(Some).zip(&mut changes)) {
+        if !matches!(change.action, UpdateAction::Unchanged | UpdateAction::Refused) && !args.flags.dry_run {
             if outcome.is_ok() {
-                outcome = execute(&client, job, change, &query, args.flags.detach).await;
+                outcome = match job {
+                    Some(job) => execute(&client, job, change, &query, args.flags.detach).await,
+                    None => stop(&client, change).await,
+                };
                 change.record(&outcome);
             } else {
                 change.action = UpdateAction::Skipped;
@@ -74,13 +86,14 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
             let id = change.jobid.as_ref().map(|id| format!(" (job {id})"));
             print(&format!(
                 "{} {}{}\n",
-                job.name,
+                change.name.as_deref().unwrap_or_default(),
                 change.summary(),
                 id.unwrap_or_default()
             ));
         }
     }
     if !is_text {
+        changes.extend(stops);
         print_json(&json!({ "jobs": changes }))?;
     }
     outcome.map(|()| Exit::Ok)
@@ -117,6 +130,32 @@ fn declared(scripts: &[SqlScript], default_name: Option<String>) -> Result<Vec<D
         }
     }
     Ok(declared)
+}
+
+/// A stop for each active job that writes to tables and that no script names.
+fn planned_stops(declared: &[DeclaredJob<'_>], known: &[JobSummary], dry_run: bool) -> Vec<JobUpdate> {
+    known
+        .iter()
+        .filter(|job| !has_ended(job) && job.state != "CANCELLING" && !job.query)
+        .filter(|job| declared.iter().all(|kept| kept.name != job.name))
+        .map(|job| JobUpdate {
+            jobid: Some(job.jid.clone()),
+            name: Some(job.name.clone()),
+            action: UpdateAction::Stopped,
+            dry_run,
+            state: None,
+            reason: None,
+            operation: None,
+        })
+        .collect()
+}
+
+/// Waits for the savepoint even with `--detach`, because the other changes must follow it.
+async fn stop(client: &RestClient, change: &mut JobUpdate) -> Result<(), CliError> {
+    let job = change.jobid.as_deref().unwrap_or_default();
+    let request = operation::request_stop(client, job, None, false).await?;
+    change.operation = Some(request.completed(client).await?);
+    Ok(())
 }
 
 async fn plan(

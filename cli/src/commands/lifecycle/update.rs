@@ -3,7 +3,7 @@
 use crate::args::{ChangeFlags, OutputFormat, UpdateArgs};
 use crate::client::catalog;
 use crate::client::connect;
-use crate::client::operation::{PendingOperation, REQUEST_DEADLINE, duration_text};
+use crate::client::operation::{PendingOperation, REQUEST_DEADLINE, duration_text, location};
 use crate::client::resolve::resolve;
 use crate::client::script::SqlScript;
 use crate::client::submit::settings_query;
@@ -35,6 +35,8 @@ pub(super) enum UpdateAction {
     Created,
     Updated,
     Unchanged,
+    /// No script of `apply --prune` names it.
+    Stopped,
     /// The cluster has accepted the update, and the command does not wait.
     Requested,
     Refused,
@@ -98,6 +100,10 @@ impl JobUpdate {
             (UpdateAction::Updated, _) => match &self.operation {
                 Some(operation) => format!("updated in {}", duration_text(operation)),
                 None => "would be updated".to_owned(),
+            },
+            (UpdateAction::Stopped, _) => match &self.operation {
+                Some(operation) => format!("stopped with savepoint {}", location(operation)),
+                None => "would be stopped".to_owned(),
             },
             (UpdateAction::Unchanged, _) => "unchanged".to_owned(),
             (UpdateAction::Requested, _) => "is being updated".to_owned(),

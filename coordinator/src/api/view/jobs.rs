@@ -9,6 +9,7 @@ use super::standstill::standstill;
 use super::tasks::{self};
 use super::{ClusterSnapshot, time_or_minus_one};
 use super::{progress, warnings};
+use crate::api::results::collecting;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobFailure, JobStatus};
 use holdfast_rest::model::{
@@ -65,6 +66,7 @@ pub fn summary(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         pending_operators: 0,
         attempt: job.attempt.as_ref().map_or(0, |a| a.number),
         restarts: restarts(job),
+        query: graph.and_then(collecting).is_some(),
     }
 }
 

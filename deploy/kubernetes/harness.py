@@ -1,0 +1,86 @@
+"""What the tests of the manifests and of the Helm chart share: a namespace of their own, and commands in it."""
+
+import contextlib
+import http.client
+import json
+import os
+import secrets
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+NAMESPACE = f"holdfast-test-{secrets.token_hex(3)}"
+KUBECTL = [*shlex.split(os.environ.get("KUBECTL", "kubectl")), "--namespace", NAMESPACE]
+DEADLINE_S = 180
+UNBOUND_SINCE = {}
+DEPLOY = Path(__file__).resolve().parent.parent
+
+
+class Failed(Exception):
+    pass
+
+
+def kubectl(*args, stdin=""):
+    done = subprocess.run([*KUBECTL, *args], input=stdin, capture_output=True, text=True, timeout=DEADLINE_S)
+    if done.returncode:
+        raise Failed(f"kubectl {shlex.join(args)}: {done.stderr.strip()}")
+    return done.stdout
+
+
+def holdfast(*args, stdin="", name="holdfast"):
+    command = ["exec", "-i", f"{name}-coordinator-0", "--", "holdfast", *args, "--output", "json"]
+    return json.loads(kubectl(*command, stdin=stdin))
+
+
+def until(what, look):
+    """Repeats `look` until it gives something."""
+    deadline, last_error = time.monotonic() + DEADLINE_S, ""
+    while time.monotonic() < deadline:
+        try:
+            if found := look():
+                return found
+            last_error = ""
+        except (Failed, OSError, http.client.HTTPException) as error:
+            last_error = f": {error}"
+        time.sleep(1)
+    raise Failed(f"waited {DEADLINE_S} s for {what}{last_error}")
+
+
+def create_namespace(work):
+    """With the Secret holdfast-security."""
+    built = DEPLOY.parent / "target/release/holdfast"
+    binary = os.environ.get("HOLDFAST") or shutil.which(built) or shutil.which("holdfast")
+    if not binary:
+        raise Failed("no holdfast is there to make certificates: name one in HOLDFAST")
+    subprocess.run([binary, "certificates", work / "tls"], check=True, stdout=subprocess.DEVNULL)
+    files = "internal.pem", "internal-ca.pem", "rest.pem", "rest-ca.pem", "look.token", "change.token"
+    kubectl("create", "namespace", NAMESPACE, "--save-config")
+    kubectl("create", "secret", "generic", "holdfast-security", *(f"--from-file={work}/tls/{name}" for name in files))
+
+
+def schedule_again(pods):
+    """The scheduler can miss that a volume was bound just after it looked, and then waits five minutes. A new pod does not."""
+    for pod in pods:
+        if any("unbound immediate" in condition.get("message", "") for condition in pod["status"].get("conditions", [])):
+            if time.monotonic() - UNBOUND_SINCE.setdefault(pod["metadata"]["uid"], time.monotonic()) > 10:
+                kubectl("delete", "pod", pod["metadata"]["name"], "--ignore-not-found")
+
+
+def main(run, usage):
+    if sys.argv[1:] or ":" not in os.environ.get("IMAGE", ""):
+        sys.exit(usage)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as cleanup:
+        cleanup.callback(subprocess.run, [*KUBECTL, "delete", "namespace", NAMESPACE, "--wait=false"])
+        try:
+            run(Path(work), cleanup)
+        except (Failed, subprocess.SubprocessError) as error:
+            subprocess.run([*KUBECTL, "get", "pods,pvc", "-o", "wide"])
+            subprocess.run([*KUBECTL, "get", "events", "--field-selector=type=Warning"])
+            subprocess.run([*KUBECTL, "logs", "--selector=app.kubernetes.io/name", "--prefix", "--tail=20", "--ignore-errors"])
+            sys.exit(f"FAILED: {error}")
