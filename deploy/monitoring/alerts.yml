@@ -12,7 +12,7 @@ groups:
             Coordinator {{ $labels.instance }} is down. Start it again, or replace it with `holdfast members replace`.
       - alert: HoldfastNoLeader
         expr: >-
-          max by (job) (holdfast_raft_leader) == 0
+          max by (job) (holdfast_raft_leader) == 0 or max by (job) (up{job="holdfast"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:

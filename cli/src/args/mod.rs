@@ -57,6 +57,7 @@ pub enum CliCommand {
     /// Type SQL statements at a prompt, or run those of a file or of standard input
     Sql(SqlArgs),
     /// List jobs
+    #[command(alias = "list")]
     Jobs(ClusterTarget),
     /// Show a job
     Job(ShowJobArgs),

@@ -2,13 +2,19 @@
 
 use super::script::SqlScript;
 use crate::error::CliError;
+use crate::output::printable;
 use holdfast_common::clock::Random;
 use holdfast_common::config::load::from_flag;
 use holdfast_common::config::{Resolution, canonical_name, options, resolve_for_job};
 use holdfast_local::random::SystemRandom;
 use holdfast_rest::client::{RestClient, RestError, RestRequest, encode};
-use holdfast_rest::model::{SubmittedJob, job_idempotency_key};
+use holdfast_rest::model::{JobDetails, SubmittedJob, job_idempotency_key};
 use std::path::Path;
+use std::time::Duration;
+
+/// The leader reports a job that it has not scheduled after one second.
+const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(3);
+const SCHEDULING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A new, random idempotency key.
 pub fn new_idempotency_key() -> String {
@@ -47,6 +53,26 @@ pub async fn send_submission(
         }
         other => CliError::from(other),
     })
+}
+
+/// Says why a new job is not scheduled, such as a lack of slots. Returns as soon as it is scheduled.
+pub async fn warn_if_unscheduled(client: &RestClient, job: &str) {
+    let request = RestRequest::get(format!("/v1/jobs/{job}?subtasks=false"));
+    let cause = async {
+        loop {
+            let job: JobDetails = client.read(&request).await.ok()?;
+            if job.attempt > 0 || job.state != "CREATED" {
+                return None;
+            }
+            if let Some(warning) = job.warnings.into_iter().next() {
+                return Some(warning);
+            }
+            tokio::time::sleep(SCHEDULING_POLL_INTERVAL).await;
+        }
+    };
+    if let Ok(Some(cause)) = tokio::time::timeout(SCHEDULING_TIMEOUT, cause).await {
+        notify!("warning: {}; {}", printable(&cause.message), cause.advice);
+    }
 }
 
 /// The value that `-D` flags give a key, under any of its names.

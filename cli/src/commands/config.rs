@@ -25,7 +25,12 @@ pub fn check(args: &CoordinatorArgs) -> Result<Exit, CliError> {
         notify!("{warning}");
     }
     let missing = validation::missing(&loaded.config);
-    if !missing.is_empty() {
+    if missing == [options::RAFT_ID.info.key] {
+        notify!(
+            "the configuration is complete for a worker; a coordinator also needs {}",
+            options::RAFT_ID.info.key
+        );
+    } else if !missing.is_empty() {
         notify!(
             "required for a coordinator but not set here (a worker needs no {}): {}. They can also come from -D, \
              HOLDFAST_… variables or `holdfast up`",

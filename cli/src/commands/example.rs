@@ -17,6 +17,21 @@ static FILES: &[(&str, &[u8])] = &[
     embedded!("examples/endless.sql"),
     embedded!("examples/cdc/postgres.sh"),
     embedded!("examples/cdc/totals.sql"),
+    embedded!("examples/kafka/filter.sql"),
+    embedded!("examples/kafka/interval-join.sql"),
+    embedded!("examples/kafka/last-row.sql"),
+    embedded!("examples/kafka/lookup.sql"),
+    embedded!("examples/kafka/nested.sql"),
+    embedded!("examples/kafka/sessions.sql"),
+    embedded!("examples/kafka/to-files.sql"),
+    embedded!("examples/kafka/to-postgres.sql"),
+    embedded!("examples/kafka/top-three.sql"),
+    embedded!("examples/kafka/totals.sql"),
+    embedded!("examples/kafka/two-jobs.sql"),
+    embedded!("examples/kafka/two-sinks.sql"),
+    embedded!("examples/kafka/wide-table.sql"),
+    embedded!("examples/kafka/window.sql"),
+    embedded!("examples/nexmark.sql"),
     embedded!("examples/data/README.md"),
     embedded!("examples/data/flights-2013.csv.gz"),
 ];
@@ -60,6 +75,23 @@ fn write(dir: &Path) -> Result<(), CliError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn every_example_script_is_carried() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let mut paths = vec![root.join("examples")];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            } else if path.extension().is_some_and(|extension| extension == "sql") {
+                assert!(
+                    FILES.iter().any(|(name, _)| root.join(name) == path),
+                    "{}",
+                    path.display()
+                );
+            }
+        }
+    }
 
     #[test]
     fn an_edited_example_is_not_overwritten() {

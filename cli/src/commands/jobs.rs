@@ -7,11 +7,12 @@ use crate::client::{connect, operation};
 use crate::error::CliError;
 use crate::output::{
     TerminalTable, bytes, coloured, colours, count, for_terminal, or_dash, row_count, row_warnings,
-    shortened, span, timestamp, timestamp_or_dash, watermark,
+    shortened, span, time_share, timestamp, timestamp_or_dash, watermark,
 };
 use holdfast_local::exit::Exit;
 use holdfast_rest::model::{
     CheckpointInfo, CheckpointStatistics, JobDetails, JobExceptions, JobsOverview, StandbyInfo,
+    is_terminal_state,
 };
 use std::fmt::Write;
 
@@ -69,10 +70,15 @@ fn details(job: &JobDetails) -> String {
     } else {
         job.state.clone()
     };
+    let activity = match job.state.as_str() {
+        "CREATED" => "waiting for",
+        state if is_terminal_state(state) => "ended after",
+        _ => "running for",
+    };
     let mut text = format!("{}  {}  {state}\n", job.jid, job.name);
     let _ = writeln!(
         text,
-        "started {}, running for {}, attempt {}, {} restart{}{}",
+        "started {}, {activity} {}, attempt {}, {} restart{}{}",
         timestamp_or_dash(job.start_time),
         span(u64::try_from(job.duration).unwrap_or(0)),
         job.attempt,
@@ -127,6 +133,8 @@ fn details(job: &JobDetails) -> String {
         "ROWS IN",
         "ROWS OUT",
         "WATERMARK",
+        "BUSY",
+        "BACKPR.",
     ]);
     for vertex in &job.vertices {
         for subtask in &vertex.subtasks {
@@ -139,6 +147,8 @@ fn details(job: &JobDetails) -> String {
                 count(subtask.read_records),
                 count(subtask.write_records),
                 watermark(subtask.current_watermark),
+                time_share(subtask.rates.map(|rates| rates.busy_time)),
+                time_share(subtask.rates.map(|rates| rates.backpressured_time)),
             ]);
         }
     }

@@ -109,6 +109,7 @@ fn text(cluster: &ClusterInfo) -> String {
             member.id.to_string(),
             match member.responding {
                 Some(false) => "unreachable".to_owned(),
+                _ if cluster.leader.is_none() && member.role == "leader" => "no quorum".to_owned(),
                 _ => member.role.clone(),
             },
             member.rpc.clone(),
@@ -203,12 +204,13 @@ mod tests {
         assert!(shown.contains("feature level 1\n"), "{shown}");
         assert!(shown.contains("1 worker, 1 of 2 slots free"), "{shown}");
         assert!(shown.contains("120 ms ago"), "{shown}");
+        let shown = text(&ClusterInfo {
+            leader: None,
+            ..cluster
+        });
         assert!(
-            text(&ClusterInfo {
-                leader: None,
-                ..cluster
-            })
-            .contains("leader NONE")
+            shown.contains("leader NONE") && shown.contains("1  no quorum"),
+            "{shown}"
         );
     }
 }

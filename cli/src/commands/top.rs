@@ -6,7 +6,7 @@ use crate::client::connect;
 use crate::client::resolve::resolve;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::{TerminalTable, bytes, count, or_dash, plural, printable, shortened, span};
+use crate::output::{TerminalTable, bytes, count, or_dash, plural, printable, shortened, span, time_share};
 use crate::setup::signals::stop_signal;
 use crate::shell::alternate_screen::AlternateScreen;
 use holdfast_local::exit::Exit;
@@ -40,7 +40,8 @@ struct ActivityRow {
     busy_time: Option<f64>,
     /// Of the most backpressured subtask, in milliseconds per second.
     backpressured_time: Option<f64>,
-    state_bytes: u64,
+    /// None while no operator reports a size.
+    state_bytes: Option<u64>,
     checkpoint_age: Option<u64>,
     checkpoint_duration: Option<u64>,
     restarts: Option<u32>,
@@ -65,7 +66,7 @@ impl ActivityRow {
             watermark_lag: vertices.iter().filter_map(|vertex| vertex.watermark_lag).max(),
             busy_time: greatest(|rates| rates.busy_time),
             backpressured_time: greatest(|rates| rates.backpressured_time),
-            state_bytes: sizes.flatten().sum(),
+            state_bytes: sizes.flatten().reduce(u64::saturating_add),
             ..Self::default()
         }
     }
@@ -116,7 +117,6 @@ impl ActivityRow {
 
     fn cells(&self, name: &str) -> [String; 12] {
         let rate = |rate: Option<f64>| or_dash(rate.map(|rate| count(rate.round() as u64)));
-        let share = |time: Option<f64>| or_dash(time.map(|ms| format!("{:.0}%", ms / 10.0)));
         [
             shortened(&printable(name), 28),
             self.state.clone(),
@@ -124,9 +124,9 @@ impl ActivityRow {
             rate(self.rows_out_per_second),
             or_dash(self.pending_records.map(count)),
             or_dash(self.watermark_lag.map(span)),
-            share(self.busy_time),
-            share(self.backpressured_time),
-            bytes(self.state_bytes),
+            time_share(self.busy_time),
+            time_share(self.backpressured_time),
+            or_dash(self.state_bytes.map(bytes)),
             or_dash(self.checkpoint_age.map(span)),
             or_dash(self.checkpoint_duration.map(span)),
             or_dash(self.restarts),

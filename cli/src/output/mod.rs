@@ -182,6 +182,12 @@ pub fn timestamp_or_dash(millis: i64) -> String {
     }
 }
 
+/// Milliseconds per second as a percentage, or a dash.
+#[must_use]
+pub fn time_share(ms_per_second: Option<f64>) -> String {
+    or_dash(ms_per_second.map(|ms| format!("{:.0}%", ms / 10.0)))
+}
+
 /// The text, or a dash.
 #[must_use]
 pub fn or_dash<T: ToString>(value: Option<T>) -> String {

@@ -31,18 +31,44 @@ pub fn load_over(mut base: ParsedFile, file: Option<&Path>, flags: &[String]) ->
     validated(&base.entries, base.errors)
 }
 
-/// The settings of a coordinator, and the warnings about its `zoo.cfg`.
+/// The settings of a coordinator, and the warnings about them and its `zoo.cfg`.
 ///
 /// # Errors
 /// As [`load`].
 pub fn load_coordinator(args: &CoordinatorArgs) -> Result<(Loaded, Vec<String>), CliError> {
-    match &args.zoo_cfg {
-        Some(path) => zoo_cfg::load(path, &args.process),
-        None => Ok((
+    let (loaded, mut warnings) = match &args.zoo_cfg {
+        Some(path) => zoo_cfg::load(path, &args.process)?,
+        None => (
             load(args.process.config.as_deref(), &args.process.define)?,
             Vec::new(),
-        )),
+        ),
+    };
+    warnings.extend(rpc_port_warning(&loaded.config));
+    if loaded
+        .unused
+        .iter()
+        .any(|key| key.starts_with("metrics.reporter"))
+    {
+        warnings.push(
+            "no metrics reporter is needed: Prometheus scrapes /metrics on each coordinator's REST port"
+                .to_owned(),
+        );
     }
+    Ok((loaded, warnings))
+}
+
+/// Warns if the coordinator binds the default port while its peers connect to another. A port that is set may be forwarded.
+fn rpc_port_warning(config: &Configuration) -> Option<String> {
+    let port_key = options::JOBMANAGER_PORT.info.key;
+    let binds_default = config.is_set(options::JOBMANAGER_ADDRESS.info.key)
+        && !config.is_set(port_key)
+        && !config.is_set(options::JOBMANAGER_BIND_PORT.info.key);
+    let bound = config.get(&options::JOBMANAGER_PORT).ok()?;
+    let (_, address) = validation::own_entry(config).ok()?;
+    let advertised: u16 = address.rsplit_once(':')?.1.parse().ok()?;
+    (binds_default && advertised != bound).then(|| {
+        format!("this coordinator listens on port {bound}, but its peers connect to {address}; set {port_key}: {advertised}")
+    })
 }
 
 /// What the file, the environment and the flags say, not checked yet.

@@ -215,7 +215,10 @@ impl ScriptRunner {
                     if submitted.state.is_some() || submitted.existing {
                         self.await_restore(&submitted.id).await?;
                     }
-                    self.inserts.push((submitted.id, job.sql.clone()));
+                    self.inserts.push((submitted.id.clone(), job.sql.clone()));
+                    if self.after_submit != AfterSubmit::Follow {
+                        submit::warn_if_unscheduled(&self.client()?, &submitted.id).await;
+                    }
                     // Whether `run` and `up` wait for a script's last job is a matter of `--detach`.
                     if !waits || (index + 1 == steps.len() && self.after_submit != AfterSubmit::Leave) {
                         continue;

@@ -109,7 +109,10 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
                 let changed = *was != now && !core.has_failed();
                 if changed {
                     if (was.leader, was.is_leader, was.term) != (now.leader, now.is_leader, now.term) {
-                        tracing::info!(leader = ?now.leader.map(|l| l.0), term = now.term, mine = now.is_leader, "{LEADERSHIP}");
+                        let leader = now
+                            .leader
+                            .map_or_else(|| "none".to_owned(), |leader| leader.0.to_string());
+                        tracing::info!(%leader, term = now.term, mine = now.is_leader, "{LEADERSHIP}");
                     }
                     *was = now;
                 }

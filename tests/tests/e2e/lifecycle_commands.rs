@@ -193,6 +193,23 @@ fn apply_prunes_the_jobs_that_no_script_names() {
             0,
             &["second would be stopped"],
         )?;
+        write_script(cluster, "wide.sql", "wide", SUMS)?;
+        for command in ["apply", "run --detach"] {
+            cli(
+                cluster,
+                &format!("{command} wide.sql -p 9"),
+                0,
+                &["'wide' waits for slots: it needs 9"],
+            )?;
+            cli(
+                cluster,
+                "apply job.sql --prune",
+                2,
+                &["wide refused", "holdfast cancel"],
+            )?;
+            let wide = JobId(text(&json(cluster, "cancel wide", 0)?["jobid"])?);
+            cluster.wait_state(&wide, "CANCELED", SOON)?;
+        }
         cluster.wait_checkpoints(&second, 1)?;
 
         let applied = json(cluster, "apply job.sql --prune", 0)?;

@@ -95,6 +95,8 @@ fn top_and_json_logs_show_a_job_and_an_orderly_stop_logs_no_warning() {
             .cli(&["top"])?
             .expect_code(0)?
             .expect_text("counts  RUNNING")?;
+        cluster.cli(&["list"])?.expect_text("counts  RUNNING")?;
+        cluster.cli(&["job", "counts"])?.expect_text("%")?;
         let logs = cluster.cli(&["logs", "counts"])?.expect_code(0)?;
         logs.expect_text(r#""action":"submit""#)?;
         logs.expect_text(r#""attempt":1,"#)?;

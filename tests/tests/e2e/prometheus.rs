@@ -274,3 +274,39 @@ fn prometheus_scrapes_with_tls_and_a_token() -> Result<()> {
     })?;
     cluster.cli(&["down"])?.expect_code(0).map(drop)
 }
+
+#[test]
+#[ignore = "needs Prometheus"]
+fn prometheus_sees_a_failover_and_the_loss_of_all_coordinators() {
+    let options = Options {
+        workers: 1,
+        ..Options::default().no_restart()
+    };
+    with_cluster("prometheus-outage", options, |cluster| {
+        let dashboard: Value = serde_json::from_str(&shipped("dashboard.json")?)?;
+        let query_of = |title: &str| {
+            let mut panels = dashboard["panels"].as_array().into_iter().flatten();
+            let panel = panels.find(|panel| panel["title"] == title).context("a panel")?;
+            panel["targets"][0]["expr"].as_str().context("a query")
+        };
+        let problems = query_of("Problems")?;
+        let prometheus = Prometheus::start(cluster, "prometheus.yml")?;
+        prometheus.wait_data("sum(up) == 3")?;
+        prometheus.wait_data(&format!("({problems}) == 0"))?;
+
+        let followers = cluster.followers()?;
+        cluster.kill_9(&cluster.leader()?)?;
+        prometheus.wait_data(&format!("{} >= 1", query_of("Recoveries in the last hour")?))?;
+
+        for follower in &followers {
+            cluster.signal(follower, Signal::SIGKILL)?;
+        }
+        prometheus.wait_data("sum(max_over_time(up[3s])) == 0")?;
+        prometheus.wait_data(r#"ALERTS{alertname="HoldfastNoLeader", alertstate="firing"}"#)?;
+        ensure!(
+            prometheus.query(problems)?.is_empty(),
+            "without a leader, the problems are unknown"
+        );
+        Ok(())
+    });
+}

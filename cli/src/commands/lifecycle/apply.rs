@@ -5,7 +5,9 @@ use super::update::{self, JobUpdate, UpdateAction, UpdatePreview};
 use crate::args::{ApplyArgs, ChangeFlags, OutputFormat};
 use crate::client::plan::plan_on_cluster;
 use crate::client::script::{ScriptFile, SqlScript};
-use crate::client::submit::{new_idempotency_key, send_submission, setting_of, settings_query};
+use crate::client::submit::{
+    new_idempotency_key, send_submission, setting_of, settings_query, warn_if_unscheduled,
+};
 use crate::client::{catalog, connect, operation};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
@@ -47,9 +49,19 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
         }
         changes.push(change);
     }
-    let refusals = declared.iter().zip(&changes);
+    let mut stops = match args.prune {
+        true => planned_stops(&declared, &known.jobs, args.flags.dry_run),
+        false => Vec::new(),
+    };
+    let refusals = changes.iter().chain(&stops);
     let refusals: Vec<String> = refusals
-        .filter_map(|(job, change)| Some(format!("job '{}': {}", job.name, change.reason.as_ref()?)))
+        .filter_map(|change| {
+            Some(format!(
+                "job '{}': {}",
+                change.name.as_ref()?,
+                change.reason.as_ref()?
+            ))
+        })
         .collect();
     let mut outcome = match refusals.is_empty() {
         true => Ok(()),
@@ -59,10 +71,6 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
         ))),
     };
 
-    let mut stops = match args.prune {
-        true => planned_stops(&declared, &known.jobs, args.flags.dry_run),
-        false => Vec::new(),
-    };
     if outcome.is_ok() && !args.flags.dry_run {
         for script in &scripts {
             catalog::change_all(&client, script).await?;
@@ -138,14 +146,27 @@ fn planned_stops(declared: &[DeclaredJob<'_>], known: &[JobSummary], dry_run: bo
         .iter()
         .filter(|job| !has_ended(job) && job.state != "CANCELLING" && !job.query)
         .filter(|job| declared.iter().all(|kept| kept.name != job.name))
-        .map(|job| JobUpdate {
-            jobid: Some(job.jid.clone()),
-            name: Some(job.name.clone()),
-            action: UpdateAction::Stopped,
-            dry_run,
-            state: None,
-            reason: None,
-            operation: None,
+        .map(|job| {
+            // Its stop would wait for as long as the job waits for slots.
+            let refusal = (job.attempt == 0).then(|| {
+                format!(
+                    "it has not started, so it cannot take a savepoint; end it with `holdfast cancel {}`",
+                    job.jid
+                )
+            });
+            JobUpdate {
+                jobid: Some(job.jid.clone()),
+                name: Some(job.name.clone()),
+                action: if refusal.is_some() {
+                    UpdateAction::Refused
+                } else {
+                    UpdateAction::Stopped
+                },
+                dry_run,
+                state: None,
+                reason: refusal,
+                operation: None,
+            }
         })
         .collect()
 }
@@ -210,5 +231,6 @@ async fn execute(
     if submitted.state.is_some() && !detaches {
         operation::restored(client, id).await?;
     }
+    warn_if_unscheduled(client, id).await;
     Ok(())
 }

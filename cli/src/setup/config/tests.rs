@@ -10,6 +10,21 @@ fn loaded(text: &str) -> Result<Configuration, String> {
 }
 
 #[test]
+fn a_default_rpc_port_that_the_peers_do_not_use_is_reported() {
+    let warning = |port: u16, own: &str| {
+        let text = format!("high-availability.raft.id: 1\nhigh-availability.raft.peers: 1@a:{port}\n{own}");
+        rpc_port_warning(&loaded(&text).unwrap())
+    };
+    assert_eq!(
+        warning(7000, "jobmanager.rpc.address: a").unwrap(),
+        "this coordinator listens on port 6123, but its peers connect to a:7000; set jobmanager.rpc.port: 7000"
+    );
+    assert_eq!(warning(6123, "jobmanager.rpc.address: a"), None);
+    assert_eq!(warning(7000, ""), None);
+    assert_eq!(warning(7000, "jobmanager.rpc: {address: a, port: 6123}"), None);
+}
+
+#[test]
 fn flat_and_nested_keys_mean_the_same() {
     let flat = loaded("rest.port: 9000\nexecution.checkpointing.interval: 2 s\n").unwrap();
     let nested =

@@ -318,9 +318,7 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
         problems(&mut page, &super::cluster::current_problems(&api, &moment).await);
         let unwritten = api.unwritten.borrow().clone();
         let timeline = view::timeline::timeline(moment.cluster_snapshot(), &unwritten, None);
-        for (kind, histogram) in api.recoveries.lock().update(&timeline) {
-            page.add_histogram(Metric::RecoveryDuration, &[("kind", kind)], &histogram);
-        }
+        api.recoveries.lock().update(&timeline);
         // A failed job is exported for only a day, or an alert would never end.
         let since_ms = moment.now_ms.saturating_sub(ENDED_MS);
         let reported = |job: &&Arc<Job>| job.ended_ms.is_none_or(|at| at >= since_ms);
@@ -337,6 +335,10 @@ pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
                 }
             }
         }
+    }
+    // Followers export it too: in a series that begins at 1, `increase` would miss the election of this coordinator.
+    for (kind, histogram) in api.recoveries.lock().histograms() {
+        page.add_histogram(Metric::RecoveryDuration, &[("kind", kind)], &histogram);
     }
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],

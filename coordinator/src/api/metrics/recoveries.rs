@@ -15,11 +15,8 @@ pub(in crate::api) struct RecoveryDurations {
 }
 
 impl RecoveryDurations {
-    /// Counts the new events, and returns each kind's histogram.
-    pub(super) fn update(
-        &mut self,
-        timeline: &TimelineInfo,
-    ) -> impl Iterator<Item = (&'static str, DurationHistogram)> + use<> {
+    /// Counts the new events.
+    pub(super) fn update(&mut self, timeline: &TimelineInfo) {
         let current: BTreeSet<&String> = timeline.events.iter().map(|event| &event.id).collect();
         self.counted.retain(|id| current.contains(id));
         for ((kind, last_phase), histogram) in KINDS.iter().zip(&mut self.histograms) {
@@ -33,6 +30,10 @@ impl RecoveryDurations {
                 }
             }
         }
+    }
+
+    /// Each kind's histogram.
+    pub(super) fn histograms(&self) -> impl Iterator<Item = (&'static str, DurationHistogram)> + use<> {
         KINDS.map(|(kind, _)| kind).into_iter().zip(self.histograms)
     }
 }
@@ -72,8 +73,9 @@ mod tests {
         };
         let mut durations = RecoveryDurations::default();
         for _ in 0..2 {
+            durations.update(&timeline);
             let totals = durations
-                .update(&timeline)
+                .histograms()
                 .map(|(kind, all)| (kind, all.count(), all.sum_ms()));
             assert_eq!(
                 Vec::from_iter(totals),
