@@ -21,11 +21,12 @@ fn options(coordinators: u32) -> Options {
 }
 
 /// Writes the script of a job that copies numbers to files, and aggregates them in its line 8.
+/// With one split, the numbers before any checkpoint have no gaps.
 fn write_script(cluster: &Cluster, file: &str, name: &str, select: &str) -> Result<()> {
     let script = format!(
         "SET 'pipeline.name' = '{name}'; SET 'execution.checkpointing.interval' = '200 ms';
 CREATE TABLE numbers (n BIGINT, k AS MOD(n, 10)) WITH ('connector' = 'datagen', 'rows-per-second' = '500',
-  'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '99999999');
+  'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '99999999', 'scan.splits' = '1');
 CREATE TABLE copies (n BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv');
 CREATE TABLE totals (k BIGINT, total BIGINT) WITH ('connector' = 'blackhole');
 EXECUTE STATEMENT SET BEGIN
