@@ -8,7 +8,7 @@ suite() {
         skip "Helm" "this machine has no control groups of version 1"
         return
     fi
-    local -x KUBE_NODES=1
+    local -x KUBE_NODES=1 KUBE_TEST_SECONDS=900
     step "Helm: tools" install_packages iproute2 binutils || return
     step "Helm: releases" with_deployment_tools .ci/kubernetes "$holdfast" "$CARGO_TARGET_DIR/kube" deploy/helm/test
 }
