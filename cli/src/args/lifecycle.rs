@@ -203,12 +203,12 @@ pub struct ApplyArgs {
     /// Stop every other job of the cluster with a savepoint, except for SELECTs
     #[arg(long)]
     pub prune: bool,
-    /// Accept an empty list of scripts, with which --prune stops all jobs
+    /// Let --prune stop all jobs if no script has one
     #[arg(long, requires = "prune")]
     pub allow_empty: bool,
     /// How long to wait for a cluster that is still starting
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
-    pub connect_timeout: u32,
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    pub connect_timeout: Option<u32>,
     /// How
     #[command(flatten)]
     pub flags: ChangeFlags,

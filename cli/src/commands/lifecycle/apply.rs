@@ -29,15 +29,23 @@ struct DeclaredJob<'a> {
 
 /// `apply`.
 pub async fn apply(args: &ApplyArgs) -> Result<Exit, CliError> {
+    // Before the scripts are read, because they may need a catalog of the cluster.
+    if let Some(seconds) = args.connect_timeout {
+        let request = RestRequest::get("/v1/jobs").deadline(Duration::from_secs(seconds.into()));
+        connect::connect(&args.target)?.call(&request).await?;
+    }
     let files = args.files.iter().map(|file| ScriptFile::read(file));
     let scripts = ScriptFile::scripts(&files.collect::<Result<Vec<_>, _>>()?, &args.target).await?;
     let settings = args.flags.settings.settings();
     let declared = declared(&scripts, setting_of(&settings, JOB_NAME.info.key))?;
+    if args.prune && declared.is_empty() && !args.allow_empty {
+        return Err(CliError::usage(
+            "the scripts have no job, so --prune would stop all jobs; add --allow-empty to do that",
+        ));
+    }
     let query = settings_query(&settings)?;
     let client = connect::connect(&args.target)?;
-    let connect_timeout = Duration::from_secs(args.connect_timeout.into());
-    let overview = RestRequest::get("/v1/jobs/overview").deadline(connect_timeout);
-    let known: JobsOverview = client.read(&overview).await?;
+    let known: JobsOverview = client.read(&RestRequest::get("/v1/jobs/overview")).await?;
     let is_text = args.target.output == OutputFormat::Table;
 
     let mut changes = Vec::new();

@@ -50,9 +50,7 @@ spec:
             - --connect-timeout={{ int .Values.apply.connectTimeoutSeconds }}
             {{- if .Values.apply.prune }}
             - --prune
-            {{- if not $scripts }}
             - --allow-empty
-            {{- end }}
             {{- end }}
             {{- if .Values.apply.allowNonRestoredState }}
             - --allow-non-restored-state
