@@ -135,6 +135,8 @@ pub(crate) struct ColumnBuilder {
     pub(crate) name: String,
     /// The query does not read it: it is NULL in every row, and no value is stored.
     pub(crate) unread: bool,
+    /// The NULLs of such a column, which batches of the same length share.
+    all_nulls: Option<ArrayRef>,
     /// A `NOT NULL` column takes NULL as its type's zero, in a retraction of which only the key counts.
     pub(crate) null_is_zero: bool,
     pub(crate) encoding: ColumnEncoding,
@@ -190,6 +192,7 @@ impl ColumnBuilder {
             nullable: field.is_nullable(),
             name: field.name().clone(),
             unread: false,
+            all_nulls: None,
             null_is_zero: false,
             encoding: ColumnEncoding::default(),
         }
@@ -320,7 +323,11 @@ impl ColumnBuilder {
     /// The `rows` values as an array; the column is empty again.
     pub(crate) fn finish(&mut self, rows: usize) -> Result<ArrayRef, ArrowError> {
         if self.unread {
-            return Ok(new_null_array(&self.data_type, rows));
+            self.all_nulls.take_if(|nulls| nulls.len() != rows);
+            let nulls = self
+                .all_nulls
+                .get_or_insert_with(|| new_null_array(&self.data_type, rows));
+            return Ok(Arc::clone(nulls));
         }
         let nulls = nulls(&mut self.nulls, rows);
         let timestamp_type = &self.data_type;

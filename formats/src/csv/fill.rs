@@ -318,7 +318,7 @@ fn each_text(texts: &mut ByteValues, fields: FieldRun<'_>, from: usize, null: Op
 }
 
 /// A short string is copied as sixteen bytes, which takes one instruction, and the excess is truncated.
-#[inline]
+#[inline(always)]
 fn push(texts: &mut ByteValues, input: &[u8], begin: usize, length: usize) {
     match input[begin..].first_chunk::<16>() {
         Some(chunk) if length <= 16 => {

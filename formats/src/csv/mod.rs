@@ -7,6 +7,8 @@ pub(crate) mod header;
 pub(crate) mod options;
 pub(crate) mod records;
 mod scanner;
+#[cfg(target_arch = "x86_64")]
+mod unquoted;
 
 pub(crate) use decoder::CsvDecoder;
 

@@ -7,8 +7,8 @@
 use wide::u8x16;
 
 /// Input that one run covers at most: it and what is made of it stay in the processor's nearest cache.
-const RUN_BYTES_MAX: usize = 16 << 10;
-const BLOCK: usize = 64;
+pub(super) const RUN_BYTES_MAX: usize = 16 << 10;
+pub(super) const BLOCK: usize = 64;
 
 /// The characters that structure a file.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +41,14 @@ impl FieldOffsets {
         width: usize,
         records_max: usize,
     ) -> usize {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(records) = super::unquoted::cut(self, input, marks, width, records_max) {
+            return records;
+        }
+        self.cut_any(input, marks, width, records_max)
+    }
+
+    fn cut_any(&mut self, input: &[u8], marks: SpecialBytes, width: usize, records_max: usize) -> usize {
         self.find(input, marks, records_max);
         let regular = self.records[1..]
             .iter()
@@ -216,6 +224,21 @@ mod tests {
 
     proptest! {
         #[test]
+        fn the_fast_path_finds_the_first_records_of_the_general_scan(
+            lines in prop::collection::vec(prop_oneof![30 => "a{0,30},b{0,2},c?\r?\n", 1 => "[a,\n\"]{0,5}"], 0..40),
+            records_max in 1usize..50,
+        ) {
+            let input = lines.concat();
+            let marks = SpecialBytes { delimiter: b',', quote: Some(b'"'), escape: None };
+            let (mut fast, mut general) = (FieldOffsets::default(), FieldOffsets::default());
+            let count = fast.cut(input.as_bytes(), marks, 3, records_max);
+            let all = general.cut_any(input.as_bytes(), marks, 3, records_max);
+            prop_assert!((all.min(1)..=all).contains(&count));
+            prop_assert_eq!(&fast.begins[..=3 * count], &general.begins[..=3 * count]);
+            prop_assert_eq!(&fast.records[..=count], &general.records[..=count]);
+        }
+
+        #[test]
         fn the_vectorized_scan_agrees_with_a_bytewise_scan(
             texts in prop::collection::vec(
                 prop::sample::select(vec!["a,b\n", "1,22\n", "x", ",", "\n", "\"", "\"\"", "\r\n", "\\", "\"a,\n\",b\n"]), 0..60),
@@ -224,7 +247,7 @@ mod tests {
             let input = texts.concat();
             let marks = SpecialBytes { delimiter: b',', quote: Some(b'"'), escape: Some(b'\\') };
             let mut run_offsets = FieldOffsets::default();
-            let count = run_offsets.cut(input.as_bytes(), marks, width, usize::MAX);
+            let count = run_offsets.cut_any(input.as_bytes(), marks, width, usize::MAX);
             let found: Vec<Vec<usize>> = (0..count)
                 .map(|record| run_offsets.begins[record * width..=(record + 1) * width].iter().map(|at| *at as usize).collect())
                 .collect();

@@ -9,6 +9,7 @@ use super::nested::JsonNested;
 use super::object::{JsonObjectReader, JsonValue, ObjectError, names};
 use super::options::JsonOptions;
 use super::scanner::{self as scan, JsonSyntaxError};
+use super::template::RowTemplate;
 use super::value::ValueConverter;
 use crate::builder::batch::RowBatchBuilder;
 use crate::builder::column::ColumnBuilder;
@@ -33,6 +34,7 @@ pub struct JsonDecoder {
     /// One for each column that is nested.
     nested: Vec<Option<JsonNested>>,
     fields: JsonObjectReader,
+    template: RowTemplate,
     layout: JsonLayout,
     /// Number of the current row, and of the last one that had each column.
     row: u64,
@@ -69,6 +71,7 @@ impl JsonDecoder {
                 .is_none()
                 .then(|| Box::new(ConnectSchemas::new(schema.fields().clone(), false))),
             missing_fields: 0,
+            template: changes.map_or_else(RowTemplate::default, |_| RowTemplate::disabled()),
             converter: ValueConverter::new(options.leniency(), schema.fields().len()),
             nested: JsonNested::of_fields(schema.fields(), &options),
             envelopes: changes.map(|changes| Box::new(EnvelopeReader::new(changes.clone(), schema, unread))),
@@ -91,7 +94,33 @@ impl JsonDecoder {
         }
     }
 
+    /// Reads whole lines while they match the template.
+    #[inline(never)]
+    fn matching_lines(&mut self, input: &[u8], first_line: u64, max_rows: usize) -> Consumed {
+        let line_end = |rest: &[u8]| match rest {
+            [b'\n', ..] => Some(1),
+            [b'\r', b'\n', ..] => Some(2),
+            _ => None,
+        };
+        let first_row = self.columns.rows();
+        let mut rest = input;
+        while !rest.is_empty()
+            && self.columns.rows() < max_rows
+            && let Some(length) = self
+                .template
+                .read(rest, &mut self.columns, &mut self.converter, line_end)
+        {
+            rest = &rest[length..];
+        }
+        self.columns.row_lines.run(first_row, first_line);
+        Consumed {
+            bytes: input.len() - rest.len(),
+            lines: (self.columns.rows() - first_row) as u64,
+        }
+    }
+
     fn line(&mut self, line: &[u8]) -> Result<(), DecodeError> {
+        self.template.observe(line, &self.fields, &self.columns.columns);
         let mut at = scan::blanks(line, 0);
         if line.get(at) == Some(&b'{') {
             at = scan::blanks(line, self.take_row(line, at)?);
@@ -394,7 +423,15 @@ impl TextDecoder for JsonDecoder {
             return self.objects(input, at_end, first_line, max_rows);
         }
         let mut done = Consumed::default();
+        let whole_lines = memrchr(b'\n', input).map_or(0, |at| at + 1);
         while done.bytes < input.len() && self.columns.rows() < max_rows {
+            if self.template.is_set() && done.bytes < whole_lines {
+                let matched =
+                    self.matching_lines(&input[done.bytes..whole_lines], first_line + done.lines, max_rows);
+                done.bytes += matched.bytes;
+                done.lines += matched.lines;
+                continue;
+            }
             let rest = &input[done.bytes..];
             let (line, total) = match memchr(b'\n', rest) {
                 Some(at) => (&rest[..at], at + 1),
@@ -440,6 +477,11 @@ impl TextDecoder for JsonDecoder {
         }))
     }
 
+    #[cfg(any(test, feature = "fuzzing"))]
+    fn disable_bulk_decoding(&mut self) {
+        self.template = RowTemplate::disabled();
+    }
+
     fn set_layout(&mut self, layout: &FileLayout) {
         self.layout = layout.json;
     }
@@ -459,6 +501,14 @@ impl DecodeMessage for JsonDecoder {
     /// Line breaks in a message are white space.
     #[inline]
     fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError> {
+        let nothing = |rest: &[u8]| (scan::blanks(rest, 0) == rest.len()).then_some(0);
+        if self
+            .template
+            .read(message, &mut self.columns, &mut self.converter, nothing)
+            .is_some()
+        {
+            return Ok(());
+        }
         self.line(message.strip_prefix(b"\xef\xbb\xbf").unwrap_or(message))
     }
 

@@ -7,6 +7,7 @@ mod nested;
 pub(crate) mod object;
 pub(crate) mod options;
 mod scanner;
+mod template;
 mod value;
 mod variant;
 

@@ -49,7 +49,7 @@ impl From<JsonSyntaxError> for ObjectError {
 
 /// What a field is to the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FieldTarget {
+pub(super) enum FieldTarget {
     Column(usize),
     /// Its name is only similar to this column's; see [`are_similar`].
     Similar(usize),
@@ -58,13 +58,13 @@ enum FieldTarget {
 
 /// The bytes between two values, and the column that they name.
 #[derive(Debug)]
-struct CachedField {
+pub(super) struct CachedField {
     /// The first 16 bytes of `gap`, and which of them count.
     head: u128,
     mask: u128,
     /// From after the last value, or the opening brace, to the next value.
     gap: Box<[u8]>,
-    target: FieldTarget,
+    pub(super) target: FieldTarget,
     /// What came next the last time.
     next: usize,
 }
@@ -181,9 +181,13 @@ impl JsonObjectReader {
         Ok(Gap::Field(value, target, known))
     }
 
+    pub(super) fn column_of(&self, name: &str) -> Option<usize> {
+        self.by_name.get(name).copied()
+    }
+
     fn target(&self, name: &str) -> FieldTarget {
-        if let Some(column) = self.by_name.get(name) {
-            return FieldTarget::Column(*column);
+        if let Some(column) = self.column_of(name) {
+            return FieldTarget::Column(column);
         }
         let similar_names = self.by_name.iter().find(|(column, _)| are_similar(column, name));
         similar_names.map_or(FieldTarget::Nothing, |(_, column)| FieldTarget::Similar(*column))
@@ -302,7 +306,7 @@ enum Gap {
 }
 
 impl CachedField {
-    fn new(gap: &[u8], target: FieldTarget) -> Self {
+    pub(super) fn new(gap: &[u8], target: FieldTarget) -> Self {
         let mut head = [0; 16];
         let length = gap.len().min(16);
         head[..length].copy_from_slice(&gap[..length]);
@@ -316,8 +320,8 @@ impl CachedField {
     }
 
     /// Its length, if it matches at this offset.
-    #[inline]
-    fn matches_at(&self, json: &[u8], at: usize) -> Option<usize> {
+    #[inline(always)]
+    pub(super) fn matches_at(&self, json: &[u8], at: usize) -> Option<usize> {
         let length = self.gap.len();
         let rest = json.get(at..)?;
         let same = match rest.first_chunk::<16>() {

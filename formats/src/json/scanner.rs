@@ -128,21 +128,27 @@ fn ended(json: &[u8]) -> JsonSyntaxError {
 pub(crate) fn number(json: &[u8], at: usize) -> Result<NumberToken, JsonSyntaxError> {
     let negative = json.get(at) == Some(&b'-');
     let begin = at + usize::from(negative);
+    match short_integer(json, begin) {
+        Some((value, end)) if !(negative && value == 0) => {
+            let whole = Some(if negative { -value } else { value });
+            Ok(NumberToken { end, whole })
+        }
+        _ => any_number(json, begin, negative),
+    }
+}
+
+/// The value and the end of the usual number: at most sixteen digits, followed by the next field or the object's end.
+#[inline(always)]
+pub(super) fn short_integer(json: &[u8], begin: usize) -> Option<(i64, usize)> {
     let (mut count, mut value) = digits(json, begin);
     if count == 8 {
         let (more, rest) = digits(json, begin + 8);
         (count, value) = (8 + more, value * TENS[more] + rest);
     }
     let end = begin + count;
-    // Most are whole, have at most sixteen digits, and are followed by the next field.
-    if count > 0
-        && matches!(json.get(end), Some(b',' | b'}'))
-        && (json[begin] != b'0' || (count == 1 && !negative))
-    {
-        let whole = Some(if negative { -value } else { value });
-        return Ok(NumberToken { end, whole });
-    }
-    any_number(json, begin, negative)
+    let is_short =
+        count > 0 && matches!(json.get(end), Some(b',' | b'}')) && (json[begin] != b'0' || count == 1);
+    is_short.then_some((value, end))
 }
 
 #[inline(never)]

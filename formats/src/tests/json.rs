@@ -414,6 +414,31 @@ proptest! {
         ..ProptestConfig::default()
     })]
     #[test]
+    fn the_template_agrees_with_the_general_decoder(
+        rows in prop::collection::vec((
+            prop_oneof![9 => "[1-9][0-9]{0,17}", 1 => "-?[0-9]{1,2}(\\.5)?|null|\"7\"| 1|\n1"],
+            prop_oneof![9 => "\"[a-z]{0,20}\"", 1 => "\"[aé\n\\\\\"]{0,3}\"|null|1|\\[1,\n?2\\]"],
+            prop_oneof![9 => "\\}\r?\n", 1 => "(,\"a\":1)?\\}?[ x]?\n?"],
+        ), 1..12),
+        unread in prop::sample::subsequence(vec![0, 1], 0..=2),
+    ) {
+        let options = [("format", "json"), ("json.ignore-parse-errors", "true")];
+        let table = table(&options, &[("a", DataType::Int64), ("b", DataType::Utf8)]);
+        let text: String = rows.iter().flat_map(|(a, b, end)| ["{\"a\":", a, ", \"b\": ", b, end]).collect();
+        let decoded = [true, false].map(|has_template| {
+            let mut decoder = text_codec(&table).unwrap().decoder(&table.schema, &unread);
+            if !has_template {
+                decoder.disable_bulk_decoding();
+            }
+            let consumed = decoder.decode(text.as_bytes(), true, 1, usize::MAX).unwrap();
+            let lines = decoder.take_lines();
+            let lines: Vec<_> = (0..decoder.rows()).map(|row| lines.line_of(row)).collect();
+            (consumed.bytes, consumed.lines, lines, decoder.flush().unwrap(), decoder.take_warnings())
+        });
+        prop_assert_eq!(&decoded[0], &decoded[1], "{}", text);
+    }
+
+    #[test]
     fn the_object_reader_agrees_with_serde_json(
         objects in prop::collection::vec(object(), 1..5),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 0usize..3,
