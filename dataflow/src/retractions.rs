@@ -10,13 +10,15 @@ use crate::expr::ExprRef;
 use crate::graph::JobGraph;
 use crate::rows::RowKind;
 
-/// What an operator may assume of a retraction's values. Each variant but the first belongs to one kind of operator.
+/// What an operator may assume of a retraction's values. Each variant but the first names its operators.
 #[derive(Debug, Clone, Default)]
 pub enum RetractionRule {
     /// A retraction has the values of the row that it retracts. An upsert sink with this rule only gets a `-U` that is
     /// followed by the `+U` of its key.
     #[default]
     ByValue,
+    /// A `GROUP BY` or Top-N over append-only rows, all of whose consumers would drop its `-U`: it emits none.
+    OmitUpdateBefore,
     /// A Calc whose consumers need only the key of a retraction.
     CalcByKey(CalcByKey),
     /// A lookup join whose consumers need only the key: a retraction that finds no row goes on with NULLs.

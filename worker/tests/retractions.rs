@@ -258,3 +258,28 @@ fn a_group_with_a_long_list_changes_once_for_a_batch() {
         assert_eq!(counts.rows("1 1, 1 1") + &counts.wait(1), "-U 20000, +U 20002");
     }
 }
+
+#[test]
+fn an_update_has_no_old_row_only_if_the_sink_would_drop_it() {
+    let blackhole = "CREATE TABLE result (k INT, v INT) WITH ('connector' = 'blackhole'); INSERT INTO result";
+    let rows = "1 5 0, 1 7 0, 1 6 0";
+    for (query, expected) in [
+        ("SELECT k, MAX(v) + 1 FROM timed GROUP BY k", "+I 1 6, +U 1 8"),
+        (
+            "SELECT k, v FROM timed QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) = 1",
+            "+I 1 5, +U 1 7",
+        ),
+        (
+            "SELECT k, MAX(v) FROM timed GROUP BY k HAVING MAX(v) < 7",
+            "+I 1 5, -U 1 5",
+        ),
+    ] {
+        assert_eq!(
+            Example::of(&format!("{blackhole} {query}")).rows(rows),
+            expected,
+            "{query}"
+        );
+    }
+    let mut retracting = Example::of("SELECT k, MAX(v) FROM timed GROUP BY k");
+    assert_eq!(retracting.rows(rows), "+I 1 5, -U 1 5, +U 1 7");
+}

@@ -33,6 +33,8 @@ pub(super) enum OperatorLineage {
     },
     /// A sink that takes upserts.
     UpsertSink,
+    /// A sink that discards its rows.
+    DiscardingSink,
     /// A ChangelogNormalize that the planner has added for an upsert sink with another key than the source's. It passes on
     /// the retraction of an unknown row, whose values name the sink's key, so the source must still check those values.
     NormalizeForOtherKey,
@@ -99,9 +101,27 @@ pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
         } else if dag.update_cause(&dag.nodes[id].inputs).is_some() {
             let rule = rule_of(dag, id, &changes, needs)?;
             dag.set_retractions(id, rule);
+        } else if matches!(
+            dag.nodes[id].spec,
+            OperatorSpec::GroupAggregate(_) | OperatorSpec::Rank(_)
+        ) && drops_update_before(dag, id, &changes)
+        {
+            dag.set_retractions(id, RetractionRule::OmitUpdateBefore);
         }
     }
     Ok(())
+}
+
+/// Whether every `-U` of an operator reaches, through Calcs alone, a sink that ignores it.
+fn drops_update_before(dag: &Dag, id: usize, changes: &[ChangelogTraits]) -> bool {
+    let drops = |consumer: usize| match (&dag.nodes[consumer].spec, dag.lineage(consumer)) {
+        _ if dag.nodes[consumer].inputs != [id] => false,
+        (OperatorSpec::Sink(table), OperatorLineage::UpsertSink) => has_key(&changes[id], &table.primary_key),
+        (_, OperatorLineage::DiscardingSink) => true,
+        (_, OperatorLineage::Calc { .. }) => drops_update_before(dag, consumer, changes),
+        _ => false,
+    };
+    changes[id].only_updates && dag.consumer_ids(id).all(drops)
 }
 
 /// For each operator: the worst that its consumers do with a row that it inserts twice.

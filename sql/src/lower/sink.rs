@@ -137,6 +137,8 @@ impl Lowering<'_> {
         });
         if upserts {
             self.dag.set_lineage(sink, OperatorLineage::UpsertSink);
+        } else if descriptor_of(self.registry, &table.spec).sink == Some(SinkKind::Discard) {
+            self.dag.set_lineage(sink, OperatorLineage::DiscardingSink);
         }
         Ok(())
     }

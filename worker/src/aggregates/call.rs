@@ -106,6 +106,12 @@ impl AggregateCall {
         Self { is_signed, ..self }
     }
 
+    /// Whether the state of a group points to further memory, which is worth prefetching.
+    #[must_use]
+    pub fn has_indirect_state(&self) -> bool {
+        self.distinct || self.argument_type == Some(PhysicalType::Bytes)
+    }
+
     pub(super) fn family(&self) -> &'static dyn AggregateFamily {
         family_of(self.spec.function)
     }

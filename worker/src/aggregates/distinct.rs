@@ -11,6 +11,8 @@ use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
+use prefetch_index::prefetch_index;
+use std::slice::from_ref;
 
 /// The distinct values of each key. They are aggregated only when the result is needed.
 #[derive(Debug, Clone, Default)]
@@ -82,6 +84,18 @@ impl DistinctGroup {
     }
 }
 
+/// Not inlined, so that `COUNT(DISTINCT)` can be.
+#[inline(never)]
+fn apply_other(
+    inner: &mut RetractableAccumulator,
+    call: &AggregateCall,
+    row: ArgumentRow<'_>,
+    direction: Direction,
+    scratch: &mut Vec<u8>,
+) -> Result<(), StateError> {
+    inner.apply_row(call, row, direction, scratch)
+}
+
 /// Not inlined, so that the result of `COUNT(DISTINCT)` can be.
 #[inline(never)]
 fn push_other_result(
@@ -92,6 +106,7 @@ fn push_other_result(
 }
 
 impl RetractableState for Box<DistinctGroup> {
+    #[inline(always)]
     fn apply(
         &mut self,
         call: &AggregateCall,
@@ -110,10 +125,18 @@ impl RetractableState for Box<DistinctGroup> {
                 self.seen.change(value, direction.step())
             }
         };
-        if is_changed {
-            self.inner.apply_row(call, row, direction, scratch)?;
+        match &mut self.inner {
+            _ if !is_changed => Ok(()),
+            RetractableAccumulator::Count(count) => count.apply(call, row, direction, scratch),
+            inner => apply_other(inner, call, row, direction, scratch),
         }
-        Ok(())
+    }
+
+    #[inline(always)]
+    fn prefetch(&self) {
+        prefetch_index(from_ref(&self.seen), 0);
+        prefetch_index(from_ref(&self.seen.total), 0);
+        prefetch_index(from_ref(&self.inner), 0);
     }
 
     fn value_count(&self) -> Option<i64> {

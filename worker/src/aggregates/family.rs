@@ -113,6 +113,10 @@ pub(super) trait RetractableState: Sized {
         0
     }
 
+    /// Asks the processor for the memory that it points to.
+    #[inline(always)]
+    fn prefetch(&self) {}
+
     /// How many values are kept in the order of their arrival.
     fn list_len(&self) -> usize {
         0

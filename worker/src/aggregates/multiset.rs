@@ -1,5 +1,6 @@
 //! Canonical values with their multiplicities, sorted: the state of MIN and MAX with retractions.
 
+use crate::keys::compare::compare;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::sorted::CountedTree;
@@ -16,7 +17,8 @@ pub(super) struct Multiset {
 
 impl Multiset {
     fn index_of(&self, value: &[u8]) -> usize {
-        self.values.partition_point(|(known, _)| known[..] < *value)
+        self.values
+            .partition_point(|(known, _)| compare(known, value).is_lt())
     }
 
     pub(super) fn contains(&self, value: &[u8]) -> bool {

@@ -11,6 +11,7 @@ use super::list::ArrivalList;
 use super::multiset::Multiset;
 use super::{Accumulator, AggregateCall, ResultBuilder, RetractableAccumulator};
 use crate::keys::column::{PhysicalSlice, PhysicalType, PhysicalValues};
+use crate::keys::compare::same;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use arrow::array::ArrayRef;
@@ -419,7 +420,7 @@ impl RetractableState for PickedBytes {
         scratch: &mut Vec<u8>,
     ) -> Result<(), StateError> {
         let value = row.canonical(scratch).ok_or_else(|| call.state_mismatch())?;
-        if self.is_replaced_by(call, value) {
+        if !same(value, &self.0) && self.is_replaced_by(call, value) {
             value.clone_into(&mut self.0);
         }
         Ok(())
@@ -443,6 +444,11 @@ impl RetractableState for PickedBytes {
 
     fn heap_bytes(&self) -> usize {
         self.0.capacity()
+    }
+
+    #[inline(always)]
+    fn prefetch(&self) {
+        prefetch_index::prefetch_index(&self.0, 0);
     }
 
     fn encode(&self, out: &mut StateWriter) {

@@ -177,6 +177,12 @@ macro_rules! retractable_states {
                 match self { $(Self::$variant(state) => RetractableState::heap_bytes(state),)* }
             }
 
+            /// Asks the processor for the memory that it points to.
+            #[inline(always)]
+            pub fn prefetch(&self) {
+                match self { $(Self::$variant(state) => state.prefetch(),)* }
+            }
+
             /// How many values are kept in the order of their arrival.
             #[must_use]
             pub fn list_len(&self) -> usize {

@@ -156,6 +156,17 @@ impl ColumnarState for ExactSumColumn {
             let values = map_keys(keys, |key| sums[key] as i64);
             return result_column(call, PhysicalValues::I64(values), has_values());
         }
+        if call.scale == 0 && *result == DataType::Int64 {
+            // An average, with the processor's division where the sums fit it.
+            let average = |key: &u32| {
+                let sum = i64::try_from(sums[*key as usize]).ok()?;
+                sum.checked_div(counts[*key as usize])
+                    .filter(|_| counts[*key as usize] > 0)
+            };
+            if let Some(values) = keys.iter().map(average).collect() {
+                return result_column(call, PhysicalValues::I64(values), has_values());
+            }
+        }
         let result_scale = match result {
             DataType::Decimal128(_, s) | DataType::Decimal64(_, s) | DataType::Decimal32(_, s) => Some(*s),
             _ => None,

@@ -58,8 +58,8 @@ impl KeyBatch {
             let fields = self.bytes.as_chunks_mut().0;
             for (index, column) in columns.iter().enumerate() {
                 if let PhysicalSlice::I64(values) = &column.lane {
-                    for (row, value) in values.iter().enumerate() {
-                        fields[row * columns.len() + index] = i64_field(*value);
+                    for (key, value) in fields.chunks_exact_mut(columns.len()).zip(values) {
+                        key[index] = i64_field(*value);
                     }
                 }
             }
@@ -80,15 +80,41 @@ impl KeyBatch {
             .map(|end| &bytes[std::mem::replace(&mut start, *end)..*end]);
         match &columns[..] {
             // The hash of a known length has no branches.
-            [only] if is_integer(only) => self.hashes.extend(bytes.chunks_exact(9).map(key_hash)),
+            [only] if is_integer(only) => hash_each::<9>(bytes, &mut self.hashes),
+            [first, second] if is_integer(first) && is_integer(second) => {
+                hash_each::<18>(bytes, &mut self.hashes)
+            }
             _ => self.hashes.extend(keys.map(key_hash)),
         }
         Ok(())
     }
 }
 
-/// Appends the canonical form of one value.
+fn hash_each<const WIDTH: usize>(keys: &[u8], hashes: &mut Vec<u64>) {
+    hashes.extend(keys.as_chunks::<WIDTH>().0.iter().map(|key| key_hash(key)));
+}
+
+/// [`put_bytes`] of the first `len` bytes of `data`. A short string without a zero takes no call and no loop.
 #[inline]
+fn put_string(out: &mut Vec<u8>, data: &[u8], len: usize) {
+    const ONES: u128 = u128::MAX / 0xff;
+    if let Some(chunk) = data.first_chunk::<16>().filter(|_| len < 16) {
+        let mask = (1 << (8 * len)) - 1;
+        let word = u128::from_le_bytes(*chunk) & mask;
+        if word.wrapping_sub(ONES) & !word & ONES << 7 & mask == 0 {
+            let end = out.len() + len + 3;
+            let mut field = [0; 18];
+            field[0] = 1;
+            field[1..17].copy_from_slice(&word.to_le_bytes());
+            out.extend_from_slice(&field);
+            return out.truncate(end);
+        }
+    }
+    put_bytes(out, &data[..len]);
+}
+
+/// Appends the canonical form of one value.
+#[inline(always)]
 pub fn put_value(out: &mut Vec<u8>, column: &PhysicalColumn, row: usize) {
     if column.is_null(row) {
         put_null(out);
@@ -99,7 +125,10 @@ pub fn put_value(out: &mut Vec<u8>, column: &PhysicalColumn, row: usize) {
         PhysicalSlice::F64(values) => put_f64(out, values[row]),
         PhysicalSlice::I128(values) => put_i128(out, values[row]),
         PhysicalSlice::Bool(values) => put_bool(out, values.value(row)),
-        PhysicalSlice::Bytes(offsets, data) => put_bytes(out, PhysicalSlice::slice(offsets, data, row)),
+        PhysicalSlice::Bytes(offsets, data) => {
+            let begin = offsets[row] as usize;
+            put_string(out, &data[begin..], offsets[row + 1] as usize - begin);
+        }
     }
 }
 
@@ -153,19 +182,23 @@ pub fn take_value(rest: &mut &[u8], kind: PhysicalType) -> Result<Option<KeyFiel
         }
         PhysicalType::I128 => KeyField::I128((u128::from_be_bytes(head(rest)?) ^ (1 << 127)) as i128),
         PhysicalType::Bool => KeyField::Bool(head::<1>(rest)?[0] != 0),
-        PhysicalType::Bytes => KeyField::Bytes(take_string(rest)?),
+        PhysicalType::Bytes => {
+            let mut value = Vec::new();
+            take_string(rest, &mut value)?;
+            KeyField::Bytes(value)
+        }
     }))
 }
 
-fn take_string(rest: &mut &[u8]) -> Result<Vec<u8>, StateError> {
-    let mut out = Vec::new();
+#[inline]
+fn take_string(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<(), StateError> {
     loop {
         let (plain, escaped) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
         out.extend_from_slice(plain);
         *rest = escaped;
         head::<1>(rest)?;
         match head::<1>(rest)?[0] {
-            0 => return Ok(out),
+            0 => return Ok(()),
             0xff => out.push(0),
             other => {
                 return Err(StateError::Corrupt(format!(
@@ -207,6 +240,13 @@ impl KeyDecoder {
             .collect();
         for mut key in keys {
             for ((_, kind), (values, valid)) in self.types.iter().zip(&mut columns) {
+                if let (PhysicalValues::Bytes(ends, data), [1, string @ ..]) = (&mut *values, key) {
+                    key = string;
+                    take_string(&mut key, data)?;
+                    ends.push(data.len() as i32);
+                    valid.push(true);
+                    continue;
+                }
                 let value = take_value(&mut key, *kind)?;
                 valid.push(value.is_some());
                 match (value, &mut *values) {
@@ -214,7 +254,6 @@ impl KeyDecoder {
                     (Some(KeyField::F64(v)), PhysicalValues::F64(out)) => out.push(v),
                     (Some(KeyField::I128(v)), PhysicalValues::I128(out)) => out.push(v),
                     (Some(KeyField::Bool(v)), PhysicalValues::Bool(out)) => out.push(v),
-                    (Some(KeyField::Bytes(v)), out @ PhysicalValues::Bytes(..)) => out.push_bytes(&v),
                     (_, out) => out.push_null(),
                 }
             }
@@ -301,5 +340,17 @@ mod tests {
         assert!(decoder.decode([&[1u8, 2][..]].into_iter()).is_err());
         assert!(decoder.decode([&[9u8][..]].into_iter()).is_err());
         assert!(decoder.decode([&[0u8, 0][..]].into_iter()).is_err());
+    }
+
+    #[test]
+    fn short_strings_have_the_canonical_form() {
+        for (len, zero_at) in (0..20).flat_map(|len| (0..20).map(move |zero_at| (len, zero_at))) {
+            let mut data = [1, 0x80, b'a', 0xff].repeat(5);
+            data[zero_at] = 0;
+            let (mut fast, mut expected) = (vec![7], vec![7]);
+            put_string(&mut fast, &data, len);
+            put_bytes(&mut expected, &data[..len]);
+            assert_eq!(fast, expected);
+        }
     }
 }

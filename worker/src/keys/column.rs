@@ -168,7 +168,7 @@ impl PhysicalColumn {
 
     /// Whether two rows are identical.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn same(&self, a: usize, b: usize) -> bool {
         if self.is_null(a) || self.is_null(b) {
             return self.is_null(a) == self.is_null(b);

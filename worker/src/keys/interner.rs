@@ -1,10 +1,12 @@
 //! A hash table from byte strings to dense numbers: the first string is 0, the next 1, and so on. The strings are stored
 //! contiguously in one arena. Independent of what the strings mean.
 
+use super::compare::same;
+
 /// Byte strings by dense number.
 #[derive(Debug, Clone, Default)]
 pub struct Interner {
-    /// Number plus one, or 0 for a free bucket. A power of two long, at most seven eighths full.
+    /// Number plus one, or 0 for a free bucket. A power of two long, at most half full.
     table: Vec<u32>,
     hashes: Vec<u64>,
     arena: Vec<u8>,
@@ -40,6 +42,7 @@ impl Interner {
 
     /// The string of a number.
     #[must_use]
+    #[inline(always)]
     pub fn get(&self, number: u32) -> &[u8] {
         let i = number as usize;
         let start = if i == 0 { 0 } else { self.ends[i - 1] };
@@ -53,8 +56,9 @@ impl Interner {
     }
 
     /// The number of a string, and whether it is new. `hash` must be a function of `bytes`.
+    #[inline(always)]
     pub fn intern(&mut self, hash: u64, bytes: &[u8]) -> (u32, bool) {
-        if (self.hashes.len() + 1) * 8 > self.table.len() * 7 {
+        if (self.hashes.len() + 1) * 2 > self.table.len() {
             self.grow();
         }
         let mask = self.table.len() - 1;
@@ -69,7 +73,7 @@ impl Interner {
                 self.ends.push(self.arena.len());
                 return (number, true);
             }
-            if self.hashes[entry as usize - 1] == hash && self.get(entry - 1) == bytes {
+            if self.hashes[entry as usize - 1] == hash && same(self.get(entry - 1), bytes) {
                 return (entry - 1, false);
             }
             at = (at + 1) & mask;
@@ -83,13 +87,14 @@ impl Interner {
         let mut at = bucket(hash, mask);
         loop {
             let number = self.table[at].checked_sub(1)?;
-            if self.hashes[number as usize] == hash && self.get(number) == bytes {
+            if self.hashes[number as usize] == hash && same(self.get(number), bytes) {
                 return Some(number);
             }
             at = (at + 1) & mask;
         }
     }
 
+    #[cold]
     fn grow(&mut self) {
         let len = (self.table.len() * 2).max(16);
         let mask = len - 1;

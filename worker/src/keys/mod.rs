@@ -3,6 +3,7 @@
 
 pub mod canonical;
 pub mod column;
+pub mod compare;
 pub mod interner;
 pub mod order;
 pub mod row;

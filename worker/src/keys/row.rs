@@ -15,8 +15,31 @@ use std::sync::Arc;
 /// memory has those copies.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
+/// Bytes of an integer or a time that is not NULL. Rows of only such values are converted column by column.
+const INTEGER_BYTES: usize = 9;
+
 /// Writes the rows of some columns.
-pub struct RowEncoder(Vec<PhysicalColumn>);
+pub struct RowEncoder {
+    columns: Vec<PhysicalColumn>,
+    /// All rows, if they have only integers.
+    integer_rows: Option<Vec<u8>>,
+}
+
+fn integer_rows(columns: &[PhysicalColumn]) -> Option<Vec<u8>> {
+    let integers = columns.iter().map(|column| match (&column.lane, &column.nulls) {
+        (PhysicalSlice::I64(values), None) => Some(&values[..]),
+        _ => None,
+    });
+    let integers: Vec<&[i64]> = integers.collect::<Option<_>>()?;
+    let width = INTEGER_BYTES * integers.len();
+    let mut rows = vec![1; width * integers.first()?.len()];
+    for (at, values) in (1..).step_by(INTEGER_BYTES).zip(integers) {
+        for (row, value) in rows.chunks_exact_mut(width).zip(values) {
+            row[at..at + 8].copy_from_slice(&value.to_le_bytes());
+        }
+    }
+    Some(rows)
+}
 
 impl RowEncoder {
     /// Over these columns.
@@ -24,17 +47,40 @@ impl RowEncoder {
     /// # Errors
     /// If a type cannot be kept.
     pub fn new(columns: &[ArrayRef]) -> Result<Self, StateError> {
-        columns
+        let columns: Vec<_> = columns
             .iter()
             .map(PhysicalColumn::new)
-            .collect::<Result<_, _>>()
-            .map(Self)
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            integer_rows: integer_rows(&columns),
+            columns,
+        })
+    }
+
+    #[inline]
+    fn integer_row(&self, row: usize) -> Option<&[u8]> {
+        let width = INTEGER_BYTES * self.columns.len();
+        Some(&self.integer_rows.as_ref()?[row * width..][..width])
+    }
+
+    /// One row. `scratch` is any buffer.
+    #[inline]
+    pub fn row<'a>(&'a self, row: usize, scratch: &'a mut Vec<u8>) -> &'a [u8] {
+        if let Some(encoded) = self.integer_row(row) {
+            return encoded;
+        }
+        scratch.clear();
+        self.put(row, scratch);
+        scratch
     }
 
     /// Appends one row.
     #[inline]
     pub fn put(&self, row: usize, out: &mut Vec<u8>) {
-        for column in &self.0 {
+        if let Some(encoded) = self.integer_row(row) {
+            return out.extend_from_slice(encoded);
+        }
+        for column in &self.columns {
             if column.is_null(row) {
                 out.push(0);
                 continue;
@@ -58,6 +104,10 @@ impl RowEncoder {
 /// Collects written rows into columns.
 pub struct RowDecoder {
     columns: Vec<(DataType, PhysicalType, PhysicalValues, Vec<bool>)>,
+    /// The length of a row without NULLs, if all columns are integers.
+    integer_row_bytes: Option<usize>,
+    /// The last rows, which have that length and are not in the columns yet.
+    integer_rows: Vec<u8>,
     rows: usize,
     bytes: usize,
 }
@@ -77,8 +127,12 @@ impl RowDecoder {
                 Vec::new(),
             ))
         };
+        let columns: Vec<_> = fields.iter().map(column).collect::<Result<_, StateError>>()?;
+        let are_integers = columns.iter().all(|(_, kind, ..)| *kind == PhysicalType::I64);
         Ok(Self {
-            columns: fields.iter().map(column).collect::<Result<_, StateError>>()?,
+            integer_row_bytes: are_integers.then_some(INTEGER_BYTES * columns.len()),
+            integer_rows: Vec::new(),
+            columns,
             rows: 0,
             bytes: 0,
         })
@@ -100,8 +154,38 @@ impl RowDecoder {
     ///
     /// # Errors
     /// If the bytes are not a row of these types.
+    #[inline]
     pub fn push(&mut self, row: &[u8]) -> Result<(), StateError> {
         self.bytes += row.len();
+        if self.integer_row_bytes != Some(row.len()) {
+            return self.push_values(row);
+        }
+        self.rows += 1;
+        self.integer_rows.extend_from_slice(row);
+        Ok(())
+    }
+
+    #[inline]
+    fn decode_integer_rows(&mut self) {
+        if self.integer_rows.is_empty() {
+            return;
+        }
+        let width = self.columns.len();
+        let (fields, _) = self.integer_rows.as_chunks::<INTEGER_BYTES>();
+        for (index, (_, _, values, valid)) in self.columns.iter_mut().enumerate() {
+            if let PhysicalValues::I64(values) = values {
+                values.extend(fields.chunks_exact(width).map(|row| {
+                    let [_, value @ ..] = &row[index];
+                    i64::from_le_bytes(*value)
+                }));
+                valid.resize(values.len(), true);
+            }
+        }
+        self.integer_rows.clear();
+    }
+
+    fn push_values(&mut self, row: &[u8]) -> Result<(), StateError> {
+        self.decode_integer_rows();
         let mut from = StateReader::new(row);
         self.read(&mut from)?;
         from.finish()
@@ -127,6 +211,7 @@ impl RowDecoder {
 
     /// Adds a row of NULLs.
     pub fn push_nulls(&mut self) {
+        self.decode_integer_rows();
         self.rows += 1;
         for (_, _, values, valid) in &mut self.columns {
             values.push_null();
@@ -139,6 +224,7 @@ impl RowDecoder {
     /// # Errors
     /// If a value does not fit its type.
     pub fn finish(&mut self) -> Result<Vec<ArrayRef>, StateError> {
+        self.decode_integer_rows();
         (self.rows, self.bytes) = (0, 0);
         let columns = self.columns.iter_mut().map(|(ty, kind, values, valid)| {
             std::mem::replace(values, PhysicalValues::empty(*kind)).into_array(std::mem::take(valid), ty)

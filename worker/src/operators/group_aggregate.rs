@@ -27,6 +27,7 @@ use holdfast_common::CheckpointId;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{AggregateFunction, GroupAggregateSpec};
+use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use prefetch_index::prefetch_index;
 use std::time::Duration;
@@ -75,6 +76,9 @@ pub struct GroupAggregate {
     /// and no barrier comes between, so a checkpoint has either none of these rows or all.
     fills: bool,
     unsent: Option<TableScan>,
+    emits_update_before: bool,
+    /// The number of the next step's first result. Results are numbered from 1.
+    first_result: u64,
 }
 
 #[derive(Clone, Default)]
@@ -82,6 +86,8 @@ pub(super) struct GroupState {
     rows: i64,
     /// One for each aggregate.
     pub(super) running: Box<[RetractableAccumulator]>,
+    /// The number of its last result, which is the old result of its next change in the same step. Not stored.
+    last_result: u64,
 }
 
 impl GroupState {
@@ -97,8 +103,6 @@ struct StepResult {
     changes: Vec<GroupChange>,
     /// The results that the changes name.
     results: Vec<ArrayRef>,
-    /// Whether the changes name the results in ascending order.
-    is_in_order: bool,
     /// How many of the rows are done.
     done: usize,
 }
@@ -185,7 +189,15 @@ impl GroupAggregate {
             unknown,
             fills: !backend.edit.fills.is_empty(),
             unsent: None,
+            emits_update_before: true,
+            first_result: 1,
         })
+    }
+
+    /// Treats retractions as the planner has decided.
+    fn with_rule(mut self, rule: &RetractionRule) -> Self {
+        self.emits_update_before = !matches!(rule, RetractionRule::OmitUpdateBefore);
+        self
     }
 
     /// The next groups of a scan, as inserts.
@@ -241,6 +253,7 @@ impl GroupAggregate {
         // The row before was a retraction, and this one completes its change.
         let mut completes_update = false;
         let mut next_check = 15;
+        let has_indirect_state = self.plans.iter().any(AggregateCall::has_indirect_state);
         for row in 0..rows.len() {
             if row >= next_check && !completes_update {
                 next_check = row + 16;
@@ -253,6 +266,13 @@ impl GroupAggregate {
                 .load_ahead(&self.keys, row + ROWS_AHEAD + 1, &mut slots)?;
             if let Some(later) = slots.get(row + ROWS_AHEAD) {
                 self.groups.get(*later).prefetch();
+            }
+            if has_indirect_state && let Some(later) = slots.get(row + ROWS_AHEAD / 2) {
+                self.groups
+                    .get(*later)
+                    .running
+                    .iter()
+                    .for_each(RetractableAccumulator::prefetch);
             }
             let slot = slots[row];
             let (group, adds) = (self.groups.get_mut(slot), rows.kind(row).is_accumulate());
@@ -271,7 +291,11 @@ impl GroupAggregate {
                 changes.push(GroupChange::new(row, log.record(group)?));
                 coalesced_bytes += log.bytes() - bytes;
             } else if !coalesces && !completes_update {
-                changes.push(GroupChange::new(row, log.record(group)?));
+                let before = match group.last_result.checked_sub(self.first_result) {
+                    Some(index) => Some(index as u32),
+                    None => log.record(group)?,
+                };
+                changes.push(GroupChange::new(row, before));
             }
             if group.rows == 0 {
                 group.running = self
@@ -291,6 +315,9 @@ impl GroupAggregate {
                 !adds && slots.get(row + 1) == Some(&slot) && rows.kind(row + 1).is_accumulate();
             if let Some(change) = changes.last_mut().filter(|_| !completes_update) {
                 change.after = log.record(group)?;
+                group.last_result = change
+                    .after
+                    .map_or(0, |index| self.first_result + u64::from(index));
             }
         }
         let met: Vec<_> = coalesced
@@ -311,6 +338,7 @@ impl GroupAggregate {
         } else {
             0
         };
+        self.first_result += u64::from(log.len);
         self.unknown.report();
         self.groups.end_batch()?;
         let results = log
@@ -321,7 +349,6 @@ impl GroupAggregate {
         Ok(StepResult {
             changes,
             results,
-            is_in_order: coalesced.is_empty(),
             done,
         })
     }
@@ -356,19 +383,22 @@ impl GroupAggregate {
                             .iter()
                             .all(|column| column.same(before as usize, after as usize))
                     {
-                        emit(before, RowKind::UpdateBefore);
+                        if self.emits_update_before {
+                            emit(before, RowKind::UpdateBefore);
+                        }
                         emit(after, RowKind::UpdateAfter);
                     }
                 }
             }
         }
+        let is_in_order = indexes.is_sorted_by(|a, b| a < b);
         let (rows, indexes) = (UInt32Array::from(rows), UInt32Array::from(indexes));
         let keys = self
             .spec
             .keys
             .iter()
             .map(|key| take(input.batch.column(*key), &rows, None));
-        let are_all = |column: &ArrayRef| applied.is_in_order && column.len() == indexes.len();
+        let are_all = |column: &ArrayRef| is_in_order && column.len() == indexes.len();
         let results = results.iter().map(|column| match are_all(column) {
             true => Ok(column.clone()),
             false => take(column, &indexes, None),
@@ -502,6 +532,10 @@ impl StateValue for GroupState {
             running.push(RetractableAccumulator::decode(from)?);
         }
         let running = running.into();
-        Ok(Self { rows, running })
+        Ok(Self {
+            rows,
+            running,
+            last_result: 0,
+        })
     }
 }

@@ -14,6 +14,7 @@ use super::time::{times_ms, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::keys::canonical::KeyBatch;
+use crate::keys::compare::same;
 use crate::keys::order::OrderEncoder;
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::state::bytes::{StateReader, StateWriter};
@@ -25,7 +26,9 @@ use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{RankEmit, RankSpec};
+use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -58,7 +61,8 @@ pub(super) struct RankState {
 /// Bytes that sort as the row does, then the row.
 #[derive(Clone)]
 struct RankedRow {
-    bytes: Box<[u8]>,
+    /// A row of a few numbers needs no allocation.
+    bytes: SmallVec<[u8; 48]>,
     order_len: u32,
 }
 
@@ -72,6 +76,10 @@ impl SequencedItem for RankedRow {
     fn bytes(&self) -> &[u8] {
         &self.bytes
     }
+
+    fn heap_bytes(&self) -> usize {
+        if self.bytes.spilled() { self.bytes.len() } else { 0 }
+    }
 }
 
 impl RankedRow {
@@ -80,11 +88,12 @@ impl RankedRow {
         let order_len = bytes.len() as u32;
         open.encoder.put(row, bytes);
         Self {
-            bytes: bytes[..].into(),
+            bytes: SmallVec::from_slice(bytes),
             order_len,
         }
     }
 
+    #[inline(always)]
     fn row(&self) -> &[u8] {
         &self.bytes[self.order_len as usize..]
     }
@@ -106,9 +115,11 @@ struct RankOutput {
     decoder: RowDecoder,
     row_numbers: Option<Vec<i64>>,
     kinds: Vec<RowKind>,
+    emits_update_before: bool,
 }
 
 impl RankOutput {
+    #[inline(always)]
     fn push(&mut self, row: &RankedRow, index: usize, kind: RowKind) -> Result<(), StateError> {
         if let Some(row_numbers) = &mut self.row_numbers {
             row_numbers.push(index as i64 + 1);
@@ -118,6 +129,7 @@ impl RankOutput {
     }
 
     /// One row goes and another comes; either may be missing.
+    #[inline(always)]
     fn replace(
         &mut self,
         old: Option<&RankedRow>,
@@ -126,10 +138,11 @@ impl RankOutput {
         updates: bool,
     ) -> Result<(), StateError> {
         let (goes, comes) = match (old, new) {
-            (Some(old), Some(new)) if old.row() == new.row() => return Ok(()),
+            (Some(old), Some(new)) if same(old.row(), new.row()) => return Ok(()),
             (Some(_), Some(_)) if updates => (RowKind::UpdateBefore, RowKind::UpdateAfter),
             _ => (RowKind::Delete, RowKind::Insert),
         };
+        let old = old.filter(|_| self.emits_update_before || goes == RowKind::Delete);
         old.map_or(Ok(()), |old| self.push(old, index, goes))?;
         new.map_or(Ok(()), |new| self.push(new, index, comes))
     }
@@ -159,9 +172,11 @@ impl RankOutput {
             let (with, without) = (rows.get(first), rows.get(shown.end));
             return change(with, without, first, shown.len() == 1);
         }
-        let mut behind = rows.iter_from(first).peekable();
+        let mut with = rows.get(first);
         for index in first..shown.end.min(rows.len()) {
-            change(behind.next(), behind.peek().copied(), index, true)?;
+            let without = rows.get(index + 1);
+            change(with, without, index, true)?;
+            with = without;
         }
         Ok(())
     }
@@ -236,11 +251,18 @@ impl Rank {
                 decoder: RowDecoder::new(input.fields())?,
                 row_numbers: spec.numbered.then(Vec::new),
                 kinds: Vec::new(),
+                emits_update_before: true,
             },
             watermark_ms: NO_WATERMARK,
             late_rows: 0,
             unknown,
         })
+    }
+
+    /// Treats retractions as the planner has decided.
+    fn with_rule(mut self, rule: &RetractionRule) -> Self {
+        self.output.emits_update_before = !matches!(rule, RetractionRule::OmitUpdateBefore);
+        self
     }
 
     fn ties(&self) -> Ties {
@@ -325,6 +347,8 @@ impl Rank {
     fn step(&mut self, open: &mut PendingBatch) -> Result<(), StateError> {
         let mut bytes = Vec::new();
         while open.next < open.slots.len() && !self.output.decoder.is_full() {
+            self.table
+                .fetch_ahead(&open.slots, open.next, |ranking| ranking.rows.prefetch());
             Self::put_order(open, open.next, &mut bytes);
             if open.rows.kind(open.next).is_accumulate() {
                 self.add(open, open.next, &mut bytes)?;
@@ -455,6 +479,10 @@ impl StateValue for RankState {
         self.due_ms
     }
 
+    fn prefetch(&self) {
+        self.rows.prefetch();
+    }
+
     fn encode(&self, out: &mut StateWriter) {
         out.time(self.due_ms);
         out.u8(u8::from(self.is_done));
@@ -472,7 +500,7 @@ impl StateValue for RankState {
         };
         while from.remaining() > 0 {
             let order = from.bytes()?;
-            let bytes: Box<[u8]> = [order, from.bytes()?].concat().into();
+            let bytes = [order, from.bytes()?].concat().into();
             ranking.rows.push(RankedRow {
                 bytes,
                 order_len: order.len() as u32,

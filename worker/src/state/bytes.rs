@@ -11,21 +11,25 @@ pub struct StateWriter {
 
 impl StateWriter {
     /// One byte.
+    #[inline]
     pub fn u8(&mut self, value: u8) {
         self.out.push(value);
     }
 
     /// Four bytes.
+    #[inline]
     pub fn u32(&mut self, value: u32) {
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
     /// Eight bytes.
+    #[inline]
     pub fn i64(&mut self, value: i64) {
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
     /// Eight bytes; every NaN keeps its bits.
+    #[inline]
     pub fn f64(&mut self, value: f64) {
         self.out.extend_from_slice(&value.to_bits().to_le_bytes());
     }
@@ -36,6 +40,7 @@ impl StateWriter {
     }
 
     /// A byte for whether there is a time, then the time.
+    #[inline]
     pub fn time(&mut self, value: Option<i64>) {
         self.u8(u8::from(value.is_some()));
         if let Some(value) = value {
@@ -44,6 +49,7 @@ impl StateWriter {
     }
 
     /// A length, then the bytes.
+    #[inline]
     pub fn bytes(&mut self, value: &[u8]) {
         self.u32(u32::try_from(value.len()).unwrap_or(u32::MAX));
         self.out.extend_from_slice(value);
@@ -63,18 +69,22 @@ impl<'a> StateReader<'a> {
         Self { rest: bytes }
     }
 
+    #[cold]
+    fn truncated(missing_bytes: usize) -> StateError {
+        StateError::Corrupt(format!("state is truncated: {missing_bytes} bytes are missing"))
+    }
+
+    #[inline]
     fn take(&mut self, len: usize) -> Result<&'a [u8], StateError> {
         if self.rest.len() < len {
-            return Err(StateError::Corrupt(format!(
-                "state is truncated: {} bytes are missing",
-                len - self.rest.len()
-            )));
+            return Err(Self::truncated(len - self.rest.len()));
         }
         let (head, rest) = self.rest.split_at(len);
         self.rest = rest;
         Ok(head)
     }
 
+    #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], StateError> {
         let mut out = [0; N];
         out.copy_from_slice(self.take(N)?);
@@ -85,6 +95,7 @@ impl<'a> StateReader<'a> {
     ///
     /// # Errors
     /// If the bytes end early; so for all others.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, StateError> {
         Ok(self.array::<1>()?[0])
     }
@@ -93,6 +104,7 @@ impl<'a> StateReader<'a> {
     ///
     /// # Errors
     /// If the bytes end early.
+    #[inline]
     pub fn u32(&mut self) -> Result<u32, StateError> {
         self.array().map(u32::from_le_bytes)
     }
@@ -101,6 +113,7 @@ impl<'a> StateReader<'a> {
     ///
     /// # Errors
     /// If the bytes end early.
+    #[inline]
     pub fn i64(&mut self) -> Result<i64, StateError> {
         self.array().map(i64::from_le_bytes)
     }
@@ -109,6 +122,7 @@ impl<'a> StateReader<'a> {
     ///
     /// # Errors
     /// If the bytes end early.
+    #[inline]
     pub fn f64(&mut self) -> Result<f64, StateError> {
         self.array().map(|b| f64::from_bits(u64::from_le_bytes(b)))
     }
@@ -125,6 +139,7 @@ impl<'a> StateReader<'a> {
     ///
     /// # Errors
     /// If the bytes end early.
+    #[inline]
     pub fn time(&mut self) -> Result<Option<i64>, StateError> {
         (self.u8()? != 0).then(|| self.i64()).transpose()
     }
@@ -133,6 +148,7 @@ impl<'a> StateReader<'a> {
     ///
     /// # Errors
     /// If the bytes end early.
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], StateError> {
         let len = self.u32()? as usize;
         self.take(len)

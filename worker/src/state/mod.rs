@@ -5,6 +5,7 @@ pub mod blobs;
 pub mod bytes;
 pub mod capture;
 pub mod crash_points;
+mod entry_table;
 mod error;
 pub mod files;
 mod hot;

@@ -31,6 +31,7 @@ impl<T> Pages<T> {
     }
 
     /// Appends an item and returns its index.
+    #[inline(always)]
     pub fn push(&mut self, item: T) -> u32 {
         let at = self.len();
         if (at as usize).is_multiple_of(PAGE) {

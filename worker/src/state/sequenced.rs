@@ -2,7 +2,9 @@
 //! its bytes in logarithmic time, however many tie: a retraction names its row by value.
 
 use super::sorted::CountedTree;
+use crate::keys::compare::compare;
 use holdfast_common::keygroup::key_hash;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 /// Items that are compared one by one. Beyond them a search uses the hash index.
@@ -15,6 +17,11 @@ pub trait SequencedItem {
 
     /// All its bytes, which distinguish it from other items.
     fn bytes(&self) -> &[u8];
+
+    /// The memory that it takes beside its own size.
+    fn heap_bytes(&self) -> usize {
+        self.bytes().len()
+    }
 }
 
 /// Where an item goes among those that tie with it.
@@ -79,6 +86,15 @@ impl<T: SequencedItem> Sequenced<T> {
         self.items.get(index).map(|(item, _)| item)
     }
 
+    /// Asks the processor for the first item.
+    #[inline]
+    pub fn prefetch(&self) {
+        if let Some(first) = self.items.get(0) {
+            prefetch_index::prefetch_index(std::slice::from_ref(first), 0);
+            prefetch_index::prefetch_index(std::slice::from_ref(&first.1), 0);
+        }
+    }
+
     /// The last item.
     #[must_use]
     pub fn last(&self) -> Option<&T> {
@@ -99,10 +115,14 @@ impl<T: SequencedItem> Sequenced<T> {
     #[must_use]
     #[inline]
     pub fn index_for(&self, order: &[u8], ties: Ties) -> usize {
-        match ties {
-            Ties::First => self.items.partition_point(|(item, _)| item.order() < order),
-            Ties::Last => self.items.partition_point(|(item, _)| item.order() <= order),
-        }
+        let last_before = match ties {
+            Ties::First => Ordering::Less,
+            Ties::Last => Ordering::Equal,
+        };
+        self.items.partition_point(
+            #[inline(always)]
+            |(item, _)| compare(item.order(), order) <= last_before,
+        )
     }
 
     /// Inserts an item at the index that [`Self::index_for`] returned for the same `ties`.
@@ -115,7 +135,7 @@ impl<T: SequencedItem> Sequenced<T> {
         if let Some(hashes) = &mut self.index {
             hashes.0.insert((key_hash(item.bytes()), sequence));
         }
-        self.bytes += item.bytes().len();
+        self.bytes += item.heap_bytes();
         self.items.insert(index, (item, sequence));
     }
 
@@ -130,7 +150,7 @@ impl<T: SequencedItem> Sequenced<T> {
         if let Some(hashes) = &mut self.index {
             hashes.0.remove(&(key_hash(item.bytes()), sequence));
         }
-        self.bytes -= item.bytes().len();
+        self.bytes -= item.heap_bytes();
         item
     }
 

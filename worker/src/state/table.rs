@@ -15,9 +15,10 @@ use super::restore::{self, TableKind};
 use super::retained::free_in_background;
 use super::scan::TableScan;
 use super::store::{BarrierMark, FrozenStore, RecordStore};
-use super::working_set::{CachedEntry, NEVER, WorkingSet, due_of, same};
+use super::working_set::{CachedEntry, NEVER, WorkingSet, due_of};
 use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use crate::keys::canonical::KeyBatch;
+use crate::keys::compare::same;
 use holdfast_common::limits::BATCH_ROWS;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -255,6 +256,8 @@ impl<V: StateValue> StateTable<V> {
                 &keys.hashes[first..rows.end.min(first + FETCHED_AHEAD)],
                 slots.len(),
             );
+            let next_hashes = keys.hashes[first + hashes.len()..].iter().take(FETCHED_AHEAD);
+            next_hashes.for_each(|hash| working.index.prefetch(*hash));
             // An entry arrives while the next ones are looked up.
             let likely = |hash: &u64| {
                 let slot = working.likely(*hash);

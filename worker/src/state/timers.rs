@@ -4,17 +4,33 @@
 //! fired timers that its checkpoint had, and a key may have the same timer twice.
 
 use super::table::SmallBytes;
-use std::cmp::Reverse;
+use crate::keys::compare::compare;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
 /// When a key is due.
 pub type Timer = (i64, SmallBytes);
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq)]
 struct SetTimer {
     timer: Timer,
     /// The barriers that had come when it was set.
     barriers: u64,
+}
+
+impl Ord for SetTimer {
+    #[inline(always)]
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_time = self.timer.0.cmp(&other.timer.0);
+        by_time.then_with(|| compare(&self.timer.1, &other.timer.1).then(self.barriers.cmp(&other.barriers)))
+    }
+}
+
+impl PartialOrd for SetTimer {
+    #[inline(always)]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl SetTimer {

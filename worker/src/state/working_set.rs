@@ -2,6 +2,7 @@
 
 use super::StateError;
 use super::bytes::StateWriter;
+use super::entry_table::EntryTable;
 use super::hot::HotValues;
 use super::layouts::{self, Layouts};
 use super::pages::Pages;
@@ -9,7 +10,7 @@ use super::record::{self, StateRecord, group_at, position};
 use super::segment::Segment;
 use super::store::RecordStore;
 use super::table::{EntryIndex, SmallBytes, StateValue};
-use hashbrown::HashTable;
+use crate::keys::compare::same;
 use prefetch_index::prefetch_index;
 use std::slice::from_ref;
 
@@ -103,27 +104,10 @@ pub(super) fn due_of<V: StateValue>(value: &[u8]) -> Result<Option<i64>, StateEr
     Ok(Some(entry.timer_ms).filter(|due_ms| *due_ms != NEVER))
 }
 
-/// The low bits of a hash are its key group, and a subtask has only some of them.
-#[inline]
-fn spread(hash: u64) -> u64 {
-    hash.rotate_right(16)
-}
-
-/// The usual keys are compared without a call.
-#[inline]
-pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
-    match a.len() {
-        8..=16 if a.len() == b.len() => {
-            a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk()
-        }
-        _ => a == b,
-    }
-}
-
 /// The cache of one table's decoded values.
 pub(super) struct WorkingSet<V> {
     pub entries: Pages<CachedEntry<V>>,
-    index: HashTable<EntryIndex>,
+    pub index: EntryTable,
     free: Vec<EntryIndex>,
     /// The entries that wait for the end of the batch.
     pub open: Vec<EntryIndex>,
@@ -138,7 +122,7 @@ impl<V> Default for WorkingSet<V> {
     fn default() -> Self {
         Self {
             entries: Pages::default(),
-            index: HashTable::new(),
+            index: EntryTable::with_capacity(0),
             free: Vec::new(),
             open: Vec::new(),
             dirty: Vec::new(),
@@ -153,12 +137,12 @@ impl<V: StateValue> WorkingSet<V> {
     /// The first slot with the hash's tag, which is nearly always the key's.
     #[inline]
     pub fn likely(&self, hash: u64) -> Option<EntryIndex> {
-        self.index.find(spread(hash), |_| true).copied()
+        self.index.find(hash, |_| true)
     }
 
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<EntryIndex> {
-        let is_it = |slot: &EntryIndex| same(&self.entries.get(*slot).key, key);
-        self.index.find(spread(hash), is_it).copied()
+        let is_it = |slot| same(&self.entries.get(slot).key, key);
+        self.index.find(hash, is_it)
     }
 
     /// Adds an open entry with the default value.
@@ -174,8 +158,9 @@ impl<V: StateValue> WorkingSet<V> {
         slot
     }
 
+    #[inline(always)]
     fn insert(&mut self, entry: CachedEntry<V>) -> EntryIndex {
-        let hash = spread(entry.hash);
+        let hash = entry.hash;
         let slot = match self.free.pop() {
             Some(slot) => {
                 *self.entries.get_mut(slot) = entry;
@@ -186,9 +171,7 @@ impl<V: StateValue> WorkingSet<V> {
         if slot as usize / 64 == self.dirty.len() {
             self.dirty.push(0);
         }
-        let entries = &self.entries;
-        self.index
-            .insert_unique(hash, slot, |slot| spread(entries.get(*slot).hash));
+        self.index.insert(hash, slot);
         slot
     }
 
@@ -196,9 +179,7 @@ impl<V: StateValue> WorkingSet<V> {
         let entry = std::mem::take(self.entries.get_mut(slot));
         self.bytes -= entry.bytes as usize;
         self.hot.forget(slot, entry.bytes as usize);
-        if let Ok(found) = self.index.find_entry(spread(entry.hash), |known| *known == slot) {
-            found.remove();
-        }
+        self.index.remove(entry.hash, slot);
         self.free.push(slot);
     }
 
@@ -229,7 +210,7 @@ impl<V: StateValue> WorkingSet<V> {
         let entry = self.entries.get_mut(slot);
         let key_bytes = if entry.key.spilled() { entry.key.len() } else { 0 };
         let bytes =
-            size_of::<CachedEntry<V>>() + 2 * size_of::<EntryIndex>() + key_bytes + entry.value.heap_bytes();
+            size_of::<CachedEntry<V>>() + EntryTable::BYTES_PER_ENTRY + key_bytes + entry.value.heap_bytes();
         let before = std::mem::replace(&mut entry.bytes, u32::try_from(bytes).unwrap_or(u32::MAX)) as usize;
         self.bytes = self.bytes - before + entry.bytes as usize;
         self.hot.forget(slot, before);
@@ -254,7 +235,7 @@ impl<V: StateValue> WorkingSet<V> {
             self.dirty[slot as usize / 64] |= u64::from(entry.is_dirty) << (slot % 64);
             let due_ms = entry.due_ms();
             if std::mem::replace(&mut entry.timer_ms, due_ms) != due_ms && due_ms != NEVER {
-                store.add_timer((due_ms, entry.key.clone()));
+                store.add_timer((due_ms, SmallBytes::from_slice(&entry.key)));
             }
             if measures_all || entry.bytes == 0 {
                 self.measure(slot);
@@ -357,7 +338,7 @@ impl<V: StateValue> WorkingSet<V> {
         let hits_min = (1..256).rev().take_while(fits).last().unwrap_or(256);
         let before = std::mem::take(self);
         self.layouts = before.layouts;
-        self.index.reserve(before.index.len() / 2, |_| 0);
+        self.index = EntryTable::with_capacity(before.index.len() / 2);
         for entry in before
             .entries
             .into_items()

@@ -21,14 +21,17 @@ impl OperatorFactory for GroupAggregateSpec {
     });
 
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
-        Ok(Box::new(GroupAggregate::new(
-            self,
-            context.input(0)?,
-            context.output.clone(),
-            context.backend,
-            context.feature_level(),
-            context.unknown_retractions(self.ttl_ms.is_some()),
-        )?))
+        Ok(Box::new(
+            GroupAggregate::new(
+                self,
+                context.input(0)?,
+                context.output.clone(),
+                context.backend,
+                context.feature_level(),
+                context.unknown_retractions(self.ttl_ms.is_some()),
+            )?
+            .with_rule(context.retractions),
+        ))
     }
 }
 

@@ -7,7 +7,7 @@ use super::{Join, LEFT, OuterEmission};
 use crate::operators::calc::condition;
 use crate::operators::{OperatorError, batch_of};
 use crate::state::StateError;
-use arrow::array::Array;
+use arrow::array::{Array, RecordBatch};
 use holdfast_dataflow::operator::{JoinKind, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 
@@ -90,17 +90,24 @@ impl Join {
         #[cfg(test)]
         super::tests::LARGEST_STEP.set(super::tests::LARGEST_STEP.get().max(found.rows.len()));
         let theirs = self.decoders[1 - side].finish()?;
-        let meets = match &self.spec.condition {
-            Some(expr) if !found.rows.is_empty() => {
-                let mine = pick(probe.rows.batch.columns(), found.rows.clone().into())?;
-                let columns = in_order(side, mine, theirs.clone()).concat();
-                Some(condition(
-                    expr,
-                    &batch_of(&self.pair_schema, columns, found.rows.len())?,
-                )?)
-            }
-            _ => None,
+        let pairs = || -> Result<RecordBatch, OperatorError> {
+            let mine = pick(probe.rows.batch.columns(), found.rows.clone().into())?;
+            let columns = in_order(side, mine, theirs.clone()).concat();
+            batch_of(&self.pair_schema, columns, found.rows.len())
         };
+        let expr = self.spec.condition.as_ref().filter(|_| !found.rows.is_empty());
+        if self.only_inserts_pairs(probe) {
+            let pairs = pairs()?;
+            let meets = expr.map(|expr| condition(expr, &pairs)).transpose()?;
+            self.keep_inserts(probe, row);
+            let pairs = RowBatch::from(pairs);
+            let pairs = match meets {
+                Some(meets) => pairs.filter(&meets)?,
+                None => pairs,
+            };
+            return Ok(batch_of(&self.schema, pairs.batch.columns().to_vec(), pairs.len())?.into());
+        }
+        let meets = expr.map(|expr| condition(expr, &pairs()?)).transpose()?;
         let meets = |candidate: &usize| {
             meets
                 .as_ref()
@@ -133,6 +140,12 @@ impl Join {
         let mine = pick(probe.rows.batch.columns(), picks.rows.into())?;
         let theirs = pick(&theirs, picks.candidates.into())?;
         self.emitted(in_order(side, mine, theirs), picks.kinds)
+    }
+
+    /// Whether the result of a probe is just its pairs, and no row has to count them.
+    fn only_inserts_pairs(&self, probe: &ProbeBatch) -> bool {
+        let expires = self.spec.sides.iter().any(|side| side.ttl_ms.is_some());
+        self.spec.kind == JoinKind::Inner && probe.rows.kinds.is_none() && !expires
     }
 
     /// A change ends a pair with a kept row, makes one, or both.

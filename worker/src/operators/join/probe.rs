@@ -166,9 +166,7 @@ impl ProbeBatch {
 
     #[inline]
     fn encoded(&mut self, row: usize) -> &[u8] {
-        self.scratch.clear();
-        self.encoder.put(row, &mut self.scratch);
-        &self.scratch
+        self.encoder.row(row, &mut self.scratch)
     }
 }
 
@@ -255,9 +253,25 @@ impl Join {
         {
             return;
         }
+        self.keep(probe, row, change.new_pairs);
+    }
+
+    /// Keeps the inserted rows from `first` on that have met all rows of the other side.
+    pub(super) fn keep_inserts(&mut self, probe: &mut ProbeBatch, first: usize) {
+        let keeps_null_keys = self.keeps_null_keys(probe.side);
+        for row in first..probe.row {
+            if keeps_null_keys || probe.has_key(row) {
+                self.keep(probe, row, 0);
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn keep(&mut self, probe: &mut ProbeBatch, row: usize, pairs: u32) {
+        let side = probe.side;
         let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(side));
         let kept = self.table.get_mut(probe.slots[row]);
-        kept.sides[side].push(probe.encoded(row), change.new_pairs, time_ms);
+        kept.sides[side].push(probe.encoded(row), pairs, time_ms);
         if let Some(due_ms) = kept_ms.map(|kept_ms| time_ms.saturating_add(kept_ms)) {
             kept.due_ms = Some(kept.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)));
         }

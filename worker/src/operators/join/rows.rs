@@ -234,9 +234,9 @@ impl SideRows {
         let own = pairs.wrapping_sub(self.shared_pairs) & PAIRS_MASK;
         self.len += 1;
         self.bytes.reserve(HEAD + row.len());
-        self.bytes.extend_from_slice(&(row.len() as u32).to_le_bytes());
-        self.bytes.extend_from_slice(&own.to_le_bytes());
-        self.bytes.extend_from_slice(&time_ms.to_le_bytes());
+        let head =
+            u128::from(time_ms.cast_unsigned()) << 64 | u128::from(own) << 32 | u128::from(row.len() as u32);
+        self.bytes.extend_from_slice(&head.to_le_bytes());
         self.bytes.extend_from_slice(row);
     }
 

@@ -16,13 +16,16 @@ impl OperatorFactory for RankSpec {
     });
 
     fn create(&self, context: OperatorContext<'_>) -> Result<Box<dyn Operator>, BuildError> {
-        Ok(Box::new(Rank::new(
-            self,
-            context.input(0)?,
-            context.output.clone(),
-            context.backend,
-            context.unknown_retractions(self.ttl_ms.is_some()),
-        )?))
+        Ok(Box::new(
+            Rank::new(
+                self,
+                context.input(0)?,
+                context.output.clone(),
+                context.backend,
+                context.unknown_retractions(self.ttl_ms.is_some()),
+            )?
+            .with_rule(context.retractions),
+        ))
     }
 }
 
