@@ -12,6 +12,23 @@ use std::time::Duration;
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 const REASON_CHARS_MAX: usize = 600;
 
+/// Faults of an index or a server, each with its advice. The servers give them the type `illegal_argument_exception`, as they do
+/// some faults of a document, so only the beginning of the reason tells them apart.
+const TABLE_FAULTS: [(&str, &str); 5] = [
+    (
+        "only write ops with an op_type of create",
+        "a data stream is append-only: remove the table's PRIMARY KEY, or write to an index",
+    ),
+    (
+        "no write index is defined for alias",
+        "give the alias a write index",
+    ),
+    ("pipeline with id [", "create the index's ingest pipeline"),
+    ("cannot execute [inline] scripts", NEEDS_SCRIPTS),
+    ("script_lang not supported", NEEDS_SCRIPTS),
+];
+const NEEDS_SCRIPTS: &str = "a table with a PRIMARY KEY and a MAP needs inline Painless scripts";
+
 /// Where requests go, and as whom.
 pub(super) struct BulkEndpoint {
     pub urls: Vec<Url>,
@@ -31,6 +48,9 @@ pub(super) enum BulkError {
     Unavailable(String),
     #[error("it is larger than the server's http.max_content_length")]
     TooLarge,
+    /// The server has found an action invalid, and has applied none.
+    #[error("{0}")]
+    Invalid(String),
     /// Repeating it does not help until the table or the server is changed.
     #[error("{0}")]
     Refused(String),
@@ -72,6 +92,29 @@ impl BulkItem {
     pub(super) fn reason(&self) -> String {
         describe(self.status, &self.error)
     }
+
+    /// What to do, if the index would refuse any row in this way.
+    pub(super) fn table_advice(&self) -> Option<&'static str> {
+        table_advice(&self.error)
+    }
+}
+
+fn causes(error: &Value) -> impl Iterator<Item = &Value> {
+    std::iter::successors(Some(error), |error| error.get("caused_by"))
+}
+
+fn table_advice(error: &Value) -> Option<&'static str> {
+    match error["type"].as_str()? {
+        "routing_missing_exception" => Some("write to an index that does not require routing"),
+        "document_source_missing_exception" => Some("updates need an index that stores _source"),
+        "illegal_argument_exception" => causes(error).find_map(|cause| {
+            let reason = cause["reason"].as_str()?;
+            TABLE_FAULTS
+                .iter()
+                .find_map(|(start, advice)| reason.starts_with(start).then_some(*advice))
+        }),
+        _ => None,
+    }
 }
 
 /// Whether a status says that the server is busy or away.
@@ -82,7 +125,7 @@ pub(super) fn is_retriable(status: u16) -> bool {
 /// A status with the server's error and its causes.
 fn describe(status: u16, error: &Value) -> String {
     let mut text = format!("HTTP status {status}");
-    for cause in std::iter::successors(Some(error), |error| error.get("caused_by")) {
+    for cause in causes(error) {
         let parts = [cause, &cause["type"], &cause["reason"]]
             .into_iter()
             .filter_map(Value::as_str);
@@ -180,7 +223,13 @@ impl<'a> BulkClient<'a> {
 fn status_error(status: u16, body: &[u8]) -> BulkError {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let reason = describe(status, &body["error"]);
+    if let Some(advice) = table_advice(&body["error"]) {
+        return BulkError::Refused(format!("{reason}; {advice}"));
+    }
     match status {
+        400 if body["error"]["type"] == "action_request_validation_exception" => BulkError::Invalid(format!(
+            "{reason}; check that 'connector' names the server's version"
+        )),
         _ if is_retriable(status) => BulkError::Unavailable(reason),
         401 | 403 => BulkError::Refused(format!(
             "{reason}; check 'username', 'password' and the user's privileges"

@@ -23,6 +23,15 @@ pub(super) enum BulkOperation {
     Delete,
 }
 
+/// The bulk action for [`BulkOperation::Add`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AddAction {
+    /// The only one that a data stream takes.
+    Create,
+    /// For Elasticsearch 6 and early versions of 7, where `create` needs an id.
+    Index,
+}
+
 /// One row on its way to the server.
 pub(super) struct BulkAction {
     /// How many rows the writer was given before this one.
@@ -192,9 +201,10 @@ impl DocumentLayout {
     }
 
     /// Appends an action's lines to the body of a request.
-    pub(super) fn write(&self, body: &mut Vec<u8>, action: &BulkAction) {
+    pub(super) fn write(&self, body: &mut Vec<u8>, action: &BulkAction, add: AddAction) {
         let document = action.document.as_slice();
         let (name, source): (&str, &[&[u8]]) = match action.operation {
+            BulkOperation::Add if add == AddAction::Create => ("create", &[document, b"\n"]),
             BulkOperation::Add => ("index", &[document, b"\n"]),
             BulkOperation::Delete => ("delete", &[]),
             // Like Flink's, an update keeps the fields that the table does not have.

@@ -4,7 +4,7 @@
 //! old row over a newer one. So the later actions of the same document are repeated with it, before any others are sent.
 
 use super::client::{BulkClient, BulkError, BulkItem, is_retriable};
-use super::document::{BulkAction, BulkOperation};
+use super::document::{AddAction, BulkAction, BulkOperation};
 use super::options::ElasticsearchTable;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
@@ -15,6 +15,7 @@ use std::sync::mpsc::Sender;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 const RETRIED: &str = "bulk requests that were retried because the server was busy or unreachable";
+const DUPLICATES: &str = "rows that were skipped because the id that the server computed for them exists";
 const IGNORED: &str = "rows that the server rejected and 'failure-handler' = 'ignore' skipped";
 
 pub(super) struct BulkFlush {
@@ -63,6 +64,7 @@ pub(super) async fn run(
         context,
         client,
         request_bytes: table.flush_bytes,
+        add_action: AddAction::Create,
     };
     while let Some(BulkFlush { actions, barrier }) = flushes.recv().await {
         if let Err(error) = flusher.write(actions.into()).await {
@@ -83,6 +85,7 @@ struct BulkFlusher<'a> {
     client: BulkClient<'a>,
     /// Shrinks when the server finds a request too large.
     request_bytes: usize,
+    add_action: AddAction,
 }
 
 /// What is left of a request.
@@ -149,7 +152,7 @@ impl BulkFlusher<'_> {
             .max(1)
     }
 
-    /// The outcome of each action, or `None` if they must be sent in smaller requests.
+    /// The outcome of each action, or `None` if they must be sent again in another form.
     async fn send(&mut self, actions: &[BulkAction]) -> Option<Vec<BulkOutcome>> {
         if let Some(defect) = actions[0].defect {
             return Some(vec![match actions[0].operation {
@@ -161,7 +164,7 @@ impl BulkFlusher<'_> {
         let mut body = Vec::new();
         actions
             .iter()
-            .for_each(|action| self.table.layout.write(&mut body, action));
+            .for_each(|action| self.table.layout.write(&mut body, action, self.add_action));
         let of_all = match self.client.send(body.into(), actions.len()).await {
             Ok(items) => {
                 return Some(
@@ -178,16 +181,32 @@ impl BulkFlusher<'_> {
             }
             Err(error @ BulkError::TooLarge) => BulkOutcome::BadRow(error.to_string()),
             Err(BulkError::Unavailable(reason)) => BulkOutcome::Retriable(reason),
-            Err(BulkError::Refused(reason)) => BulkOutcome::BadTable(reason),
+            Err(BulkError::Invalid(_))
+                if self.add_action == AddAction::Create && !self.table.layout.has_key() =>
+            {
+                self.add_action = AddAction::Index;
+                return None;
+            }
+            Err(BulkError::Invalid(reason) | BulkError::Refused(reason)) => BulkOutcome::BadTable(reason),
         };
         Some(vec![of_all; actions.len()])
     }
 
     fn outcome(&self, action: &BulkAction, item: &BulkItem) -> BulkOutcome {
+        if let Some(advice) = item.table_advice() {
+            return BulkOutcome::BadTable(format!("{}; {advice}", item.reason()));
+        }
         let has_one_index = self.table.layout.index.columns().next().is_none();
         match (item.status, item.error_type()) {
             (200..300, _) => BulkOutcome::Written,
             (404, _) | (_, "invalid_index_name_exception") if action.operation == BulkOperation::Delete => {
+                BulkOutcome::Written
+            }
+            // A time series data stream or an ingest pipeline computes the id, so every replay meets its own documents.
+            (409, _) if action.operation == BulkOperation::Add => {
+                self.context
+                    .warnings
+                    .report(DUPLICATES, 1, || format!("{}: {}", self.table, item.reason()));
                 BulkOutcome::Written
             }
             // Another writer has changed the document during the update.

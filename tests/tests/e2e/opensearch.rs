@@ -37,6 +37,8 @@ fn opensearch_gets_every_change() -> Result<()> {
     let mut server = OpenSearchServer::start(28_100)?;
     updates_keep_other_fields_and_replace_maps(&cluster, &server)?;
     rejected_documents_are_dead_letters(&cluster, &server)?;
+    data_streams_take_rows_without_a_key(&cluster, &server)?;
+    faults_of_an_index_skip_no_rows(&cluster, &server)?;
     no_change_is_lost_when_the_server_and_the_worker_die(&cluster, &mut server)?;
     cluster.down()
 }
@@ -130,6 +132,62 @@ fn rejected_documents_are_dead_letters(cluster: &Cluster, server: &OpenSearchSer
         letters.len() == 2 && has("ten", "mapper_parsing") && has("UPPER", "invalid_index_name"),
         "{letters:?}"
     );
+    Ok(())
+}
+
+fn data_streams_take_rows_without_a_key(cluster: &Cluster, server: &OpenSearchServer) -> Result<()> {
+    let template = json!({"index_patterns": ["logs-*"], "data_stream": {}});
+    server.call(Method::PUT, "/_index_template/logs", Some(template))?;
+    let logs = table(
+        server,
+        "logs",
+        "app STRING, `@timestamp` TIMESTAMP_LTZ(3)",
+        "logs-{app}",
+        ", 'json.timestamp-format.standard' = 'ISO-8601'",
+    );
+    run(
+        cluster,
+        &format!("{logs} INSERT INTO logs SELECT 'web', TO_TIMESTAMP_LTZ(1500, 3);"),
+    )?;
+    assert_eq!(
+        server.documents("logs-web")?.into_values().collect::<Vec<_>>(),
+        [json!({"app": "web", "@timestamp": "1970-01-01T00:00:01.5Z"})]
+    );
+    Ok(())
+}
+
+fn faults_of_an_index_skip_no_rows(cluster: &Cluster, server: &OpenSearchServer) -> Result<()> {
+    for (index, definition) in [
+        (
+            "/retired",
+            json!({"aliases": {"readers": {"is_write_index": false}}}),
+        ),
+        ("/routed", json!({"mappings": {"_routing": {"required": true}}})),
+        ("/piped", json!({"settings": {"default_pipeline": "missing"}})),
+    ] {
+        server.call(Method::PUT, index, Some(definition))?;
+    }
+    for (index, advice) in [
+        ("logs-web", "a data stream is append-only"),
+        ("readers", "give the alias a write index"),
+        ("routed", "does not require routing"),
+        ("piped", "ingest pipeline"),
+    ] {
+        let sink = table(
+            server,
+            "t",
+            "id INT, PRIMARY KEY (id) NOT ENFORCED",
+            index,
+            ", 'failure-handler' = 'ignore'",
+        );
+        let outcome = run(cluster, &format!("{sink} INSERT INTO t VALUES (1);"));
+        ensure!(
+            outcome
+                .as_ref()
+                .is_err_and(|error| format!("{error:#}").contains(advice)),
+            "{index}: {outcome:?}"
+        );
+    }
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Options, ids, indexes and the bodies of requests.
 
 use super::table;
+use crate::elasticsearch::document::AddAction;
 use crate::elasticsearch::options::{ElasticsearchTable, KEYS};
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int32Array, StringArray,
@@ -33,6 +34,7 @@ fn body(values: Vec<ArrayRef>, key: usize, options: &[(&str, &str)], connector: 
     layout.write(
         &mut body,
         &layout.actions(&rows, &[], 0, LATE_MS.cast_unsigned()).unwrap()[0],
+        AddAction::Create,
     );
     String::from_utf8(body).unwrap()
 }

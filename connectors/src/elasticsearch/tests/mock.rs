@@ -102,7 +102,7 @@ fn actions(body: &str) -> Vec<String> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let value = match name.as_str() {
             "delete" => String::new(),
-            "index" => text(&lines.next().unwrap()["v"]),
+            "create" | "index" => text(&lines.next().unwrap()["v"]),
             _ => text(&lines.next().unwrap()["doc"]["v"]),
         };
         actions.push(format!(

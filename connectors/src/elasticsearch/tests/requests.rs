@@ -117,8 +117,29 @@ fn without_a_key_every_row_is_a_document_and_retractions_are_counted() {
     sink.checkpoint().unwrap();
     assert_eq!(
         server.summary(),
-        ["index i/=a, index i/=b, index i/=c", "index i/=b"]
+        ["create i/=a, create i/=b, create i/=c", "create i/=b"]
     );
+}
+
+#[test]
+fn a_server_whose_create_needs_an_id_gets_index_actions() {
+    let invalid = r#"{"error":{"type":"action_request_validation_exception"}}"#;
+    let server = MockSearchServer::start([MockReply::Whole(400, invalid)], None);
+    let mut sink = TestWriter::new(&server.url(), 0, &[], RejectionPolicy::default());
+    sink.write("+1=a").checkpoint().unwrap();
+    sink.write("+1=b").checkpoint().unwrap();
+    assert_eq!(server.summary(), ["create i/=a", "index i/=a", "index i/=b"]);
+}
+
+#[test]
+fn a_document_that_exists_under_a_computed_id_is_counted_and_not_retried() {
+    let server = MockSearchServer::start(
+        [MockReply::Items(vec![(409, "version_conflict_engine_exception")])],
+        None,
+    );
+    let mut sink = TestWriter::new(&server.url(), 0, &[], RejectionPolicy::default());
+    sink.write("+1=a").checkpoint().unwrap();
+    assert_eq!((server.requests().len(), sink.warnings()), (1, vec![1]));
 }
 
 #[test]
