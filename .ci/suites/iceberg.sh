@@ -2,7 +2,7 @@
 # The feature `iceberg`: tables in Iceberg's own REST catalog, on S3 and in a folder, judged by Iceberg's Java library.
 # A first run compiles the crate `iceberg` with its own Arrow, and our crates from the connectors up once more.
 # seconds: 1800
-# covers: connectors/src/iceberg sql/src/catalog/external.rs tests/tests/e2e/iceberg.rs tests/tests/e2e/IcebergPeer.java
+# covers: connectors/src/iceberg sql/src/catalog/external.rs tests/tests/e2e/iceberg.rs tests/tests/e2e/iceberg_evolution.rs tests/tests/e2e/IcebergPeer.java
 
 iceberg_jars=(
     org.apache.iceberg:iceberg-{open-api:1.10.1:test-fixtures,core:1.10.1,core:1.10.1:tests}

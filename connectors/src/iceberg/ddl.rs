@@ -7,7 +7,8 @@ use super::options::{FORMAT_VERSION, IcebergOptions, UPSERT};
 use super::schema::{file_fields, new_schema, sql_type};
 use holdfast_common::secrets;
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse, ExternalColumn, ExternalTable};
-use iceberg::spec::{FormatVersion, Transform, UnboundPartitionSpec};
+use iceberg::TableUpdate;
+use iceberg::spec::{FormatVersion, TableProperties, Transform, UnboundPartitionSpec};
 use std::collections::{BTreeMap, HashMap};
 
 /// How the keys of Iceberg's own table properties begin.
@@ -122,23 +123,40 @@ fn format_version(text: &str) -> Result<FormatVersion> {
 }
 
 fn alter(catalog: &dyn IcebergCatalog, properties: &BTreeMap<String, Option<String>>) -> Result<()> {
-    let updated = update_table(catalog, |table| {
-        let mut update = table.builder();
+    update_table(catalog, |table| {
+        let mut updates = Vec::new();
         for (key, value) in properties {
-            update = match value {
+            match value {
                 Some(version) if key == FORMAT_VERSION => {
-                    update.upgrade_format_version(format_version(version)?)?
+                    updates.extend(upgrade(table, format_version(version)?)?)
                 }
-                Some(value) if is_public(key, value) => {
-                    update.set_properties([(key.clone(), value.clone())].into())?
+                _ if TableProperties::RESERVED_PROPERTIES.contains(&key.as_str()) => {
+                    return Err(IcebergError::Refused(format!(
+                        "the property '{key}' is reserved by Iceberg: leave it out"
+                    )));
                 }
-                Some(_) => update,
-                None => update.remove_properties(std::slice::from_ref(key))?,
-            };
+                Some(value) if is_public(key, value) => updates.push(TableUpdate::SetProperties {
+                    updates: [(key.clone(), value.clone())].into(),
+                }),
+                Some(_) => {}
+                None => updates.push(TableUpdate::RemoveProperties {
+                    removals: vec![key.clone()],
+                }),
+            }
         }
-        Ok(Some(update))
-    });
-    updated.map(drop)
+        Ok(updates)
+    })
+}
+
+fn upgrade(table: &LoadedTable, format_version: FormatVersion) -> Result<Option<TableUpdate>> {
+    let current = table.metadata.format_version();
+    if format_version < current {
+        return Err(IcebergError::Refused(format!(
+            "the table has '{FORMAT_VERSION}' {}, which cannot be lowered",
+            current as u8
+        )));
+    }
+    Ok((format_version > current).then_some(TableUpdate::UpgradeFormatVersion { format_version }))
 }
 
 fn describe(table: &LoadedTable) -> ExternalTable {

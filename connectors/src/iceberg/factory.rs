@@ -66,11 +66,7 @@ struct IcebergSink(Arc<IcebergOptions>);
 #[cfg_attr(not(feature = "iceberg"), expect(unused_variables))]
 impl Sink for IcebergSink {
     fn changelog(&self) -> Changelog {
-        let has_deletes = self
-            .0
-            .text(super::options::FORMAT_VERSION)
-            .is_none_or(|version| version.trim() == "2");
-        match has_deletes && !self.0.spec.primary_key.is_empty() {
+        match self.0.takes_changes() {
             true => Changelog::Upsert,
             false => Changelog::Append,
         }

@@ -121,6 +121,14 @@ impl IcebergOptions {
         Ok(())
     }
 
+    /// Whether the script's definition allows updates and deletes.
+    pub(super) fn takes_changes(&self) -> bool {
+        !self.spec.primary_key.is_empty()
+            && self
+                .text(FORMAT_VERSION)
+                .is_none_or(|version| version.trim() == "2")
+    }
+
     fn invalid(&self, reason: &str) -> ConnectorError {
         ConnectorError::Definition(format!("table '{}': {reason}", self.spec.name))
     }

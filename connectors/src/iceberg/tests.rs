@@ -13,6 +13,7 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Committable, ConnectorError, Sink, SinkContext, Wake};
 use holdfast_dataflow::graph::TableSpec;
 use iceberg::spec::TableMetadata;
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 const JOB: JobId = JobId(7);
@@ -132,6 +133,50 @@ fn a_job_neither_goes_back_past_its_commits_nor_commits_into_a_new_table() {
     assert!(
         matches!(refusal, Err(ConnectorError::Conflict(text)) if text.contains("dropped and created again"))
     );
+}
+
+#[test]
+fn a_slow_commit_does_not_take_the_place_of_a_deleted_version() {
+    let lake = TestLake::new();
+    let all = [1, 2, 3, 4].map(|checkpoint| lake.prepared(JOB, 0, checkpoint));
+    let options = IcebergOptions::new(&lake.spec, &Default::default()).unwrap();
+    let catalog = catalog::open(&options).unwrap();
+    let properties = [
+        ("write.metadata.delete-after-commit.enabled", "true"),
+        ("write.metadata.previous-versions-max", "1"),
+    ];
+    let updates = properties
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .into();
+    let updates = [iceberg::TableUpdate::SetProperties { updates }];
+    assert!(
+        catalog
+            .commit(&catalog.load_existing().unwrap(), &updates)
+            .unwrap()
+    );
+    let outdated = catalog.load_existing().unwrap();
+    lake.commit(&all);
+    assert!(!catalog.commit(&outdated, &updates).unwrap());
+    assert_eq!(lake.snapshots_and_rows(), (4, 4));
+}
+
+#[test]
+fn a_commit_keeps_a_dropped_partition_column_and_unknown_fields() {
+    let lake = TestLake::new();
+    lake.prepared(JOB, 0, 1);
+    let directory = lake.metadata().location().to_owned();
+    let path = |version: u32| format!("{directory}/metadata/v{version}.metadata.json");
+    let read = |version| -> Value { serde_json::from_slice(&std::fs::read(path(version)).unwrap()).unwrap() };
+    let mut before = read(1);
+    before["partition-specs"][0]["fields"] =
+        json!([{"name": "gone", "transform": "void", "source-id": 2, "field-id": 1000}]);
+    before["unknown"] = json!(true);
+    std::fs::write(path(1), before.to_string()).unwrap();
+    lake.commit(&[lake.prepared(JOB, 0, 2)]);
+    assert_eq!(lake.snapshots_and_rows(), (1, 1));
+    for key in ["partition-specs", "unknown"] {
+        assert_eq!(read(2)[key], before[key]);
+    }
 }
 
 #[test]

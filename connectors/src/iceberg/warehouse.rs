@@ -66,7 +66,11 @@ fn override_s3(s3: &mut S3Settings, properties: &BTreeMap<String, String>) {
         keys.iter().find_map(get).map(|value| value.trim().to_owned())
     };
     if let Some(endpoint) = first(&["s3.endpoint", "fs.s3a.endpoint"]) {
-        let scheme = if endpoint.contains("://") { "" } else { "https://" };
+        let scheme = match first(&["fs.s3a.connection.ssl.enabled"]) {
+            _ if endpoint.contains("://") => "",
+            Some(flag) if flag.eq_ignore_ascii_case("false") => "http://",
+            _ => "https://",
+        };
         s3.endpoint = Some(format!("{scheme}{}", endpoint.trim_end_matches('/')));
     }
     if let Some(key) = first(&["s3.access-key-id", "s3.access-key", "fs.s3a.access.key"]) {

@@ -1,6 +1,6 @@
 // Another user of an Iceberg catalog, on Iceberg's Java library: it reads tables, checks their files, and writes beside Holdfast.
 //
-// Its arguments are the catalog's properties as KEY=VALUE. It reads commands `VERB DATABASE.TABLE [NUMBER]` from standard input,
+// Its arguments are the catalog's properties as KEY=VALUE. It reads commands `VERB DATABASE.TABLE [ARGUMENT]...` from standard input,
 // and answers each with some lines and then a line with a dot.
 
 import java.io.*;
@@ -13,6 +13,7 @@ import org.apache.iceberg.data.Record;
 import org.apache.iceberg.data.parquet.GenericParquetReaders;
 import org.apache.iceberg.expressions.*;
 import org.apache.iceberg.parquet.Parquet;
+import org.apache.iceberg.transforms.Transforms;
 import org.apache.iceberg.types.*;
 
 public class IcebergPeer {
@@ -28,7 +29,12 @@ public class IcebergPeer {
                 switch (words[0]) {
                     case "create" -> create(catalog, name);
                     case "exists" -> System.out.println(catalog.tableExists(name));
-                    case "rows" -> rows(catalog.loadTable(name));
+                    case "rows" -> rows(catalog.loadTable(name), words.length > 2 ? words[2] : "main");
+                    case "count" -> System.out.println(count(catalog.loadTable(name)));
+                    case "tag" -> tag(catalog.loadTable(name), words[2]);
+                    case "partition" -> catalog.loadTable(name).updateSpec()
+                            .addField(Expressions.transform(words[2], Transforms.fromString(words[3]))).commit();
+                    case "unpartition" -> catalog.loadTable(name).updateSpec().removeField(words[2]).commit();
                     case "append" -> append(catalog.loadTable(name), Long.parseLong(words[2]));
                     case "expire" -> catalog.loadTable(name).expireSnapshots().expireOlderThan(Long.MAX_VALUE).commit();
                     case "snapshots" -> snapshots(catalog.loadTable(name));
@@ -53,11 +59,23 @@ public class IcebergPeer {
         catalog.createTable(name, schema, spec.bucket("id", 2).truncate("name", 1).day("ts").truncate("price", 1000).build());
     }
 
-    /** Prints the rows. Fails if a file has a row outside of the partition or the bounds that its manifest names. */
-    static void rows(Table table) throws IOException {
+    static String count(Table table) {
+        return table.currentSnapshot() == null ? "0" : table.currentSnapshot().summary().get("total-records");
+    }
+
+    static void tag(Table table, String name) {
+        table.manageSnapshots().createTag(name, table.currentSnapshot().snapshotId()).commit();
+    }
+
+    /** Prints a ref's rows. Fails if a file has a row outside of the partition or the bounds that its manifest names. */
+    static void rows(Table table, String ref) throws IOException {
+        if (table.snapshot(ref) == null) return;
+        long snapshot = table.snapshot(ref).snapshotId();
+        for (ManifestFile manifest : table.snapshot(ref).allManifests(table.io()))
+            if (manifest.addedFilesCount() == null) throw new IOException(manifest + " has lost its counts");
         Schema schema = table.schema();
         InternalRecordWrapper internal = new InternalRecordWrapper(schema.asStruct());
-        for (FileScanTask task : table.newScan().includeColumnStats().planFiles()) {
+        for (FileScanTask task : table.newScan().useSnapshot(snapshot).includeColumnStats().planFiles()) {
             PartitionKey key = new PartitionKey(task.spec(), schema);
             Parquet.ReadBuilder file = Parquet.read(table.io().newInputFile(task.file().location())).project(schema);
             List<Record> rows = new ArrayList<>();
@@ -78,7 +96,7 @@ public class IcebergPeer {
                 }
             }
         }
-        for (Record row : IcebergGenerics.read(table).build()) {
+        for (Record row : IcebergGenerics.read(table).useSnapshot(snapshot).build()) {
             StringJoiner line = new StringJoiner("|");
             // A row has further columns if deletes were applied to its file.
             for (int index = 0; index < schema.columns().size(); index++) {

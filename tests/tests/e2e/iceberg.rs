@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use tests::cluster::{Cluster, Options};
 use tests::daemon::Daemon;
@@ -28,9 +28,16 @@ fn java() -> Result<Command> {
 
 /// A catalog's properties, which are the same for Holdfast and for Java.
 #[derive(Clone)]
-struct Lake(Vec<(&'static str, String)>);
+pub(crate) struct Lake(Vec<(&'static str, String)>);
 
 impl Lake {
+    pub(crate) fn in_folder(cluster: &Cluster) -> Self {
+        Self(vec![(
+            "warehouse",
+            format!("file://{}/lake", cluster.home().display()),
+        )])
+    }
+
     fn on_s3(s3: &crate::s3::Server) -> Self {
         let fixed = [
             ("warehouse", "s3://holdfast/lake"),
@@ -49,7 +56,7 @@ impl Lake {
         self
     }
 
-    fn sql(&self, kind: &str) -> String {
+    pub(crate) fn sql(&self, kind: &str) -> String {
         let options: Vec<_> = self
             .0
             .iter()
@@ -62,7 +69,7 @@ impl Lake {
     }
 
     /// Starts the REST catalog of Iceberg's own tests, whose tables outlive it.
-    fn serve(self, home: &Path) -> Result<(Self, Daemon, u16)> {
+    pub(crate) fn serve(self, home: &Path) -> Result<(Self, Daemon, u16)> {
         let port = crate::members::free_port()?;
         let mut command = java()?;
         command.arg("org.apache.iceberg.rest.RESTCatalogServer");
@@ -97,10 +104,10 @@ fn wait_listening(port: u16) -> Result<()> {
     })
 }
 
-struct Peer(Child, BufReader<ChildStdout>);
+pub(crate) struct Peer(Child, BufReader<ChildStdout>);
 
 impl Peer {
-    fn start(lake: &Lake, kind: &str) -> Result<Self> {
+    pub(crate) fn start(lake: &Lake, kind: &str) -> Result<Self> {
         let mut command = java()?;
         command
             .arg(tests::binary::workspace().join("tests/tests/e2e/IcebergPeer.java"))
@@ -112,7 +119,7 @@ impl Peer {
     }
 
     /// The lines of the answer, sorted.
-    fn ask(&mut self, command: &str) -> Result<Vec<String>> {
+    pub(crate) fn ask(&mut self, command: &str) -> Result<Vec<String>> {
         writeln!(self.0.stdin.as_mut().context("no pipe")?, "{command}")?;
         let mut lines: Vec<String> = Vec::new();
         for line in (&mut self.1).lines() {
@@ -131,7 +138,11 @@ impl Peer {
         bail!("{command}: the Java peer has ended")
     }
 
-    fn expect_rows(&mut self, table: &str, expected: impl IntoIterator<Item = impl ToString>) -> Result<()> {
+    pub(crate) fn expect_rows(
+        &mut self,
+        table: &str,
+        expected: impl IntoIterator<Item = impl ToString>,
+    ) -> Result<()> {
         let mut expected: Vec<String> = expected.into_iter().map(|row| row.to_string()).collect();
         expected.sort();
         let found = self.ask(&format!("rows {table}"))?;
@@ -146,6 +157,29 @@ impl Peer {
             expected.len()
         );
         Ok(())
+    }
+
+    pub(crate) fn wait_rows(
+        &mut self,
+        cluster: &Cluster,
+        job: &JobId,
+        table: &str,
+        expected: &[impl std::fmt::Display],
+    ) -> Result<()> {
+        wait::until_true(format!("the rows of {table}"), LATER, || {
+            cluster.wait_checkpoints(job, 2)?;
+            self.expect_rows(table, expected).map(|()| true)
+        })
+    }
+
+    /// Waits until `db.events` has so many rows, without reading them.
+    fn wait_events(&mut self, cluster: &Cluster, job: &JobId, rows: u64) -> Result<()> {
+        wait::until_true(format!("{rows} events"), LATER, || {
+            cluster.wait_checkpoints(job, 1)?;
+            let count = self.ask("count db.events")?;
+            ensure!(count == [rows.to_string()], "there are {count:?}");
+            Ok(true)
+        })
     }
 
     /// The numbers of each snapshot that a checkpoint has made. No checkpoint has made two.
@@ -171,7 +205,7 @@ impl Drop for Peer {
     }
 }
 
-fn start(name: &str) -> Result<Cluster> {
+pub(crate) fn start(name: &str) -> Result<Cluster> {
     let options = Options {
         coordinators: 1,
         workers: 2,
@@ -188,26 +222,57 @@ fn start(name: &str) -> Result<Cluster> {
     )
 }
 
-/// The numbers 1 to `rows` in the table `numbers`.
-fn numbers(rows: u64, seconds: u64) -> String {
-    format!(
-        "SET 'parallelism.default' = '2'; SET 'execution.checkpointing.interval' = '1 s';
-         CREATE TABLE numbers (id BIGINT) WITH ('connector' = 'datagen', 'fields.id.kind' = 'sequence',
-             'fields.id.start' = '1', 'fields.id.end' = '{rows}', 'rows-per-second' = '{}');",
-        rows / seconds
-    )
+/// The table `numbers`, with 1, 2, … in files that the test adds. So a job cannot end before its faults, and a slow machine
+/// makes no more snapshots: Java reads every delete file again for each older data file.
+pub(crate) struct NumberFiles {
+    directory: PathBuf,
+    file_rows: u64,
+    rows: u64,
 }
 
-fn kill_worker(cluster: &Cluster, job: &JobId) -> Result<()> {
-    cluster.wait_checkpoints(job, 2)?;
-    let restarts = cluster.job(job)?.restarts;
+impl NumberFiles {
+    pub(crate) fn new(cluster: &Cluster, file_rows: u64) -> Result<Self> {
+        let directory = cluster.out("numbers");
+        std::fs::create_dir_all(&directory)?;
+        Ok(Self {
+            directory,
+            file_rows,
+            rows: 0,
+        })
+    }
+
+    pub(crate) fn sql(&self) -> String {
+        format!("SET 'parallelism.default' = '2'; SET 'execution.checkpointing.interval' = '1 s';
+             CREATE TEMPORARY TABLE numbers (id BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv',
+                 'source.monitor-interval' = '100 ms');", self.directory.display())
+    }
+
+    /// Adds a file, and returns the greatest number.
+    pub(crate) fn add(&mut self) -> Result<u64> {
+        let lines: Vec<_> = (1..=self.file_rows)
+            .map(|row| format!("{}\n", self.rows + row))
+            .collect();
+        let staged = self.directory.with_extension("csv");
+        std::fs::write(&staged, lines.concat())?;
+        self.rows += self.file_rows;
+        std::fs::rename(staged, self.directory.join(format!("{}.csv", self.rows)))?;
+        Ok(self.rows)
+    }
+}
+
+/// Kills a worker just after a checkpoint with new rows, while that is committed and further rows arrive.
+fn kill_worker(cluster: &Cluster, job: &JobId, numbers: &mut NumberFiles) -> Result<()> {
     let worker = busy_worker(cluster, job)?;
+    let restarts = cluster.job(job)?.restarts;
+    numbers.add()?;
+    cluster.wait_checkpoints(job, 1)?;
+    numbers.add()?;
     cluster.kill_9(&worker)?;
     cluster.wait_restarted(&worker)?;
     wait::until_true("the restart", LATER, || Ok(cluster.job(job)?.restarts > restarts))
 }
 
-fn run_sql(cluster: &Cluster, sql: &str) -> Result<tests::binary::Said> {
+pub(crate) fn run_sql(cluster: &Cluster, sql: &str) -> Result<tests::binary::Said> {
     std::fs::write(cluster.home().join("script.sql"), sql)?;
     cluster.cli(&["sql", "-f", "script.sql"])
 }
@@ -216,10 +281,8 @@ fn run_sql(cluster: &Cluster, sql: &str) -> Result<tests::binary::Said> {
 #[ignore = "needs the feature iceberg, and Java"]
 fn iceberg_tables_in_a_folder_get_each_row_once_through_worker_kills() -> Result<()> {
     let cluster = start("iceberg-hadoop")?;
-    let lake = Lake(vec![(
-        "warehouse",
-        format!("file://{}/lake", cluster.home().display()),
-    )]);
+    let lake = Lake::in_folder(&cluster);
+    let mut numbers = NumberFiles::new(&cluster, 500)?;
     let catalog = lake.sql("hadoop");
     let mut peer = Peer::start(&lake, "hadoop")?;
     let script = format!(
@@ -227,20 +290,24 @@ fn iceberg_tables_in_a_folder_get_each_row_once_through_worker_kills() -> Result
          CREATE TABLE lake.db.events (id BIGINT, part STRING) PARTITIONED BY (part)
              WITH ('commit.manifest.min-count-to-merge' = '3');
          INSERT INTO lake.db.events SELECT id, CASE MOD(id, 3) WHEN 0 THEN 'a/b c%' WHEN 1 THEN '' END FROM numbers;",
-        numbers(3000, 25)
+        numbers.sql()
     );
     let job = cluster.submit_with_key(&script, "events")?;
     for _ in 0..2 {
-        kill_worker(&cluster, &job)?;
+        peer.wait_events(&cluster, &job, numbers.add()?)?;
+        kill_worker(&cluster, &job, &mut numbers)?;
+        peer.wait_events(&cluster, &job, numbers.rows)?;
     }
     ensure!(
         cluster.submit_with_key(&script, "events")? == job,
         "a repeated submission is the same job, and drops nothing"
     );
-    cluster.wait_state(&job, "FINISHED", LATER)?;
+    peer.wait_events(&cluster, &job, numbers.add()?)?;
+    cluster.cancel(&job)?;
+    cluster.wait_state(&job, "CANCELED", LATER)?;
     peer.expect_rows(
         "db.events",
-        (1..=3000).map(|id| format!("{id}|{}", ["a/b c%", "", "null"][id % 3])),
+        (1..=3500).map(|id| format!("{id}|{}", ["a/b c%", "", "null"][id % 3])),
     )?;
     let snapshots = peer.snapshots("db.events")?;
     ensure!(
@@ -314,8 +381,9 @@ fn iceberg_tables_in_a_folder_get_each_row_once_through_worker_kills() -> Result
 #[test]
 #[ignore = "needs the feature iceberg, Java and an S3 server"]
 fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catalog_die() -> Result<()> {
-    const ROWS: u64 = 4000;
+    const FOREIGN: u64 = 1_000_000;
     let cluster = start("iceberg-rest")?;
+    let mut numbers = NumberFiles::new(&cluster, 500)?;
     let s3 = crate::s3::Server::start(&cluster.home().join("s3.log"))?;
     let (lake, mut server, port) = Lake::on_s3(&s3).serve(cluster.home())?;
     let mut peer = Peer::start(&lake, "rest")?;
@@ -329,28 +397,40 @@ fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catal
              WITH ('write.upsert.enabled' = 'true', 'commit.manifest.min-count-to-merge' = '3');
          EXECUTE STATEMENT SET BEGIN INSERT INTO lake.db.events SELECT * FROM numbers; INSERT INTO lake.db.sums {sums}; END;",
         lake.sql("rest"),
-        numbers(ROWS, 40)
+        numbers.sql()
     ))?;
-    (ROWS + 1..=ROWS + 3).try_for_each(|id| peer.ask(&format!("append db.events {id}")).map(drop))?;
+    let mut foreign_ids = FOREIGN..;
+    let mut append_three = |peer: &mut Peer| {
+        foreign_ids
+            .by_ref()
+            .take(3)
+            .try_for_each(|id| peer.ask(&format!("append db.events {id}")).map(drop))
+    };
+    peer.wait_events(&cluster, &job, numbers.add()?)?;
+    numbers.add()?;
+    append_three(&mut peer)?;
     // The record of what is committed must outlive the snapshots.
     peer.ask("expire db.events")?;
-    kill_worker(&cluster, &job)?;
-    cluster.wait_checkpoints(&job, 1)?;
+    kill_worker(&cluster, &job, &mut numbers)?;
+    peer.wait_events(&cluster, &job, numbers.rows + 3)?;
     server.kill();
-    cluster.kill_9(&busy_worker(&cluster, &job)?)?;
+    kill_worker(&cluster, &job, &mut numbers)?;
     server.revive()?;
     wait_listening(port)?;
-    (ROWS + 4..=ROWS + 6).try_for_each(|id| peer.ask(&format!("append db.events {id}")).map(drop))?;
-    cluster.wait_state(&job, "FINISHED", 2 * LATER)?;
+    append_three(&mut peer)?;
+    let rows = numbers.add()?;
+    peer.wait_events(&cluster, &job, rows + 6)?;
 
-    peer.expect_rows("db.events", 1..=ROWS + 6)?;
+    peer.expect_rows("db.events", (1..=rows).chain(FOREIGN..FOREIGN + 6))?;
     peer.snapshots("db.events")?;
     let expected = (0..30).filter_map(|key| {
-        let ids = || (1..=ROWS).filter(move |id| id % 30 == key);
+        let ids = || (1..=rows).filter(move |id| id % 30 == key);
         let total: u64 = ids().sum();
         (total % 3 != 1).then(|| format!("{key}|{}|{total}", ids().count() % 2))
     });
-    peer.expect_rows("db.sums", expected)?;
+    peer.wait_rows(&cluster, &job, "db.sums", &expected.collect::<Vec<_>>())?;
+    cluster.cancel(&job)?;
+    cluster.wait_state(&job, "CANCELED", LATER)?;
     let snapshots = peer.snapshots("db.sums")?;
     ensure!(
         snapshots.iter().any(|numbers| numbers[1] > 0 && numbers[2] > 0),
@@ -368,7 +448,14 @@ fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catal
     ensure!(peer.ask("exists db.sums")? == ["false"]);
 
     // A Hadoop catalog in the same store. Java would need Hadoop's S3 client for it, so Holdfast reads its own tables.
-    let hadoop = Lake::on_s3(&s3).sql("hadoop");
+    let hadoop = Lake(Vec::new())
+        .with("warehouse", "s3a://holdfast/lake")
+        .with("fs.s3a.endpoint", &s3.address)
+        .with("fs.s3a.connection.ssl.enabled", "false")
+        .with("fs.s3a.path.style.access", "true")
+        .with("fs.s3a.access.key", "test")
+        .with("fs.s3a.secret.key", "test")
+        .sql("hadoop");
     let create =
         "SET 'table.dml-sync' = 'true'; CREATE DATABASE lake.other; CREATE TABLE lake.other.t (a INT);";
     run_sql(

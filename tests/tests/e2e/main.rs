@@ -24,6 +24,7 @@ mod handover;
 mod host_names;
 mod hung;
 mod iceberg;
+mod iceberg_evolution;
 mod idempotent_submit;
 mod incremental;
 mod jdbc;

@@ -2,12 +2,14 @@
 //!
 //! A commit creates the next version's file if it does not exist. `version-hint.text` only says where to begin looking.
 
+use super::metadata::MetadataDocument;
 use super::{IcebergCatalog, LoadedTable, NewIcebergTable};
 use crate::iceberg::error::{IcebergError, Result};
 use crate::iceberg::options::{FileAddress, IcebergOptions};
 use crate::iceberg::warehouse::Warehouse;
 use bytes::Bytes;
-use iceberg::spec::{SortOrder, TableMetadata, TableMetadataBuildResult, TableMetadataBuilder};
+use iceberg::TableUpdate;
+use iceberg::spec::{SortOrder, TableMetadataBuilder};
 use std::collections::BTreeMap;
 
 const HINT: &str = "version-hint.text";
@@ -80,12 +82,17 @@ impl<'a> HadoopCatalog<'a> {
         Ok(newest)
     }
 
-    fn write_version(&self, version: u64, metadata: &TableMetadata) -> Result<bool> {
+    /// `expiring_base` is the previous version's file, if the table deletes its old versions.
+    fn write_version(&self, version: u64, content: Vec<u8>, expiring_base: Option<&str>) -> Result<bool> {
         let location = self.metadata_file(&format!("v{version}.metadata.json"));
-        if !self
-            .files
-            .create(&location, serde_json::to_vec(metadata)?.into())?
+        if !self.files.create(&location, content.into())? {
+            return Ok(false);
+        }
+        // The name may have been free only because the table is far ahead. The hint would then hide all newer versions.
+        if let Some(base) = expiring_base
+            && self.files.read(base)?.is_none()
         {
+            self.files.discard(&location);
             return Ok(false);
         }
         if matches!(FileAddress::of(&location), Some(FileAddress::Local(_))) {
@@ -174,7 +181,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
             table.format_version,
             table.properties,
         );
-        self.write_version(1, &builder?.build()?.metadata)
+        self.write_version(1, serde_json::to_vec(&builder?.build()?.metadata)?, None)
     }
 
     fn drop_table(&self) -> Result<bool> {
@@ -196,29 +203,36 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let Some((location, content)) = newest else {
             return Ok(None);
         };
-        let metadata = match location.ends_with(".gz.metadata.json") {
+        let document: MetadataDocument = match location.ends_with(".gz.metadata.json") {
             true => serde_json::from_reader(std::io::BufReader::new(flate2::read::GzDecoder::new(
                 &content[..],
             )))?,
             false => serde_json::from_slice(&content)?,
         };
         Ok(Some(LoadedTable {
-            metadata,
+            metadata: document.parse()?,
+            document,
             metadata_location: Some(location),
             files: self.files.clone(),
         }))
     }
 
-    fn commit(&self, base: &LoadedTable, update: TableMetadataBuildResult) -> Result<bool> {
-        let version = base.metadata_location.as_deref().and_then(version_of);
-        let version = version.expect("this catalog has loaded the table from a version's file");
-        if !self.write_version(version + 1, &update.metadata)? {
+    fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool> {
+        let location = base.metadata_location.as_deref().unwrap_or_default();
+        let version = version_of(location).expect("this catalog has loaded the table from a version's file");
+        let mut document = base.document.clone();
+        let expired = document.begin_version(location, base.next_timestamp_ms());
+        updates.iter().try_for_each(|update| document.apply(update))?;
+        let deletes_versions = base.flag("write.metadata.delete-after-commit.enabled") == Some(true);
+        if !self.write_version(
+            version + 1,
+            document.to_bytes(),
+            deletes_versions.then_some(location),
+        )? {
             return Ok(false);
         }
-        if base.flag("write.metadata.delete-after-commit.enabled") == Some(true) {
-            for expired in &update.expired_metadata_logs {
-                self.files.discard(&expired.metadata_file);
-            }
+        if deletes_versions {
+            expired.iter().for_each(|file| self.files.discard(file));
         }
         Ok(true)
     }

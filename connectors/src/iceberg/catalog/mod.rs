@@ -5,19 +5,24 @@
 
 mod hadoop;
 mod http;
+mod metadata;
 mod rest;
 
 use super::error::{IcebergError, Result};
 use super::options::{CatalogAddress, IcebergOptions};
 use super::warehouse::Warehouse;
+use holdfast_common::clock::{Clock, SystemClock};
+use iceberg::TableUpdate;
 use iceberg::spec::{
-    FormatVersion, MAIN_BRANCH, Schema, TableMetadata, TableMetadataBuildResult, TableMetadataBuilder,
-    UnboundPartitionSpec,
+    FormatVersion, MAIN_BRANCH, PartitionSpecRef, Schema, TableMetadata, UnboundPartitionSpec,
 };
+use metadata::MetadataDocument;
 use std::collections::HashMap;
 
 /// One version of a table.
 pub(super) struct LoadedTable {
+    pub document: MetadataDocument,
+    /// What the library reads of the document.
     pub metadata: TableMetadata,
     /// The file that has this version.
     pub metadata_location: Option<String>,
@@ -55,9 +60,9 @@ pub(super) trait IcebergCatalog {
     /// The table's current version; `None` if it does not exist.
     fn load(&self) -> Result<Option<LoadedTable>>;
 
-    /// Applies an update, unless the table's branch has moved since `base`. Returns whether it has. Both `false` and an error
+    /// Applies updates, unless the table's branch has moved since `base`. Returns whether it has. Both `false` and an error
     /// may follow a request that was repeated on its way, so only the next [`Self::load`] is certain.
-    fn commit(&self, base: &LoadedTable, update: TableMetadataBuildResult) -> Result<bool>;
+    fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool>;
 
     /// As [`Self::load`], of a table that must exist.
     fn load_existing(&self) -> Result<LoadedTable> {
@@ -79,9 +84,19 @@ pub(super) fn branch(table: &IcebergOptions) -> &str {
 }
 
 impl LoadedTable {
-    /// The beginning of an update.
-    pub(super) fn builder(&self) -> TableMetadataBuilder {
-        self.metadata.clone().into_builder(self.metadata_location.clone())
+    /// The time of the next version. Another writer's clock may be ahead, and a table's times must not go back.
+    pub(super) fn next_timestamp_ms(&self) -> i64 {
+        SystemClock
+            .now_ms()
+            .cast_signed()
+            .max(self.metadata.last_updated_ms() + 1)
+    }
+
+    /// The partition spec without fields, whose equality deletes apply to all partitions.
+    pub(super) fn global_spec(&self) -> Option<&PartitionSpecRef> {
+        self.metadata
+            .partition_specs_iter()
+            .find(|spec| spec.fields().is_empty())
     }
 
     pub(super) fn property(&self, key: &str) -> Option<&str> {

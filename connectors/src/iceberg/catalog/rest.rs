@@ -1,11 +1,12 @@
 //! Iceberg's REST catalog protocol.
 
 use super::http::{CatalogHttp, encoded};
+use super::metadata::MetadataDocument;
 use super::{IcebergCatalog, LoadedTable, NewIcebergTable, branch};
 use crate::iceberg::error::Result;
 use crate::iceberg::options::{FORMAT_VERSION, IcebergOptions};
 use crate::iceberg::warehouse::{ClientCache, Warehouse};
-use iceberg::spec::{TableMetadata, TableMetadataBuildResult};
+use iceberg::TableUpdate;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ struct RestCatalogConfig {
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct LoadTableResult {
-    metadata: TableMetadata,
+    metadata: MetadataDocument,
     metadata_location: Option<String>,
     config: Option<CatalogProperties>,
     storage_credentials: Option<Vec<StorageCredential>>,
@@ -195,7 +196,8 @@ impl IcebergCatalog for RestCatalog<'_> {
         let table: LoadTableResult = reply.json()?;
         let mut overrides = self.config.overrides.clone();
         overrides.extend(table.config.unwrap_or_default());
-        let location = format!("{}/", table.metadata.location());
+        let metadata = table.metadata.parse()?;
+        let location = format!("{}/", metadata.location());
         let credentials = table.storage_credentials.into_iter().flatten();
         let credentials = credentials.filter(|credential| location.starts_with(&credential.prefix));
         overrides.extend(
@@ -206,24 +208,22 @@ impl IcebergCatalog for RestCatalog<'_> {
         );
         Ok(Some(LoadedTable {
             files: Warehouse::new(self.options, &self.config.defaults, &overrides),
-            metadata: table.metadata,
+            document: table.metadata,
+            metadata,
             metadata_location: table.metadata_location,
         }))
     }
 
-    fn commit(&self, base: &LoadedTable, update: TableMetadataBuildResult) -> Result<bool> {
+    fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool> {
         let branch = branch(self.options);
-        let head = base
-            .metadata
-            .snapshot_for_ref(branch)
-            .map(|snapshot| snapshot.snapshot_id());
+        let head = base.document.reference(branch)?.map(|head| head.snapshot_id);
         let body = json!({
             "identifier": { "namespace": self.options.namespace(), "name": self.options.table },
             "requirements": [
                 { "type": "assert-table-uuid", "uuid": base.metadata.uuid().to_string() },
                 { "type": "assert-ref-snapshot-id", "ref": branch, "snapshot-id": head },
             ],
-            "updates": update.changes,
+            "updates": updates,
         });
         let reply = self.http.call(&Method::POST, &self.table_path(), Some(&body))?;
         // A commit to another branch takes the sequence number, which servers report as a bad request.

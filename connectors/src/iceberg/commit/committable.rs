@@ -5,8 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use holdfast_common::JobId;
 use iceberg::spec::{
-    DataFile, FormatVersion, PartitionSpecRef, SchemaRef, TableMetadata, read_data_files_from_avro,
-    write_data_files_to_avro,
+    DataFile, FormatVersion, PartitionSpecRef, SchemaRef, TableMetadata, Transform,
+    read_data_files_from_avro, write_data_files_to_avro,
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ fn unreadable(reason: impl std::fmt::Display) -> IcebergError {
 }
 
 /// A spec whose fields have names that Avro takes, escaped as Iceberg's Java library does. Readers go by the fields' ids.
-pub(super) fn with_avro_names(spec: &PartitionSpecRef) -> Result<PartitionSpecRef> {
+fn with_avro_names(spec: &PartitionSpecRef) -> Result<PartitionSpecRef> {
     let escaped = |(index, c): (usize, char)| match c {
         '0'..='9' if index == 0 => format!("_{c}"),
         _ if c.is_ascii_alphanumeric() || c == '_' => c.to_string(),
@@ -48,8 +48,12 @@ pub(super) fn with_avro_names(spec: &PartitionSpecRef) -> Result<PartitionSpecRe
     let mut fields = spec.fields().to_vec();
     for field in &mut fields {
         field.name = field.name.char_indices().map(escaped).collect();
+        // A dropped field keeps the name of its column, with which the library would not read the manifest for a merge.
+        if field.transform == Transform::Void {
+            field.name = format!("{}_{}", field.name, field.field_id);
+        }
     }
-    // The library's builder insists that an identity partition has the name of its column.
+    // The library's builder refuses some specs that other engines have evolved.
     Ok(serde_json::from_value(
         serde_json::json!({ "spec-id": spec.spec_id(), "fields": fields }),
     )?)

@@ -3,6 +3,7 @@
 //! A commit is optimistic: it builds on the version that it has loaded, and begins again if another writer was quicker. That
 //! writer may be another worker with the same committables, so every try first reads what is committed ([`progress`]).
 
+mod added;
 mod committable;
 mod progress;
 mod snapshot;
@@ -13,11 +14,13 @@ use super::catalog::{self, IcebergCatalog, LoadedTable, branch};
 use super::error::{IcebergError, Result};
 use super::options::IcebergOptions;
 use super::warehouse::unique_bits;
-use super::write::needs_global_deletes;
+use super::write::{check_upserts, needs_global_deletes};
+use added::AddedFiles;
 use holdfast_common::backoff::{Backoff, jittered};
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::Committable;
-use iceberg::spec::{TableMetadataBuilder, UnboundPartitionSpec};
+use iceberg::TableUpdate;
+use iceberg::spec::{SnapshotReference, SnapshotRetention, UnboundPartitionSpec};
 use progress::{CommitProgress, outdated_keys, progress_key};
 use snapshot::SnapshotDraft;
 use std::collections::BTreeMap;
@@ -27,19 +30,16 @@ use std::time::Duration;
 const TRIES_MAX: u32 = 12;
 const CONFLICT_BACKOFF: Backoff = Backoff::from_millis(10, 1000);
 
-/// Commits what `change` makes of the table's current version, unless that is nothing. Returns the last version that it loaded.
+/// Commits what `change` makes of the table's current version, unless that is nothing.
 pub(super) fn update_table(
     catalog: &dyn IcebergCatalog,
-    mut change: impl FnMut(&LoadedTable) -> Result<Option<TableMetadataBuilder>>,
-) -> Result<LoadedTable> {
+    mut change: impl FnMut(&LoadedTable) -> Result<Vec<TableUpdate>>,
+) -> Result<()> {
     for tries in 0..TRIES_MAX {
         let table = catalog.load_existing()?;
-        let Some(update) = change(&table)? else {
-            return Ok(table);
-        };
-        let update = update.build()?;
-        if update.changes.is_empty() || catalog.commit(&table, update)? {
-            return Ok(table);
+        let updates = change(&table)?;
+        if updates.is_empty() || catalog.commit(&table, &updates)? {
+            return Ok(());
         }
         std::thread::sleep(Duration::from_millis(jittered(
             CONFLICT_BACKOFF.delay_ms(tries),
@@ -65,26 +65,25 @@ pub(super) fn commit(options: &IcebergOptions, committables: &[Committable]) -> 
             .push(prepared);
     }
     for ((checkpoint, key), prepared) in &by_checkpoint {
-        commit_checkpoint(
-            &*catalog::open(options)?,
-            branch(options),
-            *checkpoint,
-            key,
-            prepared,
-        )?;
+        let catalog = catalog::open(options)?;
+        while !commit_checkpoint(&*catalog, options, *checkpoint, key, prepared)? {
+            add_global_spec(&*catalog)?;
+        }
     }
     Ok(())
 }
 
+/// Returns `false` if the table first needs [`add_global_spec`], because its partitioning has evolved under the job.
 fn commit_checkpoint(
     catalog: &dyn IcebergCatalog,
-    branch: &str,
+    options: &IcebergOptions,
     checkpoint: u64,
     key: &str,
     prepared: &[PreparedIcebergFiles],
-) -> Result<()> {
+) -> Result<bool> {
     let mut refused: Option<SnapshotDraft> = None;
-    let committed = update_table(catalog, |table| {
+    let mut lacks_spec = false;
+    update_table(catalog, |table| {
         if let Some(draft) = refused.take() {
             draft.discard_unless_committed(table);
         }
@@ -102,8 +101,14 @@ fn commit_checkpoint(
             .filter(|files| !progress.has(files.subtask, checkpoint))
             .collect();
         let Some(first) = missing.first() else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
+        let groups = missing.iter().flat_map(|files| &files.groups);
+        let Some(added) = AddedFiles::read(table, groups)? else {
+            lacks_spec = true;
+            return Ok(Vec::new());
+        };
+        let head = branch_head(options, table)?;
         missing
             .iter()
             .for_each(|files| progress.add(files.subtask, checkpoint));
@@ -116,18 +121,59 @@ fn commit_checkpoint(
         ];
         let snapshot = draft.write(
             table,
-            branch,
-            missing.iter().flat_map(|files| &files.groups),
+            head.as_ref().map(|head| head.snapshot_id),
+            added,
             summary.into(),
         )?;
-        let update = table.builder().set_branch_snapshot(snapshot, branch)?;
-        Ok(Some(
-            update
-                .set_properties([record].into())?
-                .remove_properties(&outdated_keys(&table.metadata, key))?,
-        ))
-    });
-    committed.map(drop)
+        let retention = head.map_or(SnapshotRetention::branch(None, None, None), |head| head.retention);
+        let reference = SnapshotReference::new(snapshot.snapshot_id(), retention);
+        let mut updates = vec![
+            TableUpdate::AddSnapshot { snapshot },
+            TableUpdate::SetSnapshotRef {
+                ref_name: branch(options).to_owned(),
+                reference,
+            },
+            TableUpdate::SetProperties {
+                updates: [record].into(),
+            },
+        ];
+        let removals = outdated_keys(&table.metadata, key);
+        if !removals.is_empty() {
+            updates.push(TableUpdate::RemoveProperties { removals });
+        }
+        Ok(updates)
+    })?;
+    Ok(!lacks_spec)
+}
+
+/// The branch that the sink writes, if it exists.
+fn branch_head(options: &IcebergOptions, table: &LoadedTable) -> Result<Option<SnapshotReference>> {
+    let name = branch(options);
+    match table.document.reference(name)? {
+        Some(tag) if !tag.is_branch() => Err(IcebergError::Refused(format!(
+            "'{name}' is a tag, which cannot be written: set 'branch' to another name"
+        ))),
+        head => Ok(head),
+    }
+}
+
+/// Adds [`LoadedTable::global_spec`]. This is a commit of its own, because a REST catalog chooses the id.
+fn add_global_spec(catalog: &dyn IcebergCatalog) -> Result<LoadedTable> {
+    update_table(catalog, |table| {
+        if table.global_spec().is_some() {
+            return Ok(Vec::new());
+        }
+        let ids = table.metadata.partition_specs_iter().map(|spec| spec.spec_id());
+        let spec = UnboundPartitionSpec::builder()
+            .build()
+            .with_spec_id(ids.max().unwrap_or(0) + 1);
+        Ok(vec![TableUpdate::AddSpec { spec }])
+    })?;
+    let table = catalog.load_existing()?;
+    let missing =
+        || IcebergError::Unavailable("the catalog has not kept the partition spec for deletes".to_owned());
+    table.global_spec().ok_or_else(missing)?;
+    Ok(table)
 }
 
 /// Loads the table for a writer, after creating it and the partition spec of its deletes if they are missing.
@@ -136,21 +182,14 @@ pub(super) fn ready_table(options: &IcebergOptions) -> Result<LoadedTable> {
     if catalog.load()?.is_none() {
         super::ddl::create(&*catalog, options, &BTreeMap::new())?;
     }
-    update_table(&*catalog, |table| {
-        let has_spec = table
-            .metadata
-            .partition_specs_iter()
-            .any(|spec| spec.fields().is_empty());
-        match !has_spec && needs_global_deletes(options, table) {
-            true => Ok(Some(
-                table
-                    .builder()
-                    .add_partition_spec(UnboundPartitionSpec::builder().build())?,
-            )),
-            false => Ok(None),
-        }
-    })?;
-    catalog.load_existing()
+    let table = catalog.load_existing()?;
+    // A table that the job cannot write stays as it is.
+    branch_head(options, &table)?;
+    check_upserts(options, &table)?;
+    match table.global_spec().is_none() && needs_global_deletes(options, &table) {
+        true => add_global_spec(&*catalog),
+        false => Ok(table),
+    }
 }
 
 /// Checks that the job can write the table from the restored checkpoint on.

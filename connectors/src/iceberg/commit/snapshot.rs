@@ -3,19 +3,18 @@
 //! The library encodes into memory, and the files go through the same store as the data. Small manifests are merged, so that
 //! the list, which every commit rewrites, does not grow by one with each checkpoint.
 
-use super::committable::{DataFileGroup, with_avro_names};
+use super::added::{AddedFiles, ManifestKind};
 use crate::iceberg::catalog::LoadedTable;
-use crate::iceberg::error::Result;
+use crate::iceberg::error::{IcebergError, Result};
 use crate::iceberg::warehouse::unique_bits;
 use futures::executor::block_on;
-use holdfast_common::clock::{Clock, SystemClock};
 use iceberg::io::FileIO;
 use iceberg::spec::{
-    DataContentType, DataFile, FormatVersion, Manifest, ManifestContentType, ManifestFile, ManifestList,
-    ManifestListWriter, ManifestWriter, ManifestWriterBuilder, Operation, PartitionSpecRef, SchemaRef,
-    Snapshot, SnapshotSummaryCollector, Summary, UNASSIGNED_SEQUENCE_NUMBER,
+    FormatVersion, Manifest, ManifestContentType, ManifestFile, ManifestList, ManifestListWriter,
+    ManifestWriter, ManifestWriterBuilder, Operation, Snapshot, SnapshotSummaryCollector, Summary,
+    UNASSIGNED_SEQUENCE_NUMBER,
 };
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 /// Iceberg's default of `commit.manifest.min-count-to-merge`.
 const MERGE_COUNT_DEFAULT: usize = 100;
@@ -44,22 +43,11 @@ pub(super) struct SnapshotDraft {
     written: Vec<String>,
 }
 
-/// What the entries of one manifest have in common.
-struct ManifestKind {
-    schema: SchemaRef,
-    spec: PartitionSpecRef,
-    content: ManifestContentType,
-}
-
 impl SnapshotDraft {
     pub(super) fn new(table: &LoadedTable) -> Self {
         Self {
             id: (unique_bits() >> 1).cast_signed(),
-            // Another writer's clock may be ahead, and a table's times must not go back.
-            timestamp_ms: SystemClock
-                .now_ms()
-                .cast_signed()
-                .max(table.metadata.last_updated_ms() + 1),
+            timestamp_ms: table.next_timestamp_ms(),
             memory: FileIO::new_with_memory(),
             written: Vec::new(),
         }
@@ -74,49 +62,33 @@ impl SnapshotDraft {
         }
     }
 
-    /// Writes the snapshot that adds these files to a branch.
-    pub(super) fn write<'a>(
+    /// Writes the snapshot that adds these files to the branch whose snapshot is `head`.
+    pub(super) fn write(
         &mut self,
         table: &LoadedTable,
-        branch: &str,
-        groups: impl Iterator<Item = &'a DataFileGroup>,
+        head: Option<i64>,
+        added: Vec<AddedFiles>,
         mut summary: HashMap<String, String>,
     ) -> Result<Snapshot> {
         let metadata = &table.metadata;
-        // A new branch begins at the current snapshot.
-        let parent = metadata.snapshot_for_ref(branch).or(metadata.current_snapshot());
+        let missing =
+            |id| IcebergError::Refused(format!("invalid metadata: the branch's snapshot {id} is missing"));
+        let parent = match head {
+            Some(id) => Some(metadata.snapshot_by_id(id).ok_or_else(|| missing(id))?),
+            // A new branch begins at the current snapshot.
+            None => metadata.current_snapshot(),
+        };
+        let mut kept = parent.map_or(Ok(Vec::new()), |parent| live_manifests(table, parent))?;
         let mut counts = SnapshotSummaryCollector::default();
-        let mut added: BTreeMap<(i32, i32, u8), (ManifestKind, Vec<DataFile>)> = BTreeMap::new();
-        for group in groups {
-            let (schema, spec, files) = group.read(metadata)?;
-            for file in files {
-                counts.add_file(&file, schema.clone(), spec.clone());
-                let content = match file.content_type() {
-                    DataContentType::Data => ManifestContentType::Data,
-                    _ => ManifestContentType::Deletes,
-                };
-                let (schema, spec) = (schema.clone(), spec.clone());
-                let manifest = added.entry((schema.schema_id(), spec.spec_id(), content as u8));
-                manifest
-                    .or_insert((
-                        ManifestKind {
-                            schema,
-                            spec,
-                            content,
-                        },
-                        Vec::new(),
-                    ))
-                    .1
-                    .push(file);
-            }
-        }
         let mut manifests = Vec::new();
-        for (kind, files) in added.into_values() {
+        for AddedFiles { kind, files } in added {
             let mut writer = self.manifest_writer(table, &kind)?;
-            files
-                .into_iter()
-                .try_for_each(|file| writer.add_file(file, UNASSIGNED_SEQUENCE_NUMBER))?;
+            for file in files {
+                counts.add_file(&file, kind.schema.clone(), kind.spec.clone());
+                writer.add_file(file, UNASSIGNED_SEQUENCE_NUMBER)?;
+            }
             manifests.push(self.finish_manifest(table, writer)?);
+            kept = self.merge(table, kind, kept)?;
         }
         let has = |content| manifests.iter().any(|manifest| manifest.content == content);
         let operation = match (has(ManifestContentType::Data), has(ManifestContentType::Deletes)) {
@@ -124,13 +96,7 @@ impl SnapshotDraft {
             (true, true) => Operation::Overwrite,
             (false, true) => Operation::Delete,
         };
-        if let Some(parent) = parent {
-            let list = table.files.read_existing(parent.manifest_list())?;
-            let list = ManifestList::parse_with_version(&list, metadata.format_version())?;
-            let mut kept: Vec<_> = list.consume_entries().into_iter().collect();
-            kept.retain(|manifest| manifest.has_added_files() || manifest.has_existing_files());
-            manifests.extend(self.merge(table, kept)?);
-        }
+        manifests.extend(kept);
         summary.extend(counts.build());
         add_totals(&mut summary, parent.map(|parent| parent.summary()));
         let summary = Summary {
@@ -220,7 +186,12 @@ impl SnapshotDraft {
 
     /// Replaces small manifests of one kind by one, once there are enough of them. Row ids of format version 3 are inherited
     /// from a manifest, so there it stays as it is.
-    fn merge(&mut self, table: &LoadedTable, mut manifests: Vec<ManifestFile>) -> Result<Vec<ManifestFile>> {
+    fn merge(
+        &mut self,
+        table: &LoadedTable,
+        mut kind: ManifestKind,
+        mut manifests: Vec<ManifestFile>,
+    ) -> Result<Vec<ManifestFile>> {
         if table.metadata.format_version() == FormatVersion::V3
             || table.flag("commit.manifest-merge.enabled") == Some(false)
         {
@@ -232,33 +203,20 @@ impl SnapshotDraft {
         let enough = enough.unwrap_or(MERGE_COUNT_DEFAULT).max(2);
         let file_count =
             |manifest: &ManifestFile| Some(manifest.added_files_count? + manifest.existing_files_count?);
-        let mut small: BTreeMap<(i32, u8), Vec<&ManifestFile>> = BTreeMap::new();
-        for manifest in manifests
-            .iter()
-            .filter(|m| file_count(m).is_some_and(|count| count < SMALL_MANIFEST_FILES))
-        {
-            small
-                .entry((manifest.partition_spec_id, manifest.content as u8))
-                .or_default()
-                .push(manifest);
-        }
-        let schema = table.metadata.current_schema();
-        let due = small
-            .into_values()
-            .filter(|group| group.len() >= enough)
-            .find_map(|group| {
-                let spec = table.metadata.partition_spec_by_id(group[0].partition_spec_id)?;
-                let spec = with_avro_names(spec).ok()?;
-                // An old spec may have a column that has been dropped.
-                Some((spec.clone(), spec.partition_type(schema).ok()?, group))
-            });
-        let Some((spec, partition_type, group)) = due else {
-            return Ok(manifests);
+        let is_candidate = |manifest: &&ManifestFile| {
+            manifest.partition_spec_id == kind.spec.spec_id()
+                && manifest.content == kind.content
+                && manifest.added_snapshot_id != self.id
+                && file_count(manifest).is_some_and(|count| count < SMALL_MANIFEST_FILES)
         };
-        let kind = ManifestKind {
-            schema: schema.clone(),
-            spec,
-            content: group[0].content,
+        let group: Vec<_> = manifests.iter().filter(is_candidate).collect();
+        if group.len() < enough {
+            return Ok(manifests);
+        }
+        kind.schema = table.metadata.current_schema().clone();
+        // An old spec may have a column that has been dropped.
+        let Ok(partition_type) = kind.spec.partition_type(&kind.schema) else {
+            return Ok(manifests);
         };
         let mut writer = self.manifest_writer(table, &kind)?;
         let mut files = 0;
@@ -301,6 +259,20 @@ impl SnapshotDraft {
         }
         Ok(manifests)
     }
+}
+
+/// The manifests of a snapshot that still have files.
+fn live_manifests(table: &LoadedTable, snapshot: &Snapshot) -> Result<Vec<ManifestFile>> {
+    let content = table.files.read_existing(snapshot.manifest_list())?;
+    let version = table.metadata.format_version();
+    // The library's reader of version 1 loses the counts of files under the names that Java gives them. That of version 2
+    // knows both names, but needs the counts, which version 1 may lack.
+    let list = ManifestList::parse_with_version(&content, version.max(FormatVersion::V2))
+        .or_else(|_| ManifestList::parse_with_version(&content, version))?;
+    let manifests = list.consume_entries().into_iter();
+    Ok(manifests
+        .filter(|manifest| manifest.has_added_files() || manifest.has_existing_files())
+        .collect())
 }
 
 /// A total that the parent lacks is unknown, and stays so.

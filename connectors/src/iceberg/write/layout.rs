@@ -2,12 +2,13 @@
 
 use crate::iceberg::catalog::LoadedTable;
 use crate::iceberg::error::{IcebergError, Result};
-use crate::iceberg::options::{CODECS, IcebergOptions, UPSERT};
+use crate::iceberg::options::{CODECS, FORMAT_VERSION, IcebergOptions, UPSERT};
 use crate::iceberg::schema::file_fields;
 use arrow::datatypes::Schema;
 use iceberg::spec::{FormatVersion, PartitionSpecRef, SchemaRef, Transform};
 use parquet::basic::{Compression, GzipLevel, ZstdLevel};
 use parquet::file::properties::WriterProperties;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Iceberg's default of `write.target-file-size-bytes`.
@@ -41,6 +42,39 @@ pub(in crate::iceberg) struct UpsertLayout {
 fn writes_deletes(options: &IcebergOptions, table: &LoadedTable) -> bool {
     let upserts = options.upserts.or(table.flag(UPSERT)).unwrap_or(false);
     !options.spec.primary_key.is_empty() && (upserts || !options.spec.gets_only_inserts)
+}
+
+/// Checks that a table which the job or its own property upserts agrees with the script. The plan distributes rows by the
+/// script's definition, and CREATE TABLE IF NOT EXISTS may have found another one.
+pub(in crate::iceberg) fn check_upserts(options: &IcebergOptions, table: &LoadedTable) -> Result<()> {
+    let schema = table.metadata.current_schema();
+    let stored_key: BTreeSet<&str> = schema
+        .identifier_field_ids()
+        .filter_map(|id| schema.name_by_field_id(id))
+        .collect();
+    let expects_upserts = options.upserts.or(table.flag(UPSERT)) == Some(true) && !stored_key.is_empty();
+    if !expects_upserts && !writes_deletes(options, table) {
+        return Ok(());
+    }
+    let key = options.spec.primary_key.iter();
+    let key: BTreeSet<&str> = key
+        .map(|index| options.spec.schema.field(*index).name().as_str())
+        .collect();
+    let needs_version = format!("updates and deletes need a table of '{FORMAT_VERSION}' 2");
+    Err(IcebergError::Refused(match table.metadata.format_version() {
+        FormatVersion::V1 => {
+            format!("{needs_version}, and this one has 1: run ALTER TABLE … SET ('{FORMAT_VERSION}' = '2')")
+        }
+        FormatVersion::V3 => format!("{needs_version}, and this one has 3"),
+        FormatVersion::V2 if !stored_key.is_empty() && key != stored_key => format!(
+            "the table's rows are replaced by PRIMARY KEY ({}): declare that key in the script",
+            Vec::from_iter(stored_key).join(", ")
+        ),
+        FormatVersion::V2 if !options.takes_changes() => {
+            format!("{needs_version}: declare that version in the script")
+        }
+        FormatVersion::V2 => return Ok(()),
+    }))
 }
 
 /// Whether the row that a key replaces may be in another partition than the key says: a partition column is not part of the
@@ -127,18 +161,9 @@ impl TableLayout {
 }
 
 fn upsert_layout(options: &IcebergOptions, table: &LoadedTable) -> Result<UpsertLayout> {
-    let metadata = &table.metadata;
-    if metadata.format_version() != FormatVersion::V2 {
-        let version = metadata.format_version() as u8;
-        let text =
-            format!("updates and deletes need a table of 'format-version' 2, and this one has {version}");
-        return Err(IcebergError::Refused(text));
-    }
     let spec = match needs_global_deletes(options, table) {
-        true => metadata
-            .partition_specs_iter()
-            .find(|spec| spec.fields().is_empty()),
-        false => Some(metadata.default_partition_spec()),
+        true => table.global_spec(),
+        false => Some(table.metadata.default_partition_spec()),
     };
     // The next attempt adds the spec.
     let changed = || {

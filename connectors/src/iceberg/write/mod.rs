@@ -5,7 +5,7 @@ mod file;
 mod layout;
 mod partition;
 
-pub(super) use layout::needs_global_deletes;
+pub(super) use layout::{check_upserts, needs_global_deletes};
 
 use super::catalog;
 use super::commit::{COMMITTABLE_VERSION, PreparedIcebergFiles, ready_table};

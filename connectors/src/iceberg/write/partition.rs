@@ -6,7 +6,7 @@ use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, TimeUnit};
 use arrow::row::{RowConverter, SortField};
-use iceberg::spec::{Datum, Literal, PartitionSpec, PrimitiveType, Struct, Transform};
+use iceberg::spec::{Datum, Literal, PartitionSpec, PrimitiveLiteral, PrimitiveType, Struct, Transform};
 use iceberg::transform::{BoxedTransformFunction, create_transform_function};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,9 +17,8 @@ struct PartitionSource {
     /// Index among the columns that are split.
     column: usize,
     ty: PrimitiveType,
-    transform: BoxedTransformFunction,
-    /// All timestamps of an hour have the same partition.
-    is_by_time: bool,
+    transform: Transform,
+    function: BoxedTransformFunction,
 }
 
 pub(super) struct PartitionSplitter {
@@ -37,18 +36,17 @@ impl PartitionSplitter {
                 .schema
                 .field_by_id(partition.source_id)
                 .and_then(|field| field.field_type.as_primitive_type());
-            sources.push(match column.zip(ty) {
-                Some((column, ty)) => Some(PartitionSource {
-                    column,
-                    ty: ty.clone(),
-                    transform: create_transform_function(&partition.transform)?,
-                    is_by_time: matches!(
-                        partition.transform,
-                        Transform::Year | Transform::Month | Transform::Day | Transform::Hour
-                    ),
-                }),
-                None => None,
-            });
+            sources.push(
+                match column.zip(ty).filter(|_| partition.transform != Transform::Void) {
+                    Some((column, ty)) => Some(PartitionSource {
+                        column,
+                        ty: ty.clone(),
+                        transform: partition.transform,
+                        function: create_transform_function(&partition.transform)?,
+                    }),
+                    None => None,
+                },
+            );
         }
         Ok(Self { sources })
     }
@@ -101,8 +99,7 @@ impl PartitionSplitter {
             let Some((source, array)) = found.filter(|(_, array)| array.is_valid(row)) else {
                 return Ok(None);
             };
-            let transformed =
-                datum(array, row, &source.ty).and_then(|value| source.transform.transform_literal(&value));
+            let transformed = datum(array, row, &source.ty).and_then(|value| source.apply(&value));
             let transformed = transformed
                 .map_err(|error| IcebergError::Row(format!("a value has no partition: {error}")))?;
             Ok(transformed.map(|value| Literal::Primitive(value.literal().clone())))
@@ -112,10 +109,25 @@ impl PartitionSplitter {
 }
 
 impl PartitionSource {
+    fn apply(&self, value: &Datum) -> iceberg::Result<Option<Datum>> {
+        match (self.transform, value.literal()) {
+            // The library truncates bytes only in arrays of its own Arrow.
+            (Transform::Truncate(width), PrimitiveLiteral::Binary(bytes)) => {
+                Ok(Some(Datum::binary(bytes.iter().copied().take(width as usize))))
+            }
+            _ => self.function.transform_literal(value),
+        }
+    }
+
     fn values(&self, column: &ArrayRef) -> Result<ArrayRef> {
+        // All timestamps of an hour have the same partition.
+        let is_by_time = matches!(
+            self.transform,
+            Transform::Year | Transform::Month | Transform::Day | Transform::Hour
+        );
         let hour = match column.data_type() {
-            DataType::Timestamp(TimeUnit::Microsecond, _) if self.is_by_time => MICROS_PER_HOUR,
-            DataType::Timestamp(TimeUnit::Nanosecond, _) if self.is_by_time => MICROS_PER_HOUR * 1000,
+            DataType::Timestamp(TimeUnit::Microsecond, _) if is_by_time => MICROS_PER_HOUR,
+            DataType::Timestamp(TimeUnit::Nanosecond, _) if is_by_time => MICROS_PER_HOUR * 1000,
             _ => return Ok(column.clone()),
         };
         let times = cast(column, &DataType::Int64)?;
