@@ -1,7 +1,7 @@
 // Another user of an Iceberg catalog, on Iceberg's Java library: it reads tables, checks their files, and writes beside Holdfast.
 //
-// Its arguments are the catalog's properties as KEY=VALUE. It reads commands `VERB DATABASE.TABLE [ARGUMENT]...` from standard input,
-// and answers each with some lines and then a line with a dot.
+// Its arguments are the catalog's properties as KEY=VALUE. It reads commands `VERB DATABASE.TABLE [ARGUMENT]...` from standard
+// input, and answers each with some lines and then a line with a dot.
 
 import java.io.*;
 import java.util.*;

@@ -107,6 +107,11 @@ impl SharedLake<'_> {
     }
 
     fn partitions_of_any_type_and_history(&mut self) -> Result<()> {
+        self.run("CREATE TABLE prices (net DECIMAL(5, 2), gross DECIMAL(5, 2)) PARTITIONED BY (net, gross)
+                 WITH ('commit.manifest.min-count-to-merge' = '2');
+             INSERT INTO prices VALUES (1, 2); INSERT INTO prices VALUES (3, 4); INSERT INTO prices VALUES (5, 6);")?;
+        self.peer
+            .expect_rows("db.prices", ["1.00|2.00", "3.00|4.00", "5.00|6.00"])?;
         self.run(
             "CREATE TABLE evolved (id BIGINT, ts TIMESTAMP(6), hash BYTES) WITH ('format-version' = '1');",
         )?;

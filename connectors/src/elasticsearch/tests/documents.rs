@@ -140,7 +140,7 @@ fn requests_have_the_form_of_their_version() {
             &[("json.timestamp-format.standard", "ISO-8601")],
             "elasticsearch-8"
         ),
-        "{\"index\":{\"_index\":\"i\"}}\n{\"c0\":\"k\",\"c1\":\"2024-12-31T23:30:00\"}\n"
+        "{\"create\":{\"_index\":\"i\"}}\n{\"c0\":\"k\",\"c1\":\"2024-12-31T23:30:00\"}\n"
     );
 }
 

@@ -181,7 +181,9 @@ impl SnapshotDraft {
     fn upload(&mut self, table: &LoadedTable, location: &str) -> Result<()> {
         let content = block_on(self.memory.new_input(location)?.read())?;
         self.written.push(location.to_owned());
-        table.files.write(location, content)
+        table
+            .files
+            .write(location, with_unique_type_names(content.into()).into())
     }
 
     /// Replaces small manifests of one kind by one, once there are enough of them. Row ids of format version 3 are inherited
@@ -259,6 +261,28 @@ impl SnapshotDraft {
         }
         Ok(manifests)
     }
+}
+
+/// Numbers the `fixed` types in the header of an Avro file, which keeps its length. The library gives two partition fields of
+/// the same decimal type one name, and Java cannot read such a manifest.
+fn with_unique_type_names(mut avro: Vec<u8>) -> Vec<u8> {
+    const BEFORE_NAME: &[u8] = br#""type":"fixed","name":""#;
+    const SYNC_MARKER_BYTES: usize = 16;
+    // The same marker ends the header and the file.
+    let marker = &avro[avro.len().saturating_sub(SYNC_MARKER_BYTES)..];
+    let header_bytes = avro
+        .windows(SYNC_MARKER_BYTES)
+        .position(|bytes| bytes == marker)
+        .unwrap_or(0);
+    let starts: Vec<usize> = (0..header_bytes)
+        .filter(|end| avro[..*end].ends_with(BEFORE_NAME))
+        .collect();
+    for (number, start) in starts.into_iter().enumerate().skip(1) {
+        // The shortest name is `fixed_1`.
+        let prefix = format!("f{number:04}");
+        avro[start..][..prefix.len()].copy_from_slice(prefix.as_bytes());
+    }
+    avro
 }
 
 /// The manifests of a snapshot that still have files.

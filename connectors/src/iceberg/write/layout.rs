@@ -5,7 +5,7 @@ use crate::iceberg::error::{IcebergError, Result};
 use crate::iceberg::options::{CODECS, FORMAT_VERSION, IcebergOptions, UPSERT};
 use crate::iceberg::schema::file_fields;
 use arrow::datatypes::Schema;
-use iceberg::spec::{FormatVersion, PartitionSpecRef, SchemaRef, Transform};
+use iceberg::spec::{FormatVersion, PartitionSpecRef, PrimitiveType, SchemaRef, Transform};
 use parquet::basic::{Compression, GzipLevel, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 use std::collections::BTreeSet;
@@ -112,6 +112,17 @@ impl TableLayout {
             .iter()
             .filter(|partition| partition.transform != Transform::Void)
         {
+            // The library would write the value into manifests as a string, where readers expect 16 bytes.
+            if partition.transform == Transform::Identity
+                && schema
+                    .field_by_id(partition.source_id)
+                    .is_some_and(|field| field.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid))
+            {
+                return Err(IcebergError::Refused(format!(
+                    "the identity partition '{}' of a uuid column is not supported: partition by its bucket",
+                    partition.name
+                )));
+            }
             if partition.transform == Transform::Unknown
                 || schema.as_struct().field_by_id(partition.source_id).is_none()
             {
