@@ -45,7 +45,7 @@ pub use parse::outline::{StatementOutline, outline};
 pub use parse::statement::StopMode;
 pub use session::{
     AnalyzedScript, CatalogScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, ensure_catalog,
-    functions, without_stored_definitions,
+    export_catalogs, functions, with_stored_secrets, without_stored_definitions,
 };
 pub use settings::setting_has_effect;
 pub use types::name as type_name;

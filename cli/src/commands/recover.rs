@@ -6,11 +6,13 @@ use crate::client::script::{SqlScript, read_script};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, colours, or_dash, plural, shortened, timestamp};
+use holdfast_common::secrets::is_masked;
 use holdfast_common::{ClusterId, JobId};
 use holdfast_coordinator::recovery::{Survivor, is_original};
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
 use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
+use holdfast_sql::without_stored_definitions;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -25,7 +27,7 @@ struct RecoveryInputs<'a> {
 
 /// `recover`.
 pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
-    let inputs = RecoveryInputs::read(args)?;
+    let inputs = RecoveryInputs::read(args).await?;
     let client = connect::connect(&args.target)?;
     let request = TakeoverRequest {
         cluster: args
@@ -54,6 +56,17 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
             plural(masked, "job")
         ));
     }
+    let has_masked_definition = |sql: &String| is_masked(&sql[without_stored_definitions(sql).len()..]);
+    if jobs
+        .iter()
+        .flat_map(|job| &job.masked_scripts)
+        .any(has_masked_definition)
+    {
+        errors.push(
+            "secrets of a persistent catalog need no --script: create its definitions in this cluster as the jobs \
+             have them, and repeat the command".to_owned(),
+        );
+    }
     match args.target.output {
         OutputFormat::Json => print_json(
             &json!({ "cluster": lost.cluster, "dry_run": args.dry_run, "jobs": jobs, "errors": errors }),
@@ -67,12 +80,17 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
 }
 
 impl<'a> RecoveryInputs<'a> {
-    fn read(args: &'a RecoverArgs) -> Result<Self, CliError> {
+    async fn read(args: &'a RecoverArgs) -> Result<Self, CliError> {
         let mut scripts = Vec::new();
         for file in &args.scripts {
             // A file with several INSERTs became a script for each job.
             let text = read_script(file)?;
-            let cut = SqlScript::default().then_statement(&text);
+            // It either creates the persistent definitions that it uses, or needs those of the cluster.
+            let mut start = SqlScript::default();
+            let cut = match start.then_statement(&text) {
+                Ok(cut) => Ok(cut),
+                Err(_) => start.then_typed(&text, &args.target).await,
+            };
             let cut =
                 cut.map_err(|failure| CliError::usage(format!("{}: {}", file.display(), failure.message)))?;
             scripts.extend(cut.agenda.scripts().map(ToString::to_string));
@@ -129,7 +147,8 @@ impl<'a> RecoveryInputs<'a> {
         let original = |masked: &String| {
             known
                 .iter()
-                .find(|script| is_original(script, masked))
+                .filter(|script| is_original(script, masked))
+                .min_by_key(|script| is_masked(script))
                 .map(ToString::to_string)
         };
         request.scripts = job.masked_scripts.iter().filter_map(original).collect();

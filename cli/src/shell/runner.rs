@@ -29,7 +29,7 @@ A statement ends with a semicolon.
   SHOW TABLES | VIEWS | DATABASES | CATALOGS | FUNCTIONS | CREATE TABLE t
   CREATE CATALOG c WITH ('type' = 'holdfast')                  keeps definitions
   DESCRIBE t                    shows the columns
-  SHOW JOBS, STOP JOB 'id' [WITH SAVEPOINT] [WITH DRAIN]
+  SHOW JOBS, DESCRIBE JOB 'id', STOP JOB 'id' [WITH SAVEPOINT] [WITH DRAIN]
   SET ['key' = 'value'], RESET ['key']
   CLEAR, HELP, QUIT";
 
@@ -380,11 +380,20 @@ impl ScriptRunner {
             ScriptStep::ChangePersistentCatalog(change) => {
                 catalog::change(&self.client()?, script, change).await?
             }
-            ScriptStep::ShowJobs => {
+            ScriptStep::ShowJobs | ScriptStep::DescribeJob(_) => {
                 let mut known: JobsOverview = self
                     .client()?
                     .read(&RestRequest::get("/v1/jobs/overview"))
                     .await?;
+                if let ScriptStep::DescribeJob(text) = step {
+                    let id = crate::client::resolve::resolve(&self.client()?, text).await?;
+                    known.jobs.retain(|job| job.jid == id);
+                    if known.jobs.is_empty() {
+                        return Err(CliError::usage(format!(
+                            "there is no job {id}; SHOW JOBS lists the jobs"
+                        )));
+                    }
+                }
                 known.jobs.sort_by_key(|job| job.start_time);
                 let rows = known
                     .jobs

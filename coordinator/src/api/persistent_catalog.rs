@@ -27,6 +27,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
         .route("/catalog", get(list).post(post))
         .route("/catalog/revision", get(revision))
+        .route("/catalog/script", get(export))
 }
 
 /// The log's catalogs, and those that the configuration names. The next change writes these to the log, too.
@@ -57,6 +58,17 @@ async fn list(State(api): ApiState) -> JsonResult<CatalogListing> {
             .run_limited(move |_| CatalogListing::masked(&store))
             .await?,
     ))
+}
+
+/// `GET /v1/catalog/script`.
+async fn export(State(api): ApiState) -> JsonResult<Value> {
+    let store = with_configured(&api, logged(&api));
+    let exporting = api
+        .deps
+        .planner
+        .run_limited(move |_| holdfast_sql::export_catalogs(&store));
+    let sql = exporting.await??;
+    Ok(Json(json!({ "sql": sql })))
 }
 
 /// `GET /v1/catalog/revision`.

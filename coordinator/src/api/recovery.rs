@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use holdfast_common::features::JOB_RECORDS;
-use holdfast_common::{ClusterId, JobId, layout};
+use holdfast_common::{ClusterId, JobId, layout, secrets};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::{ClusterIdentity, Job, JobStatus};
@@ -193,7 +193,16 @@ pub(super) async fn recover_job(
     record.job = rebuild::with_checkpoints(store, cluster, record.job)
         .await
         .map_err(storage_failed)?;
-    let missing = record.unmask(&request.scripts);
+    // A job's script also has the secrets of its stored definitions, which the user may have created again.
+    let masked = record.unmask(&[]);
+    let originals: Vec<String> = request
+        .scripts
+        .iter()
+        .chain(&masked)
+        .map(|sql| holdfast_sql::with_stored_secrets(sql, &state.catalog.definitions))
+        .filter(|sql| !secrets::is_masked(sql))
+        .collect();
+    let missing = record.unmask(&originals);
     let mut job = record.job;
     let has_ended = job.status.is_terminal();
     if !missing.is_empty() && !has_ended {

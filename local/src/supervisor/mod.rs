@@ -248,7 +248,11 @@ impl LocalSupervisor {
             .history
             .decide(exit_reason, since.elapsed(), restart_enabled);
         child.history = history;
-        tracing::warn!(role = entry.role, id = entry.id, pid, exit = %exit_reason, ?decision, "process exited");
+        if matches!(exit_reason, ExitReason::Code(0)) || matches!(decision, ProcessRestartDecision::Removed) {
+            tracing::info!(role = entry.role, id = entry.id, pid, exit = %exit_reason, ?decision, "process exited");
+        } else {
+            tracing::warn!(role = entry.role, id = entry.id, pid, exit = %exit_reason, ?decision, "process exited");
+        }
         if let Some(event_lines) = describe_exit(&entry.role, entry.id, pid, exit_reason, decision) {
             // There may be no subscriber.
             let _ = self.event_lines.send(event_lines);

@@ -5,8 +5,28 @@ use crate::error::{PlanError, Result};
 use crate::parse::name::QualifiedName;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::LogicalPlan;
+use holdfast_common::catalog::DefinitionKind;
 
 impl Catalog {
+    /// The view that `ALTER VIEW … AS` replaces. A stored one is not bound, since its tables may be gone.
+    pub(crate) fn altered_view(&self, name: &QualifiedName) -> Result<RelationKey> {
+        let full_name = self.databases.full_name(name)?;
+        let stored = self.databases.persistent.find_relation(&full_name);
+        if !self.declares(name) && stored.is_some_and(|(key, _)| key.kind == DefinitionKind::View) {
+            return Ok(RelationKey {
+                name: full_name,
+                temporary: false,
+            });
+        }
+        match self.relation(name)? {
+            (key, Relation::View { .. }) => Ok(key),
+            _ => Err(PlanError::new(
+                name.pos,
+                format!("'{name}' is a table: ALTER VIEW needs a view"),
+            )),
+        }
+    }
+
     /// Checks that a table replaces only a table, and a view only a view. Returns the views that go on reading a replaced view;
     /// those of a table are reported by [`Self::views_of_dropped`].
     pub(crate) fn prepare_replace(

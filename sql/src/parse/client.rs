@@ -1,6 +1,7 @@
 //! The grammar of the statements around jobs: settings, catalogs, databases, views, DROP, ALTER and SHOW.
 
 use super::ddl;
+use super::name::QualifiedName;
 use super::script::ScriptParser;
 use super::statement::StopMode;
 use super::statement::{
@@ -36,7 +37,7 @@ impl ScriptParser<'_> {
             }
             "CREATE" => self.create(pos)?,
             "DROP" => self.drop(pos)?,
-            "ALTER" => define(self.alter(pos)?),
+            "ALTER" => self.alter(pos)?,
             "USE" if self.take_words(&["CATALOG"]) => define(Definition::UseCatalog(self.ident()?)),
             "USE" if self.take_words(&["MODULES"]) => {
                 return Err(PlanError::unsupported(pos, "USE MODULES", ""));
@@ -45,6 +46,16 @@ impl ScriptParser<'_> {
             "SHOW" if self.take_words(&["JOBS"]) => StatementKind::ShowJobs,
             "SHOW" => show(self.show(pos)?),
             "DESCRIBE" | "DESC" => {
+                // Without a string after it, JOB is the name of a table.
+                let has_string = matches!(
+                    self.parser.peek_nth_token_ref(1).token,
+                    Token::SingleQuotedString(_)
+                );
+                if has_string && self.take_words(&["JOB"]) {
+                    return self
+                        .string("the job's id in single quotes")
+                        .map(StatementKind::DescribeJob);
+                }
                 self.take_words(&["EXTENDED"]);
                 show(ShowStatement::List(ShowListing::Columns(self.name()?), None))
             }
@@ -172,14 +183,24 @@ impl ScriptParser<'_> {
         let columns = self.column_list()?;
         self.comment()?;
         self.expect_words(&["AS"])?;
+        Ok(CreateView {
+            temporary,
+            if_not_exists,
+            columns,
+            ..self.view_query(name)?
+        })
+    }
+
+    /// The view of the query that comes next.
+    fn view_query(&mut self, name: QualifiedName) -> Result<CreateView> {
         let start = self.pos();
         let query = self.query()?;
         let query_text = self.hinted_text_since(start).to_owned();
         Ok(CreateView {
             name,
-            temporary,
-            if_not_exists,
-            columns,
+            temporary: false,
+            if_not_exists: false,
+            columns: Vec::new(),
             query,
             query_text,
         })
@@ -226,12 +247,17 @@ impl ScriptParser<'_> {
         Err(self.rejection(pos, "DROP", "TABLE, VIEW, FUNCTION, DATABASE or CATALOG"))
     }
 
-    fn alter(&mut self, pos: Pos) -> Result<Definition> {
+    fn alter(&mut self, pos: Pos) -> Result<StatementKind> {
+        let is_view = self.peek_word(0).as_deref() == Some("VIEW");
         if !self.table_or_view() {
             return Err(self.rejection(pos, "ALTER", "TABLE or VIEW"));
         }
         let if_exists = self.if_exists();
         let name = self.name()?;
+        if is_view && !if_exists && self.take_words(&["AS"]) {
+            crate::level::require_patterns_and_functions("ALTER VIEW ... AS", pos)?;
+            return Ok(StatementKind::AlterView(Box::new(self.view_query(name)?)));
+        }
         let change = if self.take_words(&["RENAME", "TO"]) {
             Alteration::Rename(self.name()?)
         } else if self.take_words(&["SET"]) {
@@ -244,11 +270,11 @@ impl ScriptParser<'_> {
         } else {
             return Err(self.rejection(self.pos(), "ALTER ...", "ADD, MODIFY, DROP, RENAME, SET or RESET"));
         };
-        Ok(Definition::Alter {
+        Ok(define(Definition::Alter {
             name,
             if_exists,
             change,
-        })
+        }))
     }
 
     fn show(&mut self, pos: Pos) -> Result<ShowStatement> {

@@ -20,8 +20,6 @@ pub enum StatementOutline {
     ShowSettings,
     /// Any other `SHOW` or `DESCRIBE`.
     Show,
-    /// `DESCRIBE JOB 'id'`
-    DescribeJob(String),
     /// `USE`
     Use,
     /// `CREATE`, `ALTER` or `DROP` without a job, or a statement without effect.
@@ -52,12 +50,9 @@ pub fn outline(text: &str) -> Result<StatementOutline> {
         .map(|token| token.to_string().to_uppercase())
         .collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match (&words[..], tokens.last()) {
-        (["BEGIN", "STATEMENT", "SET"], _) => return Ok(StatementOutline::BeginStatementSet),
-        (["END"], _) => return Ok(StatementOutline::EndStatementSet),
-        (["DESCRIBE" | "DESC", "JOB", _], Some(Token::SingleQuotedString(job))) => {
-            return Ok(StatementOutline::DescribeJob(job.clone()));
-        }
+    match words[..] {
+        ["BEGIN", "STATEMENT", "SET"] => return Ok(StatementOutline::BeginStatementSet),
+        ["END"] => return Ok(StatementOutline::EndStatementSet),
         _ => {}
     }
     crate::stack::deep(|| {
@@ -90,11 +85,13 @@ fn of_statement(statement: &Statement) -> StatementOutline {
             Definition::UseCatalog(_) | Definition::UseDatabase(_) => StatementOutline::Use,
             _ => StatementOutline::Define,
         },
-        StatementKind::NoEffect(_) => StatementOutline::Define,
+        StatementKind::NoEffect(_) | StatementKind::AlterView(_) => StatementOutline::Define,
         StatementKind::Show(what) if matches!(**what, ShowStatement::Settings) => {
             StatementOutline::ShowSettings
         }
-        StatementKind::Show(_) | StatementKind::ShowJobs => StatementOutline::Show,
+        StatementKind::Show(_) | StatementKind::ShowJobs | StatementKind::DescribeJob(_) => {
+            StatementOutline::Show
+        }
         _ => StatementOutline::Other,
     }
 }

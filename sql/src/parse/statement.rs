@@ -26,6 +26,8 @@ pub(crate) enum StatementKind {
     Define(Box<Definition>),
     /// `CREATE OR REPLACE` of a table, a view or a function: the statement without those words.
     OrReplace(Box<StatementKind>),
+    /// `ALTER VIEW … AS query`
+    AlterView(Box<CreateView>),
     /// One INSERT, or those of a statement set.
     Inserts(Vec<Insert>),
     /// `CREATE TABLE … AS query`
@@ -34,6 +36,7 @@ pub(crate) enum StatementKind {
     Query(Box<Query>),
     Show(Box<ShowStatement>),
     ShowJobs,
+    DescribeJob(String),
     StopJob(String, StopMode),
     /// A statement that has nothing to do here, by its name.
     NoEffect(&'static str),

@@ -6,6 +6,7 @@
 //! they use of external and persistent catalogs.
 
 mod excerpt;
+mod export;
 mod function;
 mod job;
 mod persistent;
@@ -14,8 +15,9 @@ mod resolve;
 pub(crate) mod script;
 mod show;
 
+pub use export::export_catalogs;
 pub use persistent::ensure_catalog;
-pub use pins::without_stored_definitions;
+pub use pins::{with_stored_secrets, without_stored_definitions};
 pub use show::functions;
 
 use crate::catalog::{CatalogAnswers, CatalogSubject};
@@ -77,6 +79,8 @@ pub enum ScriptStep {
     ChangePersistentCatalog(CatalogScript),
     /// `SHOW JOBS`
     ShowJobs,
+    /// `DESCRIBE JOB`, with the job's id or name.
+    DescribeJob(String),
     /// `STOP JOB`
     StopJob(StopJob),
     /// `HELP`

@@ -158,7 +158,7 @@ fn view_text(name: &FullName, view: &CreateView) -> String {
     )
 }
 
-fn database_text(verb: &str, database: &DatabaseName) -> String {
+pub(super) fn database_text(verb: &str, database: &DatabaseName) -> String {
     format!("{verb} {}.{};", quoted(&database.catalog), quoted(&database.name))
 }
 

@@ -11,6 +11,7 @@
 
 use crate::error::Pos;
 use holdfast_common::catalog::{DefinitionKey, DefinitionKind, StoredDefinitions};
+use holdfast_common::secrets::{hide_script, is_masked};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -129,6 +130,28 @@ pub(super) fn has_valid_names(key: &DefinitionKey) -> bool {
 #[must_use]
 pub fn without_stored_definitions(sql: &str) -> &str {
     split(sql).0
+}
+
+/// A job's script in which each masked definition is replaced by the stored one, if the two differ only in their secrets.
+#[must_use]
+pub fn with_stored_secrets(sql: &str, stored: &StoredDefinitions) -> String {
+    let script = without_stored_definitions(sql);
+    let mut unmasked = script.to_owned();
+    for comment in sql[script.len()..].split(HEADER).skip(1) {
+        let written = format!("{HEADER}{comment}");
+        let original =
+            read_comment(comment)
+                .filter(|_| is_masked(&written))
+                .and_then(|(positions, key, _)| {
+                    let definition = Arc::clone(stored.get(&key)?);
+                    let used: StoredDefinitions = [(key, definition)].into();
+                    let pins: Pins = positions.into_iter().map(|pos| (pos, used.clone())).collect();
+                    Some(comments(&pins, stored))
+                });
+        let original = original.filter(|original| hide_script(original) == hide_script(&written));
+        unmasked += &original.unwrap_or(written);
+    }
+    unmasked
 }
 
 #[cfg(test)]

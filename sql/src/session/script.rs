@@ -283,13 +283,14 @@ impl ScriptAnalyzer {
                 self.job(job, explained, &text, pos)?;
             }
             StatementKind::CreateTableAs(table, query) => self.create_table_as(table, *query, &text, pos)?,
-            StatementKind::OrReplace(_) => {
+            StatementKind::OrReplace(_) | StatementKind::AlterView(_) => {
                 return Err(PlanError::syntax(pos, "syntax error: OR REPLACE is repeated"));
             }
             StatementKind::Show(what) => {
                 self.step(show::result(&self.catalog, &self.settings, &what, pos)?, pos)?
             }
             StatementKind::ShowJobs => self.step(ScriptStep::ShowJobs, pos)?,
+            StatementKind::DescribeJob(job) => self.step(ScriptStep::DescribeJob(job), pos)?,
             StatementKind::StopJob(job, mode) => {
                 let directory = self.settings.written.get(SAVEPOINT_DIR.info.key).cloned();
                 self.step(ScriptStep::StopJob(StopJob { job, mode, directory }), pos)?;
@@ -405,6 +406,14 @@ impl ScriptAnalyzer {
 
     /// Tells the catalog whether a statement replaces what has its name, and returns the rest of the statement.
     fn without_or_replace(&mut self, kind: StatementKind, pos: Pos) -> Result<StatementKind> {
+        let kind = match kind {
+            StatementKind::AlterView(mut view) => {
+                view.temporary = self.catalog.altered_view(&view.name)?.temporary;
+                let create = StatementKind::Define(Box::new(Definition::CreateView(view)));
+                StatementKind::OrReplace(Box::new(create))
+            }
+            other => other,
+        };
         self.catalog.replaces = matches!(kind, StatementKind::OrReplace(_));
         let StatementKind::OrReplace(kind) = kind else {
             return Ok(kind);

@@ -1,6 +1,7 @@
 //! What an operator sees: `status`, `top`, `logs`, and the processes' logs.
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use tests::cluster::{Cluster, Options, with_cluster};
 use tests::wait::{self, SOON};
@@ -133,4 +134,23 @@ fn top_and_json_logs_show_a_job_and_an_orderly_stop_logs_no_warning() {
         ensure!(warnings.is_empty(), "{}", warnings.join("\n"));
         Ok(())
     });
+}
+
+#[test]
+fn up_warns_of_a_killed_worker_but_not_of_a_stopped_one() -> Result<()> {
+    let cluster = Cluster::prepare(&std::env::temp_dir(), "clean-exit", Options::default())?;
+    cluster
+        .cli(&["up", "--detach", "--coordinators=1", "--workers=2"])?
+        .expect_code(0)?;
+    let cases = [(Signal::SIGTERM, "INFO"), (Signal::SIGKILL, "WARN")];
+    for (index, (signal, level)) in cases.into_iter().enumerate() {
+        cluster.signal(&cluster.workers()?[index], signal)?;
+        let line = wait::until("the exit in the log", wait::LATER, || {
+            let log = std::fs::read_to_string(cluster.dir().join("log/supervisor.log"))?;
+            let mut exits = log.lines().filter(|line| line.contains("process exited"));
+            Ok(exits.nth(index).map(str::to_owned))
+        })?;
+        ensure!(line.contains(level), "{line}");
+    }
+    cluster.cli(&["down"])?.expect_code(0).map(drop)
 }

@@ -1,5 +1,6 @@
 //! The catalog in the log, from the command line and from REST, through failovers and restarts.
 
+use crate::recover::lose_disks;
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -230,6 +231,90 @@ fn jobs_get_secrets_that_no_client_sees_and_repetitions_change_nothing() {
             Ok(logs(cluster)?.contains("dropped the view 'shop.default.guarded'"))
         })?;
         ensure!(!logs(cluster)?.contains(SECRET));
+        Ok(())
+    });
+}
+
+#[test]
+fn an_export_brings_back_the_catalog_and_the_secrets_of_recovered_jobs() {
+    with_cluster("catalog-recover", small(), |cluster| {
+        // The names sort before those that they use.
+        let ddl = format!(
+            "{SHOP} CREATE DATABASE other; CREATE FUNCTION fourfold(x INT) RETURN twice(twice(x));
+             CREATE VIEW other.z AS SELECT fourfold(n) AS n FROM doubled; CREATE VIEW a AS SELECT * FROM other.z;
+             CREATE VIEW guarded AS SELECT * FROM (SELECT n, CAST(n AS STRING) AS passwd FROM ticks)
+             WHERE passwd = '{SECRET}' OR n > 0;"
+        );
+        command(cluster, "run", &ddl)?.expect_code(0)?;
+        let with_own_secret = JOB.replace("ticks", "guarded WHERE passwd = 'an0ther' OR n > 1");
+        let jobs = [
+            cluster.submit_running(&JOB.replace("ticks", "guarded"))?,
+            cluster.submit_running(&with_own_secret)?,
+        ];
+        for job in &jobs {
+            cluster.wait_checkpoints(job, 2)?;
+        }
+        let before = listing(cluster)?;
+        let export = cluster.rest().get("/v1/catalog/script", LATER)?;
+        let export = export["sql"].as_str().context("no script")?;
+        ensure!(!export.contains(SECRET), "{export}");
+
+        lose_disks(cluster)?;
+        let refused = cluster.cli(&["recover", "-o", "json"])?.expect_code(1)?;
+        refused.expect_text("secrets of a persistent catalog")?;
+        // No job starts with only some of its secrets.
+        let report: Value = serde_json::from_str(&refused.stdout)?;
+        let mut listed = report["jobs"].as_array().into_iter().flatten();
+        let second = listed
+            .find(|job| job["jid"] == jobs[1].0.as_str())
+            .context("no job")?;
+        let masked = second["masked_scripts"][0].as_str().context("no script")?;
+        command(
+            cluster,
+            "recover --script",
+            &masked.replacen("******", "an0ther", 1),
+        )?
+        .expect_code(1)?
+        .expect_text("0 jobs to resume")?;
+
+        command(cluster, "run", &export.replace("******", SECRET))?.expect_code(0)?;
+        ensure!(listing(cluster)?["definitions"] == before["definitions"]);
+        ensure!(answer(cluster, "SELECT * FROM a;")?["fields"] == json!(["168"]));
+        cluster
+            .cli(&["recover"])?
+            .expect_code(1)?
+            .expect_text("1 job to resume")?;
+        command(cluster, "recover --script", &with_own_secret)?.expect_code(0)?;
+        jobs.iter()
+            .try_for_each(|job| cluster.wait_running(job).map(drop))
+    });
+}
+
+#[test]
+fn views_are_altered_and_jobs_described() {
+    with_cluster("catalog-alter-view", small(), |cluster| {
+        command(cluster, "run", SHOP)?.expect_code(0)?;
+        answer(
+            cluster,
+            "DROP TABLE numbers; ALTER VIEW doubled AS SELECT twice(4) AS m;",
+        )?;
+        let temporary = "CREATE TEMPORARY VIEW doubled AS SELECT 1; ALTER VIEW doubled AS SELECT 2; SELECT * FROM doubled;";
+        ensure!(answer(cluster, temporary)?["fields"] == json!(["2"]));
+        ensure!(answer(cluster, "SELECT m FROM doubled;")?["fields"] == json!(["8"]));
+
+        let job = cluster.submit_running(JOB)?;
+        let rows = answer(cluster, "DESCRIBE JOB 'copy';")?["rows"].take();
+        ensure!(rows[0][0] == job.0.as_str() && rows[1].is_null(), "{rows}");
+        ensure!(answer(cluster, "CREATE TABLE job (a INT); DESCRIBE job;")?["rows"][0][0] == "a");
+        for (sql, expected) in [
+            ("ALTER VIEW ticks AS SELECT 1", "is a table"),
+            ("ALTER VIEW missing AS SELECT 1", "unknown table 'missing'"),
+            (&format!("DESCRIBE JOB '{:032}'", 0), "there is no job"),
+        ] {
+            command(cluster, "sql -f", &format!("USE CATALOG shop; {sql};"))?
+                .expect_code(2)?
+                .expect_text(expected)?;
+        }
         Ok(())
     });
 }

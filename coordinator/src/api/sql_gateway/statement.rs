@@ -89,10 +89,7 @@ impl SqlContext {
         let kind = deps.planner.run_limited(move |_| outline(&text)).await??;
         let properties = self.properties.with(&caller.api, request.settings).await?;
         // Even a definition can make this coordinator read a secret and connect to a server.
-        if !matches!(
-            kind,
-            Set(..) | Reset(_) | ShowSettings | Show | DescribeJob(_) | Use
-        ) {
+        if !matches!(kind, Set(..) | Reset(_) | ShowSettings | Show | Use) {
             caller.require_admin().await?;
         }
         if request.only_configures && !matches!(kind, Set(..) | Reset(_) | Use | Define) {
@@ -144,7 +141,6 @@ impl SqlContext {
                     rows.collect(),
                 )));
             }
-            (DescribeJob(job), None) => return show_jobs(caller, &properties, Some(&job)).await,
             (Show | Use | Define | Insert | Other, None) => {
                 return self.run(caller, &properties, &request.text).await;
             }
@@ -216,6 +212,7 @@ async fn run_step(
         }
         ScriptStep::StopJob(stop) => return jobs::stop(caller, &stop).await,
         ScriptStep::ShowJobs => return show_jobs(caller, properties, None).await,
+        ScriptStep::DescribeJob(job) => return show_jobs(caller, properties, Some(&job)).await,
         ScriptStep::Explain(sql) => StatementResult::cell("result", &explain(caller, &sql).await?.text),
         ScriptStep::Rows { columns, rows } => StatementResult::table(&columns, rows),
         ScriptStep::Text(text) => StatementResult::cell("result", &text),

@@ -67,6 +67,9 @@ security.rest.read-only-token-file: /etc/holdfast-security/look.token
 {{- $settings := dict }}
 {{- include "holdfast.flatten" (dict "from" (include "holdfast.derivedConfig" . | fromYaml) "into" $settings) }}
 {{- include "holdfast.flatten" (dict "from" .Values.config "into" $settings) }}
+{{- if ne (get $settings "rest.port" | default "8081") "8081" }}
+{{- fail "the Service and the probes need REST on port 8081; remove rest.port from config" }}
+{{- end }}
 {{- if .Values.workers.enabled }}
 {{- $_ := required "snapshot storage is missing; set storage.checkpointDir or storage.existingClaim" (get $settings "execution.checkpointing.dir") }}
 {{- end }}

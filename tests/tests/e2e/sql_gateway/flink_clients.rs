@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use std::path::Path;
 use std::process::Command;
 use tests::binary::{self, Said};
+use tests::cluster::Cluster;
 use tests::wait::LATER;
 
 /// The client sends all of its configuration to the gateway.
@@ -120,4 +121,31 @@ SELECT missing FROM endless;"
         );
     }
     java(dir.path(), "wrong", &args)?.expect_text("invalid token")
+}
+
+#[test]
+#[ignore = "needs Java and Flink's jars: .ci/suite sql-gateway"]
+fn flinks_sql_client_connects_with_the_manuals_tls_settings() -> Result<()> {
+    let cluster = Cluster::prepare(&std::env::temp_dir(), "sql-gateway-tls", super::options(1))?;
+    let up = "up --secure --detach --coordinators 1 --workers 0 --config holdfast.yaml";
+    cluster.cli(&Vec::from_iter(up.split(' ')))?.expect_code(0)?;
+    let dir = cluster.dir().join("conf/certificates");
+    let manual = include_str!("../../../../docs/guides/sql-gateway.md")
+        .lines()
+        .map(str::trim);
+    let import = manual
+        .clone()
+        .find_map(|line| line.strip_prefix("keytool "))
+        .context("no keytool command")?;
+    let mut keytool = Command::new("keytool");
+    keytool.args(import.split(' ')).current_dir(&dir);
+    binary::run_command(keytool, import.to_owned(), LATER)?.expect_code(0)?;
+    let settings = Vec::from_iter(manual.filter(|line| line.starts_with("security.ssl.")));
+    std::fs::write(dir.join("config.yaml"), settings.join("\n"))?;
+    std::fs::write(dir.join("script.sql"), "SHOW CATALOGS;")?;
+    let token = std::fs::read_to_string(dir.join("look.token"))?;
+    let address = cluster.coordinators()?.remove(0).rest.context("no address")?;
+    let line = format!("org.apache.flink.table.client.SqlClient gateway -e https://{address} -f script.sql");
+    java(&dir, token.trim(), &Vec::from_iter(line.split(' ')))?.expect_text("| default_catalog |")?;
+    cluster.cli(&["down"])?.expect_code(0).map(drop)
 }
