@@ -15,6 +15,7 @@ use DefinitionKind::{Database, Function, Table, View};
 use holdfast_common::catalog::{CatalogStore, DefinitionKey, DefinitionKind};
 use holdfast_common::limits::CATALOG_DEFINITION_BYTES_MAX;
 use holdfast_common::secrets::hide_script;
+use sqlparser::ast::{SelectItem, SetExpr};
 use std::sync::Arc;
 
 /// Whether a statement changes a persistent catalog. `DROP` and `ALTER` prefer a temporary object of the name.
@@ -80,11 +81,21 @@ pub(super) fn apply(catalog: &mut Catalog, definition: Definition, text: &str, p
                 pos,
             )
         }
-        Definition::CreateView(view) => {
+        Definition::CreateView(mut view) => {
             let Some(name) = free(catalog, &view.name, View, view.if_not_exists)? else {
                 return Ok(());
             };
-            rename(Binder::new(catalog).table(&view.query, pos)?, &view.columns, pos)?;
+            let plan = Binder::new(catalog).table(&view.query, pos)?;
+            let source = match (&*view.query.body, &view.query.with) {
+                (SetExpr::Table(_), None) => view.query_text.get("TABLE".len()..).map(str::to_owned),
+                (query, _) => selects_all(query).then(|| format!(" ({})", view.query_text)),
+            };
+            if let Some(source) = source.filter(|_| !view.columns.is_empty()) {
+                // A column list goes by position, so after ALTER TABLE its names would mean other columns.
+                let names = Vec::from_iter(plan.schema().fields().iter().map(|field| quoted(field.name())));
+                view.query_text = format!("SELECT {} FROM{source}", names.join(", "));
+            }
+            rename(plan, &view.columns, pos)?;
             catalog.hints.check_taken()?;
             store(catalog, &name, View, &current, &view_text(&name, &view), pos)
         }
@@ -138,6 +149,19 @@ pub(super) fn apply(catalog: &mut Catalog, definition: Definition, text: &str, p
         | Definition::Reset(_)
         | Definition::UseDatabase(_)
         | Definition::UseCatalog(_) => Ok(()),
+    }
+}
+
+/// Whether a `*` decides which columns a query has.
+fn selects_all(query: &SetExpr) -> bool {
+    match query {
+        SetExpr::Select(select) => select
+            .projection
+            .iter()
+            .any(|item| matches!(item, SelectItem::Wildcard(..) | SelectItem::QualifiedWildcard(..))),
+        SetExpr::Query(query) => selects_all(&query.body),
+        SetExpr::SetOperation { left, .. } => selects_all(left),
+        _ => false,
     }
 }
 

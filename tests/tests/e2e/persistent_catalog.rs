@@ -318,3 +318,32 @@ fn views_are_altered_and_jobs_described() {
         Ok(())
     });
 }
+
+#[test]
+fn a_views_column_list_keeps_its_meaning_when_the_table_changes() {
+    with_cluster("catalog-column-list", small(), |cluster| {
+        let views = [
+            ("(x) AS SELECT * FROM numbers", json!(["21"])),
+            ("(x) AS TABLE numbers", json!(["21"])),
+            (
+                "(x, y) AS SELECT t.*, n + 1 AS k FROM numbers t",
+                json!(["21", "22"]),
+            ),
+            (
+                "(x, y) AS SELECT * FROM numbers a JOIN doubled b ON 2 * a.n = b.n",
+                json!(["21", "42"]),
+            ),
+        ];
+        command(cluster, "run", SHOP)?.expect_code(0)?;
+        for (view, expected) in views {
+            answer(
+                cluster,
+                &format!("CREATE OR REPLACE VIEW v {view}; ALTER TABLE numbers ADD m INT FIRST;"),
+            )?;
+            let row = answer(cluster, "SELECT * FROM v;")?;
+            ensure!(row["fields"] == expected, "{view}: {row}");
+            answer(cluster, "ALTER TABLE numbers DROP m;")?;
+        }
+        Ok(())
+    });
+}
