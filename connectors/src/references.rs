@@ -220,7 +220,14 @@ fn placeholder(table: &TableSpec, key: &str) -> Option<String> {
         "hosts" => "https://host.invalid:9200",
         "hostname" => "host.invalid",
         "properties.bootstrap.servers" => "host.invalid:9092",
-        "username" | "properties.group.id" | "properties.client.id" => "name",
+        "username" | "jdbc.user" | "properties.group.id" | "properties.client.id" => "name",
+        "uri"
+            if ["catalog-impl", "catalog-type"]
+                .into_iter()
+                .any(|key| option(key).to_lowercase().contains("jdbc")) =>
+        {
+            "jdbc:postgresql://host.invalid/db"
+        }
         "uri" | "oauth2-server-uri" | "s3.endpoint" => "https://host.invalid",
         _ if key.ends_with(".url") => "https://user:password@host.invalid",
         _ if secrets::is_secret(key) && !key.ends_with("source") => "user:password",

@@ -1,4 +1,5 @@
-//! Lists a server's databases and tables, and reads the columns of a table.
+//! Lists a server's databases and tables, reads the columns of a table, and runs the statements of a catalog that is
+//! stored in tables.
 
 use crate::connection::{SqlConnection, with_timeout};
 use crate::{DatabaseUrl, Error, SqlDialect, TableDefinition, mysql, postgres};
@@ -46,7 +47,31 @@ impl CatalogClient {
         Ok(Self { connection, dialect })
     }
 
-    async fn texts(&mut self, sql: &str) -> Result<Vec<Vec<String>>, Error> {
+    /// A text as an SQL expression, whatever the server's SQL mode is.
+    #[must_use]
+    pub fn literal(dialect: SqlDialect, text: &str) -> String {
+        match dialect {
+            SqlDialect::Postgres => postgres::literal(text),
+            SqlDialect::MySql => mysql::literal(text),
+        }
+    }
+
+    /// Runs and commits an INSERT, UPDATE or DELETE. Returns the number of its rows.
+    ///
+    /// # Errors
+    /// If the statement fails. After a transient error it may have been committed.
+    pub async fn change(&mut self, sql: &str) -> Result<u64, Error> {
+        if let SqlConnection::MySql(connection) = &mut self.connection {
+            return with_timeout(QUERY_TIMEOUT, connection.execute(sql, &[])).await;
+        }
+        Ok(self.texts(&format!("{sql} RETURNING ''::text")).await?.len() as u64)
+    }
+
+    /// Runs and commits a statement whose columns, if it has any, are texts. NULL is the empty text.
+    ///
+    /// # Errors
+    /// If the statement fails.
+    pub async fn texts(&mut self, sql: &str) -> Result<Vec<Vec<String>>, Error> {
         match &mut self.connection {
             SqlConnection::Postgres(connection) => with_timeout(QUERY_TIMEOUT, connection.texts(sql)).await,
             SqlConnection::MySql(connection) => with_timeout(QUERY_TIMEOUT, connection.texts(sql)).await,

@@ -1,7 +1,7 @@
 //! A client for PostgreSQL, MySQL and MariaDB, addressed by JDBC URLs. No other crate uses their drivers.
 //!
-//! Values cross this crate as the text that the database reads and writes, so the server converts between similar types. They
-//! are always statement parameters. The crate knows neither Arrow nor table options.
+//! Values cross this crate as the text that the database reads and writes, so the server converts between similar types. The
+//! values of a job's rows are always statement parameters. The crate knows neither Arrow nor table options.
 
 mod catalog;
 mod connection;

@@ -29,7 +29,10 @@ pub(super) fn respond(table: &IcebergOptions, action: &CatalogAction) -> Result<
             "the database already exists: write CREATE DATABASE IF NOT EXISTS",
         ),
         CatalogAction::DropDatabase { if_exists, cascade } => {
-            for name in catalog.tables()? {
+            let tables = catalog.tables()?;
+            // A namespace of a JDBC catalog may exist only through its tables.
+            let had_tables = !tables.is_empty();
+            for name in tables {
                 require(
                     *cascade,
                     "the database is not empty: write CASCADE to drop its tables, too",
@@ -41,7 +44,7 @@ pub(super) fn respond(table: &IcebergOptions, action: &CatalogAction) -> Result<
                 .drop_table()?;
             }
             require(
-                catalog.drop_database()? || *if_exists,
+                catalog.drop_database()? || had_tables || *if_exists,
                 "the database does not exist: write DROP DATABASE IF EXISTS",
             )
         }

@@ -13,6 +13,8 @@ pub(super) const UPSERT: &str = "write.upsert.enabled";
 /// The same as an option of one INSERT.
 const UPSERT_OPTION: &str = "upsert-enabled";
 pub(super) const FORMAT_VERSION: &str = "format-version";
+pub(super) const JDBC_SCHEMA_VERSION: &str = "jdbc.schema-version";
+pub(super) const JDBC_INIT_TABLES: &str = "jdbc.init-catalog-tables";
 /// Parquet's codecs by Iceberg's names, the default first.
 pub(super) const CODECS: [&str; 6] = ["zstd", "snappy", "gzip", "lz4", "uncompressed", "none"];
 
@@ -23,6 +25,13 @@ pub(super) enum CatalogAddress {
     Rest(String),
     /// The warehouse of a Hadoop catalog, without a slash at its end.
     Hadoop(String),
+    /// A JDBC catalog, in the database of [`database_url`].
+    Jdbc {
+        /// One database can have several catalogs.
+        name: String,
+        /// Where new tables are stored, without a slash at its end.
+        warehouse: String,
+    },
 }
 
 /// A checked table.
@@ -63,11 +72,11 @@ impl IcebergOptions {
             s3: s3.clone(),
         };
         let is_no_directory = |name: &&String| name.contains('/') || *name == "." || *name == "..";
-        if matches!(table.address, CatalogAddress::Hadoop(_))
+        if !matches!(table.address, CatalogAddress::Rest(_))
             && let Some(name) = [&table.database, &table.table].into_iter().find(is_no_directory)
         {
             return Err(table.invalid(&format!(
-                "'{name}' cannot be the name of a directory in a Hadoop catalog"
+                "'{name}' cannot be the name of a directory in the warehouse"
             )));
         }
         Ok(table)
@@ -142,11 +151,16 @@ impl IcebergOptions {
         [&self.base_namespace[..], std::slice::from_ref(&self.database)].concat()
     }
 
-    /// The directory of a Hadoop table, or the table's name at its REST catalog.
+    /// The directory of a Hadoop table, or the table's name at its catalog.
     pub(super) fn location(&self) -> String {
         match &self.address {
             CatalogAddress::Hadoop(warehouse) => {
                 format!("{warehouse}/{}/{}", self.namespace().join("/"), self.table)
+            }
+            CatalogAddress::Jdbc { name, .. } => {
+                let uri = self.text("uri").and_then(|uri| uri.split('?').next());
+                let uri = holdfast_common::secrets::shown("uri", uri.unwrap_or_default());
+                format!("{name}.{}.{} at {uri}", self.namespace().join("."), self.table)
             }
             CatalogAddress::Rest(uri) => {
                 let uri = holdfast_common::secrets::shown("uri", uri);
@@ -157,7 +171,7 @@ impl IcebergOptions {
 }
 
 fn address(options: &Options<'_>) -> Result<CatalogAddress, ConnectorError> {
-    const ADVICE: &str = "the supported Iceberg catalogs are 'rest' and 'hadoop'. Hive, Glue, Nessie and JDBC catalogs can be \
+    const ADVICE: &str = "the supported Iceberg catalogs are 'rest', 'jdbc' and 'hadoop'. Hive, Glue and Nessie catalogs can be \
         reached through a REST catalog server";
     let key = ["catalog-impl", "catalog-type"]
         .into_iter()
@@ -195,15 +209,58 @@ fn address(options: &Options<'_>) -> Result<CatalogAddress, ConnectorError> {
             Ok(CatalogAddress::Rest(uri.trim_end_matches('/').to_owned()))
         }
         "hadoop" | "org.apache.iceberg.hadoop.hadoopcatalog" => {
-            let warehouse = options.required("warehouse", "like file:///data/lake or s3://bucket/lake")?;
-            if FileAddress::of(warehouse).is_none() {
-                let reason = "is not supported: write file:///absolute/path or s3://bucket/prefix";
-                return Err(options.invalid("warehouse", reason));
-            }
-            Ok(CatalogAddress::Hadoop(warehouse.trim_end_matches('/').to_owned()))
+            warehouse(options).map(CatalogAddress::Hadoop)
+        }
+        "jdbc" | "org.apache.iceberg.jdbc.jdbccatalog" => {
+            #[cfg(feature = "jdbc")]
+            database_url(options.table())?;
+            options.choice(JDBC_SCHEMA_VERSION, &["v0", "v1"])?;
+            options.flag(JDBC_INIT_TABLES)?;
+            let name = options.required(
+                "catalog-name",
+                "the name under which the JDBC catalog stores its tables",
+            )?;
+            Ok(CatalogAddress::Jdbc {
+                name: name.to_owned(),
+                warehouse: warehouse(options)?,
+            })
         }
         _ => Err(options.invalid(key, &format!("is not supported: {ADVICE}"))),
     }
+}
+
+fn warehouse(options: &Options<'_>) -> Result<String, ConnectorError> {
+    let warehouse = options.required("warehouse", "like file:///data/lake or s3://bucket/lake")?;
+    if FileAddress::of(warehouse).is_none() {
+        let reason = "is not supported: write file:///absolute/path or s3://bucket/prefix";
+        return Err(options.invalid("warehouse", reason));
+    }
+    Ok(warehouse.trim_end_matches('/').to_owned())
+}
+
+/// The database of a JDBC catalog. An option `jdbc.NAME` is the default of the URL's parameter `NAME`.
+#[cfg(feature = "jdbc")]
+pub(super) fn database_url(spec: &TableSpec) -> Result<holdfast_jdbc::DatabaseUrl, ConnectorError> {
+    let options = Options::with_prefix(spec, "");
+    let uri = options.required("uri", "like jdbc:postgresql://localhost:5432/iceberg")?;
+    let (address, parameters) = uri.split_once('?').unwrap_or((uri, ""));
+    let defaults = spec.options.iter().filter_map(|(key, value)| {
+        let value = value
+            .replace('%', "%25")
+            .replace('&', "%26")
+            .replace('+', "%2B")
+            .replace(' ', "+");
+        Some(format!("{}={value}&", key.strip_prefix("jdbc.")?))
+    });
+    let url = format!("{address}?{}{parameters}", defaults.collect::<String>());
+    holdfast_jdbc::DatabaseUrl::parse(&url, options.text("jdbc.user"), options.text("jdbc.password")).map_err(
+        |error| {
+            ConnectorError::Definition(format!(
+                "table '{}': the 'uri' of its JDBC catalog {error}",
+                spec.name
+            ))
+        },
+    )
 }
 
 /// Where a file or a directory of a table is.
@@ -268,11 +325,11 @@ mod tests {
                 .contains("default is 'hive'")
         );
         for (key, value, expected) in [
-            ("catalog-type", "hive", "'rest' and 'hadoop'"),
+            ("catalog-type", "hive", "'rest', 'jdbc' and 'hadoop'"),
             (
                 "catalog-impl",
                 "org.apache.iceberg.aws.glue.GlueCatalog",
-                "'rest' and 'hadoop'",
+                "'rest', 'jdbc' and 'hadoop'",
             ),
             ("catalog-type", "rest", "needs the option 'uri'"),
             (

@@ -118,9 +118,19 @@ impl ExternalCatalog {
             default_database = default_database.or((!in_url.is_empty()).then_some(in_url));
             default_database.ok_or_else(|| needs("'default-database'"))?;
         }
+        let mut options = options.to_vec();
+        if kind == ExternalKind::Iceberg {
+            // Iceberg's JDBC catalog stores its tables under this name.
+            options.retain(|option| option.key != "catalog-name");
+            options.push(TableOption {
+                key: "catalog-name".to_owned(),
+                pos,
+                value: name.to_owned(),
+            });
+        }
         Ok(Some(Self {
             kind,
-            options: options.to_vec(),
+            options,
             pos,
             default_database: default_database.unwrap_or("default").to_owned(),
         }))

@@ -20,7 +20,7 @@ public class IcebergPeer {
     public static void main(String[] arguments) throws Exception {
         Map<String, String> properties = new HashMap<>();
         for (String argument : arguments) properties.put(argument.split("=", 2)[0], argument.split("=", 2)[1]);
-        Catalog catalog = CatalogUtil.buildIcebergCatalog("peer", properties, new Configuration());
+        Catalog catalog = CatalogUtil.buildIcebergCatalog("lake", properties, new Configuration());
         BufferedReader commands = new BufferedReader(new InputStreamReader(System.in));
         for (String line; (line = commands.readLine()) != null; System.out.println(".")) {
             String[] words = line.split(" ");
@@ -29,6 +29,10 @@ public class IcebergPeer {
                 switch (words[0]) {
                     case "create" -> create(catalog, name);
                     case "exists" -> System.out.println(catalog.tableExists(name));
+                    case "namespaces" -> ((SupportsNamespaces) catalog).listNamespaces().forEach(System.out::println);
+                    case "rename" -> catalog.renameTable(name, TableIdentifier.parse(words[2]));
+                    case "view" -> ((ViewCatalog) catalog).buildView(name).withSchema(new Schema())
+                            .withDefaultNamespace(name.namespace()).withQuery("flink", "SELECT 1").create();
                     case "rows" -> rows(catalog.loadTable(name), words.length > 2 ? words[2] : "main");
                     case "count" -> System.out.println(count(catalog.loadTable(name)));
                     case "tag" -> tag(catalog.loadTable(name), words[2]);

@@ -51,7 +51,7 @@ impl Lake {
             .with("s3.endpoint", &format!("http://{}", s3.address))
     }
 
-    fn with(mut self, key: &'static str, value: &str) -> Self {
+    pub(crate) fn with(mut self, key: &'static str, value: &str) -> Self {
         self.0.push((key, value.to_owned()));
         self
     }
@@ -173,7 +173,7 @@ impl Peer {
     }
 
     /// Waits until `db.events` has so many rows, without reading them.
-    fn wait_events(&mut self, cluster: &Cluster, job: &JobId, rows: u64) -> Result<()> {
+    pub(crate) fn wait_events(&mut self, cluster: &Cluster, job: &JobId, rows: u64) -> Result<()> {
         wait::until_true(format!("{rows} events"), LATER, || {
             cluster.wait_checkpoints(job, 1)?;
             let count = self.ask("count db.events")?;
@@ -183,7 +183,7 @@ impl Peer {
     }
 
     /// The numbers of each snapshot that a checkpoint has made. No checkpoint has made two.
-    fn snapshots(&mut self, table: &str) -> Result<Vec<Vec<u64>>> {
+    pub(crate) fn snapshots(&mut self, table: &str) -> Result<Vec<Vec<u64>>> {
         let lines = self.ask(&format!("snapshots {table}"))?;
         let numbers = lines
             .iter()

@@ -25,6 +25,7 @@ mod host_names;
 mod hung;
 mod iceberg;
 mod iceberg_evolution;
+mod iceberg_sql_catalog;
 mod idempotent_submit;
 mod incremental;
 mod jdbc;

@@ -9,7 +9,6 @@ use crate::iceberg::options::{FileAddress, IcebergOptions};
 use crate::iceberg::warehouse::Warehouse;
 use bytes::Bytes;
 use iceberg::TableUpdate;
-use iceberg::spec::{SortOrder, TableMetadataBuilder};
 use std::collections::BTreeMap;
 
 const HINT: &str = "version-hint.text";
@@ -161,6 +160,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let location = self.options.location();
         if table
             .location
+            .as_ref()
             .is_some_and(|own| own.trim_end_matches('/') != location)
         {
             let text = format!(
@@ -172,16 +172,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         if self.load()?.is_some() {
             return Ok(false);
         }
-        let order = SortOrder::unsorted_order();
-        let builder = TableMetadataBuilder::new(
-            table.schema,
-            table.partitions,
-            order,
-            location,
-            table.format_version,
-            table.properties,
-        );
-        self.write_version(1, serde_json::to_vec(&builder?.build()?.metadata)?, None)
+        self.write_version(1, table.first_version(location)?, None)
     }
 
     fn drop_table(&self) -> Result<bool> {
@@ -203,12 +194,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let Some((location, content)) = newest else {
             return Ok(None);
         };
-        let document: MetadataDocument = match location.ends_with(".gz.metadata.json") {
-            true => serde_json::from_reader(std::io::BufReader::new(flate2::read::GzDecoder::new(
-                &content[..],
-            )))?,
-            false => serde_json::from_slice(&content)?,
-        };
+        let document = MetadataDocument::decode(&location, &content)?;
         Ok(Some(LoadedTable {
             metadata: document.parse()?,
             document,
@@ -223,7 +209,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let mut document = base.document.clone();
         let expired = document.begin_version(location, base.next_timestamp_ms());
         updates.iter().try_for_each(|update| document.apply(update))?;
-        let deletes_versions = base.flag("write.metadata.delete-after-commit.enabled") == Some(true);
+        let deletes_versions = base.deletes_old_versions();
         if !self.write_version(
             version + 1,
             document.to_bytes(),

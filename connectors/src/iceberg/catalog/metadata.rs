@@ -29,6 +29,18 @@ fn set_default(field: &mut Value, default: impl Into<Value>) {
 }
 
 impl MetadataDocument {
+    /// Decodes a file, whose name says whether it is compressed.
+    pub(super) fn decode(location: &str, content: &[u8]) -> Result<Self> {
+        Ok(
+            match location.ends_with(".gz.metadata.json") || location.ends_with(".metadata.json.gz") {
+                true => {
+                    serde_json::from_reader(std::io::BufReader::new(flate2::read::GzDecoder::new(content)))?
+                }
+                false => serde_json::from_slice(content)?,
+            },
+        )
+    }
+
     /// The library's form. Its branches are incomplete: use [`Self::reference`].
     pub(super) fn parse(&self) -> Result<TableMetadata> {
         if !self.0.is_object() || !(self.0["refs"].is_object() || self.0["refs"].is_null()) {
@@ -154,7 +166,7 @@ impl MetadataDocument {
             TableUpdate::UpgradeFormatVersion { format_version } => self.upgrade(*format_version)?,
             other => {
                 return Err(IcebergError::Refused(format!(
-                    "a Hadoop catalog cannot apply the update {other:?}"
+                    "this catalog cannot apply the update {other:?}"
                 )));
             }
         }

@@ -5,7 +5,9 @@
 
 mod hadoop;
 mod http;
+mod jdbc;
 mod metadata;
+mod purge;
 mod rest;
 
 use super::error::{IcebergError, Result};
@@ -14,7 +16,8 @@ use super::warehouse::Warehouse;
 use holdfast_common::clock::{Clock, SystemClock};
 use iceberg::TableUpdate;
 use iceberg::spec::{
-    FormatVersion, MAIN_BRANCH, PartitionSpecRef, Schema, TableMetadata, UnboundPartitionSpec,
+    FormatVersion, MAIN_BRANCH, PartitionSpecRef, Schema, SortOrder, TableMetadata, TableMetadataBuilder,
+    UnboundPartitionSpec,
 };
 use metadata::MetadataDocument;
 use std::collections::HashMap;
@@ -36,6 +39,22 @@ pub(super) struct NewIcebergTable {
     pub format_version: FormatVersion,
     pub location: Option<String>,
     pub properties: HashMap<String, String>,
+}
+
+impl NewIcebergTable {
+    /// The content of its first metadata file.
+    fn first_version(self, location: String) -> Result<Vec<u8>> {
+        let order = SortOrder::unsorted_order();
+        let builder = TableMetadataBuilder::new(
+            self.schema,
+            self.partitions,
+            order,
+            location,
+            self.format_version,
+            self.properties,
+        );
+        Ok(serde_json::to_vec(&builder?.build()?.metadata)?)
+    }
 }
 
 /// A catalog, with the database and the table that some options name.
@@ -74,6 +93,9 @@ pub(super) trait IcebergCatalog {
 pub(super) fn open(table: &IcebergOptions) -> Result<Box<dyn IcebergCatalog + '_>> {
     Ok(match &table.address {
         CatalogAddress::Rest(uri) => Box::new(rest::RestCatalog::open(table, uri)?),
+        CatalogAddress::Jdbc { name, warehouse } => {
+            Box::new(jdbc::IcebergJdbcCatalog::new(table, name, warehouse)?)
+        }
         CatalogAddress::Hadoop(warehouse) => Box::new(hadoop::HadoopCatalog::new(table, warehouse)),
     })
 }
@@ -105,6 +127,10 @@ impl LoadedTable {
 
     pub(super) fn flag(&self, key: &str) -> Option<bool> {
         self.property(key).map(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    fn deletes_old_versions(&self) -> bool {
+        self.flag("write.metadata.delete-after-commit.enabled") == Some(true)
     }
 
     /// The table's `data` or `metadata` directory.
