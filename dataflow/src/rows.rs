@@ -3,7 +3,7 @@
 //! Between operators a retraction has all values of its row: an update is `-U` with the old values, then `+U`.
 
 use arrow::array::{Array, AsArray, BooleanArray, Int8Array};
-use arrow::compute::filter_record_batch;
+use arrow::compute::FilterBuilder;
 use arrow::datatypes::{DataType, Field, Int8Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -121,8 +121,23 @@ impl RowBatch {
                 .filter_map(|(kind, keep)| (keep == Some(true)).then_some(kind))
                 .collect()
         };
+        let predicate = FilterBuilder::new(keep).optimize().build();
+        // The columns that a query does not read have only NULLs.
+        let columns = self
+            .batch
+            .columns()
+            .iter()
+            .map(|column| match column.null_count() == column.len() {
+                true if keep.len() <= column.len() => Ok(column.slice(0, predicate.count())),
+                _ => predicate.filter(column),
+            });
+        let options = RecordBatchOptions::new().with_row_count(Some(predicate.count()));
         Ok(Self {
-            batch: filter_record_batch(&self.batch, keep)?,
+            batch: RecordBatch::try_new_with_options(
+                self.batch.schema(),
+                columns.collect::<Result<_, _>>()?,
+                &options,
+            )?,
             kinds: self.kinds.map(kept),
         })
     }

@@ -6,7 +6,7 @@ use crate::common_subexpressions::{FactoredExpr, Factoring};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::BoundFunction;
 use crate::functions::nondeterministic::{self, NonDeterministic, ValueGenerator};
-use crate::functions::operators::{choice, logic, text_equality};
+use crate::functions::operators::{choice, decimal, logic, text_equality};
 use crate::sqltext;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::kernels::boolean::{and_kleene, or_kleene};
@@ -288,6 +288,7 @@ impl<'a> Compiler<'a> {
         let columns = DFSchema::try_from(narrow).map_err(error::at(pos))?;
         let flat = merge_cases(expr).and_then(|flat| choice::replace_cases(flat, &columns));
         let flat = flat.and_then(|flat| text_equality::replace_comparisons(flat, &columns));
+        let flat = flat.and_then(|flat| decimal::replace_integer_casts(flat, &columns));
         let flat = flat.map_err(error::at(pos))?;
         let physical = create_physical_expr(
             &flat,

@@ -35,13 +35,13 @@ impl<'a, T> PreparedArgument<'a, T> {
     }
 
     /// What `prepare` makes of row `i`; `None` if that is NULL.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&mut self, i: usize, prepare: impl FnOnce(&'a str) -> T) -> Option<&mut T> {
         self.try_get(i, |text| Ok(prepare(text)))?.ok()
     }
 
     /// The same if it can fail. A value that no row asks for is not prepared, and so does not fail.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn try_get(
         &mut self,
         i: usize,

@@ -6,7 +6,9 @@ use crate::types::{self, DECIMAL_MAX, SqlType};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Decimal128Type, i256};
-use datafusion_expr::Expr;
+use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::{DFSchema, DataFusionError};
+use datafusion_expr::{Expr, ExprSchemable};
 use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
@@ -265,6 +267,23 @@ pub(crate) fn saturated_as_cast(expr: &Expr) -> Option<Expr> {
     let to = &function.result;
     (function.name == SATURATE)
         .then(|| cast::cast(to, &SqlType::plain(to.clone()), false).call(call.args.clone()))
+}
+
+/// Replaces Arrow's casts of integers to a DECIMAL that holds them all, which check every value. Plans do not show it.
+pub(crate) fn replace_integer_casts(expr: Expr, columns: &DFSchema) -> Result<Expr, DataFusionError> {
+    let replaced = expr.transform_up(|expr| {
+        let Expr::Cast(widening) = &expr else {
+            return Ok(Transformed::no(expr));
+        };
+        let (from, to) = (widening.expr.get_type(columns)?, expr.get_type(columns)?);
+        let exact = types::as_decimal(&from).map(|(precision, scale)| DataType::Decimal128(precision, scale));
+        if !types::is_integer(&from) || exact.as_ref() != Some(&to) {
+            return Ok(Transformed::no(expr));
+        }
+        let kernel = cast::cast(&from, &SqlType::plain(to), false);
+        Ok(Transformed::yes(kernel.call(vec![(*widening.expr).clone()])))
+    });
+    Ok(replaced?.data)
 }
 
 /// The kernel of an operator.

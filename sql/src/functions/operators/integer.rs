@@ -3,10 +3,10 @@
 //! guard them.
 
 use crate::functions::{FunctionError, Invocation, KernelResult};
-use arrow::array::{ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
-use arrow::compute::{cast, try_binary};
+use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, ArrowPrimitiveType, AsArray, PrimitiveArray};
+use arrow::buffer::NullBuffer;
+use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int8Type, Int16Type, Int32Type, Int64Type};
-use arrow::error::ArrowError;
 use std::sync::Arc;
 
 /// `a / b` of two integers of one type.
@@ -32,13 +32,28 @@ fn any(call: &Invocation<'_>, modulo: bool) -> KernelResult {
 }
 
 fn typed<T: ArrowPrimitiveType>(args: &[ArrayRef], modulo: bool) -> KernelResult {
-    let compute = |a: T::Native, b: T::Native| match (b.is_zero(), modulo) {
-        (true, _) => Err(ArrowError::DivideByZero),
-        (false, true) => Ok(a.mod_wrapping(b)),
-        (false, false) => Ok(a.div_wrapping(b)),
+    let (left, right) = (args[0].as_primitive::<T>(), args[1].as_primitive::<T>());
+    let has_zero = right.values().contains(&T::Native::ZERO);
+    if has_zero
+        && left
+            .iter()
+            .zip(right)
+            .any(|(a, b)| a.is_some() && b == Some(T::Native::ZERO))
+    {
+        return Err(FunctionError::DivisionByZero);
+    }
+    let compute = |(a, b): (&T::Native, &T::Native)| match (b.is_zero(), modulo) {
+        // The row is NULL.
+        (true, _) => *b,
+        (false, true) => a.mod_wrapping(*b),
+        (false, false) => a.div_wrapping(*b),
     };
-    let values: PrimitiveArray<T> =
-        try_binary(args[0].as_primitive::<T>(), args[1].as_primitive::<T>(), compute)
-            .map_err(|_| FunctionError::DivisionByZero)?;
-    Ok(Arc::new(values))
+    let values: Vec<_> = left
+        .values()
+        .iter()
+        .zip(right.values().iter())
+        .map(compute)
+        .collect();
+    let nulls = NullBuffer::union(left.nulls(), right.nulls());
+    Ok(Arc::new(PrimitiveArray::<T>::new(values.into(), nulls)))
 }
