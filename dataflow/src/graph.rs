@@ -102,6 +102,8 @@ pub struct TableSpec {
     pub retracts_by_key: bool,
     /// For a source of changes: what the plan does with a snapshot that is sent twice.
     pub repeated_rows: RepeatedRows,
+    /// For a source: the result depends on the order of its rows, so a file must not be read in parallel segments.
+    pub needs_order: bool,
     /// For a sink: the plan sends it nothing but inserts.
     pub gets_only_inserts: bool,
     /// Columns of PARTITIONED BY in its order, by their indexes in the schema.
@@ -134,6 +136,7 @@ impl Default for TableSpec {
             unread: Vec::new(),
             primary_key: Vec::new(),
             retracts_by_key: false,
+            needs_order: false,
             gets_only_inserts: false,
             repeated_rows: RepeatedRows::Harmless,
             partitioned_by: Vec::new(),

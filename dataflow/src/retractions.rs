@@ -39,6 +39,8 @@ pub enum RetractionRule {
     MaterializeByKey,
     /// A SinkMaterializer that gets a source's rows through operators without state.
     MaterializeSourceRows,
+    /// A SinkMaterializer behind a join that forwards deletes, which have NULLs in the place of a partner that has expired.
+    MaterializePaddedDeletes,
     /// An upsert sink that may get a retraction without a replacement.
     SinkDeletes {
         /// Whether a `-D` is always a deletion in a source table, and never half of an update.

@@ -283,3 +283,16 @@ fn an_update_has_no_old_row_only_if_the_sink_would_drop_it() {
     let mut retracting = Example::of("SELECT k, MAX(v) FROM timed GROUP BY k");
     assert_eq!(retracting.rows(rows), "+I 1 5, -U 1 5, +U 1 7");
 }
+
+#[test]
+fn a_delete_whose_partner_has_expired_passes_the_sink_materializer() {
+    let mut job = Example::of(
+        "SET 'table.exec.sink.upsert-materialize' = 'FORCE';
+         CREATE TABLE result (id INT, k INT, name INT, PRIMARY KEY (id) NOT ENFORCED) ROWS('');
+         INSERT INTO result SELECT /*+ STATE_TTL('b' = '10 s') */ o.k, o.v, b.v FROM upserts o JOIN b ON o.v = b.k",
+    );
+    job.right("7 70");
+    assert_eq!(job.rows("+U 1 7"), "+I 1 7 70");
+    job.wait(11);
+    assert_eq!(job.rows("-D 1 7") + &job.wait(1), "-D 1 7 70");
+}

@@ -94,9 +94,11 @@ pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
         needs[id] = of_all.unwrap_or_default();
     }
     let repeated_rows = repeated_rows(dag, &changes);
+    let needs_order = feeds_versioned_view(dag);
     for (id, needs) in needs.into_iter().enumerate() {
         if let OperatorSpec::Source(source) = &mut dag.nodes[id].spec {
             source.table.retracts_by_key = needs.key_only;
+            source.table.needs_order = needs_order[id];
             source.table.repeated_rows = repeated_rows[id];
         } else if dag.update_cause(&dag.nodes[id].inputs).is_some() {
             let rule = rule_of(dag, id, &changes, needs)?;
@@ -151,6 +153,29 @@ fn repeated_rows(dag: &Dag, changes: &[ChangelogTraits]) -> Vec<RepeatedRows> {
         }
     }
     all
+}
+
+/// For each operator: whether its rows reach a deduplication that gives a temporal join its versions. That skips a version which
+/// comes after a newer one.
+fn feeds_versioned_view(dag: &Dag) -> Vec<bool> {
+    let mut feeds = vec![false; dag.nodes.len()];
+    for (id, node) in dag.nodes.iter().enumerate().rev() {
+        for (index, input) in node.inputs.iter().enumerate() {
+            let origin = before_calcs(dag, *input);
+            feeds[origin] |=
+                is_versions(node, index) && matches!(dag.nodes[origin].spec, OperatorSpec::Rank(_));
+            feeds[*input] |= feeds[id];
+        }
+    }
+    feeds
+}
+
+/// The operator itself, or for a Calc with one input the first one upstream that is something else.
+fn before_calcs(dag: &Dag, mut id: usize) -> usize {
+    while let (OperatorSpec::Calc(_), &[input]) = (&dag.nodes[id].spec, &dag.nodes[id].inputs[..]) {
+        id = input;
+    }
+    id
 }
 
 /// Whether the upstream operator with this index feeds the versioned table of a temporal join.
@@ -356,6 +381,10 @@ fn rule_of(
 ) -> Result<RetractionRule> {
     let node = &dag.nodes[id];
     let input = input_of(node, changes);
+    let forwards_deletes = |input: &usize| match &dag.nodes[before_calcs(dag, *input)].spec {
+        OperatorSpec::Join(join) => join.sides.iter().any(|side| side.forwards_deletes.is_some()),
+        _ => false,
+    };
     let is_recall = |consumer: usize| matches!(dag.nodes[consumer].spec, OperatorSpec::Recall(_));
     Ok(match (&node.spec, dag.lineage(id)) {
         (_, OperatorLineage::Calc { filters, pos, .. }) if needs.by_key => {
@@ -393,6 +422,9 @@ fn rule_of(
             RetractionRule::MaterializeByKey
         }
         (OperatorSpec::Materialize(_), _) if input.are_source_rows => RetractionRule::MaterializeSourceRows,
+        (OperatorSpec::Materialize(_), _) if node.inputs.iter().any(forwards_deletes) => {
+            RetractionRule::MaterializePaddedDeletes
+        }
         (OperatorSpec::Sink(table), OperatorLineage::UpsertSink)
             if !(input.only_updates && has_key(&input, &table.primary_key)) =>
         {

@@ -17,6 +17,7 @@ mod persistent;
 mod reference;
 mod repeated_rows;
 mod sessions;
+mod source_order;
 mod stable;
 mod uids;
 mod warnings;

@@ -76,7 +76,11 @@ impl FileSource {
                 origins: ColumnSources::new(table, &options, &partitioning, &mut format)?,
                 partitioning,
                 monitor,
-                segment_bytes: SEGMENT_BYTES,
+                segment_bytes: if table.needs_order {
+                    u64::MAX
+                } else {
+                    SEGMENT_BYTES
+                },
                 pattern,
                 snapshot_risk: SnapshotRisk::of(table),
             }),

@@ -145,7 +145,10 @@ impl Join {
     /// Whether the result of a probe is just its pairs, and no row has to count them.
     fn only_inserts_pairs(&self, probe: &ProbeBatch) -> bool {
         let expires = self.spec.sides.iter().any(|side| side.ttl_ms.is_some());
-        self.spec.kind == JoinKind::Inner && probe.rows.kinds.is_none() && !expires
+        // An update may add a TTL, and a later retraction then needs its row's count.
+        let side = &self.spec.sides[probe.side];
+        let retracts = probe.rows.kinds.is_some() || side.checks_null_keys || side.forwards_deletes.is_some();
+        self.spec.kind == JoinKind::Inner && !retracts && !expires
     }
 
     /// A change ends a pair with a kept row, makes one, or both.

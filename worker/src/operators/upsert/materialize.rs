@@ -11,7 +11,7 @@
 use super::versions::Versions;
 use super::{KeyedRows, UpsertRule, describe_key};
 use crate::keys::column::{PhysicalColumn, PhysicalSlice};
-use crate::keys::row::RowEncoder;
+use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::state::StateError;
 use crate::state::table::EntryIndex;
 use holdfast_dataflow::retractions::RetractionRule;
@@ -29,6 +29,8 @@ pub struct Materialize {
     by_key: bool,
     /// See [`RetractionRule::MaterializeSourceRows`].
     has_source_rows: bool,
+    /// See [`RetractionRule::MaterializePaddedDeletes`].
+    has_padded_deletes: bool,
     warnings: Arc<Warnings>,
 }
 
@@ -37,6 +39,7 @@ impl Materialize {
         Self {
             by_key: matches!(rule, RetractionRule::MaterializeByKey),
             has_source_rows: matches!(rule, RetractionRule::MaterializeSourceRows),
+            has_padded_deletes: matches!(rule, RetractionRule::MaterializePaddedDeletes),
             warnings,
         }
     }
@@ -62,6 +65,11 @@ impl Materialize {
             }
         } else if is_source_delete && holds_only_key(rows, row, key)? {
             versions.clear();
+        } else if self.has_padded_deletes
+            && rows.kind(row) == RowKind::Delete
+            && let Some(original) = unpadded(versions, rows, row)?
+        {
+            versions.remove(&original);
         } else if versions.newest().is_some() {
             self.warnings.report(UNMATCHED, 1, || {
                 format!(
@@ -73,6 +81,19 @@ impl Materialize {
         }
         Ok(())
     }
+}
+
+/// The oldest stored row that has all values of `row` but its NULLs.
+fn unpadded(versions: &Versions, rows: &RowBatch, row: usize) -> Result<Option<Vec<u8>>, StateError> {
+    let mut decoder = RowDecoder::new(rows.batch.schema_ref().fields())?;
+    for stored in versions.rows() {
+        decoder.push(stored)?;
+        let mut columns = rows.batch.columns().iter().zip(decoder.finish()?);
+        if columns.all(|(column, value)| column.is_null(row) || *column.slice(row, 1) == *value) {
+            return Ok(Some(stored.to_vec()));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether a row has NULL, zero or an empty text in every column outside the key, as the `before` image of a deletion has with
