@@ -20,6 +20,7 @@ pub mod limits;
 pub mod markers;
 pub mod memory;
 pub mod secrets;
+pub mod short_copy;
 pub mod text;
 
 pub use ids::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId};

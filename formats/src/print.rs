@@ -280,7 +280,7 @@ fn timestamps(array: &ArrayRef, unit: TimeUnit) -> &[i64] {
 }
 
 /// Up to sixteen digits are written eight at a time, which spares the call that copies a variable number of bytes.
-#[inline]
+#[inline(always)]
 pub(crate) fn write_integer(out: &mut Vec<u8>, value: i64) {
     const EIGHT: u64 = 100_000_000;
     const ZEROS: u64 = 0x3030_3030_3030_3030;

@@ -10,6 +10,7 @@ use crate::builder::digits::{self, DateCache};
 use crate::builder::nested::{IgnoredErrors, split};
 use crate::error::DecodeError;
 use arrow::datatypes::TimeUnit;
+use holdfast_common::short_copy::append_prefix;
 use holdfast_dataflow::text::Leniency;
 use memchr::memchr;
 use std::borrow::Cow;
@@ -317,16 +318,12 @@ fn each_text(texts: &mut ByteValues, fields: FieldRun<'_>, from: usize, null: Op
     from + valid
 }
 
-/// A short string is copied as sixteen bytes, which takes one instruction, and the excess is truncated.
+/// Most columns have either short or long strings, so the branch is predictable.
 #[inline(always)]
 fn push(texts: &mut ByteValues, input: &[u8], begin: usize, length: usize) {
-    match input[begin..].first_chunk::<16>() {
-        Some(chunk) if length <= 16 => {
-            let end = texts.bytes.len() + length;
-            texts.bytes.extend_from_slice(chunk);
-            texts.bytes.truncate(end);
-        }
-        _ => texts.bytes.extend_from_slice(&input[begin..begin + length]),
+    match length {
+        ..=16 => append_prefix::<16>(&mut texts.bytes, &input[begin..], length),
+        _ => append_prefix::<96>(&mut texts.bytes, &input[begin..], length),
     }
     texts.end_value();
 }

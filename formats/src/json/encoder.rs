@@ -4,6 +4,7 @@ use super::options::JsonOptions;
 use crate::cdc::envelope::{Envelope, EnvelopeBody};
 use crate::print::{ArrayValues, JsonQuoting, NestedColumns, TextColumn, TextStyle, write_integer};
 use arrow::datatypes::{FieldRef, Schema};
+use holdfast_common::short_copy::append;
 
 /// Writes JSON objects.
 pub(crate) struct JsonEncoder {
@@ -191,7 +192,7 @@ pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
     let needs_escape = |found, byte: u8| found | (byte < b' ') | (byte == b'"') | (byte == b'\\');
     if !text.bytes().fold(false, needs_escape) {
         out.push(b'"');
-        out.extend_from_slice(text.as_bytes());
+        append(out, text.as_bytes());
         return out.push(b'"');
     }
     // Strings always serialize, and writing to memory does not fail.

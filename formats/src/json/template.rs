@@ -130,6 +130,7 @@ fn fill(
         let FieldTarget::Column(index) = field.target else {
             at = match ascii_string(json, at) {
                 Some(text) => at + text.len() + 2,
+                None if let Some((_, end)) = scan::short_integer(json, at) => end,
                 None => single_line_value(json, at)?.1,
             };
             continue;
