@@ -2,7 +2,8 @@
 
 use super::{FunctionError, KernelResult};
 use arrow::array::{Array, ArrayAccessor, NullBufferBuilder, StringArray};
-use arrow::buffer::{Buffer, OffsetBuffer};
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
+use holdfast_common::short_copy::append_prefix;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -59,7 +60,7 @@ pub(crate) fn try_write_text(
         }
         offsets.push(i32::try_from(out.len()).map_err(|_| too_large())?);
     }
-    finish(out, offsets, nulls)
+    finish(out.into_bytes(), offsets, nulls.finish())
 }
 
 /// Strings that are equal within each run of rows. `write` gets the first row of a run.
@@ -90,21 +91,69 @@ pub(crate) fn write_text_runs(
         }
         offsets.extend((0..run.len()).map(|n| (start + (n + 1) * length) as i32));
     }
-    finish(out, offsets, nulls)
+    finish(out.into_bytes(), offsets, nulls.finish())
 }
 
-fn finish(out: String, offsets: Vec<i32>, mut nulls: NullBufferBuilder) -> KernelResult {
-    let (offsets, bytes) = (
-        OffsetBuffer::new(offsets.into()),
-        Buffer::from_vec(out.into_bytes()),
-    );
-    Ok(Arc::new(StringArray::try_new(offsets, bytes, nulls.finish())?))
+/// A column of the bytes of all strings, which are checked to be UTF-8.
+pub(crate) fn finish(out: Vec<u8>, offsets: Vec<i32>, nulls: Option<NullBuffer>) -> KernelResult {
+    i32::try_from(out.len()).map_err(|_| too_large())?;
+    let (offsets, bytes) = (OffsetBuffer::new(offsets.into()), Buffer::from_vec(out));
+    Ok(Arc::new(StringArray::try_new(offsets, bytes, nulls)?))
 }
 
 /// Strings that exist already, such as parts of an argument.
 #[inline]
 pub(crate) fn copy_text<'a>(rows: usize, mut text: impl FnMut(usize) -> Option<&'a str>) -> KernelResult {
     write_text(rows, |row, out| text(row).map(|text| out.push_str(text)))
+}
+
+/// A string in the buffer of its column. A short one is copied with some of the bytes after it, which takes no call.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct BufferedText<'a> {
+    /// The buffer from the string's first byte on.
+    pub rest: &'a [u8],
+    pub len: usize,
+    pub is_valid: bool,
+}
+
+impl<'a> BufferedText<'a> {
+    #[inline(always)]
+    pub(crate) fn at(texts: &'a StringArray, row: usize) -> Self {
+        let offsets = texts.value_offsets();
+        Self {
+            rest: &texts.value_data()[offsets[row] as usize..],
+            len: (offsets[row + 1] - offsets[row]) as usize,
+            is_valid: texts.nulls().is_none_or(|nulls| nulls.is_valid(row)),
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn part(self, range: Range<usize>) -> Self {
+        Self {
+            rest: &self.rest[range.start..],
+            len: range.len(),
+            ..self
+        }
+    }
+}
+
+/// As [`copy_text`], and faster.
+#[inline(always)]
+pub(crate) fn copy_buffered<'a>(
+    rows: usize,
+    mut text: impl FnMut(usize) -> BufferedText<'a>,
+) -> KernelResult {
+    let mut out = Vec::with_capacity(16 * rows);
+    let mut offsets = vec![0; rows + 1];
+    let mut valid = vec![0_u8; rows.div_ceil(8)];
+    for (row, end) in offsets[1..].iter_mut().enumerate() {
+        let text = text(row);
+        append_prefix::<32>(&mut out, text.rest, text.len * usize::from(text.is_valid));
+        valid[row / 8] |= u8::from(text.is_valid) << (row % 8);
+        *end = out.len() as i32;
+    }
+    let nulls = NullBuffer::new(BooleanBuffer::new(Buffer::from_vec(valid), 0, rows));
+    finish(out, offsets, Some(nulls).filter(|nulls| nulls.null_count() > 0))
 }
 
 /// Appends strings with a separator between them.

@@ -1,6 +1,7 @@
 //! A CASE that only chooses among columns and constants. DataFusion copies the remaining rows for each branch, so that no
 //! branch is evaluated for a row that is decided. That costs more than comparing all rows.
 
+use crate::functions::text_column::{BufferedText, copy_buffered};
 use crate::functions::{BoundFunction, Invocation, KernelResult};
 use arrow::array::{Array, AsArray};
 use arrow::compute::interleave;
@@ -71,6 +72,13 @@ fn choose(call: &Invocation<'_>) -> KernelResult {
             None => condition.values().clone(),
         };
         is_true.set_indices().for_each(|row| picks[row].0 = branch);
+    }
+    if let Some(texts) = results
+        .iter()
+        .map(|result| result.as_string_opt())
+        .collect::<Option<Vec<_>>>()
+    {
+        return copy_buffered(call.rows, |row| BufferedText::at(texts[picks[row].0], row));
     }
     let results: Vec<&dyn Array> = results.iter().map(AsRef::as_ref).collect();
     Ok(interleave(&results, &picks)?)

@@ -175,18 +175,16 @@ pub(crate) fn decimals(
 ) -> ArrayRef {
     let limit = 10u128.pow(u32::from(precision));
     let mut overflows = Vec::new();
-    let row = |row| {
+    let mut values = vec![0; rows];
+    for (row, result) in values.iter_mut().enumerate() {
         if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
-            return 0;
+            continue;
         }
-        value(row)
-            .filter(|value| value.unsigned_abs() < limit)
-            .unwrap_or_else(|| {
-                overflows.push(row);
-                0
-            })
-    };
-    let values: Vec<i128> = (0..rows).map(row).collect();
+        match value(row) {
+            Some(value) if value.unsigned_abs() < limit => *result = value,
+            _ => overflows.push(row),
+        }
+    }
     let fits = (!overflows.is_empty()).then(|| {
         let mut fits = vec![true; rows];
         overflows.iter().for_each(|row| fits[*row] = false);

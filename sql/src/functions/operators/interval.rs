@@ -77,12 +77,14 @@ fn shift(array: &ArrayRef, values: &[i64], millis: i64, per_second: i64) -> Kern
     };
     // The value under a NULL may overflow without harm, so validity is checked only after an overflow.
     let mut overflows = delta.is_none();
-    let mut out = Vec::with_capacity(values.len());
-    for value in values {
-        let (sum, overflow) = value.overflowing_add(delta.unwrap_or(0));
-        overflows |= overflow;
-        out.push(sum);
-    }
+    let step = delta.unwrap_or(0);
+    let out: Vec<i64> = values.iter().map(|value| value.wrapping_add(step)).collect();
+    // A sum has overflowed if its sign is that of neither operand. Unlike `overflowing_add`, this takes vector instructions.
+    overflows |= values
+        .iter()
+        .zip(&out)
+        .fold(0, |signs, (value, sum)| signs | (value ^ sum) & (step ^ sum))
+        < 0;
     if overflows {
         let is_lost = |(i, value): (usize, &i64)| {
             !array.is_null(i) && delta.and_then(|delta| value.checked_add(delta)).is_none()

@@ -1,8 +1,9 @@
 //! The kernels of the string functions. Positions count characters, not bytes.
 
+use super::single_byte;
 use crate::functions::needle::Needle;
 use crate::functions::nested::Lists;
-use crate::functions::prepared::PreparedArgument;
+use crate::functions::prepared::{PreparedArgument, constant_text};
 use crate::functions::text_column::{all_bytes, copy_text, value_at, write_joined, write_text};
 use crate::functions::{FunctionError, Invocation, KernelResult, int_at, long_at, string_at, strings};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, StringArray};
@@ -204,6 +205,11 @@ pub(super) fn pad(call: &Invocation<'_>, side: Side) -> KernelResult {
 
 pub(super) fn replace(call: &Invocation<'_>) -> KernelResult {
     let (texts, replacements) = (strings(&call.args[0]), strings(&call.args[2]));
+    if let Some(&[wanted]) = constant_text(strings(&call.args[1])).map(str::as_bytes)
+        && let Some(with) = constant_text(replacements).filter(|with| with.len() <= 1)
+    {
+        return single_byte::replace(texts, wanted, with.bytes().next());
+    }
     let mut wanted = PreparedArgument::new(&call.args[1]);
     write_text(call.rows, |i, out| {
         let (text, with) = (value_at(texts, i)?, value_at(replacements, i)?);
@@ -232,6 +238,9 @@ fn separators(array: &ArrayRef) -> KernelResult {
 pub(super) fn split_index(call: &Invocation<'_>) -> KernelResult {
     let (texts, indexes) = (strings(&call.args[0]), call.args[2].as_primitive::<Int32Type>());
     let separators = separators(&call.args[1])?;
+    if let Some(&[separator]) = constant_text(strings(&separators)).map(str::as_bytes) {
+        return single_byte::split_index(texts, separator, indexes);
+    }
     let mut separators = PreparedArgument::new(&separators);
     copy_text(call.rows, |i| {
         let text = value_at(texts, i).filter(|text| !text.is_empty())?;

@@ -3,6 +3,7 @@
 mod binding;
 pub(crate) mod kernels;
 mod printf;
+mod single_byte;
 
 use crate::functions::cast;
 use crate::functions::registry::{Category, generic, kernel};

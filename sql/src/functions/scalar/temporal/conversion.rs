@@ -10,11 +10,12 @@ use crate::functions::signature::{ArgDef, FixedFunction, Returns, arg, check_lit
 use crate::functions::time::{ticks_per_second, timestamp_array};
 use crate::functions::{FunctionError, Invocation, Kernel, KernelResult, int_at, long_at, time_text};
 use crate::{level, types};
-use arrow::array::{Array, AsArray, BooleanArray};
+use arrow::array::{Array, AsArray, BooleanArray, Int32Array};
 use arrow::compute::nullif;
-use arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, TimeUnit, TimestampMillisecondType};
 use datafusion_common::ScalarValue;
 use holdfast_dataflow::text::pattern::{Formatter, Pattern};
+use std::sync::Arc;
 
 pub(super) const TEXT: ArgDef = arg("text", OnlyText);
 
@@ -167,6 +168,20 @@ fn from_epoch(call: &Invocation<'_>) -> KernelResult {
         )));
     };
     let (numbers, wanted) = (&call.args[0], ticks_per_second(*unit));
+    // The usual event time: milliseconds, which need no conversion.
+    let are_threes =
+        |digits: &Int32Array| digits.null_count() == 0 && digits.values().iter().all(|digits| *digits == 3);
+    if wanted == 1000
+        && let Some(millis) = numbers.as_primitive_opt::<Int64Type>()
+        && call
+            .args
+            .get(1)
+            .is_none_or(|digits| digits.as_primitive_opt().is_some_and(are_threes))
+        && millis.values().iter().all(|ms| LTZ_MS.contains(ms))
+    {
+        let times = millis.reinterpret_cast::<TimestampMillisecondType>();
+        return Ok(Arc::new(times.with_data_type(call.result.clone())));
+    }
     let doubles = numbers.as_primitive_opt::<Float64Type>();
     let mut out = Vec::with_capacity(call.rows);
     for i in 0..call.rows {
