@@ -383,6 +383,7 @@ pub struct Producer {
 /// Gathers the records of one batch.
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
+    /// Space for the header, then the records. Empty without records.
     records: Vec<u8>,
     count: i32,
     first_ms: i64,
@@ -394,7 +395,7 @@ impl BatchBuilder {
     #[must_use]
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
-            records: Vec::with_capacity(bytes),
+            records: Vec::with_capacity(HEADER_BYTES + bytes),
             ..Self::default()
         }
     }
@@ -435,6 +436,7 @@ impl BatchBuilder {
     ) {
         if self.count == 0 {
             (self.first_ms, self.last_ms) = (timestamp_ms, timestamp_ms);
+            self.records.resize(HEADER_BYTES, 0);
         }
         self.last_ms = self.last_ms.max(timestamp_ms);
         // Around the end of all numbers, as in Java: the reader comes back to the same time.
@@ -469,7 +471,7 @@ impl BatchBuilder {
     /// Bytes so far, before compression.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.records.len() + HEADER_BYTES
+        self.records.len().max(HEADER_BYTES)
     }
 
     /// The batch, ready to be sent, and an empty builder in this one's place.
@@ -478,13 +480,22 @@ impl BatchBuilder {
     /// If it cannot be compressed.
     pub fn finish(&mut self, compression: Compression, producer: Option<Producer>) -> Result<Bytes, Error> {
         let batch = std::mem::take(self);
-        let records = compression.compress(batch.records)?;
+        let mut whole = batch.records;
+        whole.resize(whole.len().max(HEADER_BYTES), 0);
+        if !matches!(compression, Compression::None) {
+            let records = compression.compress(whole.split_off(HEADER_BYTES))?;
+            whole.extend(records);
+        }
+        // A batch may wait for a long time, and counts with its length.
+        if whole.capacity() > 2 * whole.len() {
+            whole = whole.as_slice().to_vec();
+        }
         let transactional = producer.is_some_and(|p| p.transactional);
         let attributes = compression.attribute() | if transactional { TRANSACTIONAL } else { 0 };
-        let length = i32::try_from(HEADER_BYTES - PREFIX_BYTES + records.len())
+        let length = i32::try_from(whole.len() - PREFIX_BYTES)
             .map_err(|_| Error::Damaged("a record batch is larger than 2 GiB".to_owned()))?;
         let (id, epoch, sequence) = producer.map_or((-1, -1, -1), |p| (p.id, p.epoch, p.sequence));
-        let mut out = Vec::with_capacity(HEADER_BYTES + records.len());
+        let mut out = Vec::with_capacity(HEADER_BYTES);
         out.extend_from_slice(&0i64.to_be_bytes());
         out.extend_from_slice(&length.to_be_bytes());
         out.extend_from_slice(&(-1i32).to_be_bytes());
@@ -498,10 +509,10 @@ impl BatchBuilder {
         out.extend_from_slice(&epoch.to_be_bytes());
         out.extend_from_slice(&sequence.to_be_bytes());
         out.extend_from_slice(&batch.count.to_be_bytes());
-        out.extend_from_slice(&records);
-        let checksum = crc32c::crc32c(&out[CHECKED_FROM..]);
-        out[17..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());
-        Ok(out.into())
+        whole[..HEADER_BYTES].copy_from_slice(&out);
+        let checksum = crc32c::crc32c(&whole[CHECKED_FROM..]);
+        whole[17..CHECKED_FROM].copy_from_slice(&checksum.to_be_bytes());
+        Ok(whole.into())
     }
 }
 
