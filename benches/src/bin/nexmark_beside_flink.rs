@@ -91,6 +91,7 @@ fn measure(
         equal_rows = Some(rows);
         run(flink.as_mut(), query, &inputs.warm_up, false)?;
     }
+    inputs.measured.read_files()?;
     let mut turns: Vec<Vec<JobRun>> = systems.iter().map(|_| Vec::new()).collect();
     for round in 0..rounds as usize {
         for turn in 0..systems.len() {

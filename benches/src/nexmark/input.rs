@@ -146,6 +146,19 @@ impl NexmarkInput {
         )
     }
 
+    /// Reads all files, so that the system which goes first does not pay for filling the page cache.
+    ///
+    /// # Errors
+    /// If one cannot be read.
+    pub fn read_files(&self) -> Result<()> {
+        for table in std::fs::read_dir(&self.directory)? {
+            for file in std::fs::read_dir(table?.path())? {
+                std::io::copy(&mut File::open(file?.path())?, &mut std::io::sink())?;
+            }
+        }
+        Ok(())
+    }
+
     /// The rows of a table.
     #[must_use]
     pub fn rows(&self, table: NexmarkTable) -> u64 {

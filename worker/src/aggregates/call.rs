@@ -5,7 +5,7 @@ use super::family::{AggregateFamily, ArgumentRow, KeyMapping, RowsByKey};
 use super::registry::family_of;
 use super::{Accumulator, RetractableAccumulator};
 use crate::keys::canonical::{KeyField, take_value};
-use crate::keys::column::{PhysicalColumn, PhysicalType, PhysicalValues};
+use crate::keys::column::{PhysicalColumn, PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::state::StateError;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::BooleanBuffer;
@@ -41,14 +41,30 @@ pub struct AggregateArgument {
 }
 
 impl AggregateArgument {
+    /// The length of its longest string or nested value.
+    #[must_use]
+    pub fn value_bytes_max(&self) -> usize {
+        match self.column.as_ref().map(|column| &column.lane) {
+            Some(PhysicalSlice::Bytes(offsets, _)) => offsets.lengths().max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn unfiltered_row(&self, index: usize) -> ArgumentRow<'_> {
+        ArgumentRow {
+            column: self.column.as_ref(),
+            index,
+        }
+    }
+
     /// One row; `None` if the aggregate skips it.
     #[inline(always)]
     pub(super) fn row(&self, index: usize) -> Option<ArgumentRow<'_>> {
-        let column = self.column.as_ref();
         self.mask
             .as_ref()
             .is_none_or(|mask| mask.value(index))
-            .then_some(ArgumentRow { column, index })
+            .then_some(self.unfiltered_row(index))
     }
 }
 

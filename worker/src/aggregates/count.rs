@@ -30,6 +30,14 @@ impl AggregateFamily for CountFamily {
 #[derive(Debug, Clone, Default)]
 pub struct CountColumn(Vec<i64>);
 
+impl CountColumn {
+    /// The results of all keys, without a copy.
+    pub(super) fn into_results(self, call: &AggregateCall) -> Result<ArrayRef, StateError> {
+        let valid = vec![true; self.0.len()];
+        call.result_column(PhysicalValues::I64(self.0), valid)
+    }
+}
+
 impl ColumnarState for CountColumn {
     fn resize(&mut self, len: usize) {
         self.0.resize(len, 0);
@@ -79,7 +87,7 @@ impl ColumnarState for CountColumn {
 
 /// The count of one group.
 #[derive(Debug, Clone, Default)]
-pub struct GroupCount(i64);
+pub struct GroupCount(pub(super) i64);
 
 const TAG: u8 = 1;
 

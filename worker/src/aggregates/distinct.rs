@@ -68,9 +68,10 @@ impl ColumnarState for DistinctColumn {
 
 /// The values of one group with their multiplicities, and the aggregate of the distinct ones.
 #[derive(Debug, Clone)]
+#[repr(C)] // For `prefetch`.
 pub struct DistinctGroup {
-    seen: DistinctValues,
     inner: RetractableAccumulator,
+    seen: DistinctValues,
 }
 
 const TAG: u8 = 10;
@@ -126,17 +127,26 @@ impl RetractableState for Box<DistinctGroup> {
             }
         };
         match &mut self.inner {
+            RetractableAccumulator::Count(count) => {
+                count.0 += i64::from(is_changed) * direction.step();
+                Ok(())
+            }
             _ if !is_changed => Ok(()),
-            RetractableAccumulator::Count(count) => count.apply(call, row, direction, scratch),
             inner => apply_other(inner, call, row, direction, scratch),
         }
     }
 
     #[inline(always)]
     fn prefetch(&self) {
-        prefetch_index(from_ref(&self.seen), 0);
         prefetch_index(from_ref(&self.seen.total), 0);
         prefetch_index(from_ref(&self.inner), 0);
+    }
+
+    #[inline(always)]
+    fn prefetch_value(&self, row: ArgumentRow<'_>) {
+        if let Some(PhysicalSlice::I64(values)) = row.values() {
+            self.seen.prefetch_integer(values[row.index]);
+        }
     }
 
     fn value_count(&self) -> Option<i64> {

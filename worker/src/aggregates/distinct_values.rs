@@ -1,6 +1,8 @@
 //! Canonical values with their multiplicities, in hash tables: the state of `DISTINCT` for one group. They are stored in
 //! ascending order, as a [`super::multiset::Multiset`] is.
 
+use super::word::{word_bytes, word_of, word_of_integer};
+use super::word_counts::{WordCounts, fold};
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use hashbrown::HashTable;
@@ -28,20 +30,14 @@ impl PackedValue {
         }
     }
 
-    /// Of an integer's canonical bytes, without writing them: reading bytes that were just written stalls the processor.
-    #[inline(always)]
-    fn of_integer(value: i64) -> Self {
-        let bits = value.cast_unsigned() ^ (1 << 63);
-        Self(1 << 56 | bits >> 8, bits << 56 | 9)
+    /// The reverse of [`word_of`].
+    fn of_word(word: u64) -> Self {
+        Self(1 << 56 | word >> 8, word << 56 | 9)
     }
 
     /// The two halves of a product, folded twice: consecutive numbers must differ in the first and in the last bits.
     #[inline(always)]
     fn hash(self) -> u64 {
-        let fold = |word: u64| {
-            let product = u128::from(word) * 0x9e37_79b9_7f4a_7c15;
-            (product >> 64) as u64 ^ product as u64
-        };
         fold(fold(self.0) ^ self.1.rotate_left(8))
     }
 
@@ -50,14 +46,17 @@ impl PackedValue {
     }
 }
 
-/// A multiset of canonical values without an order.
+/// A multiset of canonical values without an order. The fields that integers need come first, and share a cache line.
 #[derive(Debug, Clone, Default)]
+#[repr(C)]
 pub(super) struct DistinctValues {
-    /// Numbers, times and short strings need no allocation and no comparison of bytes.
-    short: HashTable<(PackedValue, i64)>,
-    long: HashTable<(Box<[u8]>, i64)>,
+    words: WordCounts,
     /// The sum of the multiplicities.
     pub(super) total: i64,
+    /// Short strings need no allocation and no comparison of bytes.
+    short: HashTable<(PackedValue, i64)>,
+    long: HashTable<(Box<[u8]>, i64)>,
+
     long_bytes: usize,
 }
 
@@ -91,10 +90,13 @@ fn shrink<T>(table: &mut HashTable<T>, hash: impl Fn(&T) -> u64) {
 impl DistinctValues {
     /// How many different values there are.
     pub(super) fn len(&self) -> usize {
-        self.short.len() + self.long.len()
+        self.words.len() + self.short.len() + self.long.len()
     }
 
     pub(super) fn contains(&self, value: &[u8]) -> bool {
+        if let Some(word) = word_of(value) {
+            return self.words.contains(word);
+        }
         match PackedValue::new(value) {
             Some(packed) => self
                 .short
@@ -111,6 +113,7 @@ impl DistinctValues {
     #[inline]
     pub(super) fn change(&mut self, value: &[u8], step: i64) -> bool {
         let changed = match PackedValue::new(value) {
+            _ if let Some(word) = word_of(value) => self.words.change(word, step),
             Some(packed) => self.change_short(packed, step),
             None => self.change_long(value, step),
         };
@@ -118,10 +121,15 @@ impl DistinctValues {
     }
 
     /// The same for the canonical form of an integer.
-    #[inline]
+    #[inline(always)]
     pub(super) fn change_integer(&mut self, value: i64, step: i64) -> bool {
-        let changed = self.change_short(PackedValue::of_integer(value), step);
+        let changed = self.words.change(word_of_integer(value), step);
         self.account(changed)
+    }
+
+    #[inline(always)]
+    pub(super) fn prefetch_integer(&self, value: i64) {
+        self.words.prefetch(word_of_integer(value));
     }
 
     #[inline(always)]
@@ -164,7 +172,12 @@ impl DistinctValues {
 
     /// Calls `visit` with each value and its multiplicity, in ascending order of the values.
     pub(super) fn for_each_sorted(&self, mut visit: impl FnMut(&[u8], i64)) {
-        let mut short: Vec<(PackedValue, i64)> = self.short.iter().copied().collect();
+        let words = self
+            .words
+            .sorted()
+            .into_iter()
+            .map(|(word, count)| (PackedValue::of_word(word), count));
+        let mut short: Vec<(PackedValue, i64)> = words.chain(self.short.iter().copied()).collect();
         let mut long: Vec<&(Box<[u8]>, i64)> = self.long.iter().collect();
         short.sort_unstable_by_key(|(value, _)| *value);
         long.sort_unstable();
@@ -181,11 +194,18 @@ impl DistinctValues {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.long_bytes + self.short.allocation_size() + self.long.allocation_size()
+        self.words.heap_bytes() + self.long_bytes + self.short.allocation_size() + self.long.allocation_size()
     }
 
     pub(super) fn encode(&self, out: &mut StateWriter) {
         out.u32(self.len() as u32);
+        if self.words.len() == self.len() {
+            for (word, count) in self.words.sorted() {
+                out.bytes(&word_bytes(word));
+                out.i64(count);
+            }
+            return;
+        }
         self.for_each_sorted(|value, count| {
             out.bytes(value);
             out.i64(count);
@@ -217,7 +237,10 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_and_is_stored_as_the_sorted_multiset(
-            values in prop::collection::vec(prop::collection::vec(0u8..2, 0..20), 1..60),
+            values in prop_oneof![
+                prop::collection::vec(prop::collection::vec(0u8..2, 0..20), 1..60),
+                prop::collection::vec((-40i64..40).prop_map(|n| holdfast_common::keys::i64_field(n).to_vec()), 1..60),
+            ],
             changes in prop::collection::vec((any::<prop::sample::Index>(), prop::sample::select(vec![1, -1])), 0..300),
         ) {
             let (mut hashed, mut sorted) = (DistinctValues::default(), Multiset::default());
@@ -239,7 +262,11 @@ mod tests {
     fn an_integer_is_packed_as_its_canonical_bytes_are() {
         for value in [0, 1, -1, 255, 0x0102_0304_0506_0708, i64::MIN, i64::MAX] {
             let canonical = holdfast_common::keys::i64_field(value);
-            assert_eq!(Some(PackedValue::of_integer(value)), PackedValue::new(&canonical));
+            assert_eq!(word_of(&canonical), Some(word_of_integer(value)));
+            assert_eq!(
+                Some(PackedValue::of_word(word_of_integer(value))),
+                PackedValue::new(&canonical)
+            );
         }
     }
 
@@ -248,7 +275,8 @@ mod tests {
         let mut values = DistinctValues::default();
         for step in [1, -1] {
             (0u64..10_000).for_each(|n| assert!(values.change(&n.to_be_bytes(), step)));
+            (0..10_000).for_each(|n| assert!(values.change_integer(n, step)));
         }
-        assert!(values.heap_bytes() < 1000, "{}", values.heap_bytes());
+        assert!(values.heap_bytes() < 1500, "{}", values.heap_bytes());
     }
 }

@@ -117,6 +117,10 @@ pub(super) trait RetractableState: Sized {
     #[inline(always)]
     fn prefetch(&self) {}
 
+    /// Asks the processor for the memory that [`Self::apply`] will need for this row.
+    #[inline(always)]
+    fn prefetch_value(&self, _row: ArgumentRow<'_>) {}
+
     /// How many values are kept in the order of their arrival.
     fn list_len(&self) -> usize {
         0

@@ -20,6 +20,8 @@ mod results;
 mod sum;
 mod value_lists;
 mod variance;
+mod word;
+mod word_counts;
 
 #[cfg(test)]
 mod tests;

@@ -1,87 +1,152 @@
 //! Canonical values with their multiplicities, sorted: the state of MIN and MAX with retractions.
 
+use super::word::{word_bytes, word_of};
 use crate::keys::compare::compare;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::sorted::CountedTree;
 use crate::state::table::SmallBytes;
+use std::cmp::Ordering;
 
 /// A sorted multiset of canonical values.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Multiset {
-    pub(super) values: CountedTree<(SmallBytes, i64)>,
+    /// Numbers and times take less memory as words, and are compared faster.
+    pub(super) words: CountedTree<(u64, i64)>,
+    pub(super) others: CountedTree<(SmallBytes, i64)>,
     /// The sum of the multiplicities.
     pub(super) total: i64,
-    bytes: usize,
+    other_bytes: usize,
+}
+
+/// The index of the value that `order` finds equal, or else the index that it would get.
+#[inline(always)]
+fn search<T>(values: &CountedTree<(T, i64)>, order: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
+    let index = values.partition_point(|(known, _)| order(known).is_lt());
+    values
+        .get(index)
+        .filter(|(known, _)| order(known).is_eq())
+        .map(|_| index)
+        .ok_or(index)
+}
+
+/// Changes the multiplicity of what a search has found, and the total. Returns the change of the number of values.
+#[inline(always)]
+fn change_found<T>(
+    values: &mut CountedTree<(T, i64)>,
+    found: Result<usize, usize>,
+    value: impl FnOnce() -> T,
+    step: i64,
+    total: &mut i64,
+) -> isize {
+    match found {
+        Ok(index) => {
+            *total += step;
+            if let Some((_, count)) = values.get_mut(index).filter(|(_, count)| *count + step > 0) {
+                *count += step;
+                return 0;
+            }
+            values.remove(index);
+            -1
+        }
+        Err(index) if step > 0 => {
+            *total += step;
+            values.insert(index, (value(), step));
+            1
+        }
+        Err(_) => 0,
+    }
 }
 
 impl Multiset {
-    fn index_of(&self, value: &[u8]) -> usize {
-        self.values
-            .partition_point(|(known, _)| compare(known, value).is_lt())
+    fn len(&self) -> usize {
+        self.words.len() + self.others.len()
     }
 
     pub(super) fn contains(&self, value: &[u8]) -> bool {
-        let found = self.values.get(self.index_of(value));
-        found.is_some_and(|(known, _)| known[..] == *value)
+        match word_of(value) {
+            Some(word) => search(&self.words, |known| known.cmp(&word)).is_ok(),
+            None => search(&self.others, |known| compare(known, value)).is_ok(),
+        }
     }
 
     /// Changes the multiplicity of a value by `step`. True if the value is new, or was removed.
     pub(super) fn change(&mut self, value: &[u8], step: i64) -> bool {
-        let index = self.index_of(value);
-        match self
-            .values
-            .get_mut(index)
-            .filter(|(known, _)| known[..] == *value)
-        {
-            Some((_, count)) => {
-                *count += step;
-                self.total += step;
-                if *count > 0 {
-                    return false;
-                }
-                self.values.remove(index);
-                self.bytes -= value.len();
-            }
-            None if step > 0 => {
-                self.values.insert(index, (SmallBytes::from_slice(value), step));
-                self.total += step;
-                self.bytes += value.len();
-            }
-            None => return false,
+        if let Some(word) = word_of(value) {
+            return self.change_word(word, step);
         }
-        true
+        let found = search(&self.others, |known| compare(known, value));
+        let values = change_found(
+            &mut self.others,
+            found,
+            || SmallBytes::from_slice(value),
+            step,
+            &mut self.total,
+        );
+        self.other_bytes = self
+            .other_bytes
+            .wrapping_add_signed(values * value.len().cast_signed());
+        values != 0
+    }
+
+    /// The same for a word.
+    pub(super) fn change_word(&mut self, word: u64, step: i64) -> bool {
+        let found = search(&self.words, |known| known.cmp(&word));
+        change_found(&mut self.words, found, || word, step, &mut self.total) != 0
+    }
+
+    /// Calls `visit` with each value and its multiplicity, in ascending order of the values.
+    fn for_each(&self, mut visit: impl FnMut(&[u8], i64)) {
+        let mut others = self.others.iter().peekable();
+        for (word, count) in self.words.iter() {
+            let value = word_bytes(*word);
+            while let Some((less, count)) = others.next_if(|(other, _)| other[..] < value[..]) {
+                visit(less, *count);
+            }
+            visit(&value, *count);
+        }
+        others.for_each(|(value, count)| visit(value, *count));
     }
 
     /// Adds the values of another multiset, at the cost of the smaller one.
     pub(super) fn merge(&mut self, mut other: Self) {
-        if other.values.len() > self.values.len() {
+        if other.len() > self.len() {
             std::mem::swap(self, &mut other);
         }
-        for (value, count) in other.values.iter() {
-            self.change(value, *count);
-        }
+        other.for_each(|value, count| {
+            self.change(value, count);
+        });
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.bytes + self.values.len() * size_of::<(SmallBytes, i64)>()
+        // Leaves are about half full.
+        self.other_bytes
+            + self.others.len() * size_of::<(SmallBytes, i64)>()
+            + 2 * self.words.len() * size_of::<(u64, i64)>()
     }
 
     pub(super) fn encode(&self, out: &mut StateWriter) {
-        out.u32(self.values.len() as u32);
-        for (value, count) in self.values.iter() {
-            out.bytes(value);
-            out.i64(*count);
-        }
+        out.u32(self.len() as u32);
+        self.for_each(
+            #[inline(always)]
+            |value, count| {
+                out.bytes(value);
+                out.i64(count);
+            },
+        );
     }
 
     pub(super) fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let mut multiset = Self::default();
         for _ in 0..from.u32()? {
             let (value, count) = (from.bytes()?, from.i64()?);
-            multiset.bytes += value.len();
             multiset.total = multiset.total.saturating_add(count);
-            multiset.values.push((SmallBytes::from_slice(value), count));
+            if let Some(word) = word_of(value) {
+                multiset.words.push((word, count));
+            } else {
+                multiset.other_bytes += value.len();
+                multiset.others.push((SmallBytes::from_slice(value), count));
+            }
         }
         Ok(multiset)
     }

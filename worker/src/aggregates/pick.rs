@@ -9,11 +9,14 @@ use super::family::{
 };
 use super::list::ArrivalList;
 use super::multiset::Multiset;
+use super::word::{integer_of_word, word_bytes, word_of_integer};
 use super::{Accumulator, AggregateCall, ResultBuilder, RetractableAccumulator};
+use crate::keys::canonical::plain_string;
 use crate::keys::column::{PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::keys::compare::same;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::inline_bytes::InlineBytes;
 use arrow::array::ArrayRef;
 use holdfast_dataflow::operator::AggregateFunction;
 use std::sync::Arc;
@@ -179,6 +182,13 @@ pub struct PickedColumn<T> {
     has_value: Vec<bool>,
 }
 
+impl PickedColumn<i64> {
+    /// The results of all keys, without a copy.
+    pub(super) fn into_results(self, call: &AggregateCall) -> Result<ArrayRef, StateError> {
+        call.result_column(PhysicalValues::I64(self.values), self.has_value)
+    }
+}
+
 #[inline]
 fn offer<T: PickedValue>(column: &mut PickedColumn<T>, key: usize, value: T, rule: PickRule) {
     if !column.has_value[key] || value.replaces(column.values[key], rule) {
@@ -330,12 +340,12 @@ pub struct PickedInteger(Option<i64>);
 impl PickedInteger {
     #[inline(always)]
     fn offer(&mut self, call: &AggregateCall, value: i64) {
-        if self
-            .0
-            .is_none_or(|kept| PickRule::of(call).replaces(value < kept))
-        {
-            self.0 = Some(value);
-        }
+        let kept = self.0.unwrap_or(value);
+        self.0 = Some(std::hint::select_unpredictable(
+            PickRule::of(call).replaces(value < kept),
+            value,
+            kept,
+        ));
     }
 }
 
@@ -397,7 +407,7 @@ impl RetractableState for PickedInteger {
 
 /// The canonical value of one append-only group; empty if it has none.
 #[derive(Debug, Clone, Default)]
-pub struct PickedBytes(Vec<u8>);
+pub struct PickedBytes(InlineBytes<22>);
 
 impl PickedBytes {
     fn is_replaced_by(&self, call: &AggregateCall, value: &[u8]) -> bool {
@@ -412,6 +422,7 @@ impl PickedBytes {
 }
 
 impl RetractableState for PickedBytes {
+    #[inline]
     fn apply(
         &mut self,
         call: &AggregateCall,
@@ -419,9 +430,18 @@ impl RetractableState for PickedBytes {
         _direction: Direction,
         scratch: &mut Vec<u8>,
     ) -> Result<(), StateError> {
+        // Most strings do not replace the one that is kept, and need not be encoded to show it.
+        if let Some(PhysicalSlice::Bytes(offsets, data)) = row.values()
+            && let Some(kept) = self.0.get(1..).and_then(plain_string)
+        {
+            let value = PhysicalSlice::slice(offsets, data, row.index);
+            if same(value, kept) || !PickRule::of(call).replaces(value < kept) {
+                return Ok(());
+            }
+        }
         let value = row.canonical(scratch).ok_or_else(|| call.state_mismatch())?;
         if !same(value, &self.0) && self.is_replaced_by(call, value) {
-            value.clone_into(&mut self.0);
+            self.0 = InlineBytes::from_slice(value);
         }
         Ok(())
     }
@@ -443,12 +463,12 @@ impl RetractableState for PickedBytes {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.0.capacity()
+        self.0.heap_bytes()
     }
 
     #[inline(always)]
     fn prefetch(&self) {
-        prefetch_index::prefetch_index(&self.0, 0);
+        prefetch_index::prefetch_index(&self.0[..], 0);
     }
 
     fn encode(&self, out: &mut StateWriter) {
@@ -458,7 +478,7 @@ impl RetractableState for PickedBytes {
 
     fn decode(tag: u8, from: &mut StateReader<'_>) -> Result<Option<Self>, StateError> {
         Ok(match tag {
-            BYTES_TAG => Some(Self(from.bytes()?.to_vec())),
+            BYTES_TAG => Some(Self(InlineBytes::from_slice(from.bytes()?))),
             _ => None,
         })
     }
@@ -476,6 +496,11 @@ impl RetractableState for SortedValues {
         direction: Direction,
         scratch: &mut Vec<u8>,
     ) -> Result<(), StateError> {
+        if let Some(PhysicalSlice::I64(values)) = row.values() {
+            self.0
+                .change_word(word_of_integer(values[row.index]), direction.step());
+            return Ok(());
+        }
         let value = row.canonical(scratch).ok_or_else(|| call.state_mismatch())?;
         self.0.change(value, direction.step());
         Ok(())
@@ -495,17 +520,40 @@ impl RetractableState for SortedValues {
     }
 
     fn push_result(&self, results: &mut ResultBuilder<'_>) -> Result<(), StateError> {
-        let values = &self.0.values;
-        let picked = match results.call.spec.function {
-            AggregateFunction::Min => values.get(0),
-            AggregateFunction::Max => match values.last() {
-                Some((last, _)) if is_nan(results.call, last) => values.get(values.len().saturating_sub(2)),
-                last => last,
-            },
-            _ => return Err(results.call.state_mismatch()),
+        let call = results.call;
+        let is_max = match call.spec.function {
+            AggregateFunction::Min => false,
+            AggregateFunction::Max => true,
+            _ => return Err(call.state_mismatch()),
         };
-        results.push_value(picked.map(|(value, _)| &value[..]));
+        let words = &self.0.words;
+        let word = if is_max { words.last() } else { words.get(0) };
+        if call.argument_type == Some(PhysicalType::I64) {
+            return PickedInteger(word.map(|(word, _)| integer_of_word(*word))).push_result(results);
+        }
+        let word = match word {
+            Some((last, _)) if is_max && is_nan(call, &word_bytes(*last)) => {
+                words.get(words.len().saturating_sub(2))
+            }
+            word => word,
+        };
+        let word = word.map(|(word, _)| word_bytes(*word));
+        let other = if is_max {
+            self.0.others.last()
+        } else {
+            self.0.others.get(0)
+        };
+        let both = word
+            .iter()
+            .map(|word| &word[..])
+            .chain(other.map(|(value, _)| &value[..]));
+        results.push_value(if is_max { both.max() } else { both.min() });
         Ok(())
+    }
+
+    #[inline(always)]
+    fn prefetch(&self) {
+        prefetch_index::prefetch_index(std::slice::from_ref(&self.0.words), 0);
     }
 
     fn heap_bytes(&self) -> usize {

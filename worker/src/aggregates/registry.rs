@@ -142,6 +142,33 @@ macro_rules! retractable_states {
                 match self { $(Self::$variant(state) => state.apply(call, row, direction, scratch),)* }
             }
 
+            /// Accumulates each row of a batch into the state that `groups` names for it, and appends the result after it.
+            ///
+            /// # Errors
+            /// If a state does not match the argument's type.
+            pub fn accumulate_rows(
+                states: &mut [&mut Self],
+                groups: &[u32],
+                argument: &AggregateArgument,
+                results: &mut ResultBuilder<'_>,
+            ) -> Result<(), StateError> {
+                $(if states.iter().all(|state| matches!(state, Self::$variant(_))) {
+                    let mut typed = Vec::with_capacity(states.len());
+                    typed.extend(states.iter_mut().filter_map(|state| match state {
+                        Self::$variant(state) => Some(state),
+                        _ => None,
+                    }));
+                    return results.push_running(&mut typed, groups, argument);
+                })*
+                let mut scratch = Vec::new();
+                for (row, group) in groups.iter().enumerate() {
+                    let state = &mut *states[*group as usize];
+                    state.apply(results.call, argument, row, Direction::Accumulate, &mut scratch)?;
+                    results.push(state)?;
+                }
+                Ok(())
+            }
+
             pub(super) fn accumulate_value(&mut self, call: &AggregateCall, value: &[u8]) -> Result<(), StateError> {
                 match self { $(Self::$variant(state) => state.accumulate_value(call, value),)* }
             }

@@ -1,13 +1,19 @@
 //! Collects the results of [`RetractableAccumulator`]s into a column.
 
+use super::family::{Direction, RetractableState};
 use super::list::list_array;
-use super::{Accumulator, AggregateCall, RetractableAccumulator};
+use super::{Accumulator, AggregateArgument, AggregateCall, RetractableAccumulator};
 use crate::keys::canonical::KeyDecoder;
+use crate::keys::column::PhysicalType;
 use crate::state::StateError;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use holdfast_common::keys::put_null;
+use holdfast_common::short_copy::append;
 use holdfast_dataflow::operator::AggregateFunction;
+
+/// A state is prefetched twice this many rows ahead, and what it points to this many.
+const ROWS_AHEAD: usize = 12;
 
 /// Builds a column with one result for each call of [`Self::push`].
 pub struct ResultBuilder<'a> {
@@ -58,10 +64,39 @@ impl<'a> ResultBuilder<'a> {
         accumulator.push_result(self)
     }
 
+    /// [`RetractableAccumulator::accumulate_rows`] for states of one type, so that the loop decides nothing.
+    #[inline(never)]
+    pub(super) fn push_running<S: RetractableState>(
+        &mut self,
+        states: &mut [&mut S],
+        groups: &[u32],
+        argument: &AggregateArgument,
+    ) -> Result<(), StateError> {
+        let call = self.call;
+        let mut scratch = Vec::new();
+        let state_at = |row: usize| groups.get(row).map(|group| *group as usize);
+        for (row, group) in groups.iter().enumerate() {
+            if let Some(later) = state_at(row + 2 * ROWS_AHEAD).and_then(|group| states.get(group)) {
+                later.prefetch();
+            }
+            if let Some(later) = state_at(row + ROWS_AHEAD).and_then(|group| states.get(group)) {
+                later.prefetch_value(argument.unfiltered_row(row + ROWS_AHEAD));
+            }
+            let state = &mut *states[*group as usize];
+            if let Some(row) = argument.row(row) {
+                state.apply(call, row, Direction::Accumulate, &mut scratch)?;
+            }
+            state.push_result(self)?;
+        }
+        self.len += groups.len() as u32;
+        Ok(())
+    }
+
     /// Appends a canonical value, or NULL.
+    #[inline]
     pub(super) fn push_value(&mut self, value: Option<&[u8]>) {
         match value {
-            Some(value) => self.values.extend_from_slice(value),
+            Some(value) => append(&mut self.values, value),
             None => put_null(&mut self.values),
         }
         self.ends.push(self.values.len());
@@ -86,7 +121,13 @@ impl<'a> ResultBuilder<'a> {
                 list_array(element, values, &self.list_lengths)
             }
             (ty, _) if !self.ends.is_empty() => Ok(KeyDecoder::new([ty.clone()])?.decode(values)?.remove(0)),
-            _ => self.numbers.finish(self.call, &(0..self.len).collect::<Vec<_>>()),
+            _ => match self.numbers {
+                Accumulator::Count(counts) => counts.into_results(self.call),
+                Accumulator::PickedI64(picked) if self.call.argument_type == Some(PhysicalType::I64) => {
+                    picked.into_results(self.call)
+                }
+                numbers => numbers.finish(self.call, &(0..self.len).collect::<Vec<_>>()),
+            },
         }
     }
 }

@@ -195,10 +195,11 @@ impl HashRule {
 
 fn gather_rows(batches: &[&RecordBatch], rows: &[(usize, usize)]) -> Result<RecordBatch, OperatorError> {
     // All rows of one batch, in order: nothing needs copying.
-    if let [only] = batches
-        && only.num_rows() == rows.len()
+    if let [(first, _), .., (last, _)] = *rows
+        && first == last
+        && batches[first].num_rows() == rows.len()
     {
-        return Ok((*only).clone());
+        return Ok(batches[first].clone());
     }
     Ok(interleave_record_batch(batches, rows)?)
 }

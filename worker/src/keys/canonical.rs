@@ -2,12 +2,14 @@
 //! `holdfast_common::keys`. Independent of operators or channels.
 
 use super::column::{PhysicalColumn, PhysicalSlice, PhysicalType, PhysicalValues};
+use super::plain::{plain_fields, put_plain_keys};
 use crate::state::StateError;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::keygroup::key_hash;
 use holdfast_common::keys::{i64_field, put_bool, put_bytes, put_f64, put_i64, put_i128, put_null};
+use holdfast_common::short_copy::append;
 
 /// The keys of a batch's rows. Reused from batch to batch.
 #[derive(Debug, Default)]
@@ -39,7 +41,6 @@ impl KeyBatch {
     /// # Errors
     /// If a column's type cannot be a key.
     pub fn fill(&mut self, batch: &RecordBatch, columns: &[usize]) -> Result<(), StateError> {
-        self.bytes.clear();
         self.ends.clear();
         self.hashes.clear();
         let rows = batch.num_rows();
@@ -52,7 +53,7 @@ impl KeyBatch {
         let is_integer =
             |column: &PhysicalColumn| column.nulls.is_none() && matches!(column.lane, PhysicalSlice::I64(_));
         if !columns.is_empty() && columns.iter().all(is_integer) {
-            // The usual keys: no decision per row.
+            // The usual keys: no decision per row. The bytes of the last batch are overwritten.
             let width = 9 * columns.len();
             self.bytes.resize(rows * width, 0);
             let fields = self.bytes.as_chunks_mut().0;
@@ -64,7 +65,10 @@ impl KeyBatch {
                 }
             }
             self.ends.extend((1..rows + 1).map(|row| row * width));
+        } else if let Some(fields) = plain_fields(&columns) {
+            put_plain_keys(&fields, rows, &mut self.bytes, &mut self.ends);
         } else {
+            self.bytes.clear();
             for row in 0..rows {
                 for column in &columns {
                     put_value(&mut self.bytes, column, row);
@@ -79,6 +83,7 @@ impl KeyBatch {
             .iter()
             .map(|end| &bytes[std::mem::replace(&mut start, *end)..*end]);
         match &columns[..] {
+            [] => self.hashes.resize(rows, key_hash(&[])),
             // The hash of a known length has no branches.
             [only] if is_integer(only) => hash_each::<9>(bytes, &mut self.hashes),
             [first, second] if is_integer(first) && is_integer(second) => {
@@ -190,8 +195,21 @@ pub fn take_value(rest: &mut &[u8], kind: PhysicalType) -> Result<Option<KeyFiel
     }))
 }
 
+/// The string that is all of `field`, which lacks its first byte, if it is short and has no escapes.
+#[must_use]
+#[inline(always)]
+pub fn plain_string(field: &[u8]) -> Option<&[u8]> {
+    let string = field.strip_suffix(&[0, 0])?;
+    (string.len() <= 16 && string.iter().all(|byte| *byte != 0)).then_some(string)
+}
+
 #[inline]
 fn take_string(rest: &mut &[u8], out: &mut Vec<u8>) -> Result<(), StateError> {
+    if let Some(short) = plain_string(rest) {
+        append(out, short);
+        *rest = &[];
+        return Ok(());
+    }
     loop {
         let (plain, escaped) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
         out.extend_from_slice(plain);

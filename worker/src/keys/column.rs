@@ -9,6 +9,7 @@ use arrow::array::{
 };
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::*;
+use holdfast_common::short_copy::append;
 
 /// The values of a column; the value of a null is unspecified.
 #[derive(Debug, Clone)]
@@ -78,6 +79,7 @@ impl PhysicalType {
 impl PhysicalSlice {
     /// The byte string of a row.
     #[must_use]
+    #[inline]
     pub fn slice<'a>(offsets: &OffsetBuffer<i32>, data: &'a Buffer, row: usize) -> &'a [u8] {
         &data[offsets[row] as usize..offsets[row + 1] as usize]
     }
@@ -236,9 +238,10 @@ impl PhysicalValues {
     }
 
     /// Appends a byte string.
+    #[inline]
     pub fn push_bytes(&mut self, value: &[u8]) {
         if let Self::Bytes(ends, data) = self {
-            data.extend_from_slice(value);
+            append(data, value);
             ends.push(data.len() as i32);
         }
     }

@@ -2,6 +2,7 @@
 //! contiguously in one arena. Independent of what the strings mean.
 
 use super::compare::same;
+use holdfast_common::short_copy::append;
 
 /// Byte strings by dense number.
 #[derive(Debug, Clone, Default)]
@@ -69,7 +70,7 @@ impl Interner {
                 let number = self.hashes.len() as u32;
                 self.table[at] = number + 1;
                 self.hashes.push(hash);
-                self.arena.extend_from_slice(bytes);
+                append(&mut self.arena, bytes);
                 self.ends.push(self.arena.len());
                 return (number, true);
             }

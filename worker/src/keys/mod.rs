@@ -6,4 +6,5 @@ pub mod column;
 pub mod compare;
 pub mod interner;
 pub mod order;
+mod plain;
 pub mod row;

@@ -9,6 +9,7 @@ use crate::state::bytes::StateReader;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef};
+use holdfast_common::short_copy::append;
 use std::sync::Arc;
 
 /// Bytes at which a batch that an operator makes is full. Expressions and channels copy it a few times, and no account of
@@ -64,7 +65,7 @@ impl RowEncoder {
     }
 
     /// One row. `scratch` is any buffer.
-    #[inline]
+    #[inline(always)]
     pub fn row<'a>(&'a self, row: usize, scratch: &'a mut Vec<u8>) -> &'a [u8] {
         if let Some(encoded) = self.integer_row(row) {
             return encoded;
@@ -75,11 +76,15 @@ impl RowEncoder {
     }
 
     /// Appends one row.
-    #[inline]
+    #[inline(always)]
     pub fn put(&self, row: usize, out: &mut Vec<u8>) {
         if let Some(encoded) = self.integer_row(row) {
-            return out.extend_from_slice(encoded);
+            return append(out, encoded);
         }
+        self.put_values(row, out);
+    }
+
+    fn put_values(&self, row: usize, out: &mut Vec<u8>) {
         for column in &self.columns {
             if column.is_null(row) {
                 out.push(0);
@@ -94,7 +99,7 @@ impl RowEncoder {
                 PhysicalSlice::Bytes(offsets, data) => {
                     let value = PhysicalSlice::slice(offsets, data, row);
                     out.extend_from_slice(&(value.len() as u32).to_le_bytes());
-                    out.extend_from_slice(value);
+                    append(out, value);
                 }
             }
         }
@@ -154,14 +159,14 @@ impl RowDecoder {
     ///
     /// # Errors
     /// If the bytes are not a row of these types.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, row: &[u8]) -> Result<(), StateError> {
         self.bytes += row.len();
         if self.integer_row_bytes != Some(row.len()) {
             return self.push_values(row);
         }
         self.rows += 1;
-        self.integer_rows.extend_from_slice(row);
+        append(&mut self.integer_rows, row);
         Ok(())
     }
 
@@ -227,7 +232,8 @@ impl RowDecoder {
         self.decode_integer_rows();
         (self.rows, self.bytes) = (0, 0);
         let columns = self.columns.iter_mut().map(|(ty, kind, values, valid)| {
-            std::mem::replace(values, PhysicalValues::empty(*kind)).into_array(std::mem::take(valid), ty)
+            let valid = std::mem::replace(valid, Vec::with_capacity(valid.len()));
+            std::mem::replace(values, PhysicalValues::empty(*kind)).into_array(valid, ty)
         });
         columns.collect()
     }

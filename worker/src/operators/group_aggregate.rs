@@ -8,6 +8,7 @@
 //! assert_eq!(totals.rows("-U 1 2, +U 1 3"), "-U 1 7, +U 1 8");
 //! ```
 
+mod append_only;
 mod factory;
 
 use super::conversions::AggregateConversions;
@@ -125,6 +126,11 @@ impl GroupChange {
     }
 }
 
+#[cold]
+fn aggregates_mismatch() -> StateError {
+    StateError::Incompatible("a group's state does not match the operator's aggregates".to_owned())
+}
+
 /// The results of groups, as they were at some moments.
 struct ResultLog<'a> {
     columns: Vec<ResultBuilder<'a>>,
@@ -139,9 +145,7 @@ impl ResultLog<'_> {
             return Ok(None);
         }
         if group.running.len() != self.columns.len() {
-            return Err(StateError::Incompatible(
-                "a group's state does not match the operator's aggregates".to_owned(),
-            ));
+            return Err(aggregates_mismatch());
         }
         for (column, running) in self.columns.iter_mut().zip(&group.running) {
             column.push(running)?;
@@ -468,6 +472,9 @@ impl Operator for GroupAggregate {
             return out.emit(rows);
         }
         let rows = self.take_held()?;
+        if let Some(changes) = self.apply_inserts(&rows)? {
+            return out.emit(changes);
+        }
         let applied = self.apply(&rows)?;
         let done = applied.done;
         if done < rows.len() {

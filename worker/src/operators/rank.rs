@@ -18,6 +18,7 @@ use crate::keys::compare::same;
 use crate::keys::order::OrderEncoder;
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::inline_bytes::InlineBytes;
 use crate::state::sequenced::{Sequenced, SequencedItem, Ties};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::{RestoredState, StateBackend, StateError};
@@ -28,7 +29,6 @@ use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{RankEmit, RankSpec};
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
-use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -59,10 +59,10 @@ pub(super) struct RankState {
 }
 
 /// Bytes that sort as the row does, then the row.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct RankedRow {
     /// A row of a few numbers needs no allocation.
-    bytes: SmallVec<[u8; 48]>,
+    bytes: InlineBytes<46>,
     order_len: u32,
 }
 
@@ -78,19 +78,22 @@ impl SequencedItem for RankedRow {
     }
 
     fn heap_bytes(&self) -> usize {
-        if self.bytes.spilled() { self.bytes.len() } else { 0 }
+        self.bytes.heap_bytes()
     }
 }
 
 impl RankedRow {
-    /// Completes `bytes`, which sort as the row does.
-    fn new(open: &PendingBatch, row: usize, bytes: &mut Vec<u8>) -> Self {
-        let order_len = bytes.len() as u32;
-        open.encoder.put(row, bytes);
-        Self {
-            bytes: SmallVec::from_slice(bytes),
-            order_len,
-        }
+    #[inline(always)]
+    fn new(order: &[u8], row: &[u8]) -> Self {
+        let mut new = Self::default();
+        new.set(order, row);
+        new
+    }
+
+    #[inline(always)]
+    fn set(&mut self, order: &[u8], row: &[u8]) {
+        self.bytes.set(order, row);
+        self.order_len = order.len() as u32;
     }
 
     #[inline(always)]
@@ -109,6 +112,22 @@ struct PendingBatch {
     next: usize,
 }
 
+impl PendingBatch {
+    fn ranked(&self, row: usize, scratch: &mut RankScratch) -> RankedRow {
+        RankedRow::new(
+            self.order.row(row, &mut scratch.order),
+            self.encoder.row(row, &mut scratch.row),
+        )
+    }
+}
+
+/// Buffers for the two parts of a [`RankedRow`].
+#[derive(Default)]
+struct RankScratch {
+    order: Vec<u8>,
+    row: Vec<u8>,
+}
+
 /// Collects what is emitted.
 struct RankOutput {
     schema: SchemaRef,
@@ -120,31 +139,37 @@ struct RankOutput {
 
 impl RankOutput {
     #[inline(always)]
-    fn push(&mut self, row: &RankedRow, index: usize, kind: RowKind) -> Result<(), StateError> {
+    fn push(&mut self, row: &[u8], index: usize, kind: RowKind) -> Result<(), StateError> {
         if let Some(row_numbers) = &mut self.row_numbers {
             row_numbers.push(index as i64 + 1);
         }
         self.kinds.push(kind);
-        self.decoder.push(row.row())
+        self.decoder.push(row)
     }
 
     /// One row goes and another comes; either may be missing.
     #[inline(always)]
     fn replace(
         &mut self,
-        old: Option<&RankedRow>,
-        new: Option<&RankedRow>,
+        old: Option<&[u8]>,
+        new: Option<&[u8]>,
         index: usize,
         updates: bool,
     ) -> Result<(), StateError> {
         let (goes, comes) = match (old, new) {
-            (Some(old), Some(new)) if same(old.row(), new.row()) => return Ok(()),
+            (Some(old), Some(new)) if same(old, new) => return Ok(()),
             (Some(_), Some(_)) if updates => (RowKind::UpdateBefore, RowKind::UpdateAfter),
             _ => (RowKind::Delete, RowKind::Insert),
         };
-        let old = old.filter(|_| self.emits_update_before || goes == RowKind::Delete);
-        old.map_or(Ok(()), |old| self.push(old, index, goes))?;
-        new.map_or(Ok(()), |new| self.push(new, index, comes))
+        if let Some(old) = old
+            && (self.emits_update_before || goes == RowKind::Delete)
+        {
+            self.push(old, index, goes)?;
+        }
+        match new {
+            Some(new) => self.push(new, index, comes),
+            None => Ok(()),
+        }
     }
 
     /// Emits what it changes that the row at `index` of `rows` has come, or is about to go.
@@ -160,22 +185,17 @@ impl RankOutput {
             return Ok(());
         }
         // Without the row, each rank from its own on holds the next row instead.
-        let by_rank = self.row_numbers.is_some();
-        let mut change = |with, without, index, updates| {
-            if adds {
-                self.replace(without, with, index, updates)
-            } else {
-                self.replace(with, without, index, updates)
-            }
-        };
-        if !by_rank {
-            let (with, without) = (rows.get(first), rows.get(shown.end));
-            return change(with, without, first, shown.len() == 1);
+        let old_and_new = |with, without| if adds { (without, with) } else { (with, without) };
+        let row_at = |index| rows.get(index).map(RankedRow::row);
+        let mut with = row_at(first);
+        if self.row_numbers.is_none() {
+            let (old, new) = old_and_new(with, row_at(shown.end));
+            return self.replace(old, new, first, shown.len() == 1);
         }
-        let mut with = rows.get(first);
         for index in first..shown.end.min(rows.len()) {
-            let without = rows.get(index + 1);
-            change(with, without, index, true)?;
+            let without = row_at(index + 1);
+            let (old, new) = old_and_new(with, without);
+            self.replace(old, new, index, true)?;
             with = without;
         }
         Ok(())
@@ -196,14 +216,14 @@ impl RankOutput {
             return Ok(());
         }
         let before = |index: usize| match index.cmp(&from) {
-            Ordering::Equal => Some(old),
-            Ordering::Greater => rows.get(index - 1),
-            Ordering::Less => rows.get(index + 1),
+            Ordering::Equal => Some(old.row()),
+            Ordering::Greater => rows.get(index - 1).map(RankedRow::row),
+            Ordering::Less => rows.get(index + 1).map(RankedRow::row),
         };
         if self.row_numbers.is_some() {
             let mut row_numbers = moved.clone().zip(rows.iter_from(moved.start));
             return row_numbers
-                .try_for_each(|(index, after)| self.replace(before(index), Some(after), index, true));
+                .try_for_each(|(index, after)| self.replace(before(index), Some(after.row()), index, true));
         }
         let (leaves, enters) = if from < to {
             (moved.start, moved.end - 1)
@@ -211,7 +231,12 @@ impl RankOutput {
             (moved.end - 1, moved.start)
         };
         let updates = shown.len() == 1 || is_update && (leaves, enters) == (from, to);
-        self.replace(before(leaves), rows.get(enters), enters, updates)
+        self.replace(
+            before(leaves),
+            rows.get(enters).map(RankedRow::row),
+            enters,
+            updates,
+        )
     }
 
     fn finish(&mut self) -> Result<RowBatch, OperatorError> {
@@ -273,13 +298,7 @@ impl Rank {
         }
     }
 
-    /// Replaces `out` with bytes that sort as a row does.
-    fn put_order(open: &PendingBatch, row: usize, out: &mut Vec<u8>) {
-        out.clear();
-        open.order.put(row, out);
-    }
-
-    fn add(&mut self, open: &PendingBatch, row: usize, bytes: &mut Vec<u8>) -> Result<(), StateError> {
+    fn add(&mut self, open: &PendingBatch, row: usize, scratch: &mut RankScratch) -> Result<(), StateError> {
         let (slot, due_ms) = (open.slots[row], open.due_ms.as_ref().map(|due_ms| due_ms[row]));
         let ranking = self.table.get(slot);
         if ranking.is_done {
@@ -292,18 +311,21 @@ impl Rank {
             return Ok(());
         }
         let ties = self.ties();
-        let index = ranking.rows.index_for(bytes, ties);
+        let order = open.order.row(row, &mut scratch.order);
+        let index = ranking.rows.index_for(order, ties);
         if index >= self.shown.end && !self.spec.retracts {
             return Ok(());
         }
         let ranking = self.table.get_mut(slot);
+        let values = open.encoder.row(row, &mut scratch.row);
         if self.shown == (0..1) && !self.spec.retracts && due_ms.is_none() && ranking.rows.len() == 1 {
             // Deduplication: a key never needs room for two rows.
-            let old = ranking.rows.remove(0);
-            ranking.rows.insert(0, RankedRow::new(open, row, bytes), ties);
-            return self.output.replace(Some(&old), ranking.rows.get(0), 0, true);
+            self.output
+                .replace(ranking.rows.get(0).map(RankedRow::row), Some(values), 0, true)?;
+            ranking.rows.change_only(|only| only.set(order, values));
+            return Ok(());
         }
-        ranking.rows.insert(index, RankedRow::new(open, row, bytes), ties);
+        ranking.rows.insert(index, RankedRow::new(order, values), ties);
         match due_ms {
             Some(due_ms) => {
                 ranking.due_ms = Some(ranking.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)))
@@ -318,11 +340,16 @@ impl Rank {
 
     /// Applies a retraction, together with the next row if that adds to the same key: no other row enters the result between
     /// the two. Returns how many rows are done.
-    fn retract(&mut self, open: &PendingBatch, row: usize, bytes: &mut Vec<u8>) -> Result<usize, StateError> {
-        let (slot, order_len) = (open.slots[row], bytes.len());
-        open.encoder.put(row, bytes);
+    fn retract(
+        &mut self,
+        open: &PendingBatch,
+        row: usize,
+        scratch: &mut RankScratch,
+    ) -> Result<usize, StateError> {
+        let slot = open.slots[row];
+        let retracted = open.ranked(row, scratch);
         let rows = &mut self.table.get_mut(slot).rows;
-        let Some(from) = rows.find(&bytes[..order_len], bytes) else {
+        let Some(from) = rows.find(retracted.order(), &retracted.bytes) else {
             self.unknown.count();
             return Ok(1);
         };
@@ -332,11 +359,11 @@ impl Rank {
             return Ok(1);
         }
         let old = rows.remove(from);
-        Self::put_order(open, row + 1, bytes);
+        let new = open.ranked(row + 1, scratch);
         let ties = self.ties();
         let rows = &mut self.table.get_mut(slot).rows;
-        let to = rows.index_for(bytes, ties);
-        rows.insert(to, RankedRow::new(open, row + 1, bytes), ties);
+        let to = rows.index_for(new.order(), ties);
+        rows.insert(to, new, ties);
         let is_update = open.rows.kind(row) == RowKind::UpdateBefore;
         self.output
             .exchange(rows, &self.shown, &old, (from, to), is_update)?;
@@ -345,16 +372,16 @@ impl Rank {
 
     /// Works rows until the output is full.
     fn step(&mut self, open: &mut PendingBatch) -> Result<(), StateError> {
-        let mut bytes = Vec::new();
+        let mut scratch = RankScratch::default();
         while open.next < open.slots.len() && !self.output.decoder.is_full() {
             self.table
-                .fetch_ahead(&open.slots, open.next, |ranking| ranking.rows.prefetch());
-            Self::put_order(open, open.next, &mut bytes);
+                .fetch_ahead(&open.slots, open.next, |ranking| ranking.rows.prefetch_last());
+
             if open.rows.kind(open.next).is_accumulate() {
-                self.add(open, open.next, &mut bytes)?;
+                self.add(open, open.next, &mut scratch)?;
                 open.next += 1;
             } else {
-                open.next += self.retract(open, open.next, &mut bytes)?;
+                open.next += self.retract(open, open.next, &mut scratch)?;
             }
         }
         self.unknown.report();
@@ -373,7 +400,7 @@ impl Rank {
             };
             let ranking = std::mem::replace(self.table.get_mut(slot), after);
             for (index, row) in ranking.rows.iter().enumerate().skip(self.shown.start) {
-                self.output.push(row, index, RowKind::Insert)?;
+                self.output.push(row.row(), index, RowKind::Insert)?;
             }
         }
         Ok(())
@@ -455,12 +482,8 @@ impl RankState {
 
     pub(super) fn convert(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
         for stored in std::mem::take(&mut self.rows).iter() {
-            self.rows.push(RankedRow {
-                bytes: [stored.order(), &conversion.convert(stored.row())?]
-                    .concat()
-                    .into(),
-                order_len: stored.order_len,
-            });
+            self.rows
+                .push(RankedRow::new(stored.order(), &conversion.convert(stored.row())?));
         }
         Ok(())
     }
@@ -500,11 +523,7 @@ impl StateValue for RankState {
         };
         while from.remaining() > 0 {
             let order = from.bytes()?;
-            let bytes = [order, from.bytes()?].concat().into();
-            ranking.rows.push(RankedRow {
-                bytes,
-                order_len: order.len() as u32,
-            });
+            ranking.rows.push(RankedRow::new(order, from.bytes()?));
         }
         Ok(ranking)
     }

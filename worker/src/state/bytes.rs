@@ -1,6 +1,7 @@
 //! Little-endian writing and checked reading of state bytes. Independent of what the bytes mean.
 
 use super::StateError;
+use holdfast_common::short_copy::append;
 
 /// Appends to a byte string.
 #[derive(Debug, Default)]
@@ -49,10 +50,10 @@ impl StateWriter {
     }
 
     /// A length, then the bytes.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&mut self, value: &[u8]) {
         self.u32(u32::try_from(value.len()).unwrap_or(u32::MAX));
-        self.out.extend_from_slice(value);
+        append(&mut self.out, value);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::bytes::StateWriter;
 use super::layers::Layers;
-use super::record::{MergedRecords, StateRecord};
+use super::record::{MergedRecords, RecordIter, StateRecord};
 use super::runs::DueOf;
 use super::runs::listing::{RunListing, RunListings};
 use super::store::FrozenStore;
@@ -136,6 +136,12 @@ impl TableCapture {
                 true => Ok(()),
                 false => visit(record),
             };
+        if let [only] = layers.all()
+            && stored.is_empty()
+            && !layers.is_on_disk
+        {
+            return RecordIter(only.data()).try_for_each(|record| visit_live(&record));
+        }
         let in_memory = layers.all().iter().map(|segment| segment.data());
         let inputs = stored.iter().map(|segment| segment.data()).chain(in_memory);
         let mut others = MergedRecords::new(inputs).peekable();

@@ -4,11 +4,13 @@
 pub mod blobs;
 pub mod bytes;
 pub mod capture;
+mod changes;
 pub mod crash_points;
 mod entry_table;
 mod error;
 pub mod files;
 mod hot;
+pub mod inline_bytes;
 mod layers;
 pub mod layouts;
 mod overflow;

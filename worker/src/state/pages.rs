@@ -45,8 +45,12 @@ impl<T> Pages<T> {
         self.pages.iter_mut().flatten()
     }
 
+    pub fn into_pages(self) -> impl Iterator<Item = Vec<T>> {
+        self.pages.into_iter()
+    }
+
     /// All items. Each page is freed once its items are taken.
     pub fn into_items(self) -> impl Iterator<Item = T> {
-        self.pages.into_iter().flatten()
+        self.into_pages().flatten()
     }
 }

@@ -2,11 +2,15 @@
 
 use super::StateError;
 use super::bytes::{StateReader, StateWriter};
+use prefetch_index::prefetch_index;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// A buffer up to this size is not worth compacting or freeing.
+/// A buffer up to this size is not worth compacting or shrinking.
 const SMALL_BYTES: usize = 1024;
+/// First capacities. A vector that begins with 8 bytes is moved three times for its first row.
+const QUEUE_BYTES_MIN: usize = 64;
+const PENDING_BYTES_MIN: usize = 128;
 const LEN_BYTES: usize = size_of::<u32>();
 const TIME_BYTES: usize = size_of::<i64>();
 
@@ -25,6 +29,12 @@ pub fn put_sized(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
 fn sized(bytes: &[u8]) -> &[u8] {
     let len = bytes.first_chunk().map_or(0, |len| u32::from_le_bytes(*len));
     &bytes[LEN_BYTES..][..len as usize]
+}
+
+fn prefetch_start(bytes: &[u8]) {
+    (0..bytes.len().min(256))
+        .step_by(64)
+        .for_each(|offset| prefetch_index(bytes, offset));
 }
 
 /// Rows with their times, first in, first out.
@@ -56,9 +66,17 @@ impl RowQueue {
             self.bytes.drain(..std::mem::take(&mut self.head));
             self.bytes.shrink_to(SMALL_BYTES.max(4 * self.bytes.len()));
         }
+        if self.bytes.capacity() == 0 {
+            self.bytes.reserve(QUEUE_BYTES_MIN);
+        }
         self.bytes.extend_from_slice(&time_ms.to_le_bytes());
         put_sized(&mut self.bytes, put);
         self.len += 1;
+    }
+
+    /// Asks the processor for its oldest rows.
+    pub fn prefetch(&self) {
+        prefetch_start(&self.bytes[self.head..]);
     }
 
     /// The time of the oldest row.
@@ -140,6 +158,9 @@ impl TimeOrderedRows {
     pub fn push(&mut self, time_ms: i64, prefix: impl FnOnce(&mut Vec<u8>), row: impl FnOnce(&mut Vec<u8>)) {
         if self.dead_bytes > self.bytes.len() / 2 {
             self.compact();
+        }
+        if self.bytes.capacity() == 0 {
+            self.bytes.reserve(PENDING_BYTES_MIN);
         }
         let entry = (time_ms, PendingRow(self.bytes.len()));
         put_sized(&mut self.bytes, prefix);
@@ -226,9 +247,17 @@ impl TimeOrderedRows {
         2 * LEN_BYTES + prefix.len() + bytes.len()
     }
 
-    /// Frees large buffers if no row is left.
+    /// Asks the processor for its first rows.
+    pub fn prefetch(&self) {
+        prefetch_start(&self.bytes);
+        if !self.in_order.is_empty() {
+            prefetch_index(self.in_order.as_slices().0, 0);
+        }
+    }
+
+    /// Frees the buffers if no row is left. Most keys get no further row, and the memory serves new keys.
     pub fn release(&mut self) {
-        if self.is_empty() && self.bytes.capacity() > SMALL_BYTES {
+        if self.is_empty() {
             *self = Self::default();
         }
     }

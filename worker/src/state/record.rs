@@ -7,13 +7,17 @@
 //!
 //! Records are sorted by [`position`], then by key. This is a stored format.
 
+use crate::keys::compare::same;
 use holdfast_common::keygroup::{key_group, key_hash};
+use holdfast_common::short_copy::append;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 /// Begins the key of a blob, whose next eight bytes are its hash. No canonical key begins so.
 pub const HASH_FOLLOWS: u8 = 0xff;
+
+const READ_AHEAD_BYTES: usize = 1024;
 
 /// The hash of a record's key.
 #[inline]
@@ -99,7 +103,7 @@ pub fn encoded_len(key: &[u8], value: &[u8]) -> usize {
 }
 
 /// Appends a length and the bytes.
-#[inline]
+#[inline(always)]
 pub fn append_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     let mut len = bytes.len();
     while len >= 0x80 {
@@ -107,7 +111,7 @@ pub fn append_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
         len >>= 7;
     }
     out.push(len as u8);
-    out.extend_from_slice(bytes);
+    append(out, bytes);
 }
 
 /// Takes what [`append_bytes`] wrote off the front. `None` at the end.
@@ -130,7 +134,7 @@ pub fn find<'a>(mut records: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
     loop {
         let found = take_bytes(&mut records)?;
         let value = take_bytes(&mut records)?;
-        if found == key {
+        if same(found, key) {
             return Some(value);
         }
     }
@@ -145,6 +149,8 @@ impl<'a> Iterator for RecordIter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<StateRecord<'a>> {
+        // The processor does not read ahead beyond the end of a page.
+        prefetch_index::prefetch_index(self.0, READ_AHEAD_BYTES);
         let key = take_bytes(&mut self.0)?;
         let value = take_bytes(&mut self.0)?;
         let hash = hash_of(key);
@@ -204,7 +210,7 @@ impl<'a> Iterator for MergedRecords<'a> {
         let newest = self.0.peek()?.0.record;
         while let Some(mut head) = self.0.peek_mut()
             && head.0.record.hash == newest.hash
-            && head.0.record.key == newest.key
+            && same(head.0.record.key, newest.key)
         {
             match head.0.rest.next() {
                 Some(record) => head.0.record = record,

@@ -86,12 +86,17 @@ impl<T: SequencedItem> Sequenced<T> {
         self.items.get(index).map(|(item, _)| item)
     }
 
-    /// Asks the processor for the first item.
+    /// Asks the processor for its first items.
     #[inline]
     pub fn prefetch(&self) {
-        if let Some(first) = self.items.get(0) {
-            prefetch_index::prefetch_index(std::slice::from_ref(first), 0);
-            prefetch_index::prefetch_index(std::slice::from_ref(&first.1), 0);
+        self.items.prefetch();
+    }
+
+    /// Asks the processor for the item at which [`Self::index_for`] begins.
+    #[inline]
+    pub fn prefetch_last(&self) {
+        if let Some(last) = self.items.last() {
+            prefetch_index::prefetch_index(std::slice::from_ref(last), 0);
         }
     }
 
@@ -119,6 +124,16 @@ impl<T: SequencedItem> Sequenced<T> {
             Ties::First => Ordering::Less,
             Ties::Last => Ordering::Equal,
         };
+        // Most rows are too low for a Top-N, and rows in the order of time come last.
+        if self
+            .last()
+            .is_none_or(|last| compare(last.order(), order) <= last_before)
+        {
+            return self.len();
+        }
+        if self.len() == 1 {
+            return 0;
+        }
         self.items.partition_point(
             #[inline(always)]
             |(item, _)| compare(item.order(), order) <= last_before,
@@ -137,6 +152,17 @@ impl<T: SequencedItem> Sequenced<T> {
         }
         self.bytes += item.heap_bytes();
         self.items.insert(index, (item, sequence));
+    }
+
+    /// Changes the item of a sequence that has just one.
+    #[inline]
+    pub fn change_only(&mut self, change: impl FnOnce(&mut T)) {
+        debug_assert_eq!(self.len(), 1);
+        if let Some((item, _)) = self.items.get_mut(0) {
+            change(item);
+            self.bytes = item.heap_bytes();
+            self.index = None;
+        }
     }
 
     /// Appends an item that sorts before no other.

@@ -7,6 +7,8 @@
 const LEAF_MAX: usize = 128;
 /// Children of an inner node at most; a search by index adds up half as many lengths.
 const CHILDREN_MAX: usize = 32;
+/// Enough for the rows of a usual Top-N.
+const PREFETCHED_LINES: usize = 10;
 
 /// A sequence with access by index. Only the root may be empty. Sparse nodes are not merged, so the depth follows the
 /// greatest length so far.
@@ -75,7 +77,7 @@ impl<T> CountedTree<T> {
         let (mut tree, mut skipped) = (self, 0);
         loop {
             match &tree.node {
-                TreeNode::Leaf(items) => return skipped + items.partition_point(&before),
+                TreeNode::Leaf(items) => return skipped + items.partition_point(before),
                 TreeNode::Inner(children) => {
                     let all_but_last = &children[..children.len() - 1];
                     let child = all_but_last.partition_point(|child| child.last().is_some_and(&before));
@@ -101,6 +103,18 @@ impl<T> CountedTree<T> {
         }
     }
 
+    /// Asks the processor for its first items.
+    #[inline]
+    pub fn prefetch(&self) {
+        let items = self.run_from(0);
+        for at in (0..items.len())
+            .step_by(64_usize.div_ceil(size_of::<T>()))
+            .take(PREFETCHED_LINES)
+        {
+            prefetch_index::prefetch_index(items, at);
+        }
+    }
+
     /// The item at an index.
     #[must_use]
     #[inline]
@@ -121,6 +135,7 @@ impl<T> CountedTree<T> {
 
     /// The last item.
     #[must_use]
+    #[inline]
     pub fn last(&self) -> Option<&T> {
         match &self.node {
             TreeNode::Leaf(items) => items.last(),

@@ -9,18 +9,18 @@
 
 use super::bytes::{StateReader, StateWriter};
 use super::capture::TableCapture;
+use super::inline_bytes::InlineBytes;
 use super::layouts::{self, Layouts};
 use super::overflow::Overflow;
 use super::restore::{self, TableKind};
 use super::retained::free_in_background;
 use super::scan::TableScan;
 use super::store::{BarrierMark, FrozenStore, RecordStore};
-use super::working_set::{CachedEntry, NEVER, WorkingSet, due_of};
+use super::working_set::{CachedEntry, DiscardedSet, NEVER, WorkingSet, due_of};
 use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::compare::same;
 use holdfast_common::limits::BATCH_ROWS;
-use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ const FETCHED_AHEAD: usize = 64;
 const NO_SLOT: EntryIndex = EntryIndex::MAX;
 
 /// Short byte strings need no allocation.
-pub type SmallBytes = SmallVec<[u8; 24]>;
+pub type SmallBytes = InlineBytes<30>;
 
 /// What a table keeps for a key. A key that was never seen has the default.
 pub trait StateValue: Default + Clone + Send + Sync + 'static {
@@ -259,12 +259,13 @@ impl<V: StateValue> StateTable<V> {
             let next_hashes = keys.hashes[first + hashes.len()..].iter().take(FETCHED_AHEAD);
             next_hashes.for_each(|hash| working.index.prefetch(*hash));
             // An entry arrives while the next ones are looked up.
-            let likely = |hash: &u64| {
-                let slot = working.likely(*hash);
-                slot.inspect(|slot| working.entries.get(*slot).prefetch())
-                    .unwrap_or(NO_SLOT)
-            };
-            slots.extend(hashes.iter().map(likely));
+            slots.resize(at + hashes.len(), NO_SLOT);
+            for (hash, slot) in hashes.iter().zip(&mut slots[at..]) {
+                if let Some(likely) = working.likely(*hash) {
+                    working.entries.get(likely).prefetch();
+                    *slot = likely;
+                }
+            }
             for ((row, hash), slot) in (first..).zip(hashes).zip(&mut slots[at..]) {
                 let key = keys.key(row);
                 if *slot == NO_SLOT || !same(&working.entries.get(*slot).key, key) {
@@ -474,7 +475,7 @@ impl<V: StateValue> Drop for StateTable<V> {
     fn drop(&mut self) {
         let working = std::mem::take(&mut self.working);
         let bytes = working.bytes;
-        free_in_background(working, bytes);
+        free_in_background(DiscardedSet(working), bytes);
         restore::retain(&mut self.store, &self.backend);
     }
 }

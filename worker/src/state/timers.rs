@@ -5,8 +5,8 @@
 
 use super::table::SmallBytes;
 use crate::keys::compare::compare;
-use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 /// When a key is due.
 pub type Timer = (i64, SmallBytes);
@@ -35,14 +35,14 @@ impl PartialOrd for SetTimer {
 
 impl SetTimer {
     fn key_bytes(&self) -> usize {
-        let (_, key) = &self.timer;
-        if key.spilled() { key.len() } else { 0 }
+        self.timer.1.heap_bytes()
     }
 }
 
 /// The timer queue of one table.
 pub struct Timers {
-    waiting: BinaryHeap<Reverse<SetTimer>>,
+    /// A heap would compare and move a timer at each of its levels when one fires.
+    waiting: BTreeSet<SetTimer>,
     /// Those of the last complete checkpoint and of the last barrier that have fired since, in their order.
     fired: Vec<SetTimer>,
     /// How many of those had fired at the last barrier.
@@ -57,7 +57,7 @@ pub struct Timers {
 impl Default for Timers {
     fn default() -> Self {
         Self {
-            waiting: BinaryHeap::new(),
+            waiting: BTreeSet::new(),
             fired: Vec::new(),
             sealed: 0,
             barriers: 1,
@@ -79,17 +79,19 @@ impl Timers {
     }
 
     fn insert(&mut self, set: SetTimer) {
-        self.key_bytes += set.key_bytes();
-        self.waiting.push(Reverse(set));
+        let key_bytes = set.key_bytes();
+        if self.waiting.insert(set) {
+            self.key_bytes += key_bytes;
+        }
     }
 
     pub fn next_due_ms(&self) -> Option<i64> {
-        self.waiting.peek().map(|Reverse(set)| set.timer.0)
+        self.waiting.first().map(|set| set.timer.0)
     }
 
     /// Fires the earliest one.
     pub fn pop(&mut self) -> Option<Timer> {
-        let Reverse(set) = self.waiting.pop()?;
+        let set = self.waiting.pop_first()?;
         self.key_bytes -= set.key_bytes();
         if set.barriers < self.barriers {
             self.fired.push(set.clone());
@@ -120,6 +122,6 @@ impl Timers {
 
     /// The memory that they take.
     pub fn bytes(&self) -> usize {
-        (self.waiting.len() + self.fired.len()) * size_of::<SetTimer>() + self.key_bytes
+        (3 * self.waiting.len() / 2 + self.fired.len()) * size_of::<SetTimer>() + self.key_bytes
     }
 }

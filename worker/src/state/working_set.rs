@@ -1,54 +1,61 @@
 //! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
 
 use super::StateError;
-use super::bytes::StateWriter;
+use super::changes::{EncodedChange, EncodedChanges};
 use super::entry_table::EntryTable;
 use super::hot::HotValues;
 use super::layouts::{self, Layouts};
 use super::pages::Pages;
-use super::record::{self, StateRecord, group_at, position};
-use super::segment::Segment;
+use super::record::{self, position};
 use super::store::RecordStore;
 use super::table::{EntryIndex, SmallBytes, StateValue};
 use crate::keys::compare::same;
+use holdfast_common::keygroup::key_group;
+use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
+use std::ops::Range;
 use std::slice::from_ref;
 
 /// No timer.
 pub(super) const NEVER: i64 = i64::MAX;
 /// A flush prefetches a value this many records ahead, and its entry twice as early.
 const ENCODED_AHEAD: usize = 8;
+/// A flush passes over the entries so many times, each time for some key groups. In the order of records, each entry would be
+/// on another page of memory than the last; in one pass, all changes would be in memory twice.
+const FLUSH_PASSES: usize = 8;
+/// The search for changed values prefetches the entry this many slots ahead: new keys have consecutive ones.
+const SCANNED_AHEAD: EntryIndex = 32;
 
-/// The order of the fields is for [`CachedEntry::prefetch`].
+/// [`CachedEntry::prefetch`] needs a byte as the first field.
 #[derive(Default)]
 #[repr(C)]
 pub(super) struct CachedEntry<V> {
-    pub key: SmallBytes,
-    pub value: V,
-    pub hash: u64,
-    pub changed_ms: i64,
-    /// The one of its timers that counts.
-    pub timer_ms: i64,
-    /// What it adds to the working set's bytes.
-    bytes: u32,
-    /// Of its record in the store; 0 if the store has no value.
-    stored_bytes: u32,
+    /// How often it was found here lately.
+    pub hits: u8,
     /// It waits for the end of the batch.
     pub is_open: bool,
     /// The store has another value.
     pub is_dirty: bool,
-    /// How often it was found here lately.
-    pub hits: u8,
+    /// What it adds to the working set's bytes.
+    bytes: u32,
+    /// Of its record in the store; 0 if the store has no value.
+    stored_bytes: u32,
+    pub hash: u64,
+    pub key: SmallBytes,
+    pub changed_ms: i64,
+    /// The one of its timers that counts.
+    pub timer_ms: i64,
+    pub value: V,
 }
 
 impl<V: StateValue> CachedEntry<V> {
-    /// Asks for each of its cache lines, if the value is no larger than one.
-    #[inline]
+    /// Asks for each of its cache lines.
+    #[inline(always)]
     pub fn prefetch(&self) {
-        prefetch_index(from_ref(&self.key), 0);
-        prefetch_index(from_ref(&self.value), 0);
-        prefetch_index(from_ref(&self.hash), 0);
-        prefetch_index(from_ref(&self.hits), 0);
+        for line in 0..size_of::<Self>().div_ceil(64) {
+            prefetch_index(from_ref(&self.hits), 64 * line);
+        }
+        prefetch_index(from_ref(&self.hits), size_of::<Self>() - 1);
     }
 
     /// What is due at the end of time is due when the input ends.
@@ -68,33 +75,6 @@ impl<V: StateValue> CachedEntry<V> {
 
 fn record_bytes(key: &[u8], value: &[u8]) -> u32 {
     u32::try_from(record::encoded_len(key, value)).unwrap_or(u32::MAX)
-}
-
-/// The changed values of one key group on their way into a segment. The buffers serve all key groups of a flush, so that they
-/// stay in the processor's cache.
-#[derive(Default)]
-struct EncodedChanges {
-    /// Each key, followed by its value.
-    bytes: StateWriter,
-    /// For each record its hash, and where its key and its value end.
-    ends: Vec<(u64, usize, usize)>,
-    segment_bytes: usize,
-    obsolete_bytes: usize,
-}
-
-impl EncodedChanges {
-    fn take_segment(&mut self) -> Result<Segment, StateError> {
-        let (bytes, mut start) = (&self.bytes.out, 0);
-        let records = self.ends.iter().map(|&(hash, key_end, end)| StateRecord {
-            hash,
-            key: &bytes[std::mem::replace(&mut start, end)..key_end],
-            value: &bytes[key_end..end],
-        });
-        let segment = Segment::build(records, self.ends.len(), std::mem::take(&mut self.segment_bytes))?;
-        self.bytes.out.clear();
-        self.ends.clear();
-        Ok(segment.with_obsolete_bytes(std::mem::take(&mut self.obsolete_bytes)))
-    }
 }
 
 /// When an encoded value is due.
@@ -148,12 +128,12 @@ impl<V: StateValue> WorkingSet<V> {
     /// Adds an open entry with the default value.
     pub fn add(&mut self, hash: u64, key: &[u8]) -> EntryIndex {
         let slot = self.insert(CachedEntry {
-            key: SmallBytes::from_slice(key),
             hash,
             timer_ms: NEVER,
             is_open: true,
             ..CachedEntry::default()
         });
+        self.entries.get_mut(slot).key.set(key, &[]);
         self.open.push(slot);
         slot
     }
@@ -208,7 +188,7 @@ impl<V: StateValue> WorkingSet<V> {
     /// Counts an entry's memory anew.
     fn measure(&mut self, slot: EntryIndex) {
         let entry = self.entries.get_mut(slot);
-        let key_bytes = if entry.key.spilled() { entry.key.len() } else { 0 };
+        let key_bytes = entry.key.heap_bytes();
         let bytes =
             size_of::<CachedEntry<V>>() + EntryTable::BYTES_PER_ENTRY + key_bytes + entry.value.heap_bytes();
         let before = std::mem::replace(&mut entry.bytes, u32::try_from(bytes).unwrap_or(u32::MAX)) as usize;
@@ -235,7 +215,7 @@ impl<V: StateValue> WorkingSet<V> {
             self.dirty[slot as usize / 64] |= u64::from(entry.is_dirty) << (slot % 64);
             let due_ms = entry.due_ms();
             if std::mem::replace(&mut entry.timer_ms, due_ms) != due_ms && due_ms != NEVER {
-                store.add_timer((due_ms, SmallBytes::from_slice(&entry.key)));
+                store.add_timer((due_ms, entry.key.clone()));
             }
             if measures_all || entry.bytes == 0 {
                 self.measure(slot);
@@ -246,53 +226,52 @@ impl<V: StateValue> WorkingSet<V> {
 
     /// Writes the changed values to the store, between batches.
     pub fn flush(&mut self, store: &mut RecordStore, groups: u32) -> Result<(), StateError> {
-        let order = self.take_dirty(groups);
         let mut encoded = EncodedChanges::default();
-        for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
-            for (nth, (_, slot)) in same.iter().enumerate() {
-                if let Some((_, later)) = same.get(nth + 2 * ENCODED_AHEAD) {
+        for slots in self.take_dirty(&store.key_groups(), groups) {
+            for (nth, slot) in slots.iter().enumerate() {
+                if let Some(later) = slots.get(nth + 2 * ENCODED_AHEAD) {
                     self.entries.get(*later).prefetch();
                 }
-                if let Some((_, later)) = same.get(nth + ENCODED_AHEAD) {
+                if let Some(later) = slots.get(nth + ENCODED_AHEAD) {
                     self.entries.get(*later).value.prefetch();
                 }
-                store.freed_bytes += self.encode(*slot, &mut encoded);
+                store.freed_bytes += self.encode(*slot, groups, &mut encoded);
             }
-            store.push(group_at(same[0].0), encoded.take_segment()?)?;
+            encoded.drain(|group, segment| store.push(group, segment))?;
         }
         Ok(())
     }
 
-    /// The position and slot of each changed value, in the order of records.
-    fn take_dirty(&mut self, groups: u32) -> Vec<(u64, EntryIndex)> {
-        let count: u32 = self.dirty.iter().map(|word| word.count_ones()).sum();
-        let mut order = Vec::with_capacity(count as usize);
+    /// For each pass of a flush, the slots of its changed values in ascending order.
+    fn take_dirty(&mut self, own: &Range<u32>, groups: u32) -> [Vec<EntryIndex>; FLUSH_PASSES] {
+        let mut passes: [Vec<EntryIndex>; FLUSH_PASSES] = Default::default();
+        let pass_groups = own.len().div_ceil(FLUSH_PASSES).max(1) as u32;
+        let slots = self.entries.len();
         for (first, word) in (0..).step_by(64).zip(&mut self.dirty) {
             let mut bits = std::mem::take(word);
             while bits != 0 {
                 let slot: EntryIndex = first + bits.trailing_zeros();
                 bits &= bits - 1;
+                if slot + SCANNED_AHEAD < slots {
+                    prefetch_index(from_ref(&self.entries.get(slot + SCANNED_AHEAD).hash), 0);
+                }
                 let entry = self.entries.get_mut(slot);
                 if std::mem::take(&mut entry.is_dirty) {
-                    order.push((position(entry.hash, groups), slot));
+                    // The store rejects a key group of another subtask.
+                    let pass = key_group(entry.hash, groups).saturating_sub(own.start) / pass_groups;
+                    passes[(pass as usize).min(FLUSH_PASSES - 1)].push(slot);
                 }
             }
         }
-        order.sort_unstable_by_key(|(position, _)| *position);
-        for same in order
-            .chunk_by_mut(|a, b| a.0 == b.0)
-            .filter(|same| same.len() > 1)
-        {
-            same.sort_unstable_by_key(|(_, slot)| &self.entries.get(*slot).key);
-        }
-        order
+        passes
     }
 
     /// Encodes a changed value, or the tombstone of an empty one. Returns the bytes by which the state has shrunk.
     #[inline]
-    fn encode(&mut self, slot: EntryIndex, to: &mut EncodedChanges) -> u64 {
+    fn encode(&mut self, slot: EntryIndex, groups: u32, to: &mut EncodedChanges) -> u64 {
         let entry = self.entries.get_mut(slot);
-        to.bytes.out.extend_from_slice(&entry.key);
+        let start = to.bytes.out.len();
+        append(&mut to.bytes.out, &entry.key);
         let key_end = to.bytes.out.len();
         let is_deleted = entry.value.is_empty();
         if !is_deleted {
@@ -300,13 +279,17 @@ impl<V: StateValue> WorkingSet<V> {
             layouts::put_version(self.layouts.version, &mut to.bytes);
             entry.value.encode(&mut to.bytes);
         }
-        to.ends.push((entry.hash, key_end, to.bytes.out.len()));
         let bytes = record_bytes(&entry.key, &to.bytes.out[key_end..]);
         let replaced_bytes = std::mem::replace(&mut entry.stored_bytes, bytes);
-        to.segment_bytes += bytes as usize;
-        to.obsolete_bytes += replaced_bytes as usize;
+        let change = EncodedChange {
+            hash: entry.hash,
+            start,
+            key_end,
+            end: to.bytes.out.len(),
+            obsolete_bytes: replaced_bytes as usize + if is_deleted { bytes as usize } else { 0 },
+        };
+        to.push(position(entry.hash, groups), change);
         if is_deleted {
-            to.obsolete_bytes += bytes as usize;
             self.remove(slot);
         } else {
             self.measure(slot);
@@ -371,5 +354,16 @@ impl<V: StateValue> WorkingSet<V> {
     /// Begins to count hits anew.
     pub fn forget_hits(&mut self) {
         self.entries.iter_mut().for_each(|entry| entry.hits = 0);
+    }
+}
+
+/// A working set that is only dropped. Freeing a value writes to its memory, so the next ones are prefetched.
+pub(super) struct DiscardedSet<V: StateValue>(pub WorkingSet<V>);
+
+impl<V: StateValue> Drop for DiscardedSet<V> {
+    fn drop(&mut self) {
+        for page in std::mem::take(&mut self.0.entries).into_pages() {
+            page.iter().for_each(|entry| entry.value.prefetch());
+        }
     }
 }

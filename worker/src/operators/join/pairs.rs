@@ -42,7 +42,11 @@ impl Join {
             _ => None,
         };
         let needs_one = self.ends_with_first_pair(probe.side) && self.spec.condition.is_none();
-        let (decoder, mut found) = (&mut self.decoders[other], Candidates::default());
+        // Such rows are kept at once, while their key's entry is in the processor's cache.
+        let keeps_rows = self.only_inserts_pairs(probe);
+        let mut found = Candidates::default();
+        found.rows.reserve(probe.slots.len() - probe.row);
+        found.offsets.reserve(probe.slots.len() - probe.row);
         while probe.row < probe.slots.len() {
             let (row, width) = (probe.row, probe.width(probe.row));
             for row in row..row + width {
@@ -50,6 +54,9 @@ impl Join {
                     .fetch_ahead(&probe.slots, row, |rows| rows.prefetch_for(probe.side));
             }
             if !probe.has_key(row) {
+                if keeps_rows && self.keeps_null_keys(probe.side) {
+                    self.keep(probe, row, 0);
+                }
                 probe.row += width;
                 continue;
             }
@@ -62,6 +69,7 @@ impl Join {
                 }
             }
             let mut stopped_at = None;
+            let decoder = &mut self.decoders[other];
             self.table.get(slot).sides[other].scan(times_ms, probe.cursor, |kept| {
                 if decoder.is_full() || found.rows.len() >= probe.pairs_max {
                     stopped_at = Some(kept.cursor());
@@ -77,6 +85,9 @@ impl Join {
             if let Some(cursor) = stopped_at {
                 probe.cursor = cursor;
                 break;
+            }
+            if keeps_rows {
+                self.keep(probe, row, 0);
             }
             (probe.row, probe.cursor) = (row + width, ScanCursor::START);
         }
@@ -99,7 +110,6 @@ impl Join {
         if self.only_inserts_pairs(probe) {
             let pairs = pairs()?;
             let meets = expr.map(|expr| condition(expr, &pairs)).transpose()?;
-            self.keep_inserts(probe, row);
             let pairs = RowBatch::from(pairs);
             let pairs = match meets {
                 Some(meets) => pairs.filter(&meets)?,

@@ -256,18 +256,8 @@ impl Join {
         self.keep(probe, row, change.new_pairs);
     }
 
-    /// Keeps the inserted rows from `first` on that have met all rows of the other side.
-    pub(super) fn keep_inserts(&mut self, probe: &mut ProbeBatch, first: usize) {
-        let keeps_null_keys = self.keeps_null_keys(probe.side);
-        for row in first..probe.row {
-            if keeps_null_keys || probe.has_key(row) {
-                self.keep(probe, row, 0);
-            }
-        }
-    }
-
     #[inline(always)]
-    fn keep(&mut self, probe: &mut ProbeBatch, row: usize, pairs: u32) {
+    pub(super) fn keep(&mut self, probe: &mut ProbeBatch, row: usize, pairs: u32) {
         let side = probe.side;
         let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(side));
         let kept = self.table.get_mut(probe.slots[row]);
@@ -303,7 +293,7 @@ impl Join {
     }
 
     /// Whether a side keeps the rows whose key equals nothing. A before image that has only the primary key looks like one.
-    fn keeps_null_keys(&self, side: usize) -> bool {
+    pub(super) fn keeps_null_keys(&self, side: usize) -> bool {
         let spec = &self.spec.sides[side];
         let may_emit = OuterEmission::of(self.spec.kind, side) == OuterEmission::Unpaired
             || spec.forwards_deletes.is_some();

@@ -9,6 +9,7 @@ use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::StateValue;
 use hashbrown::HashTable;
 use holdfast_common::keygroup::key_hash;
+use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -237,7 +238,7 @@ impl SideRows {
         let head =
             u128::from(time_ms.cast_unsigned()) << 64 | u128::from(own) << 32 | u128::from(row.len() as u32);
         self.bytes.extend_from_slice(&head.to_le_bytes());
-        self.bytes.extend_from_slice(row);
+        append(&mut self.bytes, row);
     }
 
     /// Marks the row at `offset` as gone; the others stay where they are. Returns its pairs, unless it was gone already.
@@ -419,8 +420,14 @@ impl KeyRows {
     #[inline]
     pub fn prefetch_for(&self, side: usize) {
         let (own, other) = (&self.sides[side].bytes, &self.sides[1 - side].bytes);
-        prefetch_index(own, own.len());
-        prefetch_index(other, 0);
+        // A prefetch of the dangling pointer of an empty vector walks the page table each time.
+        if !own.is_empty() {
+            prefetch_index(own, own.len());
+            prefetch_index(own, own.len() + 48);
+        }
+        if !other.is_empty() {
+            prefetch_index(other, 0);
+        }
     }
 }
 
@@ -438,8 +445,8 @@ impl StateValue for KeyRows {
     }
 
     fn prefetch(&self) {
-        for side in &self.sides {
-            for offset in (0..side.bytes.len().min(256)).step_by(64) {
+        for side in self.sides.iter().filter(|side| !side.bytes.is_empty()) {
+            for offset in (0..side.bytes.len().min(512) + 48).step_by(64) {
                 prefetch_index(&side.bytes, offset);
             }
         }

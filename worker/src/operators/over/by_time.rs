@@ -27,6 +27,7 @@ use crate::state::{RestoredState, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
+use holdfast_common::short_copy::append;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{FrameUnit, OverAggregateSpec, OverFrame};
 use holdfast_dataflow::rows::RowBatch;
@@ -138,9 +139,7 @@ impl FrameMoves {
                 let (arguments, row) = partition.pending.get(row);
                 self.entering.push(row)?;
                 if self.frame.start.is_some() {
-                    partition
-                        .frame
-                        .push(time_ms, |out| out.extend_from_slice(arguments));
+                    partition.frame.push(time_ms, |out| append(out, arguments));
                 }
                 step.entering += 1;
             }
@@ -236,7 +235,9 @@ impl OverAggregate {
     /// The results of some of the rows that are due. Frames whose time has passed are dropped.
     fn due_results(&mut self) -> Result<RecordBatch, OperatorError> {
         let mut passed = Vec::new();
-        for slot in self.table.load_due(self.time_ms)? {
+        let due = self.table.load_due(self.time_ms)?;
+        for (nth, slot) in due.iter().copied().enumerate() {
+            self.table.fetch_ahead(&due, nth, TimedPartition::prefetch);
             if self.moves.is_full() {
                 break;
             }
@@ -375,6 +376,12 @@ impl StateValue for TimedPartition {
 
     fn due_ms(&self) -> Option<i64> {
         self.pending.due_ms().or(self.cleanup_ms)
+    }
+
+    fn prefetch(&self) {
+        self.pending.prefetch();
+        self.frame.prefetch();
+        self.running.prefetch();
     }
 
     fn outlives_ttl(&self) -> bool {

@@ -38,6 +38,10 @@ impl RunningResults {
         self.position.number as usize
     }
 
+    pub fn prefetch(&self) {
+        prefetch_index::prefetch_index(&self.accumulators, 0);
+    }
+
     pub fn heap_bytes(&self) -> usize {
         let accumulators = self.accumulators.iter().map(RetractableAccumulator::heap_bytes);
         let values = self.earlier_values.iter().map(RowQueue::heap_bytes);

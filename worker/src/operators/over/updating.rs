@@ -161,7 +161,7 @@ impl UpdatingOver {
                 let added = OrderedRow {
                     bytes: bytes[..].into(),
                     order_len,
-                    results: SmallBytes::new(),
+                    results: SmallBytes::default(),
                 };
                 partition.bytes += added.heap_bytes();
                 partition.rows.insert(index, added);

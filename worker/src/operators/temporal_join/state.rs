@@ -55,7 +55,7 @@ impl RowsByTime {
         for row in std::mem::take(self).rows.iter() {
             let mut row = row.clone();
             if has_values(&row) {
-                row.values = SmallBytes::from_vec(conversion.convert(&row.values)?);
+                row.values = SmallBytes::from_slice(&conversion.convert(&row.values)?);
             }
             self.insert(self.rows.len(), row);
         }
@@ -153,7 +153,7 @@ impl KeyHistory {
             self.put_version(TimedRow {
                 time_ms,
                 kind: RowKind::Delete,
-                values: SmallBytes::new(),
+                values: SmallBytes::default(),
             });
         }
     }
