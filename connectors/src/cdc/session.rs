@@ -46,8 +46,10 @@ pub(super) struct CaptureSession<'a, D: CdcDatabase> {
     checked: Option<SnapshotView>,
     /// The time up to which the log is read; 0 if it is not known.
     read_to_ms: u64,
-    /// A time, and the log's end at that time, which is not reached yet.
-    probe: Option<(u64, ChangeLogPosition)>,
+    /// When the log's end was last asked for.
+    probed_ms: u64,
+    /// The log's end at that time, until it is reached.
+    probe: Option<ChangeLogPosition>,
 }
 
 /// The database's tables that a table of the script reads, each with the columns that it reads.
@@ -171,6 +173,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             silence: Duration::ZERO,
             checked: None,
             read_to_ms: 0,
+            probed_ms: 0,
             probe: None,
         })
     }
@@ -219,17 +222,18 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         Ok(())
     }
 
-    /// Advances `read_to_ms` while no commit does.
+    /// Advances `read_to_ms` while no commit does, and bounds how far a commit can.
     async fn probe_lag(&mut self) -> CdcResult<()> {
         let (Some((log, _)), Some(feed)) = (&self.log, self.feeds.first()) else {
             return Ok(());
         };
         let now_ms = feed.subscription.clock.now_ms();
-        if self.probe.is_none() && now_ms.abs_diff(self.read_to_ms) >= PROBE_INTERVAL_MS {
-            self.probe = Some((now_ms, self.database.log_end().await?));
+        if self.probe.is_none() && now_ms.abs_diff(self.probed_ms) >= PROBE_INTERVAL_MS {
+            self.probed_ms = now_ms;
+            self.probe = Some(self.database.log_end().await?);
         }
-        if let Some((probed_ms, _)) = self.probe.take_if(|(_, end)| log.has_reached(end)) {
-            self.read_to_ms = probed_ms;
+        if self.probe.take_if(|end| log.has_reached(end)).is_some() {
+            self.read_to_ms = self.probed_ms;
             self.unflushed_since.get_or_insert_with(Instant::now);
         }
         Ok(())
@@ -296,9 +300,14 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             match log.next_event()? {
                 ChangeLogEvent::Change(table) => {
                     self.is_at_boundary = false;
-                    self.read_to_ms = self
-                        .read_to_ms
-                        .max(log.change().commit_ms.try_into().unwrap_or_default());
+                    let commit_ms: u64 = log.change().commit_ms.try_into().unwrap_or_default();
+                    if commit_ms > self.read_to_ms {
+                        // The server's clock may be ahead, and a MySQL session can set any time.
+                        self.read_to_ms = commit_ms.min(match &self.probe {
+                            Some(end) if !log.has_reached(end) => self.probed_ms,
+                            _ => self.feeds[0].subscription.clock.now_ms(),
+                        });
+                    }
                     let mut is_full = false;
                     for index in &table.readers {
                         let feed = &mut self.feeds[*index];

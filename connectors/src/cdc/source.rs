@@ -81,6 +81,7 @@ impl Source for CdcSource {
             link,
             deliveries,
             position,
+            created_ms: context.clock.now_ms(),
             clock: context.clock,
             saved_lsn: None,
             completed_lsns: VecDeque::new(),
@@ -92,6 +93,8 @@ struct CdcReader {
     table: Arc<CdcTable>,
     hub: Arc<CdcHub>,
     clock: SharedClock,
+    /// The lag counts from here until the log tells a time.
+    created_ms: u64,
     link: Arc<CdcReaderLink>,
     deliveries: mpsc::Receiver<CdcDelivery>,
     /// After the emitted rows; `None` while there is none from which the table could continue.
@@ -163,10 +166,10 @@ impl SourceReader for CdcReader {
         }
         let link = self.link.clone();
         let clock = self.clock.clone();
-        let started_ms = clock.now_ms();
+        let created_ms = self.created_ms;
         SourceLag::EmitLag(Arc::new(move || {
             let since_ms = match link.emitted_to_ms.load(Relaxed) {
-                0 => started_ms,
+                0 => created_ms,
                 emitted_to_ms => emitted_to_ms,
             };
             clock.now_ms().saturating_sub(since_ms)

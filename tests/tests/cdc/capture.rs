@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use arrow::datatypes::{DataType, Field, Schema};
-use holdfast_common::clock::SystemClock;
+use holdfast_common::clock::{SharedClock, SystemClock};
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
@@ -41,6 +41,8 @@ pub struct Capture {
     copies: Vec<CopiedRows>,
     pub saved: Vec<(Vec<SplitState>, CopiedRows)>,
     pub warnings: Arc<Warnings>,
+    /// Replaces the machine's clock from the next restore on.
+    pub clock: Option<SharedClock>,
 }
 
 impl Capture {
@@ -69,7 +71,7 @@ impl Capture {
                 job: JobId(table.options["port"].parse()?),
                 subtask: 0,
                 parallelism: 1,
-                clock: Arc::new(SystemClock),
+                clock: self.clock.clone().unwrap_or_else(|| Arc::new(SystemClock)),
                 bad_records: Arc::default(),
                 warnings: self.warnings.clone(),
                 wake: Wake::default(),

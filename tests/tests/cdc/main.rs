@@ -4,6 +4,7 @@
 mod binlog;
 mod capture;
 mod jobs;
+mod lag;
 mod readers;
 mod undone;
 mod unlogged;

@@ -1,7 +1,9 @@
 //! The readers alone: each change exactly once, all types, and what happens to a table or a server under them.
 
 use crate::capture::{Capture, table};
-use crate::{binlog, create_random_tables, start, start_writes, stop_writes, undone, unlogged, visibility};
+use crate::{
+    binlog, create_random_tables, lag, start, start_writes, stop_writes, undone, unlogged, visibility,
+};
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{
     self, Binary, Boolean, Date32, Decimal128, Float32, Float64, Int32, Int64, Utf8,
@@ -61,7 +63,10 @@ fn restores_under_random_writes(server: &mut Server) -> Result<()> {
                 writer.wait()?;
                 server.restart()?;
                 writer = start_writes(server)?;
-                continue;
+                // The readers reconnect by themselves, except amid the snapshot of a table without a key.
+                if !capture.saved[2].1.is_empty() {
+                    continue;
+                }
             }
             _ => {}
         }
@@ -77,7 +82,9 @@ fn restores_under_random_writes(server: &mut Server) -> Result<()> {
             .context(name)?;
     }
     if server.product == Product::Postgres {
-        assert_eq!(server.sql("SELECT count(*) FROM pg_stat_replication")?, "1");
+        tests::wait::until_true("one connection to the log", tests::wait::SOON, || {
+            Ok(server.sql("SELECT count(*) FROM pg_stat_replication")? == "1")
+        })?;
     }
     Ok(())
 }
@@ -346,7 +353,9 @@ fn mysql_without_gtids(server: &mut Server) -> Result<()> {
         capture.rows(0).len() > 200 && capture.checkpoint()
     })?;
     capture.restore()?;
-    capture.until("the snapshot", |capture| capture.rows(0).len() > 1200)?;
+    // The number of rows depends on how long the writes have run.
+    let is_late = |row: &String| row.split('\t').next().unwrap().parse::<u32>().unwrap() > 1500;
+    capture.until("the snapshot", |capture| capture.rows(0).iter().any(is_late))?;
     stop_writes(server, writer)?;
     capture.expect_copy(server, 0, "SELECT * FROM items")
 }
@@ -368,27 +377,22 @@ fn tls(server: &mut Server) -> Result<()> {
     Capture::start(vec![table(server, "guarded", ID_AND_N, &secured)])?.expect_rows(0, &["1\t1", "2\t2"])
 }
 
-fn the_lag_grows_until_a_change_is_emitted(server: &mut Server) -> Result<()> {
-    let mut capture = follow(server, "lagging")?;
-    server.sql("INSERT INTO lagging VALUES (3, 3)")?;
-    tests::wait::until_true("the lag to grow", tests::wait::SOON, || {
-        Ok(capture.lag_ms() > 2500)
-    })?;
-    capture.until("the lag to end", |capture| capture.lag_ms() < 2500)?;
-    capture.expect_copy(server, 0, "SELECT * FROM lagging")
-}
-
 type ReaderCase = fn(&mut Server) -> Result<()>;
 
 /// The cases share a server, which takes longer to start than they take to run.
 fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
     let mut server = start(product)?;
+    if product == Product::Postgres {
+        // Its transactions and estimates would decide by which evidence, and so with which message, a job stops.
+        server.as_root("ALTER SYSTEM SET autovacuum = off")?;
+        server.as_root("SELECT pg_reload_conf()")?;
+    }
     let common: [ReaderCase; 6] = [
         snapshot_and_log_agree_on_all_types,
         altered_and_truncated_tables,
         patterns_metadata_and_startup_modes,
         restores_under_random_writes,
-        the_lag_grows_until_a_change_is_emitted,
+        lag::grows_until_the_backlog_is_emitted,
         unlogged::wider_types_read_as_text,
     ];
     let outcomes = common.iter().chain(own).map(|case| case(&mut server)).enumerate();

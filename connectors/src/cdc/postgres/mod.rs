@@ -424,7 +424,9 @@ impl CdcDatabase for PostgresSource {
         let (since, xid) = match self.earlier_commits.clone() {
             Some(earlier) => earlier,
             None => {
-                let [xid] = self.control.query_row("SELECT txid_current()").await?;
+                // A query that happens to prune a page of the catalog would itself wait for the standby.
+                let sql = "SET LOCAL synchronous_commit = local; SELECT txid_current()";
+                let [xid] = self.control.query_row(sql).await?;
                 self.earlier_commits.insert((Instant::now(), xid)).clone()
             }
         };
