@@ -35,6 +35,7 @@ pub mod fuzzing;
 mod kafka;
 mod monotonic_time;
 mod print;
+mod redis;
 mod references;
 mod registry;
 mod snapshot_rows;

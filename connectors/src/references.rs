@@ -218,7 +218,8 @@ fn placeholder(table: &TableSpec, key: &str) -> Option<String> {
             ));
         }
         "hosts" => "https://host.invalid:9200",
-        "hostname" => "host.invalid",
+        "cluster-nodes" | "sentinels.info" => "host.invalid:6379",
+        "host" | "hostname" => "host.invalid",
         "properties.bootstrap.servers" => "host.invalid:9092",
         "username" | "jdbc.user" | "properties.group.id" | "properties.client.id" => "name",
         "uri"
@@ -368,6 +369,10 @@ impl Source for Deferred<Arc<dyn Source>> {
 impl Sink for Deferred<Arc<dyn Sink>> {
     fn changelog(&self) -> Changelog {
         self.planned.changelog()
+    }
+
+    fn own_key(&self) -> Option<Vec<usize>> {
+        self.planned.own_key()
     }
 
     fn writer(&self, context: SinkContext) -> ConnectorResult<Box<dyn SinkWriter>> {

@@ -29,6 +29,7 @@ const FACTORIES: &[&dyn ConnectorFactory] = &[
     &crate::elasticsearch::OPENSEARCH_3,
     &crate::cdc::PostgresCdcFactory,
     &crate::print::PrintFactory,
+    &crate::redis::RedisFactory,
     &crate::kafka::UpsertKafkaFactory,
 ];
 

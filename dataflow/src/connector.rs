@@ -412,6 +412,11 @@ pub trait Sink: Send + Sync {
         Changelog::Append
     }
 
+    /// The columns by which it keeps rows, if its options decide them. The planner uses them as the table's PRIMARY KEY.
+    fn own_key(&self) -> Option<Vec<usize>> {
+        None
+    }
+
     /// A writer for one subtask.
     ///
     /// # Errors

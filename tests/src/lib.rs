@@ -19,6 +19,7 @@ pub mod oracle;
 pub mod output;
 pub mod probe;
 pub mod process;
+pub mod redis;
 pub mod registry;
 pub mod rest;
 pub mod scenario;

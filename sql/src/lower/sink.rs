@@ -39,12 +39,22 @@ impl Lowering<'_> {
             pos,
             keeps_first,
         } = insert;
-        let takes = self
+        let connector = self
             .registry
             .sink(&table.spec)
-            .map_err(|error| table.invalid_sink(error))?
-            .changelog();
-        let key = &table.spec.primary_key;
+            .map_err(|error| table.invalid_sink(error))?;
+        let takes = connector.changelog();
+        let key = &connector
+            .own_key()
+            .unwrap_or_else(|| table.spec.primary_key.clone());
+        if *keeps_first && *key != table.spec.primary_key {
+            let text = format!(
+                "ON CONFLICT DO NOTHING is not supported for the table '{}', whose connector does not keep rows by that \
+                 PRIMARY KEY: deduplicate in the query with ROW_NUMBER",
+                table.name
+            );
+            return Err(PlanError::new(*pos, text));
+        }
         let upserts = takes == Changelog::Upsert && !key.is_empty();
         let has_key = self.upsert_key(plan).is_some_and(|upsert_key| upsert_key.is(key));
         let keeps_first = *keeps_first && !has_key;
@@ -125,6 +135,7 @@ impl Lowering<'_> {
             spec: OperatorSpec::Sink(TableSpec {
                 zone: self.zone,
                 gets_only_inserts: !changes,
+                primary_key: key.clone(),
                 ..table.spec.clone()
             }),
             schema: Arc::clone(&table.physical),

@@ -59,6 +59,7 @@ mod query_rows;
 mod quorum_lost;
 mod random_faults;
 mod recover;
+mod redis;
 mod rescale;
 mod s3;
 mod savepoints;
