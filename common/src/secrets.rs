@@ -222,7 +222,10 @@ fn value_of_key(before: &str, key: &str, after: &str) -> Option<Range<usize>> {
         return None;
     }
     let sign = skip_gap(after.strip_prefix(QUOTES).unwrap_or(after));
-    let value = skip_gap(sign.trim_start_matches(['=', ':', '>']));
+    let assigned = sign.trim_start_matches(['=', ':', '>']).trim_start();
+    // In `SET key = value` without quotes, slashes begin no comment.
+    let is_bare = is_set && !is_quoted && assigned.starts_with("//");
+    let value = if is_bare { assigned } else { skip_gap(assigned) };
     // The quotes of `U&'…'` count as those of any other string.
     let is_unicode = value.starts_with("U&'") || value.starts_with("u&'");
     let value = if is_unicode { &value[2..] } else { value };
@@ -242,7 +245,11 @@ fn skip_gap(text: &str) -> &str {
     let looked_at = near(text);
     let mut rest = looked_at.trim_start();
     loop {
-        let behind = match rest.strip_prefix("--").map(str::trim_start) {
+        let behind = match rest
+            .strip_prefix("--")
+            .or(rest.strip_prefix("//"))
+            .map(str::trim_start)
+        {
             Some(comment) if comment.starts_with(['\'', '=']) => Some(comment),
             Some(_) => rest.split_once('\n').map(|(_, behind)| behind),
             None if rest.starts_with("/*") => rest.split_once("*/").map(|(_, behind)| behind),
@@ -314,6 +321,8 @@ mod tests {
         // What stands between « and » is secret.
         for case in [
             "WITH ('username' = 'me', 'PassWord'='«it''s, (ü)»', 'a' = 'b')",
+            "'password' // it's\n = // new\n '«new»'// last\n)",
+            "SET s3.secret-key = «//abc»;\nSELECT 1",
             "-- don't use\n-- 'password' =\n--   '«old»'\n'password' /* now */ = -- new\n '«new»')",
             "t /*+ OPTIONS('properties.sasl.jaas.config' = '«M required password=\"x\";»') */",
             "'properties.ssl.keystore.key' = '«k»', 'avro-confluent.basic-auth.user-info' = '«a:b»'",

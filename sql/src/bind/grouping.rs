@@ -13,7 +13,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan, lit};
 use sqlparser::ast::{self, GroupByExpr};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Sets of one GROUP BY: those of a CUBE of 12 keys. Each costs as much as the whole query does without.
@@ -114,6 +114,16 @@ impl Grouping {
         ttl_ms: Option<i64>,
         pos: Pos,
     ) -> Result<LogicalPlan> {
+        let aggregates = self.is_written
+            || outputs
+                .iter()
+                .any(|output| aggregate::has_aggregate(&output.expr));
+        if !aggregates && let Some(output) = outputs.iter().find(|output| is_called(&output.expr)) {
+            return Err(PlanError::new(
+                output.pos,
+                "GROUPING and GROUP_ID require GROUP BY",
+            ));
+        }
         let mut keys = self.keys.clone();
         if self.sets.len() > 1 {
             input = self.repeated(input, pos)?;
@@ -160,6 +170,9 @@ impl Grouping {
                 (Expr::ScalarFunction(call), _)
                     if BoundFunction::of(&expr).is_some_and(|f| f.name == UNRESOLVED) =>
                 {
+                    if call.args.is_empty() {
+                        return done(self.occurrences());
+                    }
                     let indexes: Option<Vec<usize>> = call.args.iter().map(index).collect();
                     has_stray |= indexes.is_none();
                     done(self.bits(&indexes.unwrap_or_default()))
@@ -182,10 +195,22 @@ impl Grouping {
             keys.iter()
                 .fold(0, |bits, key| bits << 1 | i64::from(!set.contains(key)))
         };
-        match self.sets.iter().map(of_set).collect::<Vec<i64>>() {
-            values if values.len() == 1 => lit(values[0]),
-            values => grouping::resolved(values).call(vec![set_number()]),
-        }
+        by_set(self.sets.iter().map(of_set).collect())
+    }
+
+    /// The value of GROUP_ID: how many equal sets come before the row's.
+    fn occurrences(&self) -> Expr {
+        let mut seen = BTreeMap::new();
+        let earlier = |set| *seen.entry(set).and_modify(|count| *count += 1).or_insert(0);
+        by_set(self.sets.iter().map(earlier).collect())
+    }
+}
+
+/// The value for the row's set, of one for each set.
+fn by_set(values: Vec<i64>) -> Expr {
+    match values[..] {
+        [only] => lit(only),
+        _ => grouping::resolved(values).call(vec![set_number()]),
     }
 }
 

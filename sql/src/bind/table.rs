@@ -26,6 +26,9 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
     let key = def.primary_key.as_ref().map_or(&[][..], |(_, key)| key);
     let key = physical_names(def, "PRIMARY KEY", key, pos)?;
     let partitions = physical_names(def, "PARTITIONED BY", &def.partitioned_by, pos)?;
+    if let Some(distribution) = &def.distribution {
+        physical_names(def, "DISTRIBUTED BY", &distribution.columns, pos)?;
+    }
     let mut physical = Vec::new();
     let mut metadata = BTreeMap::new();
     let mut read_only = Vec::new();

@@ -5,6 +5,7 @@ use crate::error::{PlanError, Pos, Result, hint};
 use crate::parse::ddl::TableOption;
 use crate::parse::name::QualifiedName;
 use holdfast_common::catalog::DefinitionKind;
+use holdfast_common::secrets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -37,9 +38,37 @@ impl FullName {
     }
 }
 
+/// What `CREATE CATALOG` has said, with its secrets hidden.
+#[derive(Debug, Clone)]
+pub(crate) struct CatalogDescription {
+    pub comment: Option<String>,
+    pub options: BTreeMap<String, String>,
+}
+
+impl CatalogDescription {
+    pub(super) fn new(comment: Option<&str>, options: &[TableOption]) -> Self {
+        let shown = |option: &TableOption| (option.key.clone(), secrets::shown(&option.key, &option.value));
+        Self {
+            comment: comment.map(secrets::hide_script),
+            options: options.iter().map(shown).collect(),
+        }
+    }
+
+    fn of_default_catalog() -> Self {
+        let options = [("type", IN_MEMORY), ("default-database", DEFAULT_DATABASE)];
+        Self {
+            comment: None,
+            options: options
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+        }
+    }
+}
+
 /// The databases of one catalog.
 #[derive(Debug)]
 struct CatalogDatabases {
+    description: CatalogDescription,
     default: String,
     all: BTreeSet<String>,
     /// It may have more databases than the script knows.
@@ -47,8 +76,9 @@ struct CatalogDatabases {
 }
 
 impl CatalogDatabases {
-    fn new(default: &str) -> Self {
+    fn new(default: &str, description: CatalogDescription) -> Self {
         CatalogDatabases {
+            description,
             default: default.to_owned(),
             all: BTreeSet::from([default.to_owned()]),
             is_external: false,
@@ -69,7 +99,7 @@ impl Default for Databases {
         Databases {
             catalogs: BTreeMap::from([(
                 DEFAULT_CATALOG.to_owned(),
-                CatalogDatabases::new(DEFAULT_DATABASE),
+                CatalogDatabases::new(DEFAULT_DATABASE, CatalogDescription::of_default_catalog()),
             )]),
             persistent: Rc::default(),
             current: DatabaseName {
@@ -97,6 +127,15 @@ impl Databases {
             let hint = hint(catalog, "catalogs", self.catalogs().iter().map(String::as_str));
             PlanError::new(pos, format!("unknown catalog '{catalog}'{hint}"))
         })
+    }
+
+    pub(crate) fn description(&self, catalog: &str, pos: Pos) -> Result<CatalogDescription> {
+        if self.persistent.has_catalog(catalog)
+            && let Some(stored) = self.persistent.description(catalog)
+        {
+            return Ok(stored);
+        }
+        Ok(self.members(catalog, pos)?.description.clone())
     }
 
     pub(crate) fn of_catalog(&self, catalog: &str, pos: Pos) -> Result<Vec<String>> {
@@ -197,6 +236,7 @@ impl Databases {
         &mut self,
         name: &str,
         if_not_exists: bool,
+        comment: Option<&str>,
         options: &[TableOption],
         pos: Pos,
     ) -> Result<()> {
@@ -215,8 +255,15 @@ impl Databases {
             ));
         }
         let default = default_database_of(options)?.unwrap_or("default");
-        self.add_catalog(name, if_not_exists, default, false, pos)
-            .map(drop)
+        self.add_catalog(
+            name,
+            if_not_exists,
+            default,
+            false,
+            CatalogDescription::new(comment, options),
+            pos,
+        )
+        .map(drop)
     }
 
     /// Returns whether the catalog is new.
@@ -226,13 +273,14 @@ impl Databases {
         if_not_exists: bool,
         default: &str,
         is_external: bool,
+        description: CatalogDescription,
         pos: Pos,
     ) -> Result<bool> {
         if self.catalogs.contains_key(name) {
             let taken = || PlanError::new(pos, format!("the catalog '{name}' already exists"));
             return if_not_exists.then_some(false).ok_or_else(taken);
         }
-        let mut members = CatalogDatabases::new(default);
+        let mut members = CatalogDatabases::new(default, description);
         if is_external {
             members.is_external = true;
             members.all.clear();

@@ -417,17 +417,25 @@ impl Catalog {
         &mut self,
         name: &str,
         if_not_exists: bool,
+        comment: Option<&str>,
         options: &[TableOption],
         bind: BindTable,
         pos: Pos,
     ) -> Result<()> {
         let Some(catalog) = ExternalCatalog::new(name, options, pos)? else {
-            return self.databases.create_catalog(name, if_not_exists, options, pos);
+            return self
+                .databases
+                .create_catalog(name, if_not_exists, comment, options, pos);
         };
-        if !self
-            .databases
-            .add_catalog(name, if_not_exists, &catalog.default_database, true, pos)?
-        {
+        let description = super::CatalogDescription::new(comment, options);
+        if !self.databases.add_catalog(
+            name,
+            if_not_exists,
+            &catalog.default_database,
+            true,
+            description,
+            pos,
+        )? {
             return Ok(());
         }
         let start = format!("{DEFINITION_COMMENT}{}: ", pos.line);

@@ -22,6 +22,12 @@ pub(super) fn merge(base: &CreateTable, own: &CreateTable, like: &LikeClause) ->
             None => merged.primary_key.clone_from(&base.primary_key),
         }
     }
+    if takes("DISTRIBUTION") && base.distribution.is_some() {
+        match &own.distribution {
+            Some(distribution) => overwrite(like, "DISTRIBUTION", "a distribution", distribution.pos)?,
+            None => merged.distribution.clone_from(&base.distribution),
+        }
+    }
     if takes("PARTITIONS") && !base.partitioned_by.is_empty() {
         match own.partitioned_by.first() {
             Some(column) => overwrite(like, "PARTITIONS", "partitions", own.name.pos.ident(column))?,

@@ -11,7 +11,7 @@ mod persistent;
 mod replace;
 mod table;
 
-pub(crate) use databases::{DatabaseName, FullName, default_database_of};
+pub(crate) use databases::{CatalogDescription, DatabaseName, FullName, default_database_of};
 pub(crate) use external::{CatalogAnswers, CatalogQuestion, CatalogSubject, DEFINITION_COMMENT};
 pub(crate) use functions::{UserFunction, UserFunctions};
 pub(crate) use persistent::{FIRST_STORED_LINE, PERSISTENT_TYPE, PersistentCatalogs};
@@ -193,7 +193,13 @@ impl Catalog {
 
     /// The target of an INSERT.
     pub(crate) fn sink(&self, name: &QualifiedName) -> Result<Arc<CatalogTable>> {
-        let (table, _) = self.table(name, "INSERT INTO")?;
+        let (table, definition) = self.table(name, "INSERT INTO")?;
+        if definition.distribution.is_some() {
+            let text = format!(
+                "the table '{name}' is distributed into buckets, which its connector cannot write: remove its DISTRIBUTED clause"
+            );
+            return Err(PlanError::new(name.pos, text));
+        }
         Ok(Arc::new(self.used(&table, name)?.written()))
     }
 

@@ -1,6 +1,6 @@
 //! Look-alike and invisible characters, which scripts pick up from chats, web pages, PDFs and word processors. Outside of quotes
 //! they are replaced where their meaning is certain, and reported with their position otherwise. Quoted text and comments are
-//! left unchanged.
+//! left unchanged, but for `//` comments: the tokenizer lacks them, so they become blanks.
 
 use crate::error::{PlanError, Pos, Result};
 use crate::invisible::{hidden, invisible};
@@ -16,6 +16,8 @@ enum Inside {
     Typographic,
     /// A comment to the end of the line.
     Line,
+    /// The same after `//`.
+    Slashes,
     /// A comment to `*/`, whose opening star is still to come or not.
     Block(bool),
 }
@@ -94,20 +96,24 @@ fn outside(c: char, before: Option<char>, next: Option<char>, pos: Pos) -> Resul
 /// Reads a script character by character.
 struct CharacterScanner {
     inside: Inside,
+    /// The start of the statement in capitals, without blanks and comments.
+    head: String,
     before: Option<char>,
     pos: Pos,
 }
 
 /// The script with the tokenizer's own characters. Every character becomes one, so that positions are preserved.
 pub(super) fn read(text: &str) -> Result<Cow<'_, str>> {
-    if text
-        .bytes()
-        .all(|byte| matches!(byte, b'\n' | b'\t' | b' '..=b'~'))
+    if !text.contains("//")
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b'\n' | b'\t' | b' '..=b'~'))
     {
         return Ok(Cow::Borrowed(text));
     }
     let mut scanner = CharacterScanner {
         inside: Inside::Nothing,
+        head: String::new(),
         before: None,
         pos: Pos { line: 1, column: 1 },
     };
@@ -133,11 +139,12 @@ impl CharacterScanner {
                 c
             }
             Inside::Typographic => self.typographic(c, next)?,
-            Inside::Line if ends_line(c) && !(c == '\r' && next == Some('\n')) => {
+            Inside::Line | Inside::Slashes if ends_line(c) && !(c == '\r' && next == Some('\n')) => {
                 self.inside = Inside::Nothing;
                 '\n'
             }
             Inside::Line => c,
+            Inside::Slashes => ' ',
             Inside::Block(_) => {
                 let ends = c == '/' && self.before == Some('*');
                 self.inside = if ends {
@@ -169,13 +176,38 @@ impl CharacterScanner {
             // After a letter or '=' a word processor makes the first one a closing one.
             ('‘' | '’', _) => {
                 self.inside = Inside::Typographic;
+                self.extend_head('\'');
                 return Ok('\'');
             }
             ('-', Some('-')) => Inside::Line,
+            ('/', Some('/')) if !self.is_in_unquoted_set() => {
+                crate::level::require_patterns_and_functions("a // comment", self.pos)?;
+                self.inside = Inside::Slashes;
+                return Ok(' ');
+            }
             ('/', Some('*')) => Inside::Block(true),
             _ => Inside::Nothing,
         };
-        outside(c, self.before, next, self.pos)
+        let written = outside(c, self.before, next, self.pos)?;
+        if matches!(self.inside, Inside::Nothing | Inside::Quotes(_)) {
+            self.extend_head(written);
+        }
+        Ok(written)
+    }
+
+    fn extend_head(&mut self, c: char) {
+        if c == ';' {
+            self.head.clear();
+        } else if !c.is_whitespace() && self.head.len() <= "SET".len() {
+            self.head.push(c.to_ascii_uppercase());
+        }
+    }
+
+    /// The value of `SET key = s3://bucket` is all text up to the semicolon.
+    fn is_in_unquoted_set(&self) -> bool {
+        self.head
+            .strip_prefix("SET")
+            .is_some_and(|key| !matches!(key, "" | "'"))
     }
 
     fn typographic(&mut self, c: char, next: Option<char>) -> Result<char> {
@@ -219,6 +251,9 @@ mod tests {
                 "-- one\nSELECT 1 -- two\n+ 2\n",
             ),
             ("‘a’=’b c’ ‘’", "'a'='b c' ''"),
+            ("1 -// it's;\n2", "1 -        \n2"),
+            ("SET 'a' = 'b' //c", "SET 'a' = 'b'    "),
+            ("/**/ set a = s3://b; //c", "/**/ set a = s3://b;    "),
             ("SELECT grün, 価格", "SELECT grün, 価格"),
         ] {
             assert_eq!(read(script).unwrap(), read_as, "{script:?}");
@@ -231,6 +266,7 @@ mod tests {
             "'it’s\u{a0}–\u{200b}' `„x“\u{ad}`",
             "'a''\u{a0}b' || 'ü'",
             "/*/ „ * – */ 'ü' /* ü **/ 'ü'",
+            "'a://b' `//` /*//*//**/ -- //",
             "-- don’t – ever\n'ü'",
         ] {
             assert_eq!(read(script).unwrap(), script, "{script:?}");

@@ -56,6 +56,14 @@ impl ScriptParser<'_> {
                         .string("the job's id in single quotes")
                         .map(StatementKind::DescribeJob);
                 }
+                // Without a name after them, CATALOG and EXTENDED are names themselves.
+                if self.is_second_a_name() && self.take_words(&["CATALOG"]) {
+                    let is_extended = self.is_second_a_name() && self.take_words(&["EXTENDED"]);
+                    return Ok(show(ShowStatement::DescribeCatalog {
+                        name: self.ident()?,
+                        is_extended,
+                    }));
+                }
                 self.take_words(&["EXTENDED"]);
                 show(ShowStatement::List(ShowListing::Columns(self.name()?), None))
             }
@@ -83,6 +91,10 @@ impl ScriptParser<'_> {
                 ));
             }
         })
+    }
+
+    fn is_second_a_name(&self) -> bool {
+        matches!(self.parser.peek_nth_token_ref(1).token, Token::Word(_))
     }
 
     /// Rejects the next word by its name, after the words that were understood.
@@ -153,11 +165,12 @@ impl ScriptParser<'_> {
         if self.take_words(&["CATALOG"]) {
             let if_not_exists = self.if_not_exists();
             let name = self.ident()?;
-            self.comment()?;
+            let comment = self.comment()?;
             let options = ddl::with_options(self)?;
             return Ok(define(Definition::CreateCatalog {
                 name,
                 if_not_exists,
+                comment,
                 options,
             }));
         }
@@ -282,9 +295,11 @@ impl ScriptParser<'_> {
             return Ok(ShowStatement::CurrentCatalog);
         } else if self.take_words(&["CURRENT", "DATABASE"]) {
             return Ok(ShowStatement::CurrentDatabase);
+        } else if self.take_words(&["CREATE", "CATALOG"]) {
+            return Ok(ShowStatement::CreateCatalog(self.ident()?));
         } else if self.take_words(&["CREATE"]) {
             if !self.table_or_view() {
-                return Err(self.rejection(pos, "SHOW CREATE", "TABLE or VIEW"));
+                return Err(self.rejection(pos, "SHOW CREATE", "TABLE, VIEW or CATALOG"));
             }
             return Ok(ShowStatement::Create(self.name()?));
         } else if self.take_words(&["CATALOGS"]) {

@@ -1,5 +1,6 @@
 //! The grammar of CREATE TABLE. Checks syntax only; names and types are checked by the catalog.
 
+use super::distribution::{self, TableDistribution};
 use super::name::QualifiedName;
 use super::script::ScriptParser;
 use crate::error::{PlanError, Pos, Result};
@@ -18,6 +19,7 @@ pub(crate) struct CreateTable {
     pub watermark: Option<WatermarkDef>,
     pub primary_key: Option<(Pos, Vec<Ident>)>,
     pub comment: Option<String>,
+    pub distribution: Option<TableDistribution>,
     pub partitioned_by: Vec<Ident>,
     /// In the order of the text. Of two with the same key the later one counts, as in Flink.
     pub options: Vec<TableOption>,
@@ -37,6 +39,7 @@ impl CreateTable {
             watermark: None,
             primary_key: None,
             comment: None,
+            distribution: None,
             partitioned_by: Vec::new(),
             options: Vec::new(),
             with_pos: Pos::default(),
@@ -171,7 +174,7 @@ pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Re
     };
     if !matches!(
         script.peek_word(0).as_deref(),
-        Some("COMMENT" | "PARTITIONED" | "WITH" | "LIKE" | "AS")
+        Some("COMMENT" | "DISTRIBUTED" | "PARTITIONED" | "WITH" | "LIKE" | "AS")
     ) {
         script.list(|script| {
             let columns = table.columns.len();
@@ -185,13 +188,7 @@ pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Re
         })?;
     }
     table.comment = script.comment()?;
-    if script.peek_word(0).as_deref() == Some("DISTRIBUTED") {
-        return Err(PlanError::unsupported(
-            script.pos(),
-            "DISTRIBUTED BY",
-            "leave it out",
-        ));
-    }
+    table.distribution = distribution::parse(script)?;
     if script.take_words(&["PARTITIONED", "BY"]) {
         table.partitioned_by = script.list(ScriptParser::ident)?;
     }

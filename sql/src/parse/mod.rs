@@ -7,6 +7,7 @@ mod client;
 mod data_type;
 pub(crate) mod ddl;
 pub(crate) mod dialect;
+mod distribution;
 pub(crate) mod encoding;
 pub(crate) mod function;
 pub(crate) mod hints;

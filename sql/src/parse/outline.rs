@@ -40,7 +40,8 @@ pub enum StatementOutline {
 /// If the text has a syntax error, or not exactly one statement.
 pub fn outline(text: &str) -> Result<StatementOutline> {
     // The parser reports a text that has no tokens.
-    let mut tokens = Tokenizer::new(&FlinkDialect::default(), text)
+    let plain = super::characters::read(text).unwrap_or_default();
+    let mut tokens = Tokenizer::new(&FlinkDialect::default(), &plain)
         .tokenize()
         .unwrap_or_default();
     tokens.retain(|token| !matches!(token, Token::Whitespace(_) | Token::SemiColon));

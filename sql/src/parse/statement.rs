@@ -82,6 +82,7 @@ pub(crate) enum Definition {
     CreateCatalog {
         name: Ident,
         if_not_exists: bool,
+        comment: Option<String>,
         options: Vec<TableOption>,
     },
     DropCatalog {
@@ -113,6 +114,8 @@ pub(crate) enum ShowStatement {
     CurrentCatalog,
     CurrentDatabase,
     Create(QualifiedName),
+    CreateCatalog(Ident),
+    DescribeCatalog { name: Ident, is_extended: bool },
     Settings,
 }
 

@@ -1,7 +1,7 @@
 //! `CREATE`, `ALTER` and `DROP` in persistent catalogs. They change the script's copy of the store.
 
 use super::pins::{NAME_BYTES_MAX, has_valid_names};
-use super::show::{qualified, quoted, string, table_body};
+use super::show::{comment_clause, qualified, quoted, string, table_body};
 use crate::bind::query::{Binder, rename};
 use crate::bind::{table, user_function};
 use crate::catalog::{Catalog, DatabaseName, FullName, PERSISTENT_TYPE, default_database_of};
@@ -142,8 +142,16 @@ pub(super) fn apply(catalog: &mut Catalog, definition: Definition, text: &str, p
         Definition::CreateCatalog {
             name,
             if_not_exists,
+            comment,
             options,
-        } => create_catalog(catalog, &name.value, if_not_exists, &options, pos.ident(&name)),
+        } => create_catalog(
+            catalog,
+            &name.value,
+            if_not_exists,
+            comment.as_deref(),
+            &options,
+            pos.ident(&name),
+        ),
         Definition::DropCatalog { name, .. } => drop_catalog(catalog, &name.value, pos.ident(&name)),
         Definition::Set { .. }
         | Definition::Reset(_)
@@ -187,7 +195,7 @@ pub(super) fn database_text(verb: &str, database: &DatabaseName) -> String {
 }
 
 /// The definitions of an empty catalog: its own, and that of its default database.
-fn new_catalog(name: &str, default_database: &str) -> [(DefinitionKey, String); 2] {
+fn new_catalog(name: &str, comment: Option<&str>, default_database: &str) -> [(DefinitionKey, String); 2] {
     let database = DatabaseName {
         catalog: name.to_owned(),
         name: default_database.to_owned(),
@@ -199,7 +207,11 @@ fn new_catalog(name: &str, default_database: &str) -> [(DefinitionKey, String); 
     [
         (
             DefinitionKey::new(DefinitionKind::Catalog, &[name]),
-            format!("CREATE CATALOG {} WITH ({options});", quoted(name)),
+            format!(
+                "CREATE CATALOG {}{} WITH ({options});",
+                quoted(name),
+                comment_clause(comment)
+            ),
         ),
         (database.key(), database_text("CREATE DATABASE", &database)),
     ]
@@ -207,7 +219,7 @@ fn new_catalog(name: &str, default_database: &str) -> [(DefinitionKey, String); 
 
 /// Adds an empty catalog to a store that has none of this name.
 pub fn ensure_catalog(store: &mut CatalogStore, name: &str) {
-    let definitions = new_catalog(name, "default");
+    let definitions = new_catalog(name, None, "default");
     if !store.definitions.contains_key(&definitions[0].0) {
         Arc::make_mut(&mut store.definitions).extend(definitions.map(|(key, sql)| (key, Arc::from(sql))));
     }
@@ -389,6 +401,7 @@ fn create_catalog(
     catalog: &Catalog,
     name: &str,
     if_not_exists: bool,
+    comment: Option<&str>,
     options: &[TableOption],
     pos: Pos,
 ) -> Result<()> {
@@ -404,7 +417,7 @@ fn create_catalog(
         }
         Some(_) => return Ok(()),
         None => {
-            let definitions = new_catalog(name, wanted.unwrap_or("default"));
+            let definitions = new_catalog(name, comment, wanted.unwrap_or("default"));
             return definitions
                 .iter()
                 .try_for_each(|(key, sql)| write(catalog, key, sql, pos));

@@ -504,11 +504,13 @@ impl ScriptAnalyzer {
             Definition::CreateCatalog {
                 name,
                 if_not_exists,
+                comment,
                 options,
             } => {
                 catalog.create_catalog(
                     &name.value,
                     if_not_exists,
+                    comment.as_deref(),
                     &options,
                     bind::table::bind,
                     pos.ident(&name),

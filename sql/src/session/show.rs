@@ -1,7 +1,7 @@
 //! The results of SHOW and DESCRIBE, with Flink's column headers.
 
 use super::ScriptStep;
-use crate::catalog::{Catalog, CatalogTable, FullName, Relation};
+use crate::catalog::{Catalog, CatalogDescription, CatalogTable, FullName, Relation};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::registry;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
@@ -38,6 +38,14 @@ pub(super) fn result(
                 .map(|(key, value)| vec![key.clone(), secrets::shown(key, value)]);
             (vec!["key", "value"], rows.collect())
         }
+        ShowStatement::CreateCatalog(name) => {
+            let description = catalog.databases.description(&name.value, pos.ident(name))?;
+            return Ok(ScriptStep::Text(create_catalog(&name.value, &description)));
+        }
+        ShowStatement::DescribeCatalog { name, is_extended } => {
+            let description = catalog.databases.description(&name.value, pos.ident(name))?;
+            describe_catalog(&name.value, &description, *is_extended)
+        }
         ShowStatement::Create(name) => {
             let (key, relation) = &match catalog.relation(name) {
                 Ok(found) => found,
@@ -66,6 +74,42 @@ pub(super) fn result(
         }
     };
     Ok(ScriptStep::Rows { columns, rows })
+}
+
+fn create_catalog(name: &str, description: &CatalogDescription) -> String {
+    let option = |(key, value): (&String, &String)| format!("  {} = {}", string(key), string(value));
+    let options: Vec<String> = description.options.iter().map(option).collect();
+    format!(
+        "CREATE CATALOG {}{} WITH (\n{}\n);",
+        quoted(name),
+        comment_clause(description.comment.as_deref()),
+        options.join(",\n")
+    )
+}
+
+/// Nothing, or the clause after a space.
+pub(super) fn comment_clause(comment: Option<&str>) -> String {
+    comment.map_or_else(String::new, |text| format!(" COMMENT {}", string(text)))
+}
+
+fn describe_catalog(name: &str, description: &CatalogDescription, is_extended: bool) -> ResultTable {
+    let mut options = description.options.clone();
+    let mut rows = vec![
+        vec!["name".to_owned(), name.to_owned()],
+        vec!["type".to_owned(), options.remove("type").unwrap_or_default()],
+        vec![
+            "comment".to_owned(),
+            description.comment.clone().unwrap_or_default(),
+        ],
+    ];
+    if is_extended {
+        rows.extend(
+            options
+                .into_iter()
+                .map(|(key, value)| vec![format!("option:{key}"), value]),
+        );
+    }
+    (vec!["info name", "info value"], rows)
 }
 
 fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) -> ResultTable {
@@ -325,6 +369,17 @@ pub(super) fn table_body(table: &CreateTable, line_end: &str) -> String {
             .iter()
             .map(|text| format!("COMMENT {}", string(text))),
     );
+    if let Some(distribution) = &table.distribution {
+        clauses.push("DISTRIBUTED".to_owned());
+        if !distribution.columns.is_empty() {
+            clauses.push(format!(
+                "BY {}({})",
+                distribution.algorithm.unwrap_or_default(),
+                names(&distribution.columns)
+            ));
+        }
+        clauses.extend(distribution.buckets.map(|count| format!("INTO {count} BUCKETS")));
+    }
     if !table.partitioned_by.is_empty() {
         clauses.push(format!("PARTITIONED BY ({})", names(&table.partitioned_by)));
     }

@@ -6,6 +6,7 @@
 use super::PersistentCatalogs;
 use crate::bind::query::{Binder, rename};
 use crate::bind::{table, user_function};
+use crate::catalog::CatalogDescription;
 use crate::catalog::{Catalog, DatabaseName, FullName, Relation, UserFunction};
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::CreateTable;
@@ -61,16 +62,16 @@ pub(crate) struct ParsedDefinition {
 impl PersistentCatalogs {
     /// The database that `USE CATALOG` selects.
     pub(crate) fn default_database(&self, catalog: &str) -> Option<String> {
+        self.description(catalog)?.options.remove("default-database")
+    }
+
+    pub(crate) fn description(&self, catalog: &str) -> Option<CatalogDescription> {
         let sql = self.get(&DefinitionKey::new(DefinitionKind::Catalog, &[catalog]))?;
-        let Definition::CreateCatalog { options, .. } = definition_of(parse(&sql).0.pop()?.kind)? else {
+        let Definition::CreateCatalog { comment, options, .. } = definition_of(parse(&sql).0.pop()?.kind)?
+        else {
             return None;
         };
-        Some(
-            options
-                .into_iter()
-                .find(|option| option.key == "default-database")?
-                .value,
-        )
+        Some(CatalogDescription::new(comment.as_deref(), &options))
     }
 
     /// Parses a text: `USE` if it was not written in its own database, then `CREATE`.

@@ -1,4 +1,4 @@
-//! GROUPING, which tells the grouping sets of a query apart.
+//! GROUPING and GROUP_ID, which tell the grouping sets of a query apart.
 
 use crate::bind::Typed;
 use crate::error::{PlanError, Result};
@@ -16,10 +16,13 @@ pub(crate) const CATEGORY: Category = Category {
             .aliases(&["GROUPING_ID"])
             .doc("Returns one bit for each key, which is 1 if the row's grouping set lacks that key.")
             .example("SELECT GROUPING(s) FROM t GROUP BY ROLLUP (s) HAVING COUNT(*) = 3", "1"),
+        generic("GROUP_ID", "GROUP_ID()", bind_group_id)
+            .doc("Numbers the occurrences of a grouping set that GROUP BY has several times, from 0.")
+            .example("SELECT GROUP_ID() FROM t GROUP BY GROUPING SETS ((s), (), ()) HAVING GROUP_ID() > 0", "1"),
     ],
 };
 
-/// The name of a call until the grouping sets are known.
+/// The name of a call until the grouping sets are known. That of GROUP_ID has no arguments.
 pub(crate) const UNRESOLVED: &str = "GROUPING_OF";
 
 fn bind(call: &FunctionCall) -> Result<Typed> {
@@ -30,10 +33,26 @@ fn bind(call: &FunctionCall) -> Result<Typed> {
         );
         return Err(PlanError::new(call.pos, message));
     }
+    Ok(unresolved(call))
+}
+
+fn bind_group_id(call: &FunctionCall) -> Result<Typed> {
+    crate::level::require_patterns_and_functions("GROUP_ID", call.pos)?;
+    call.check_count(0..=0)?;
+    if !call.clause.allows_aggregates() {
+        return Err(PlanError::new(
+            call.pos,
+            "GROUP_ID is allowed only in SELECT or HAVING",
+        ));
+    }
+    Ok(unresolved(call))
+}
+
+fn unresolved(call: &FunctionCall) -> Typed {
     let function = BoundFunction::new(UNRESOLVED, DataType::Int64, |_| {
         Err(FunctionError::NotEvaluable("GROUPING requires GROUP BY"))
     });
-    Ok(Typed::call(function, call.args.clone(), call.pos))
+    Typed::call(function, call.args.clone(), call.pos)
 }
 
 /// The function from the number of a grouping set to its entry in `values`.

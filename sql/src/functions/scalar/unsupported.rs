@@ -8,5 +8,5 @@ const fn unsupported(name: &'static str) -> FunctionDef {
 
 pub(crate) const CATEGORY: Category = Category {
     title: "Unsupported functions",
-    functions: &[unsupported("SOURCE_WATERMARK"), unsupported("GROUP_ID")],
+    functions: &[unsupported("SOURCE_WATERMARK")],
 };
