@@ -1,7 +1,7 @@
 //! The values of the option `command`: what each makes of a row's columns, and of a retraction.
 
 use ArgumentRole::{Field, Key, Member, Number, Value};
-use RetractionRule::{Negate, Remove, Skip};
+use RedisRetraction::{Negate, Remove, Skip};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
 
@@ -37,7 +37,7 @@ impl ArgumentRole {
 
 /// What a `-U` or `-D` row does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RetractionRule {
+pub(super) enum RedisRetraction {
     /// This command removes the entry.
     Remove(&'static str),
     /// The same command, with the negated number.
@@ -51,10 +51,10 @@ pub(super) enum RetractionRule {
 pub(super) struct RedisCommand {
     pub name: &'static str,
     pub roles: &'static [ArgumentRole],
-    pub retraction: RetractionRule,
+    pub retraction: RedisRetraction,
 }
 
-const COMMANDS: &[(&str, &[ArgumentRole], RetractionRule)] = &[
+const COMMANDS: &[(&str, &[ArgumentRole], RedisRetraction)] = &[
     ("SET", &[Key, Value], Remove("DEL")),
     ("HSET", &[Key, Field, Value], Remove("HDEL")),
     ("HMSET", &[Key, Field, Value], Remove("HDEL")),

@@ -1,6 +1,6 @@
 //! Rows as Redis commands. The columns are the command's arguments, in their order. Pure.
 
-use super::command::{ArgumentRole, RedisCommand, RetractionRule};
+use super::command::{ArgumentRole, RedisCommand, RedisRetraction};
 use arrow::array::ArrayRef;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -112,8 +112,8 @@ impl CommandLayout {
     pub(super) fn changelog(&self) -> Changelog {
         match self.command.retraction {
             _ if self.if_absent => Changelog::Append,
-            RetractionRule::Remove(_) => Changelog::Upsert,
-            RetractionRule::Negate | RetractionRule::Skip => Changelog::Retract,
+            RedisRetraction::Remove(_) => Changelog::Upsert,
+            RedisRetraction::Negate | RedisRetraction::Skip => Changelog::Retract,
         }
     }
 
@@ -161,8 +161,8 @@ impl CommandLayout {
         ordinal: u64,
     ) -> Option<RedisWrite> {
         let removal = match self.command.retraction {
-            RetractionRule::Skip if retracts => return None,
-            RetractionRule::Remove(name) if retracts => Some(name),
+            RedisRetraction::Skip if retracts => return None,
+            RedisRetraction::Remove(name) if retracts => Some(name),
             _ => None,
         };
         let mut arguments = Vec::with_capacity(self.roles.len());
