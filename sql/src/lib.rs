@@ -22,6 +22,7 @@ mod functions;
 mod invisible;
 mod level;
 mod lower;
+mod members;
 mod parse;
 mod physical;
 mod plan;

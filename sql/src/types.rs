@@ -3,11 +3,13 @@
 
 use crate::error::{PlanError, Pos, Result};
 use crate::level;
+use crate::members::{self, DeclaredMembers};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use holdfast_dataflow::nested;
 use holdfast_dataflow::variant::{self, is_variant};
 use sqlparser::ast::{self, ArrayElemTypeDef, CharacterLength, ExactNumberInfo};
 use std::collections::HashSet;
+use std::sync::Arc;
 
 /// The largest precision of a decimal.
 pub(crate) const DECIMAL_MAX: u8 = 38;
@@ -36,7 +38,7 @@ pub(crate) struct SqlType {
 }
 
 /// What CHAR(n), VARCHAR(n), their binary forms, TIME(p) and TIMESTAMP(p) ask of a CAST.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Length {
     /// Cut, and filled with blanks or zero bytes.
     Fixed(u64),
@@ -45,6 +47,17 @@ pub(crate) enum Length {
     /// Digits of a second: those of a TIME, or fewer than a timestamp's Arrow type has. An array of timestamps has those of
     /// its elements.
     Digits(u64),
+    /// Of a ROW or a MAP, or of an array of them.
+    Members(Arc<DeclaredMembers>),
+}
+
+impl Length {
+    pub(crate) fn digits(&self) -> Option<u64> {
+        match self {
+            Self::Digits(digits) => Some(*digits),
+            _ => None,
+        }
+    }
 }
 
 impl SqlType {
@@ -54,6 +67,13 @@ impl SqlType {
             nullable: true,
             length: None,
         }
+    }
+
+    /// What counts of its length inside a nested type.
+    fn inner_length(&self) -> Option<Length> {
+        self.length
+            .clone()
+            .filter(|_| self.data.is_nested() || holds_timestamps(&self.data))
     }
 
     /// Text or bytes of exactly or at most this length.
@@ -159,19 +179,16 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
         } => plain(DAY_TIME),
         T::Array(ArrayElemTypeDef::AngleBracket(element)) => {
             let element = from_ast(element, pos)?;
-            let length = element
-                .length
-                .filter(|_| holds_timestamps(&element.data) && level::has_exact_expressions());
-            Ok(SqlType {
-                length,
-                ..sized(nested::array(element.data), pos)?
-            })
+            let length = element.inner_length();
+            sized(nested::array(element.data), length, pos)
         }
-        T::Map(key, value) => sized(
-            nested::map(from_ast(key, pos)?.data, from_ast(value, pos)?.data),
-            pos,
-        ),
-        T::Struct(fields, _) => sized(row(fields, pos)?, pos),
+        T::Map(key, value) => {
+            let key = from_ast(key, pos)?;
+            let value = from_ast(value, pos)?;
+            let length = members::declare(None, [key.inner_length(), value.inner_length()]);
+            sized(nested::map(key.data, value.data), length, pos)
+        }
+        T::Struct(fields, _) => row(fields, pos),
         other => Err(PlanError::new(
             pos,
             format!(
@@ -183,7 +200,7 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
     }
 }
 
-fn row(fields: &[ast::StructField], pos: Pos) -> Result<DataType> {
+fn row(fields: &[ast::StructField], pos: Pos) -> Result<SqlType> {
     let mut seen = HashSet::new();
     let mut bound = Vec::new();
     for field in fields {
@@ -198,13 +215,26 @@ fn row(fields: &[ast::StructField], pos: Pos) -> Result<DataType> {
                 format!("the field '{}' is defined twice", name.value),
             ));
         }
-        bound.push((&name.value, from_ast(&field.field_type, pos)?.data));
+        bound.push((&name.value, from_ast(&field.field_type, pos)?));
     }
-    Ok(nested::row(bound))
+    let class = match fields.first().and_then(|field| field.options.as_deref()) {
+        Some([ast::SqlOption::Ident(class)]) => Some(class.value.as_str()),
+        _ => None,
+    };
+    let length = members::declare(class, bound.iter().map(|(_, ty)| ty.inner_length()));
+    sized(
+        nested::row(bound.into_iter().map(|(name, ty)| (name, ty.data))),
+        length,
+        pos,
+    )
 }
 
-fn sized(ty: DataType, pos: Pos) -> Result<SqlType> {
-    check_size(&ty, pos).map(|()| SqlType::plain(ty))
+fn sized(ty: DataType, length: Option<Length>, pos: Pos) -> Result<SqlType> {
+    check_size(&ty, pos)?;
+    Ok(SqlType {
+        length: length.filter(|_| level::has_exact_expressions()),
+        ..SqlType::plain(ty)
+    })
 }
 
 /// Rejects a type that is nested too deeply or has too many fields.
@@ -225,7 +255,7 @@ pub(crate) fn check_size(ty: &DataType, pos: Pos) -> Result<()> {
 }
 
 /// The types directly inside a ROW, ARRAY or MAP.
-fn inner(ty: &DataType) -> Vec<&DataType> {
+pub(crate) fn inner(ty: &DataType) -> Vec<&DataType> {
     match ty {
         _ if is_variant(ty) => Vec::new(),
         DataType::Struct(fields) => fields.iter().map(|field| field.data_type()).collect(),
@@ -315,8 +345,9 @@ fn bytes(count: u64, fixed: bool, pos: Pos) -> Result<SqlType> {
 
 /// A type as Flink writes it, with its declared length or precision.
 pub(crate) fn declared_name(ty: &SqlType) -> String {
-    match (&ty.data, ty.length) {
-        (data, None) => name(data),
+    match (&ty.data, &ty.length) {
+        (data, Some(length)) if data.is_nested() => members::type_name(data, Some(length)),
+        (data, None | Some(Length::Members(_))) => name(data),
         (DataType::Binary, Some(Length::Fixed(n))) => format!("BINARY({n})"),
         (DataType::Binary, Some(Length::Max(n))) => format!("VARBINARY({n})"),
         (_, Some(Length::Fixed(n))) => format!("CHAR({n})"),
@@ -385,7 +416,7 @@ pub(crate) fn is_interval(ty: &DataType) -> bool {
 }
 
 /// A type without the ARRAYs around it.
-pub(crate) fn innermost(ty: &DataType) -> &DataType {
+fn innermost(ty: &DataType) -> &DataType {
     match ty {
         DataType::List(element) => innermost(element.data_type()),
         _ => ty,
@@ -413,6 +444,11 @@ pub(crate) fn is_float(ty: &DataType) -> bool {
 /// Whether a type is FLOAT or DOUBLE, or has one inside.
 pub(crate) fn has_floats(ty: &DataType) -> bool {
     is_float(ty) || inner(ty).into_iter().any(has_floats)
+}
+
+/// Whether a type is STRING, or has one inside.
+pub(crate) fn has_text(ty: &DataType) -> bool {
+    *ty == DataType::Utf8 || inner(ty).into_iter().any(has_text)
 }
 
 /// Any number.

@@ -7,6 +7,7 @@ pub mod decimal;
 pub mod float;
 pub mod interval;
 pub mod lenient;
+pub mod member;
 pub mod pattern;
 pub mod time;
 

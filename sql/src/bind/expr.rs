@@ -10,8 +10,9 @@ use crate::functions::scalar::math::{self, Rounding};
 use crate::functions::scalar::temporal::field::{TimeField, bind_extract, bind_round_to};
 use crate::functions::{BoundFunction, cast};
 use crate::level;
+use crate::members;
 use crate::plan::precision;
-use crate::types;
+use crate::types::{self, Length};
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::{Expr, Operator};
@@ -486,7 +487,8 @@ impl ExprScope<'_> {
         }
         if value.ty == target.data && target.length.is_none() {
             let input = self.pending.map(|pending| pending.plan);
-            let is_widened = types::holds_timestamps(&value.ty) && precision::is_declared(&value.expr, input);
+            let may_be_declared = value.ty.is_nested() || types::holds_timestamps(&value.ty);
+            let is_widened = may_be_declared && precision::is_declared(&value.expr, input);
             return Ok(match is_widened {
                 true => Typed::new(cast::widened(value.expr, &value.ty), value.ty, pos),
                 false => Typed { pos, ..value },
@@ -495,7 +497,7 @@ impl ExprScope<'_> {
         let digits = literal_digits(expr).filter(|_| level::has_exact_expressions());
         let mut cast = operator::cast_to(value, &target, is_try);
         if let Some(digits) = digits {
-            cast.expr = cast::with_source_digits(cast.expr, digits);
+            cast.expr = cast::with_source_digits(cast.expr, &digits);
         }
         Ok(Typed { pos, ..cast })
     }
@@ -531,21 +533,26 @@ impl ExprScope<'_> {
 }
 
 /// The precision of a time literal or an array of them, which only its text shows.
-fn literal_digits(expr: &ast::Expr) -> Option<u64> {
+fn literal_digits(expr: &ast::Expr) -> Option<Length> {
     match expr {
         ast::Expr::Nested(inner) => literal_digits(inner),
+        ast::Expr::Tuple(fields) => members::declare(None, fields.iter().map(literal_digits)),
         ast::Expr::Function(ast::Function {
             name,
             args: ast::FunctionArguments::List(list),
             ..
-        }) if name.to_string() == "ARRAY" => list.args.iter().try_fold(0, |most: u64, arg| match arg {
-            ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(element)) => {
-                Some(most.max(literal_digits(element)?))
+        }) => {
+            let of_argument = |index: usize| match &list.args[index] {
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(value)) => literal_digits(value),
+                _ => None,
+            };
+            match name.to_string().to_uppercase().as_str() {
+                "OBJECT_OF" => members::declare(None, (2..list.args.len()).step_by(2).map(of_argument)),
+                other => precision::constructed(other, list.args.len(), &of_argument),
             }
-            _ => None,
-        }),
+        }
         ast::Expr::TypedString(typed) => match &typed.value.value {
-            Value::SingleQuotedString(text) => Some(text.rsplit_once('.')?.1.len() as u64),
+            Value::SingleQuotedString(text) => Some(Length::Digits(text.rsplit_once('.')?.1.len() as u64)),
             _ => None,
         },
         _ => None,

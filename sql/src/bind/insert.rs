@@ -243,7 +243,7 @@ fn assign(
         ));
     }
     let declared = SqlType {
-        length: table.lengths.get(field.name()).copied(),
+        length: table.lengths.get(field.name()).cloned(),
         ..SqlType::plain(field.data_type().clone())
     };
     let value = fitted(value, &declared, enforcer, &column)?;
@@ -256,7 +256,10 @@ fn assign(
 /// A value in the declared type of its column, with that type's precision or length.
 fn fitted(value: Typed, declared: &SqlType, enforcer: LengthEnforcer, column: &str) -> Result<Typed> {
     let is_timestamp = types::holds_timestamps(&value.ty);
-    match (declared.length, enforcer) {
+    match (declared.length.clone(), enforcer) {
+        (Some(Length::Members(_)), _) if value.ty.is_nested() => {
+            Ok(operator::cast_to(value, declared, false))
+        }
         (Some(Length::Digits(_)), _) if is_timestamp && level::has_exact_expressions() => {
             Ok(operator::cast_to(value, declared, false))
         }

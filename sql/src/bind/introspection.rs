@@ -61,8 +61,8 @@ fn type_of(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> 
     let length = match (value.as_literal(), &value.ty) {
         (Some(ScalarValue::Utf8(Some(text))), _) => Some(Length::Fixed(text.chars().count() as u64)),
         (Some(ScalarValue::Binary(Some(bytes))), _) => Some(Length::Fixed(bytes.len() as u64)),
-        (_, DataType::Time32(_)) => Some(Length::Digits(precision::of(&value.expr, input).unwrap_or(0))),
-        (_, ty) if types::holds_timestamps(ty) => precision::of(&value.expr, input).map(Length::Digits),
+        (_, DataType::Time32(_)) => precision::of(&value.expr, input).or(Some(Length::Digits(0))),
+        (_, ty) if ty.is_nested() || types::holds_timestamps(ty) => precision::of(&value.expr, input),
         _ => BoundFunction::of(&value.expr).and_then(cast::target_length),
     };
     let mut name = types::declared_name(&SqlType {

@@ -110,6 +110,10 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(String, Typed)>> {
     fields.iter().map(|field| named(field.name())).collect()
 }
 
+/// Tells `map[key]` from `array[n]`, which has the same name in plans.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct MapLookup;
+
 /// `array[n]`, `map[key]`, `row['name']`, `row[n]`
 fn item(of: Typed, index: Typed) -> Result<Typed> {
     let pos = of.pos;
@@ -132,7 +136,8 @@ fn item(of: Typed, index: Typed) -> Result<Typed> {
     if let Some((key, value)) = nested::map_types(&of.ty)
         && let Some(key) = types::compared(key, &index.ty)
     {
-        let function = BoundFunction::new("[]", value.clone(), values::value_at);
+        let function =
+            BoundFunction::with_parameters("[]", value.clone(), MapLookup, |call, _| values::value_at(call));
         let map = nested::map(key.clone(), value.clone());
         return Ok(Typed::call(
             function,

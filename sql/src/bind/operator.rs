@@ -52,6 +52,9 @@ pub(crate) fn coerce(typed: Typed, to: &DataType) -> Result<Typed> {
             return Ok(Typed::literal(value, pos));
         }
     }
+    if typed.ty.is_nested() && to.is_nested() && level::has_exact_expressions() {
+        return Ok(Typed::call(cast::implicit(&typed.ty, to), vec![typed], pos));
+    }
     let target = SqlType {
         data: to.clone(),
         nullable: true,

@@ -59,7 +59,7 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
             .iter()
             .filter_map(|column| Some((&column.name.value, column.kind.declared()?)))
     };
-    let lengths = declared().filter_map(|(name, ty)| match (&ty.data, ty.length?) {
+    let lengths = declared().filter_map(|(name, ty)| match (&ty.data, ty.length.clone()?) {
         (DataType::Utf8, types::Length::Fixed(length) | types::Length::Max(length)) => {
             Some((name.clone(), length))
         }
@@ -79,7 +79,7 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
         computed,
         watermark,
         lengths: declared()
-            .filter_map(|(name, ty)| Some((name.clone(), ty.length?)))
+            .filter_map(|(name, ty)| Some((name.clone(), ty.length.clone()?)))
             .collect(),
         with_pos: def.with_pos,
         read_only,

@@ -8,6 +8,7 @@ use super::operators::interval_value;
 use super::scalar::variant;
 use super::text_column::{value_at, write_text};
 use super::{BoundFunction, FunctionError, Invocation, KernelResult, cast_nested, strings, time};
+use crate::members;
 use crate::types::{self, Length, SqlType};
 use arrow::array::{
     Array, ArrayAccessor, ArrayRef, AsArray, BinaryArray, BooleanArray, Decimal128Array, Float32Array,
@@ -27,23 +28,26 @@ use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
 /// What the planner fixes for a cast, in addition to its result type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct CastParameters {
     is_try: bool,
     /// The declared length or precision of the target type.
     length: Option<Length>,
     /// Marks [`widened`].
     is_widening: bool,
-    /// For a cast to text, the declared precision of its TIME or TIMESTAMP argument.
-    source_digits: Option<u64>,
+    /// Marks [`implicit`].
+    is_implicit: bool,
+    /// For a cast to text, the declared precision of its argument, or what is declared inside that.
+    source_digits: Option<Length>,
 }
 
 impl CastParameters {
     fn new(to: &SqlType, is_try: bool) -> Self {
         Self {
             is_try,
-            length: to.length,
+            length: to.length.clone(),
             is_widening: false,
+            is_implicit: false,
             source_digits: None,
         }
     }
@@ -60,6 +64,23 @@ pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> BoundFunction
         .bind(to.data.clone())
         .text(types::declared_name(to))
         .fallible(!is_try && (*from == DataType::Utf8 || from.is_nested()) && to.data != DataType::Utf8)
+}
+
+/// A cast between nested types that the query does not write. It keeps what is declared inside its argument's type.
+pub(crate) fn implicit(from: &DataType, to: &DataType) -> BoundFunction {
+    let to = SqlType::plain(to.clone());
+    let parameters = CastParameters {
+        is_implicit: true,
+        ..CastParameters::new(&to, false)
+    };
+    cast(from, &to, false).with_kernel(parameters, evaluate)
+}
+
+/// Whether a function is [`implicit`].
+pub(crate) fn is_implicit(function: &BoundFunction) -> bool {
+    function
+        .parameters::<CastParameters>()
+        .is_some_and(|cast| cast.is_implicit)
 }
 
 /// The cast of a timestamp to all digits of the Arrow type that it has already. It changes no value, only the precision with
@@ -87,31 +108,26 @@ pub(crate) fn widened_value(expr: &Expr) -> Option<&Expr> {
 
 /// The length or precision that a cast's target type declares.
 pub(crate) fn target_length(function: &BoundFunction) -> Option<Length> {
-    function.parameters::<CastParameters>()?.length
+    function.parameters::<CastParameters>()?.length.clone()
 }
 
 /// The fractional digits that a cast keeps, if its target type declares them.
-pub(crate) fn target_digits(function: &BoundFunction) -> Option<u64> {
-    match target_length(function) {
-        Some(Length::Digits(digits)) => Some(digits),
-        _ => None,
-    }
+pub(crate) fn target_digits(function: &BoundFunction) -> Option<Length> {
+    target_length(function).filter(|length| matches!(length, Length::Digits(_) | Length::Members(_)))
 }
 
-/// The argument of a cast to text that does not know its argument's precision yet.
+/// The argument of a cast to text, or to a type with text inside.
 pub(crate) fn written_value(expr: &Expr) -> Option<&Expr> {
     let (Expr::ScalarFunction(call), Some(function)) = (expr, BoundFunction::of(expr)) else {
         return None;
     };
-    let lacks_digits = function.parameters::<CastParameters>()?.source_digits.is_none();
-    call.args
-        .first()
-        .filter(|_| lacks_digits && *types::innermost(&function.result) == DataType::Utf8)
+    function.parameters::<CastParameters>()?;
+    call.args.first().filter(|_| types::has_text(&function.result))
 }
 
 /// Gives a cast to text the declared precision of its TIME or TIMESTAMP, which Arrow's types do not carry. Any other
 /// expression is returned unchanged.
-pub(crate) fn with_source_digits(expr: Expr, digits: u64) -> Expr {
+pub(crate) fn with_source_digits(expr: Expr, digits: &Length) -> Expr {
     let (Some(value), Some(function)) = (written_value(&expr), BoundFunction::of(&expr)) else {
         return expr;
     };
@@ -119,8 +135,8 @@ pub(crate) fn with_source_digits(expr: Expr, digits: u64) -> Expr {
         return expr;
     };
     let parameters = CastParameters {
-        source_digits: Some(digits),
-        ..*parameters
+        source_digits: members::merge(parameters.source_digits.as_ref(), Some(digits), Option::or),
+        ..parameters.clone()
     };
     function
         .clone()
@@ -147,38 +163,55 @@ fn in_precision(texts: &ArrayRef, of: &DataType, digits: usize) -> KernelResult 
     })
 }
 
-/// Times, or arrays of them, as text or arrays of text in a precision.
-fn written(times: &ArrayRef, to: &DataType, digits: usize, zone: Zone) -> KernelResult {
-    let text = |array: &ArrayRef| convert(array, to, false, zone);
-    let elements =
-        |to: &DataType| cast_nested::map_inner(times, to, &|times, to| written(times, to, digits, zone));
-    match (times.data_type(), to) {
-        (DataType::List(_), DataType::List(_)) => elements(to),
-        (DataType::List(_), _) => text(&elements(&holdfast_dataflow::nested::array(DataType::Utf8))?),
-        (of, _) => in_precision(&text(times)?, of, digits),
+/// A cast that writes times and structured values as `length` declares them, wherever they become text.
+fn written(values: &ArrayRef, to: &DataType, length: Option<&Length>, zone: Zone) -> KernelResult {
+    let from = values.data_type();
+    let inner = |index, member: &ArrayRef, to: &DataType| {
+        written(member, to, members::inside(from, length, index), zone)
+    };
+    match length {
+        Some(_) if !types::inner(from).is_empty() => match to {
+            DataType::Utf8 => {
+                cast_nested::to_text(values, members::class(length).is_some(), &|index, member| {
+                    inner(index, member, to)
+                })
+            }
+            _ => cast_nested::map_inner(values, to, &inner),
+        },
+        Some(Length::Digits(digits)) if *to == DataType::Utf8 => {
+            in_precision(&convert(values, to, false, zone)?, from, *digits as usize)
+        }
+        _ => convert(values, to, false, zone),
     }
 }
 
-/// Times, or arrays of them, with so many digits of a second.
-fn truncated(times: &ArrayRef, digits: u16) -> KernelResult {
-    if times.data_type().is_nested() {
-        return cast_nested::map_inner(times, times.data_type(), &|times, _| truncated(times, digits));
+/// Values whose times have no more digits of a second than `length` declares.
+fn truncated(values: &ArrayRef, length: Option<&Length>) -> KernelResult {
+    let ty = values.data_type();
+    match length {
+        Some(_) if ty.is_nested() => cast_nested::map_inner(values, ty, &|index, member, _| {
+            truncated(member, members::inside(ty, length, index))
+        }),
+        Some(Length::Digits(digits)) => {
+            let cut = |i| Some(time::instant_at(values, i)?.trunc_subsecs(*digits as u16));
+            time::from_instants((0..values.len()).map(cut), ty)
+        }
+        _ => Ok(Arc::clone(values)),
     }
-    let cut = |i| Some(time::instant_at(times, i)?.trunc_subsecs(digits));
-    time::from_instants((0..times.len()).map(cut), times.data_type())
 }
 
 fn evaluate(call: &Invocation<'_>, parameters: &CastParameters) -> KernelResult {
-    let out = match parameters.source_digits {
-        Some(digits) => written(&call.args[0], call.result, digits as usize, call.zone)?,
+    let out = match parameters.source_digits.as_ref() {
         None => convert(&call.args[0], call.result, parameters.is_try, call.zone)?,
+        length => cast_nested::or_null(&call.args[0], call.result, parameters.is_try, &|values| {
+            written(values, call.result, length, call.zone)
+        })?,
     };
-    let characters = |length: u64| usize::try_from(length).unwrap_or(usize::MAX);
-    Ok(match parameters.length {
+    let characters = |length: &u64| usize::try_from(*length).unwrap_or(usize::MAX);
+    Ok(match parameters.length.as_ref() {
         Some(Length::Fixed(length)) => fit(&out, true, characters(length)),
         Some(Length::Max(length)) => fit(&out, false, characters(length)),
-        Some(Length::Digits(digits)) => truncated(&out, digits as u16)?,
-        None => out,
+        length => truncated(&out, length)?,
     })
 }
 

@@ -11,44 +11,58 @@ use holdfast_dataflow::zone::Zone;
 
 /// Casts what is inside. With `is_try` the whole value is NULL if a part of it fails.
 pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> KernelResult {
-    let all = strictly(array, to, zone);
+    or_null(array, to, is_try, &|array| strictly(array, to, zone))
+}
+
+/// Applies `cast`. With `is_try` a row for which that fails is NULL.
+pub(super) fn or_null(
+    array: &ArrayRef,
+    to: &DataType,
+    is_try: bool,
+    cast: &dyn Fn(&ArrayRef) -> KernelResult,
+) -> KernelResult {
+    let all = cast(array);
     if all.is_ok() || !is_try {
         return all;
     }
-    let one = |row| strictly(&array.slice(row, 1), to, zone).unwrap_or_else(|_| new_null_array(to, 1));
+    let one = |row| cast(&array.slice(row, 1)).unwrap_or_else(|_| new_null_array(to, 1));
     let rows: Vec<ArrayRef> = (0..array.len()).map(one).collect();
     concat(&rows.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(FunctionError::from)
 }
 
 fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
     if !to.is_nested() {
-        return to_text(array, zone);
+        return to_text(array, false, &|_, array| cast::convert(array, to, false, zone));
     }
-    map_inner(array, to, &|array, to| cast::convert(array, to, false, zone))
+    map_inner(array, to, &|_, array, to| cast::convert(array, to, false, zone))
 }
 
-/// Rows, arrays or maps of the type `to`, with each field, element, key and value converted by `inner`.
+/// Rows, arrays or maps of the type `to`, with each field, element, key and value converted by `inner`, which also gets
+/// its index among the inner types.
 pub(super) fn map_inner(
     array: &ArrayRef,
     to: &DataType,
-    inner: &dyn Fn(&ArrayRef, &DataType) -> KernelResult,
+    inner: &dyn Fn(usize, &ArrayRef, &DataType) -> KernelResult,
 ) -> KernelResult {
     match (to, map_types(to)) {
         (DataType::Struct(fields), _) => {
             let columns = fields
                 .iter()
                 .enumerate()
-                .map(|(i, field)| inner(&nested::field(array, i)?, field.data_type()));
+                .map(|(i, field)| inner(i, &nested::field(array, i)?, field.data_type()));
             nested::rows(columns.collect::<Result<_, _>>()?, array.nulls().cloned(), to)
         }
         (DataType::List(element), _) => {
             let lists = Lists::of(array)?;
-            lists.with(inner(&lists.values, element.data_type())?).arrays(to)
+            lists
+                .with(inner(0, &lists.values, element.data_type())?)
+                .arrays(to)
         }
         (_, Some((key, value))) => {
             let maps = Lists::of(array)?;
             let (keys, values) = maps.entries();
-            maps.with(inner(keys, key)?).maps(&inner(values, value)?, to)
+            maps.with(inner(0, keys, key)?)
+                .maps(&inner(1, values, value)?, to)
         }
         _ => Err(FunctionError::Internal(format!(
             "expected a ROW, ARRAY or MAP, found {to}"
@@ -56,26 +70,35 @@ pub(super) fn map_inner(
     }
 }
 
-/// `(1, a)`, `[1, NULL]`, `{a=1, b=2}`
-fn to_text(array: &ArrayRef, zone: Zone) -> KernelResult {
+/// `(1, a)`, `[1, NULL]`, `{a=1, b=2}`, or `(n=1, s=a)` with `is_named`. `texts` writes the members, by the index of their type.
+pub(super) fn to_text(
+    array: &ArrayRef,
+    is_named: bool,
+    texts: &dyn Fn(usize, &ArrayRef) -> KernelResult,
+) -> KernelResult {
     fn at(texts: &ArrayRef, i: usize) -> &str {
         string_at(texts, i).unwrap_or("NULL")
     }
-    let texts = |array: &ArrayRef| cast::convert(array, &DataType::Utf8, false, zone);
     match array.data_type() {
         DataType::Struct(fields) => {
-            let fields = (0..fields.len())
-                .map(|i| texts(&nested::field(array, i)?))
+            let columns = (0..fields.len())
+                .map(|i| texts(i, &nested::field(array, i)?))
                 .collect::<Result<Vec<_>, _>>()?;
             write_text(array.len(), |row, out| {
                 out.push('(');
-                write_joined(fields.iter().map(|field| at(field, row)), ", ", out);
+                for (n, (field, column)) in fields.iter().zip(&columns).enumerate() {
+                    out.push_str(if n > 0 { ", " } else { "" });
+                    if is_named {
+                        out.extend([field.name().as_str(), "="]);
+                    }
+                    out.push_str(at(column, row));
+                }
                 array.is_valid(row).then(|| out.push(')'))
             })
         }
         DataType::List(_) => {
             let lists = Lists::of(array)?;
-            let values = texts(&lists.values)?;
+            let values = texts(0, &lists.values)?;
             write_text(array.len(), |row, out| {
                 out.push('[');
                 write_joined(lists.range(row)?.map(|i| at(&values, i)), ", ", out);
@@ -85,7 +108,7 @@ fn to_text(array: &ArrayRef, zone: Zone) -> KernelResult {
         }
         _ => {
             let maps = Lists::of(array)?;
-            let (keys, values) = (texts(maps.entries().0)?, texts(maps.entries().1)?);
+            let (keys, values) = (texts(0, maps.entries().0)?, texts(1, maps.entries().1)?);
             write_text(array.len(), |row, out| {
                 out.push('{');
                 for (n, i) in maps.range(row)?.enumerate() {
@@ -115,7 +138,7 @@ mod tests {
             .slice(1, 3);
         let texts = arrow::compute::nullif(&texts, &BooleanArray::from(vec![false, true, false])).unwrap();
         let numbers = strictly(&texts, &array(DataType::Int32), Zone::UTC).unwrap();
-        let shown = to_text(&numbers, Zone::UTC).unwrap();
+        let shown = strictly(&numbers, &DataType::Utf8, Zone::UTC).unwrap();
         assert_eq!(
             strings(&shown).iter().collect::<Vec<_>>(),
             [Some("[1]"), None, Some("[2]")]

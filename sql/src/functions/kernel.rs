@@ -226,6 +226,14 @@ impl ScalarUDFImpl for BoundFunction {
         };
         let array = self.kernel.invoke(&call)?;
         if constant {
+            // DataFusion's conversion would drop the metadata of an array's element.
+            if let DataType::List(element) = array.data_type()
+                && !element.metadata().is_empty()
+            {
+                return Ok(ColumnarValue::Scalar(ScalarValue::List(Arc::new(
+                    array.as_list().clone(),
+                ))));
+            }
             ScalarValue::try_from_array(&array, 0).map(ColumnarValue::Scalar)
         } else {
             Ok(ColumnarValue::Array(array))

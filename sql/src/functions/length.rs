@@ -40,6 +40,7 @@ pub(crate) fn check(ty: &DataType, length: Length, column: &str) -> BoundFunctio
     let lengths = match length {
         Length::Fixed(length) => length..=length,
         Length::Max(length) | Length::Digits(length) => 0..=length,
+        Length::Members(_) => 0..=u64::MAX,
     };
     let allowed = AllowedLengths {
         column: column.to_owned(),

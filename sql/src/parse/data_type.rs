@@ -3,7 +3,7 @@
 
 use super::dialect::{take_word, word_at};
 use crate::types::NESTING_MAX;
-use sqlparser::ast::{ArrayElemTypeDef, DataType, IntervalFields, StructBracketKind, StructField};
+use sqlparser::ast::{ArrayElemTypeDef, DataType, IntervalFields, SqlOption, StructBracketKind, StructField};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
@@ -137,13 +137,16 @@ impl TypeParser<'_, '_> {
         Ok(fields)
     }
 
-    /// `STRUCTURED<'class', name type, …>`, which is a ROW: there are no Java classes here.
+    /// `STRUCTURED<'class', name type, …>`, as a ROW whose first field has the class as its option.
     fn structured(&mut self, depth: usize) -> Parsed<DataType> {
         self.parser.advance_token();
         self.parser.expect_token(&Token::Lt)?;
-        self.parser.parse_literal_string()?;
+        let class = self.parser.parse_literal_string()?;
         self.parser.expect_token(&Token::Comma)?;
-        let row = self.fields(depth)?;
+        let mut row = self.fields(depth)?;
+        if let DataType::Struct(fields, _) = &mut row {
+            fields[0].options = Some(vec![SqlOption::Ident(class.as_str().into())]);
+        }
         self.close("STRUCTURED type", row)
     }
 

@@ -69,6 +69,8 @@ pub(crate) enum ColumnLineage<'a> {
     SameIndex,
     /// From an expression over the inputs.
     Computed(&'a Expr),
+    /// From this field of the rows, or of the map's entries, that an expression over the inputs has.
+    Member(&'a Expr, usize),
     /// From a table.
     Table(&'a CatalogTable),
 }

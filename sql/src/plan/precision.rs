@@ -1,18 +1,23 @@
 //! The declared precision of TIME and TIMESTAMP values, for their text. Arrow's timestamps have 0, 3, 6 or 9 digits, and
 //! `CAST(ts AS STRING)` of a `TIMESTAMP(4)` has four. So each such cast is given the precision of the column or cast that its
-//! value comes from.
+//! value comes from. What a nested type declares ([`crate::members`]) is traced in the same way.
 
 use super::ColumnLineage;
 use super::nodes::match_recognize::MatchReference;
+use crate::bind::nested::MapLookup;
 use crate::catalog::CatalogTable;
 use crate::error::{self, Pos, Result};
 use crate::functions::scalar::temporal::arithmetic::AddedToDate;
 use crate::functions::{BoundFunction, cast, time_text};
 use crate::level;
-use crate::types::Length;
+use crate::members::{self, greatest};
+use crate::types::{self, Length};
+use arrow::datatypes::DataType;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::{Expr, LogicalPlan};
+use std::cell::RefCell;
+use std::collections::HashMap;
 
 /// A plan as it was bound, before constants are folded.
 pub(crate) fn plan(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
@@ -38,23 +43,24 @@ pub(crate) fn computed(expr: Expr, table: &CatalogTable, pos: Pos) -> Result<Exp
 /// Whether a value over the columns of `input` may be declared with another precision than its Arrow type has. Without a
 /// plan, any column may be.
 pub(crate) fn is_declared(value: &Expr, input: Option<&LogicalPlan>) -> bool {
-    let of_column = |column: &Column| input.map_or(Some(0), |input| in_inputs([input], column));
+    let of_column =
+        |column: &Column| input.map_or(Some(Length::Digits(0)), |input| in_inputs([input], column));
     level::has_exact_expressions() && digits(value, &of_column).is_some()
 }
 
 /// The declared precision of a value over the columns of `input`; `None` if it is that of its Arrow type.
-pub(crate) fn of(value: &Expr, input: Option<&LogicalPlan>) -> Option<u64> {
+pub(crate) fn of(value: &Expr, input: Option<&LogicalPlan>) -> Option<Length> {
     digits(value, &|column| in_inputs(input, column))
 }
 
 /// The precision of a column, where it is known.
-type OfColumn<'a> = &'a dyn Fn(&Column) -> Option<u64>;
+type OfColumn<'a> = &'a dyn Fn(&Column) -> Option<Length>;
 
 fn annotate_casts(expr: Expr, of_column: OfColumn<'_>) -> datafusion_common::Result<Transformed<Expr>> {
     expr.transform_up(|part| {
         Ok(
             match cast::written_value(&part).and_then(|value| digits(value, of_column)) {
-                Some(digits) => Transformed::yes(cast::with_source_digits(part, digits)),
+                Some(digits) => Transformed::yes(cast::with_source_digits(part, &digits)),
                 None => Transformed::no(part),
             },
         )
@@ -62,7 +68,7 @@ fn annotate_casts(expr: Expr, of_column: OfColumn<'_>) -> datafusion_common::Res
 }
 
 /// The precision of a value; `None` if it is that of its Arrow type.
-fn digits(expr: &Expr, of_column: OfColumn<'_>) -> Option<u64> {
+fn digits(expr: &Expr, of_column: OfColumn<'_>) -> Option<Length> {
     match expr {
         Expr::Column(column) => of_column(column),
         Expr::Alias(alias) => digits(&alias.expr, of_column),
@@ -73,65 +79,141 @@ fn digits(expr: &Expr, of_column: OfColumn<'_>) -> Option<u64> {
                 .iter()
                 .map(|(_, then)| then)
                 .chain(&case.else_expr);
-            let values = results.filter(|result| !result.as_literal().is_some_and(|value| value.is_null()));
-            greatest(values.map(|value| digits(value, of_column)))
+            of_all(results.map(Box::as_ref), of_column)
         }
         Expr::ScalarFunction(call) if call.name() == "VALUES" => {
             greatest(call.args.iter().skip(1).map(|value| digits(value, of_column)))
         }
-        Expr::ScalarFunction(call) => {
-            let function = BoundFunction::of(expr)?;
-            match function.name {
-                _ if function.parameters::<AddedToDate>().is_some() => Some(6),
-                "+" | "[]" => digits(call.args.first()?, of_column),
-                "INTERVAL" | "TIMESTAMPADD" | "FLOOR" | "CEIL" => digits(call.args.last()?, of_column),
-                MatchReference::NAME => digits(call.args.first()?, of_column),
-                "GREATEST" | "LEAST" | "ARRAY" => {
-                    greatest(call.args.iter().map(|arg| digits(arg, of_column)))
-                }
-                "TO_TIMESTAMP_LTZ" => {
-                    let pattern = call.args.get(1)?.as_literal()?.try_as_str()??;
-                    Some(time_text::parsed_digits(pattern))
-                }
-                _ => cast::target_digits(function),
-            }
-        }
+        Expr::ScalarFunction(call) => of_call(BoundFunction::of(expr)?, &call.args, of_column),
         _ => None,
     }
 }
 
-fn greatest(mut all: impl Iterator<Item = Option<u64>>) -> Option<u64> {
-    let first = all.next()??;
-    all.try_fold(first, |most, next| Some(most.max(next?)))
+fn of_call(function: &BoundFunction, args: &[Expr], of_column: OfColumn<'_>) -> Option<Length> {
+    let of = |index: usize| digits(args.get(index)?, of_column);
+    let member = |index| members::at(of(0).as_ref(), index).cloned();
+    match function.name {
+        _ if !can_be_declared(&function.result) => None,
+        _ if function.parameters::<AddedToDate>().is_some() => Some(Length::Digits(6)),
+        _ if cast::is_implicit(function) => of(0),
+        "." => member(*function.parameters::<usize>()?),
+        "[]" if function.parameters::<MapLookup>().is_some() => member(1),
+        "COLLECT" => members::declare(None, [of(0), None]),
+        "MAP_KEYS" => member(0),
+        "MAP_VALUES" => member(1),
+        "+" | "[]" | "ELEMENT" | "MAP_ENTRIES" | MatchReference::NAME => of(0),
+        "INTERVAL" | "TIMESTAMPADD" | "FLOOR" | "CEIL" => digits(args.last()?, of_column),
+        "GREATEST" | "LEAST" | "MAP_UNION" | "ARRAY_APPEND" | "ARRAY_PREPEND" | "ARRAY_CONCAT"
+        | "ARRAY_UNION" => of_all(args.iter(), of_column),
+        "ARRAY" => of_all(args.iter(), of_column),
+        name if name.starts_with("ARRAY_") => of(0),
+        "ROW" | "MAP" | "MAP_FROM_ARRAYS" => constructed(function.name, args.len(), &of),
+        "OBJECT_OF" => members::declare(Some(function.parameters::<String>()?), (0..args.len()).map(of)),
+        "OBJECT_UPDATE" => {
+            let object = of(0);
+            let updated = function.parameters::<Vec<usize>>()?;
+            let of_field = |field| match updated.iter().position(|index| *index == field) {
+                Some(position) => of(position + 1),
+                None => members::at(object.as_ref(), field).cloned(),
+            };
+            members::declare(
+                members::class(object.as_ref()),
+                (0..types::inner(&function.result).len()).map(of_field),
+            )
+        }
+        "TO_TIMESTAMP_LTZ" => {
+            let pattern = args.get(1)?.as_literal()?.try_as_str()??;
+            Some(Length::Digits(time_text::parsed_digits(pattern)))
+        }
+        _ => cast::target_digits(function),
+    }
 }
 
-fn declared(table: &CatalogTable, column: &str) -> Option<u64> {
+/// What the constructor with this name makes of its arguments' precisions; `None` for another function.
+pub(crate) fn constructed(
+    name: &str,
+    arguments: usize,
+    of: &dyn Fn(usize) -> Option<Length>,
+) -> Option<Length> {
+    match name {
+        "ARRAY" => greatest((0..arguments).map(of)),
+        "ROW" => members::declare(None, (0..arguments).map(of)),
+        "MAP" | "MAP_FROM_ARRAYS" => members::declare(
+            None,
+            [0, 1].map(|first| greatest((first..arguments).step_by(2).map(of))),
+        ),
+        _ => None,
+    }
+}
+
+/// The precision of the common type of values. A NULL has none of its own.
+fn of_all<'a>(values: impl Iterator<Item = &'a Expr>, of_column: OfColumn<'_>) -> Option<Length> {
+    let values = values.filter(|value| !value.as_literal().is_some_and(|value| value.is_null()));
+    greatest(values.map(|value| digits(value, of_column)))
+}
+
+fn can_be_declared(ty: &DataType) -> bool {
+    ty.is_nested() || types::is_temporal(ty)
+}
+
+fn declared(table: &CatalogTable, column: &str) -> Option<Length> {
     match table.lengths.get(column)? {
-        Length::Digits(digits) => Some(*digits),
+        length @ (Length::Digits(_) | Length::Members(_)) => Some(length.clone()),
         Length::Fixed(_) | Length::Max(_) => None,
     }
 }
 
-fn in_inputs<'a>(inputs: impl IntoIterator<Item = &'a LogicalPlan>, column: &Column) -> Option<u64> {
-    let mut inputs = inputs.into_iter();
-    let (input, index) =
-        inputs.find_map(|input| Some((input, input.schema().maybe_index_of_column(column)?)))?;
-    of_output(input, index)
+fn in_inputs<'a>(inputs: impl IntoIterator<Item = &'a LogicalPlan>, column: &Column) -> Option<Length> {
+    PrecisionTrace::default().in_inputs(inputs, column)
 }
 
-/// The precision of a plan's column.
-fn of_output(plan: &LogicalPlan, index: usize) -> Option<u64> {
-    let (relation, field) = plan.schema().qualified_field(index);
-    if !crate::types::is_temporal(crate::types::innermost(field.data_type())) {
-        return None;
+/// The columns that one search has visited. Without it, views that each rebuild a ROW would take exponential time.
+#[derive(Default)]
+struct PrecisionTrace(RefCell<HashMap<PlanColumn, Option<Length>>>);
+
+/// A node by its address, and the index of a column.
+type PlanColumn = (*const LogicalPlan, usize);
+
+impl PrecisionTrace {
+    fn in_inputs<'a>(
+        &self,
+        inputs: impl IntoIterator<Item = &'a LogicalPlan>,
+        column: &Column,
+    ) -> Option<Length> {
+        let mut inputs = inputs.into_iter();
+        let (input, index) =
+            inputs.find_map(|input| Some((input, input.schema().maybe_index_of_column(column)?)))?;
+        self.of_output(input, index)
     }
-    match super::node(plan)?.column_lineage(index) {
-        ColumnLineage::Table(table) => match &table.computed {
-            Some(exprs) => digits(exprs.get(index)?, &|column| declared(table, &column.name)),
-            None => declared(table, field.name()),
-        },
-        ColumnLineage::Computed(expr) => digits(expr, &|column| in_inputs(plan.inputs(), column)),
-        ColumnLineage::SameIndex => greatest(plan.inputs().into_iter().map(|input| of_output(input, index))),
-        ColumnLineage::SameName => in_inputs(plan.inputs(), &Column::new(relation.cloned(), field.name())),
+
+    /// The precision of a plan's column.
+    fn of_output(&self, plan: &LogicalPlan, index: usize) -> Option<Length> {
+        let (relation, field) = plan.schema().qualified_field(index);
+        if !can_be_declared(field.data_type()) {
+            return None;
+        }
+        let key = (std::ptr::from_ref(plan), index);
+        if let Some(known) = self.0.borrow().get(&key) {
+            return known.clone();
+        }
+        let of_input = |column: &Column| self.in_inputs(plan.inputs(), column);
+        let found = match super::node(plan)?.column_lineage(index) {
+            ColumnLineage::Table(table) => match &table.computed {
+                Some(exprs) => digits(exprs.get(index)?, &|column| declared(table, &column.name)),
+                None => declared(table, field.name()),
+            },
+            ColumnLineage::Computed(expr) => digits(expr, &of_input),
+            ColumnLineage::Member(expr, member) => {
+                members::at(digits(expr, &of_input).as_ref(), member).cloned()
+            }
+            ColumnLineage::SameIndex => greatest(
+                plan.inputs()
+                    .into_iter()
+                    .map(|input| self.of_output(input, index)),
+            ),
+            ColumnLineage::SameName => of_input(&Column::new(relation.cloned(), field.name())),
+        };
+        self.0.borrow_mut().insert(key, found.clone());
+        found
     }
 }

@@ -1,27 +1,27 @@
 //! The statements that make a job: INSERTs, a query for the client, and `CREATE TABLE … AS`.
 
-use super::JobKind;
+use super::{JobKind, display};
 use crate::bind::insert::{self, BoundInsert};
 use crate::bind::query::Binder;
-use crate::bind::{Typed, operator, size};
-use crate::catalog::{Catalog, CatalogTable, scanned_table};
-use crate::error::{self, PlanError, Pos, Result};
+use crate::bind::size;
+use crate::catalog::{Catalog, scanned_table};
+use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
 use crate::parse::statement::{Insert, OnConflict};
 use crate::settings::SessionSettings;
 use crate::types::SqlType;
 use crate::warning::PlanWarning;
 use crate::{level, lower, plan};
-use arrow::datatypes::{DataType, Field, Fields, Schema};
+use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion_expr::{Expr, LogicalPlan};
+use datafusion_expr::LogicalPlan;
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::features::UNKNOWN_KEYS;
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
-use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::zone::Zone;
 use sqlparser::ast::{Ident, LimitClause, Query};
-use std::sync::Arc;
 
 /// A job with its names and types resolved.
 #[derive(Clone)]
@@ -67,26 +67,9 @@ impl BoundJob {
         if limit.is_some() && plan::has_updating_node(&plan) {
             (plan, limit) = (Binder::new(catalog).query(&whole, pos)?, None);
         }
-        let plan = in_local_time(plan, pos)?;
-        let fields = plan.schema().fields().iter();
-        let fields: Fields = fields
-            .map(|f| Field::new(f.name(), f.data_type().clone(), true))
-            .collect();
-        let spec = TableSpec {
-            name: COLLECT.to_owned(),
-            connector: COLLECT.to_owned(),
-            schema: Arc::new(Schema::new(fields)),
-            ..TableSpec::default()
-        };
-        let table = Arc::new(CatalogTable::plain(spec, pos));
         let column_width = settings.column_width();
         Ok(BoundJob {
-            inserts: vec![BoundInsert {
-                table,
-                plan,
-                pos,
-                keeps_first: false,
-            }],
+            inserts: vec![display::to_client(plan, pos)?],
             settings: settings.clone(),
             kind: JobKind::Query {
                 limit,
@@ -124,7 +107,11 @@ impl BoundJob {
         warnings
     }
 
-    pub(super) fn lower(self, base: &Configuration, registry: &dyn ConnectorRegistry) -> Result<JobGraph> {
+    pub(super) fn lower(
+        mut self,
+        base: &Configuration,
+        registry: &dyn ConnectorRegistry,
+    ) -> Result<JobGraph> {
         if !level::reached(UNKNOWN_KEYS)
             && let Some(unknown) = self.unknown_options(registry).first()
         {
@@ -133,6 +120,11 @@ impl BoundJob {
         let mut config = self.settings.over(base)?;
         if matches!(self.kind, JobKind::Query { .. }) {
             query_defaults(&mut config)?;
+            // Lowering reports an invalid zone.
+            let zone = Zone::of(&config).unwrap_or_default();
+            for insert in &mut self.inserts {
+                display::mark_members(insert, zone)?;
+            }
         }
         let pos = self.inserts.first().map(|insert| insert.pos).unwrap_or_default();
         let mut graph = lower::lower(self.inserts, &config, registry, &mut Vec::new())?;
@@ -143,19 +135,6 @@ impl BoundJob {
         )?;
         Ok(graph)
     }
-}
-
-/// Makes every TIMESTAMP_LTZ a TIMESTAMP: a client shows it in the session's time zone, which the sink does not know.
-fn in_local_time(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
-    let mut outputs = Vec::new();
-    for (relation, field) in plan.schema().iter() {
-        let mut value = Typed::new(Expr::from((relation, field)), field.data_type().clone(), pos);
-        if let DataType::Timestamp(unit, Some(_)) = field.data_type() {
-            value = operator::coerce(value, &DataType::Timestamp(*unit, None))?;
-        }
-        outputs.push(value.expr.alias(field.name()));
-    }
-    plan::projection(outputs, plan).map_err(error::at(pos))
 }
 
 /// Flink's name of a query. As there, a failure ends a query unless checkpoints or restarts are configured.

@@ -5,6 +5,7 @@
 //! user's text. A session's only state is the text of its definitions, which it reads again before new statements, and what
 //! they use of external and persistent catalogs.
 
+mod display;
 mod excerpt;
 mod export;
 mod function;

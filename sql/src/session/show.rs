@@ -275,8 +275,8 @@ fn describe_column(table: &CatalogTable, definition: &CreateTable, index: usize)
 }
 
 fn type_text(ty: &SqlType) -> String {
-    match (&ty.data, ty.length) {
-        (_, Some(Length::Fixed(_) | Length::Max(_))) => types::declared_name(ty),
+    match (&ty.data, &ty.length) {
+        (_, Some(Length::Fixed(_) | Length::Max(_) | Length::Members(_))) => types::declared_name(ty),
         (other, _) => types::name(other),
     }
 }

@@ -49,6 +49,7 @@ mod members;
 mod memory;
 mod monitoring;
 mod moved;
+mod nested_text;
 mod opensearch;
 mod operators;
 mod partitions;

@@ -3,9 +3,9 @@
 use super::caller::internal_error;
 use super::types;
 use crate::api::ApiError;
-use arrow::datatypes::{DataType, Fields, TimeUnit};
+use arrow::datatypes::{DataType, Field, Fields};
 use base64::Engine as _;
-use holdfast_dataflow::text::time::{self, Separator};
+use holdfast_dataflow::text::member;
 use holdfast_dataflow::variant::is_variant;
 use holdfast_dataflow::zone::Zone;
 use holdfast_rest::model::ResultRow;
@@ -67,7 +67,9 @@ impl SqlRowEncoder {
     fn text(&self, data_type: &DataType, value: &Value) -> Option<String> {
         let members = match (value, data_type) {
             (Value::Null, _) => return Some("NULL".to_owned()),
-            (Value::String(text), DataType::Timestamp(_, Some(_))) => return self.local_time(text),
+            (Value::String(text), DataType::Timestamp(_, Some(_))) => {
+                return member::local_time(text, self.zone);
+            }
             (Value::String(text), _) => return Some(text.clone()),
             _ => value.as_array()?.iter(),
         };
@@ -75,22 +77,23 @@ impl SqlRowEncoder {
             DataType::List(element) => (
                 '[',
                 ']',
-                members
-                    .map(|member| self.text(element.data_type(), member))
-                    .collect(),
+                members.map(|member| self.member_text(element, member)).collect(),
             ),
             DataType::Struct(fields) => {
                 let texts = members
                     .zip(fields)
-                    .map(|(member, field)| self.text(field.data_type(), member));
+                    .map(|(member, field)| self.member_text(field, member));
                 ('(', ')', texts.collect())
             }
-            map => {
-                let (key, value) = types::of_entries(map)?;
-                let entry =
-                    |entry: &Value| Some(self.text(key, &entry[0])? + "=" + &self.text(value, &entry[1])?);
+            DataType::Map(entries, _) => {
+                let DataType::Struct(pair) = entries.data_type() else {
+                    return None;
+                };
+                let side = |entry: &Value, index: usize| self.member_text(&pair[index], &entry[index]);
+                let entry = |entry: &Value| Some(side(entry, 0)? + "=" + &side(entry, 1)?);
                 ('{', '}', members.map(entry).collect())
             }
+            _ => return None,
         };
         Some(format!("{open}{}{close}", texts?.join(", ")))
     }
@@ -131,25 +134,16 @@ impl SqlRowEncoder {
                 .encode(bytes(text)?)
                 .into(),
             DataType::Timestamp(_, None) => iso_8601(text).into(),
-            DataType::Timestamp(_, Some(_)) => (iso_8601(&self.local_time(text)?) + "Z").into(),
+            DataType::Timestamp(_, Some(_)) => (iso_8601(&member::local_time(text, self.zone)?) + "Z").into(),
             DataType::Interval(_) => interval(text, &[12, 1])?.into(),
             DataType::Duration(_) => interval(text, &[86_400_000, 3_600_000, 60_000, 1000, 1])?.into(),
             _ => text.into(),
         })
     }
 
-    fn local_time(&self, instant: &str) -> Option<String> {
-        let instant = instant.trim_end_matches('Z');
-        let (whole, fraction) = instant.split_at(instant.find('.').unwrap_or(instant.len()));
-        let (seconds, _) = time::parse_timestamp(whole.as_bytes(), Separator::Space, false)?;
-        let mut local = Vec::new();
-        time::write_timestamp(
-            &mut local,
-            seconds + self.zone.offset_at_instant_s(seconds),
-            TimeUnit::Second,
-            b' ',
-        );
-        Some(String::from_utf8(local).ok()? + fraction)
+    fn member_text(&self, field: &Field, value: &Value) -> Option<String> {
+        let text = self.text(field.data_type(), value)?;
+        Some(member::shown(field, (!value.is_null()).then_some(text)))
     }
 }
 

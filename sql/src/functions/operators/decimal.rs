@@ -243,7 +243,7 @@ fn saturated(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
         return cast::convert(array, to, false, zone);
     }
     if to.is_nested() {
-        return cast_nested::map_inner(array, to, &|array, to| saturated(array, to, zone));
+        return cast_nested::map_inner(array, to, &|_, array, to| saturated(array, to, zone));
     }
     let from_scale = scale_of(array.data_type());
     let wide = DataType::Decimal128(DECIMAL_MAX, from_scale as i8);

@@ -1,4 +1,5 @@
-//! Flink's functions for structured types. There are no Java classes here, so a structured value is a ROW.
+//! Flink's functions for structured types. There are no Java classes here, so a structured value is a ROW whose text
+//! has the names of its fields.
 
 use crate::bind::Typed;
 use crate::error::{PlanError, Result, hint};
@@ -15,7 +16,7 @@ pub(crate) const CATEGORY: Category = Category {
     title: "Object functions",
     functions: &[
         generic("OBJECT_OF", "OBJECT_OF(class STRING, name STRING, value, ...)", object_of)
-            .doc("Builds a ROW with named fields; the class is ignored.")
+            .doc("Builds a structured value: a ROW whose text has the names of its fields.")
             .example("OBJECT_OF('com.example.User', 'name', 'Ann', 'age', 41).age", "41"),
         generic("OBJECT_UPDATE", "OBJECT_UPDATE(object, name STRING, value, ...)", object_update)
             .doc("Returns a ROW with other values in the named fields.")
@@ -53,15 +54,17 @@ fn checked(ty: DataType, call: &FunctionCall) -> Result<DataType> {
 
 fn object_of(call: &FunctionCall) -> Result<Typed> {
     let fields = fields(call)?;
-    if call.args[0].as_text().is_none() {
+    let Some(class) = call.args[0].as_text() else {
         return Err(call.invalid(call.args[0].pos, "the class is not a string literal"));
-    }
+    };
     let ty = checked(
         row(fields.iter().map(|(name, value)| (*name, value.ty.clone()))),
         call,
     )?;
     let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
-    let function = call.function(ty, nested::row).text(names.join(", "));
+    let function =
+        BoundFunction::with_parameters(call.name, ty, class.to_owned(), |call, _| nested::row(call))
+            .text(names.join(", "));
     Ok(Typed::call(
         function,
         fields.into_iter().map(|(_, value)| value.clone()).collect(),

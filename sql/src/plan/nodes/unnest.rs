@@ -6,11 +6,12 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
+    QualifiedField, TimeAttributes, UpsertKey,
 };
+use arrow::datatypes::DataType;
 use datafusion_common::Column;
-use datafusion_expr::{Expr, LogicalPlan};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use std::sync::Arc;
 
 /// One row for each element of an array or a map.
@@ -54,6 +55,18 @@ impl LogicalNode for LogicalUnnest {
 
     fn is_proctime(&self, column: usize) -> bool {
         passes_proctime(self, column)
+    }
+
+    fn column_lineage(&self, column: usize) -> ColumnLineage<'_> {
+        let Some(index) = (column + 1).checked_sub(self.input.schema().fields().len()) else {
+            return ColumnLineage::SameName;
+        };
+        match self.array.get_type(self.input.schema()) {
+            Ok(DataType::List(element)) if element.data_type() == self.element[index].1.data_type() => {
+                ColumnLineage::Computed(&self.array)
+            }
+            _ => ColumnLineage::Member(&self.array, index),
+        }
     }
 
     fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {

@@ -68,6 +68,9 @@ fn every_type_has_both_formats(session: &Session) -> Result<()> {
         session.fields("SELECT TO_TIMESTAMP_LTZ(0, 3)")?,
         json!([["1970-01-01T00:00:00"]])
     );
+    let object = json!({ "statement": "SELECT OBJECT_OF('x.Y', 't', CAST('03:04:00' AS TIME(2)))" });
+    let plain = session.start_with(object, "PLAIN_TEXT")?.finish()?;
+    assert_eq!(plain.rows[0]["fields"][0], "(t=03:04:00.0)");
     let lists = "SELECT SPLIT(NULLIF(s, '-'), ',') FROM (VALUES ('a,b'), ('-'), ('c')) AS t (s)";
     assert_eq!(session.fields(lists)?, json!([[["a", "b"]], [null], [["c"]]]));
     Ok(())
