@@ -316,6 +316,14 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         withheld.retain(|change| {
             are_inside.next() == Some(false) && view.sees(&change.transaction) != Some(true)
         });
+        feed.count_snapshot_rows(
+            chunk
+                .rows
+                .kinds
+                .iter()
+                .map(|kind| i64::from(kind.is_some()))
+                .sum(),
+        );
         feed.pending = chunk.rows;
         match chunk.last_key {
             Some(last_key) => feed.position.snapshot.last_key = Some((shape.key_names(), last_key)),
@@ -354,7 +362,9 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
             }
         }
         let feed = &mut self.feeds[index];
+        let mut added = 0;
         while has_row {
+            added += 1;
             feed.pending
                 .push(&columns.projection, &row, Some(RowKind::Insert), 0);
             if feed.is_full() {
@@ -364,7 +374,9 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         }
         for change in unseen {
             feed.pending.push_kept(&change.values, change.kind);
+            added += if change.is_before { -1 } else { 1 };
         }
+        feed.count_snapshot_rows(added);
         feed.finish_table();
         feed.open_cursor(&mut self.database).await?;
         feed.deliver(true).await?;

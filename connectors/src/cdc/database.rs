@@ -1,5 +1,6 @@
 //! What a session needs of a database and of its log.
 
+use super::audit::CountOutcome;
 use super::error::{CdcError, CdcResult};
 use super::feed::TableFeed;
 use super::hub::CdcSubscription;
@@ -184,6 +185,13 @@ pub(super) trait CdcDatabase: Sized {
     /// Looks for changes of the feeds' tables that the log lacks, and returns which transactions it has seen; `None` if the
     /// log shows such changes itself.
     async fn check_tables(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>>;
+
+    /// Counts the rows of a table in which [`Self::check_tables`] suspects a change.
+    async fn count_rows(&mut self, _name: &SourceTableName) -> CdcResult<CountOutcome> {
+        Ok(CountOutcome::Unavailable(
+            "only PostgreSQL's tables are counted".to_owned(),
+        ))
+    }
 
     async fn start_position(&mut self, startup: &CdcStartup) -> CdcResult<ChangeLogPosition>;
 

@@ -3,6 +3,7 @@
 //! A change is emitted if the snapshot has passed its key. Otherwise a later chunk has its effect, and the change only serves
 //! to bring that chunk up to date (`chunk.rs`).
 
+use super::audit::CountedRows;
 use super::chunk::{ChunkCursor, WithheldRow};
 use super::database::{
     BeforeImage, ChangeLog, LoggedChange, LoggedTable, LoggedTransaction, RowOperation, UnloggedEffect,
@@ -42,6 +43,8 @@ struct TableRoute {
     projection: RowProjection,
     /// Whether the job can retract a row by the columns of its replica identity.
     takes_identity: bool,
+    /// PostgreSQL's object id.
+    oid: Option<u32>,
 }
 
 /// A row of the table that the snapshot is reading, whose key has yet to be compared with the snapshot's.
@@ -70,6 +73,8 @@ pub(super) struct TableFeed<'a> {
     pub cursor: Option<ChunkCursor>,
     /// The newest transactions with changes that were neither emitted nor withheld. A table's first chunk must see them.
     pub dropped: VecDeque<LoggedTransaction>,
+    /// During an audit: a table's object id, and the database's count plus the changes that it has not seen.
+    pub audit: Option<(u32, CountedRows)>,
     routes: HashMap<SourceTableName, Rc<TableRoute>>,
     last_route: Option<Rc<TableRoute>>,
     delivered_at: Instant,
@@ -113,6 +118,7 @@ impl<'a> TableFeed<'a> {
             undecided: Vec::new(),
             cursor: None,
             dropped: VecDeque::new(),
+            audit: None,
             routes: HashMap::new(),
             last_route: None,
             delivered_at: Instant::now(),
@@ -217,6 +223,7 @@ impl<'a> TableFeed<'a> {
         let route = Rc::new(TableRoute {
             logged: logged.clone(),
             takes_identity: self.table.retracts_by_key && has_key,
+            oid: self.oid_of(name),
             projection,
         });
         self.routes.insert(name.clone(), route.clone());
@@ -302,6 +309,10 @@ impl<'a> TableFeed<'a> {
             .tables
             .iter()
             .position(|name| *name == logged.name);
+        if let (None, Some(oid)) = (place_in_snapshot, route.oid) {
+            let added = i64::from(after.is_some()) - i64::from(before.is_some());
+            self.count_logged_rows(oid, added, &change.transaction);
+        }
         for (image, kind, is_before) in halves {
             let Some(image) = image else { continue };
             let mut push = |kind| {
@@ -432,6 +443,11 @@ impl<'a> TableFeed<'a> {
             _ => vec![false; keys.len()],
         };
         let forwards = self.forwards_retractions(self.subscription.is_restored);
+        let passed = undecided
+            .iter()
+            .zip(&are_passed)
+            .filter(|(_, is_passed)| **is_passed);
+        self.count_snapshot_rows(passed.map(|(row, _)| if row.is_before { -1 } else { 1 }).sum());
         let mut partner_before = None;
         for (index, row) in undecided.into_iter().enumerate() {
             let is_passed = are_passed[index];

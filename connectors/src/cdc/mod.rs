@@ -5,6 +5,7 @@
 //! each table (`feed.rs`): *the emitted rows are those that the table had at the log position, up to the snapshot's last key.*
 //! A position is therefore a log position and one key. The folders `postgres/` and `mysql/` implement `database.rs`.
 
+mod audit;
 mod bytes;
 mod chunk;
 mod database;

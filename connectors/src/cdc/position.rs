@@ -1,5 +1,6 @@
 //! What a checkpoint stores of a table. Pure.
 
+use super::audit::SuspectedChange;
 use super::mysql::gtid::GtidSet;
 use super::mysql::layout::BinlogLayouts;
 use super::postgres::CapturedTable;
@@ -92,9 +93,18 @@ pub(super) struct CdcPosition {
     /// From here on, PostgreSQL's log must have every column that the job reads. Older changes may precede an added one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub columns_lsn: Option<u64>,
-    /// The object ids of the partitions that were added while the job ran, and have had no change yet.
+    /// The object ids of the partitions and tables that were attached or published while the job ran, and have had no change yet.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unwritten_partitions: BTreeSet<String>,
+    /// The log's end when the last of them was inspected. An older change may have removed the rows that it came with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inspected_lsn: Option<u64>,
+    /// By object id, the number of rows that the job has of each PostgreSQL table whose rows and changes it reads in full.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub row_counts: BTreeMap<u32, i64>,
+    /// What an audit has yet to decide.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspected: Vec<SuspectedChange>,
     /// Whether any row was emitted. Until then a TRUNCATE has nothing to retract.
     pub has_rows: bool,
 }

@@ -188,12 +188,15 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         let mut quiet_since = Some(Instant::now());
         let mut scan = None;
         let mut checked_at = Instant::now();
+        let mut may_audit = true;
         while self.log.is_some() || self.has_snapshot() {
             if checked_at.elapsed() >= CHECK_INTERVAL {
                 self.check_captured().await?;
                 checked_at = Instant::now();
+                may_audit = true;
             }
             self.probe_lag().await?;
+            may_audit = may_audit && self.audit().await?;
             may_scan = may_scan || self.database.sees_earlier_commits().await?;
             if !may_scan
                 && quiet_since

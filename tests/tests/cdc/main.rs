@@ -1,6 +1,7 @@
 //! Change data capture from real PostgreSQL, MariaDB and MySQL servers. The servers' own clients judge.
 #![allow(clippy::unwrap_used)]
 
+mod audits;
 mod binlog;
 mod capture;
 mod jobs;

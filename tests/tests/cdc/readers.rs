@@ -2,7 +2,7 @@
 
 use crate::capture::{Capture, table};
 use crate::{
-    binlog, create_random_tables, lag, start, start_writes, stop_writes, undone, unlogged, visibility,
+    audits, binlog, create_random_tables, lag, start, start_writes, stop_writes, undone, unlogged, visibility,
 };
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{
@@ -414,6 +414,10 @@ fn cdc_readers_of_postgres() -> Result<()> {
             unlogged::partitions,
             unlogged::publications,
             unlogged::rewrites_of_postgres,
+            audits::hidden_changes,
+            audits::without_a_count,
+            audits::older_transaction_fills_a_new_partition,
+            audits::maintenance_under_random_writes,
             undone::catalog_changes,
             undone::partition_identities,
             undone::tables_that_join_a_pattern,

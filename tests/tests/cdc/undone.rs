@@ -130,5 +130,5 @@ pub fn tables_that_join_a_pattern(server: &mut Server) -> Result<()> {
         &mut capture,
         &["ALTER PUBLICATION dbz_publication ADD TABLE joined_3"],
     )?;
-    capture.expect_error("joined_3 had rows before it was published")
+    capture.expect_error("joined_3 has 2 rows where the job has 0, so it had rows before it was published")
 }

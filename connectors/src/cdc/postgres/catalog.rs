@@ -2,8 +2,10 @@
 //!
 //! `TRUNCATE` of a partition, an `ALTER TABLE` that converts values, `VACUUM FULL` and `CLUSTER` all give a table a new file.
 //! Only the last two keep the rows' transaction ids, so one row from before the last check proves that nothing was changed.
+//! What is proven neither harmless nor harmful here is left to an audit (`audit.rs`).
 
 use super::{PostgresSource, literal, parse_lsn, parse_view};
+use crate::cdc::audit::SuspectedEffect;
 use crate::cdc::database::SnapshotView;
 use crate::cdc::declared::{SourceColumnType, reformatted_column};
 use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
@@ -12,7 +14,7 @@ use crate::cdc::shape::SourceTableName;
 use crate::cdc::table::CdcTable;
 use holdfast_jdbc::SqlDialect;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A published table, as a position stores it. Its ids are the catalog's texts, which are only compared.
@@ -53,6 +55,9 @@ struct CapturedLeaf {
     links: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unlogged: bool,
+    /// The id of its TOAST table, if it has one. `SET LOGGED` replaces it; `TRUNCATE` and `VACUUM FULL` do not.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    toast: String,
 }
 
 /// What the publication sends of a table.
@@ -85,6 +90,14 @@ fn precedes_last_check(feed: &TableFeed<'_>) -> String {
         age("t.xmin"),
         age(&format!("'{}'::xid", feed.position.checked_xid))
     )
+}
+
+/// Continues a sentence about a table that got rows with a partition, or else was published with them.
+pub(super) fn joined_with_rows(partition: Option<&String>) -> String {
+    match partition {
+        Some(partition) => format!("had the partition {partition} attached with rows in it"),
+        None => "had rows before it was published under this name".to_owned(),
+    }
 }
 
 fn compare_columns(
@@ -128,7 +141,24 @@ fn compare_columns(
     Ok(())
 }
 
+impl CapturedLeaf {
+    /// Continues a sentence about its table.
+    fn refilled(&self) -> String {
+        match self.links.is_empty() {
+            true => "was emptied by TRUNCATE, or was UNLOGGED for a time".to_owned(),
+            false => format!(
+                "had its partition {} emptied by TRUNCATE, or UNLOGGED for a time",
+                self.name
+            ),
+        }
+    }
+}
+
 impl CapturedTable {
+    pub(in crate::cdc) fn numeric_oid(&self) -> Option<u32> {
+        self.oid.parse().ok()
+    }
+
     pub(super) fn has_leaf(&self, oid: &str) -> bool {
         self.leaves.contains_key(oid)
     }
@@ -251,15 +281,16 @@ impl PostgresSource {
             "WITH RECURSIVE tree AS (SELECT oid AS root, oid AS part, '' AS links FROM pg_class WHERE oid = {oids} \
                UNION ALL SELECT root, inhrelid, links || ' ' || i.xmin::text FROM tree, pg_inherits i, pg_class c \
                WHERE inhparent = part AND c.oid = inhrelid AND relispartition) \
-             SELECT root, part, part::regclass, relfilenode, links, relpersistence \
+             SELECT root, part, part::regclass, relfilenode, links, relpersistence, nullif(reltoastrelid, 0) \
              FROM tree, pg_class c WHERE c.oid = part AND relkind = 'r'"
         );
-        for [root, oid, name, file, links, persistence] in self.control.query(&sql).await? {
+        for [root, oid, name, file, links, persistence, toast] in self.control.query(&sql).await? {
             let leaf = CapturedLeaf {
                 name,
                 file,
                 links,
                 is_unlogged: persistence == "u",
+                toast,
             };
             found.entry(root).or_default().leaves.insert(oid, leaf);
         }
@@ -295,7 +326,8 @@ impl PostgresSource {
                     },
                 ));
             }
-            for (name, known) in feed.position.captured.iter() {
+            let captured = feed.position.captured.clone();
+            for (name, known) in captured.iter() {
                 match own.iter().find(|(own, now)| own == name && now.oid == known.oid) {
                     None => feed.lose_rows(name, "was dropped, renamed or removed from the publication")?,
                     Some((_, now)) if now == known || feed.awaits_snapshot(name) => {}
@@ -316,6 +348,12 @@ impl PostgresSource {
             feed.position
                 .unwritten_partitions
                 .retain(|oid| own.iter().any(|(_, now)| now.has_leaf(oid)));
+            // The publication may leave out what the job skips.
+            let reads_all = feed.table.skipped_operations.iter().all(|letter| *letter == b't');
+            let oids: BTreeSet<_> = own.iter().filter_map(|(_, now)| now.numeric_oid()).collect();
+            feed.position
+                .row_counts
+                .retain(|oid, _| reads_all && oids.contains(oid));
             feed.position.captured = Arc::new(own);
             feed.position.checked_xid = horizon.parse().unwrap_or_default();
         }
@@ -347,41 +385,65 @@ impl PostgresSource {
         if known.is_none_or(|known| !known.columns.keys().eq(now.columns.keys())) {
             feed.position.columns_lsn = Some(lsn);
         }
+        if known.is_none() && feed.table.startup.has_snapshot() {
+            feed.position
+                .row_counts
+                .extend(now.numeric_oid().map(|oid| (oid, 0)));
+        }
         if captured.is_empty() || feed.awaits_snapshot(name) {
             return Ok(());
         }
-        if let Some(known) = known {
-            let added = now.leaves.keys().filter(|oid| !known.has_leaf(oid));
-            feed.position.unwritten_partitions.extend(added.cloned());
-        } else if feed.table.startup.has_snapshot() {
-            let is_unpublished = format!(
-                "{} OR {} > (SELECT {} {})",
-                precedes_last_check(feed),
-                age("t.xmin"),
-                age("r.xmin"),
-                self.listing(&now.oid)
-            );
+        if known.is_none() && feed.table.startup.has_snapshot() {
             for (oid, leaf) in &now.leaves {
-                if self.has_row(name, oid, leaf, &is_unpublished).await? {
-                    feed.diverge(name, "had rows before it was published under this name")?;
+                self.check_joined(feed, name, oid, leaf, joined_with_rows(None))
+                    .await?;
+                if leaf.file != *oid {
+                    feed.suspect(name, SuspectedEffect::Any, leaf.refilled());
                 }
             }
         }
         Ok(())
     }
 
-    /// `FROM` and `WHERE` for the row `r` by which the publication lists a table, unless it has the table through its schema.
-    fn listing(&self, oid: &str) -> String {
-        format!(
-            "FROM pg_publication_rel r, pg_publication p WHERE p.oid = prpubid AND pubname = {} AND prrelid = {}::oid",
+    /// Checks a leaf that may have existed before its changes were published.
+    async fn check_joined(
+        &mut self,
+        feed: &mut TableFeed<'_>,
+        name: &SourceTableName,
+        oid: &str,
+        leaf: &CapturedLeaf,
+        how: String,
+    ) -> CdcResult<()> {
+        if self.has_row(name, oid, leaf, &precedes_last_check(feed)).await? {
+            return feed.diverge(name, &how);
+        }
+        if self.has_row(name, oid, leaf, "true").await? {
+            feed.suspect(name, SuspectedEffect::Added, how);
+        } else {
+            let [lsn] = self
+                .control
+                .query_row("SELECT pg_current_wal_insert_lsn()")
+                .await?;
+            feed.position.inspected_lsn = Some(parse_lsn(&lsn)?);
+        }
+        feed.position.unwritten_partitions.insert(oid.to_owned());
+        Ok(())
+    }
+
+    /// Whether the publication lists a table by name.
+    async fn is_listed(&mut self, oid: &str) -> CdcResult<bool> {
+        self.holds(&format!(
+            "EXISTS (SELECT FROM pg_publication_rel, pg_publication p \
+             WHERE p.oid = prpubid AND pubname = {} AND prrelid = {}::oid)",
             literal(&self.access.publication),
             literal(oid)
-        )
+        ))
+        .await
     }
 
     async fn compare(
         &mut self,
-        feed: &TableFeed<'_>,
+        feed: &mut TableFeed<'_>,
         name: &SourceTableName,
         known: &CapturedTable,
         now: &CapturedTable,
@@ -415,11 +477,9 @@ impl PostgresSource {
             .iter()
             .filter(|(oid, _)| !known.leaves.contains_key(*oid))
         {
-            if self.came_with_rows(name, oid, leaf).await? {
-                feed.diverge(
-                    name,
-                    &format!("had the partition {} attached with rows in it", leaf.name),
-                )?;
+            if self.was_attached(oid).await? {
+                let how = joined_with_rows(Some(&leaf.name));
+                self.check_joined(feed, name, oid, leaf, how).await?;
             }
             // A table's first file is named by its id.
             if leaf.file != *oid {
@@ -437,25 +497,23 @@ impl PostgresSource {
                     .count();
         compare_columns(feed, name, known, now, is_rewritten)?;
         for (oid, leaf) in replaced.into_iter().chain(added_with_new_file) {
-            let partition = &leaf.name;
-            if leaf.links.is_empty() {
-                // The log has its TRUNCATE, and a table that a publication lists cannot become UNLOGGED.
-                let is_listed = format!("EXISTS (SELECT {})", self.listing(oid));
-                if !is_rewritten
-                    && !self.holds(&is_listed).await?
-                    && self.was_refilled(name, oid, leaf).await?
-                {
-                    feed.lose_rows(name, "was emptied by TRUNCATE, or was UNLOGGED for a time")?;
+            let is_partition = !leaf.links.is_empty();
+            // The log has a table's own TRUNCATE, and a table that a publication lists cannot become UNLOGGED.
+            if !is_partition && self.is_listed(oid).await? {
+                continue;
+            }
+            if is_rewritten || !self.was_refilled(name, oid, leaf).await? {
+                let has_same_toast = |old: &CapturedLeaf| !old.toast.is_empty() && old.toast == leaf.toast;
+                if !known.leaves.get(oid).is_some_and(has_same_toast) {
+                    feed.suspect(name, SuspectedEffect::Any, leaf.refilled());
+                } else if is_partition {
+                    let how = format!("had its partition {} emptied by TRUNCATE", leaf.name);
+                    feed.suspect(name, SuspectedEffect::Removed, how);
                 }
-            } else if is_rewritten {
-                let how =
-                    "was rewritten by ALTER TABLE, which hides whether a partition was emptied by TRUNCATE";
-                return feed.diverge(name, how);
-            } else if self.was_refilled(name, oid, leaf).await? || self.lacks_rows(name, oid, leaf).await? {
-                feed.diverge(
-                    name,
-                    &format!("had its partition {partition} emptied by TRUNCATE, or UNLOGGED for a time"),
-                )?;
+            } else if is_partition {
+                feed.diverge(name, &leaf.refilled())?;
+            } else {
+                feed.lose_rows(name, &leaf.refilled())?;
             }
         }
         Ok(())
@@ -499,31 +557,21 @@ impl PostgresSource {
             .await
     }
 
-    /// Whether a new partition has rows from before it was attached.
-    async fn came_with_rows(
-        &mut self,
-        root: &SourceTableName,
-        oid: &str,
-        leaf: &CapturedLeaf,
-    ) -> CdcResult<bool> {
-        // The newest link to the root, and whether its transaction created the partition: nothing alters a system column.
+    /// Whether a new partition may have existed outside its root. Otherwise `PARTITION OF` has created it.
+    async fn was_attached(&mut self, oid: &str) -> CdcResult<bool> {
+        // Whether the newest link to the root is its own, and a column is as old as the system columns, which nothing alters.
+        // ATTACH PARTITION alters all the others.
         let sql = format!(
-            "WITH RECURSIVE up AS (SELECT inhparent, xmin AS xid, cmin AS step FROM pg_inherits WHERE inhrelid = {0}::oid \
-               UNION ALL SELECT i.inhparent, i.xmin, i.cmin FROM up, pg_inherits i WHERE inhrelid = up.inhparent) \
-             SELECT xid, step, xid = (SELECT xmin FROM pg_attribute WHERE attrelid = {0}::oid AND attname = 'ctid') \
+            "WITH RECURSIVE up AS (SELECT inhrelid, inhparent, xmin AS xid, cmin AS step FROM pg_inherits \
+               WHERE inhrelid = {0}::oid \
+               UNION ALL SELECT i.inhrelid, i.inhparent, i.xmin, i.cmin FROM up, pg_inherits i WHERE i.inhrelid = up.inhparent) \
+             SELECT inhrelid = {0}::oid AND EXISTS (SELECT FROM pg_attribute a JOIN pg_attribute s USING (attrelid) \
+               WHERE attrelid = {0}::oid AND s.attname = 'ctid' AND a.attinhcount > 0 AND a.xmin = s.xmin AND a.cmin = s.cmin) \
              FROM up ORDER BY {1}, step::text::bigint DESC LIMIT 1",
             literal(oid),
             age("xid")
         );
-        let Some([xid, step, is_created]) = self.control.query(&sql).await?.pop() else {
-            return Ok(false);
-        };
-        let xid = format!("{}::xid", literal(&xid));
-        let mut condition = format!("t.xmin = {xid} AND t.cmin::text::bigint < {}", literal(&step));
-        if is_created != "t" {
-            condition = format!("{condition} OR {} > {}", age("t.xmin"), age(&xid));
-        }
-        self.has_row(root, oid, leaf, &condition).await
+        Ok(self.control.query::<1>(&sql).await? == [["f"]])
     }
 
     /// For a leaf with a new file and no old row, which `VACUUM FULL` of an empty or a busy one leaves too. `TRUNCATE` resets
@@ -542,21 +590,5 @@ impl PostgresSource {
         );
         Ok(self.holds(&format!("reltuples < 0 {own}")).await?
             || self.has_row(root, oid, leaf, &is_as_old_as_file).await?)
-    }
-
-    /// Whether rows are gone that the statistics do not count as deleted.
-    async fn lacks_rows(
-        &mut self,
-        root: &SourceTableName,
-        oid: &str,
-        leaf: &CapturedLeaf,
-    ) -> CdcResult<bool> {
-        let rows = self.rows_of(root, oid, leaf).await?;
-        self.holds(&format!(
-            "(SELECT count(*) {rows}) < pg_stat_get_tuples_inserted(oid) - pg_stat_get_tuples_deleted(oid) \
-             FROM pg_class WHERE oid = {}::oid",
-            literal(oid)
-        ))
-        .await
     }
 }

@@ -1,6 +1,7 @@
 //! PostgreSQL as a source of changes: its catalog, and the snapshots of its transactions.
 
 mod catalog;
+mod count;
 pub(super) mod pgoutput;
 mod relation;
 mod slot;
@@ -10,6 +11,7 @@ pub(super) use catalog::CapturedTable;
 pub(super) use relation::DescribedRelation;
 pub(super) use slot::SlotDropper;
 
+use super::audit::CountOutcome;
 use super::database::{CdcDatabase, SnapshotView};
 use super::error::{CdcError, CdcResult, with_advice};
 use super::feed::{TableFeed, identity_advice};
@@ -373,6 +375,10 @@ impl CdcDatabase for PostgresSource {
 
     async fn check_tables(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>> {
         self.check_catalog(feeds).await.map(Some)
+    }
+
+    async fn count_rows(&mut self, name: &SourceTableName) -> CdcResult<CountOutcome> {
+        self.count(name).await
     }
 
     async fn start_position(&mut self, startup: &CdcStartup) -> CdcResult<ChangeLogPosition> {

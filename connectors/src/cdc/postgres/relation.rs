@@ -3,6 +3,8 @@
 //! The catalog shows only the present. The log shows the names, columns and partitions that a table had between two checks.
 
 use super::CapturedTable;
+use super::catalog::joined_with_rows;
+use crate::cdc::audit::SuspectedEffect;
 use crate::cdc::database::{LoggedTable, RowOperation};
 use crate::cdc::error::CdcResult;
 use crate::cdc::feed::TableFeed;
@@ -53,6 +55,7 @@ impl DescribedRelation {
             .is_some_and(|lsn| lsn <= self.commit_lsn);
         let is_missing =
             |column: &&str| needs_all_columns && find_column(&self.table.columns, column).is_none();
+        let joined = || joined_with_rows((self.leaf_oid != self.oid).then_some(&leaf.to_string()));
         let how = if name != logged_name {
             format!("was changed while it was renamed to {logged_name}")
         } else if self.is_unknown_to(feed) && self.leaf_oid == self.oid {
@@ -60,13 +63,21 @@ impl DescribedRelation {
         } else if self.is_unknown_to(feed) {
             format!("had its partition {leaf} dropped or detached")
         } else if is_first_change
-            && self.operation != Some(RowOperation::Insert)
+            && matches!(self.operation, Some(RowOperation::Update | RowOperation::Delete))
             && !feed.table.skipped_operations.contains(&b'c')
         {
-            format!("had the partition {leaf} attached with rows in it")
+            joined()
         } else if let Some(column) = feed.table.stored_columns().find(is_missing) {
             format!("was changed while its column '{column}' was renamed or not published")
         } else {
+            if is_first_change
+                && feed
+                    .position
+                    .inspected_lsn
+                    .is_some_and(|lsn| self.commit_lsn < lsn)
+            {
+                feed.suspect(logged_name, SuspectedEffect::Added, joined());
+            }
             return Ok(());
         };
         feed.diverge(name, &how)

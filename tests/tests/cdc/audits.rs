@@ -1,0 +1,202 @@
+//! Changes that neither PostgreSQL's log nor its catalog shows, and the maintenance that looks like them.
+
+use crate::capture::{Capture, table};
+use crate::readers::ID_AND_N;
+use crate::stop_writes;
+use crate::unlogged::while_stopped;
+use anyhow::{Context, Result, ensure};
+use holdfast_dataflow::graph::TableSpec;
+use tests::database::Server;
+
+/// `@` names a schema and its publication.
+const TABLES: &str = "CREATE SCHEMA @; SET search_path = @;
+    CREATE TABLE t (id int PRIMARY KEY, n int, body text) PARTITION BY LIST (id);
+    CREATE TABLE a PARTITION OF t FOR VALUES IN (1); CREATE TABLE b PARTITION OF t FOR VALUES IN (2, 3);
+    CREATE TABLE c PARTITION OF t FOR VALUES IN (9); INSERT INTO t VALUES (1, 1), (2, 2), (3, 3);
+    CREATE TABLE d (LIKE t INCLUDING ALL); CREATE PUBLICATION @ FOR TABLE t WITH (publish_via_partition_root)";
+const LOAD: &str = "INSERT INTO @.d VALUES (4, 4)";
+const ATTACH: &str = "ALTER TABLE @.t ATTACH PARTITION @.d FOR VALUES IN (4, 5)";
+const PUBLISH: &str = "ALTER TABLE @.d RENAME TO t2; ALTER PUBLICATION @ ADD TABLE @.t2";
+const INSERT: &str = "INSERT INTO @.t VALUES (5, 5)";
+const UPDATE: &str = "UPDATE @.t SET n = n + 1";
+const UNLOGGED: &str = "ALTER TABLE @.b SET UNLOGGED";
+const LOGGED: &str = "ALTER TABLE @.b SET LOGGED";
+/// Makes a count fail, and so shows whether there is one.
+const POLICY: &str = "ALTER TABLE @.t ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+    CREATE POLICY everything ON @.t USING (true)";
+
+#[derive(Clone, Copy)]
+enum AuditVerdict {
+    Stops(&'static str),
+    Warns(&'static str),
+    Continues,
+}
+use AuditVerdict::{Continues, Stops, Warns};
+
+/// Waits until a checkpoint has nothing left to decide, and returns the warnings.
+fn await_audits(capture: &mut Capture) -> Result<String> {
+    capture.until("the audits", |capture| {
+        capture.checkpoint()
+            && !String::from_utf8_lossy(&capture.saved[0].0[0].position).contains("suspected")
+    })?;
+    Ok(format!("{:?}", capture.warnings.list()))
+}
+
+fn run(server: &Server, name: &str, startup: &str, statements: &[&str], verdict: AuditVerdict) -> Result<()> {
+    let named = |sql: &str| sql.replace('@', name);
+    server.sql(&named(TABLES))?;
+    let options = [
+        ("schema-name", name),
+        ("debezium.publication.name", name),
+        ("scan.startup.mode", startup),
+    ];
+    let mut capture = Capture::start(vec![TableSpec {
+        primary_key: vec![0],
+        retracts_by_key: true,
+        ..table(server, "t2?", ID_AND_N, &options)
+    }])?;
+    if startup == "initial" {
+        capture.expect_rows(0, &["1\t1", "2\t2", "3\t3"])?;
+    }
+    while_stopped(server, &mut capture, &[])?;
+    // The readers connect at their first poll.
+    for sql in statements {
+        server.sql(&named(sql))?;
+    }
+    server.sql(&named(
+        "SET ROLE root; SELECT pg_stat_reset(); INSERT INTO @.t VALUES (9, 9)",
+    ))?;
+    if let Stops(cause) = verdict {
+        // A checkpoint from before the verdict must not forget the doubt.
+        let error = capture.until("an error", |capture| {
+            capture.checkpoint();
+            false
+        });
+        let error = error.unwrap_err().to_string();
+        ensure!(error.contains(&named(cause)), "expected '{cause}': {error}");
+        capture.restore()?;
+        return capture.expect_error(&named(cause));
+    }
+    capture.until("the last row", |capture| {
+        capture.rows(0).iter().any(|row| row == "9\t9")
+    })?;
+    let warnings = await_audits(&mut capture)?;
+    match verdict {
+        Warns(cause) => ensure!(warnings.contains(cause), "expected '{cause}': {warnings}"),
+        _ => ensure!(!warnings.contains("may differ"), "{warnings}"),
+    }
+    Ok(())
+}
+
+fn run_all(server: &Server, prefix: &str, startup: &str, cases: &[(&[&str], AuditVerdict)]) -> Result<()> {
+    server.as_root("GRANT root TO shop")?;
+    for (index, (statements, verdict)) in cases.iter().enumerate() {
+        run(server, &format!("{prefix}{index}"), startup, statements, *verdict)
+            .with_context(|| statements.join("; "))?;
+    }
+    server.as_root("REVOKE root FROM shop").map(drop)
+}
+
+pub fn hidden_changes(server: &mut Server) -> Result<()> {
+    let truncated = Stops("has 3 rows where the job has 4, so it had its partition @.a emptied by TRUNCATE");
+    let attached = Stops("so it had the partition @.d attached with rows");
+    let at_once = format!("DROP TABLE @.d; CREATE TABLE @.d (LIKE @.t); {LOAD}; {ATTACH}");
+    let joined = "INSERT INTO @.t2 VALUES (5, 5); UPDATE @.t2 SET n = 0";
+    let created = "CREATE TABLE @.e PARTITION OF @.t FOR VALUES IN (5)";
+    let cases: &[(&[&str], AuditVerdict)] = &[
+        (&["TRUNCATE @.a", "ANALYZE @.t"], truncated),
+        (&["TRUNCATE @.a", "VACUUM @.t"], truncated),
+        (&["TRUNCATE @.a", "VACUUM FULL @.a"], truncated),
+        (&[LOAD, ATTACH, INSERT, UPDATE], attached),
+        (&[&at_once, INSERT, UPDATE], attached),
+        (&[LOAD, ATTACH, INSERT, "DELETE FROM @.d", "VACUUM @.d"], attached),
+        (
+            &[LOAD, PUBLISH, joined],
+            Stops("so it had rows before it was published"),
+        ),
+        (
+            &[LOAD, PUBLISH, "DELETE FROM @.t2"],
+            Stops("had rows before it was published"),
+        ),
+        (
+            &[UNLOGGED, "DELETE FROM @.b", LOGGED, "ANALYZE @.t"],
+            Stops("UNLOGGED for a time"),
+        ),
+        (
+            &[UNLOGGED, "DELETE FROM @.b WHERE id = 2", LOGGED, UPDATE],
+            Stops("UNLOGGED for a time"),
+        ),
+        (&[UNLOGGED, UPDATE, LOGGED, UPDATE], Warns("UNLOGGED for a time")),
+        (
+            &["TRUNCATE @.a", "ANALYZE @.t", LOAD, ATTACH, INSERT, UPDATE],
+            Warns("emptied by TRUNCATE"),
+        ),
+        (
+            &["TRUNCATE @.a", "ANALYZE @.t", POLICY],
+            Warns("counting its rows failed"),
+        ),
+        (
+            &["ALTER TABLE @.t ALTER n TYPE bigint"],
+            Warns("its number of rows is right"),
+        ),
+        (&[UPDATE, "DELETE FROM @.a", "VACUUM FULL ANALYZE @.t"], Continues),
+        (&[ATTACH, INSERT, UPDATE], Continues),
+        (&[PUBLISH, joined], Continues),
+        (&[created, INSERT, UPDATE, POLICY], Continues),
+        (
+            &[ATTACH, "VACUUM ANALYZE @.t", "VACUUM FULL @.b", POLICY],
+            Continues,
+        ),
+    ];
+    run_all(server, "hidden", "initial", cases)
+}
+
+pub fn without_a_count(server: &mut Server) -> Result<()> {
+    let cases: &[(&[&str], AuditVerdict)] = &[
+        (&["TRUNCATE @.a", "ANALYZE @.t"], Warns("emptied by TRUNCATE")),
+        (&[LOAD, ATTACH, INSERT, UPDATE], Warns("attached with rows")),
+    ];
+    run_all(server, "uncounted", "latest-offset", cases)
+}
+
+/// The row's transaction id is older than that of `ATTACH PARTITION`, although the row is newer.
+pub fn older_transaction_fills_a_new_partition(server: &mut Server) -> Result<()> {
+    // A subtransaction gets a later id than its parent.
+    let statements = format!("BEGIN; SAVEPOINT s; {ATTACH}; RELEASE s; {INSERT}; COMMIT");
+    run_all(server, "older", "initial", &[(&[&statements], Continues)])
+}
+
+/// The job's count must be exact across chunks, restores, and commits beside the database's count.
+pub fn maintenance_under_random_writes(server: &mut Server) -> Result<()> {
+    for (name, key) in [("keyed", "PRIMARY KEY"), ("keyless", "")] {
+        let named = |sql: &str| sql.replace('@', name);
+        server.sql(&named(&format!(
+            "CREATE TABLE @ (id int {key}, n int, body text) PARTITION BY LIST (id); CREATE TABLE @_a PARTITION OF @ DEFAULT;
+             CREATE TABLE @_b PARTITION OF @ FOR VALUES IN (-1); INSERT INTO @ SELECT generate_series(0, 999), 0;
+             ALTER TABLE @ REPLICA IDENTITY FULL; ALTER TABLE @_a REPLICA IDENTITY FULL; ALTER TABLE @_b REPLICA IDENTITY FULL;
+             DELETE FROM halt"
+        )))?;
+        let writer = server.start_sql(&named(
+            "DO $$ DECLARE a int; b int; BEGIN WHILE NOT EXISTS (SELECT FROM halt) LOOP a := random() * 999; b := random() * 999;
+             DELETE FROM @ WHERE id = b; UPDATE @ SET id = b WHERE id = a; COMMIT; PERFORM pg_sleep(0.001);
+             INSERT INTO @ VALUES (a, b); COMMIT; PERFORM pg_sleep(0.001); END LOOP; END $$",
+        ))?;
+        let chunks = [("scan.incremental.snapshot.chunk.size", "40")];
+        let capture = Capture::start(vec![table(server, name, ID_AND_N, &chunks)]).and_then(|mut capture| {
+            capture.until("a chunk", |capture| !capture.rows(0).is_empty())?;
+            for _ in 0..5 {
+                while_stopped(server, &mut capture, &[&named("VACUUM FULL @_b")])?;
+                let before = capture.rows(0);
+                capture.until("a change", |capture| capture.rows(0) != before)?;
+                let warnings = await_audits(&mut capture)?;
+                ensure!(!warnings.contains("may differ"), "{warnings}");
+            }
+            Ok(capture)
+        });
+        stop_writes(server, writer)?;
+        capture
+            .context(name)?
+            .expect_copy(server, 0, &named("SELECT id, n FROM @"))?;
+    }
+    Ok(())
+}
