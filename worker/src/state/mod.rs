@@ -4,7 +4,6 @@
 pub mod blobs;
 pub mod bytes;
 pub mod capture;
-mod changes;
 pub mod crash_points;
 mod entry_table;
 mod error;

@@ -350,12 +350,12 @@ impl<V: StateValue> StateTable<V> {
         if self.working.bytes.saturating_sub(self.working.hot.bytes_in_use()) <= bytes_max {
             return Ok(());
         }
-        if budget.is_none() && bytes_max < WORKING_SET_BYTES.1 {
-            let used_again_bytes = self.working.bytes - self.working.unused_bytes();
-            if used_again_bytes >= self.working.bytes / USED_AGAIN_PART {
-                self.working_bytes_max *= 2;
-                return Ok(());
-            }
+        if budget.is_none()
+            && bytes_max < WORKING_SET_BYTES.1
+            && self.working.has_used_again(self.working.bytes / USED_AGAIN_PART)
+        {
+            self.working_bytes_max *= 2;
+            return Ok(());
         }
         self.evict(bytes_max / 2)
     }

@@ -1,28 +1,24 @@
 //! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
 
 use super::StateError;
-use super::changes::{EncodedChange, EncodedChanges};
+use super::bytes::StateWriter;
 use super::entry_table::EntryTable;
 use super::hot::HotValues;
 use super::layouts::{self, Layouts};
 use super::pages::Pages;
-use super::record::{self, position};
+use super::record::{self, StateRecord, group_at, position};
+use super::segment::Segment;
 use super::store::RecordStore;
 use super::table::{EntryIndex, SmallBytes, StateValue};
 use crate::keys::compare::same;
-use holdfast_common::keygroup::key_group;
 use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
-use std::ops::Range;
 use std::slice::from_ref;
 
 /// No timer.
 pub(super) const NEVER: i64 = i64::MAX;
 /// A flush prefetches a value this many records ahead, and its entry twice as early.
 const ENCODED_AHEAD: usize = 8;
-/// A flush passes over the entries so many times, each time for some key groups. In the order of records, each entry would be
-/// on another page of memory than the last; in one pass, all changes would be in memory twice.
-const FLUSH_PASSES: usize = 8;
 /// The search for changed values prefetches the entry this many slots ahead: new keys have consecutive ones.
 const SCANNED_AHEAD: EntryIndex = 32;
 
@@ -75,6 +71,33 @@ impl<V: StateValue> CachedEntry<V> {
 
 fn record_bytes(key: &[u8], value: &[u8]) -> u32 {
     u32::try_from(record::encoded_len(key, value)).unwrap_or(u32::MAX)
+}
+
+/// The changed values of one key group on their way into a segment. The buffers serve all key groups of a flush, so that they
+/// stay in the processor's cache.
+#[derive(Default)]
+struct EncodedChanges {
+    /// Each key, followed by its value.
+    bytes: StateWriter,
+    /// For each record its hash, and where its key and its value end.
+    ends: Vec<(u64, usize, usize)>,
+    segment_bytes: usize,
+    obsolete_bytes: usize,
+}
+
+impl EncodedChanges {
+    fn take_segment(&mut self) -> Result<Segment, StateError> {
+        let (bytes, mut start) = (&self.bytes.out, 0);
+        let records = self.ends.iter().map(|&(hash, key_end, end)| StateRecord {
+            hash,
+            key: &bytes[std::mem::replace(&mut start, end)..key_end],
+            value: &bytes[key_end..end],
+        });
+        let segment = Segment::build(records, self.ends.len(), std::mem::take(&mut self.segment_bytes))?;
+        self.bytes.out.clear();
+        self.ends.clear();
+        Ok(segment.with_obsolete_bytes(std::mem::take(&mut self.obsolete_bytes)))
+    }
 }
 
 /// When an encoded value is due.
@@ -226,26 +249,27 @@ impl<V: StateValue> WorkingSet<V> {
 
     /// Writes the changed values to the store, between batches.
     pub fn flush(&mut self, store: &mut RecordStore, groups: u32) -> Result<(), StateError> {
+        let order = self.take_dirty(groups);
         let mut encoded = EncodedChanges::default();
-        for slots in self.take_dirty(&store.key_groups(), groups) {
-            for (nth, slot) in slots.iter().enumerate() {
-                if let Some(later) = slots.get(nth + 2 * ENCODED_AHEAD) {
+        for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
+            for (nth, (_, slot)) in same.iter().enumerate() {
+                if let Some((_, later)) = same.get(nth + 2 * ENCODED_AHEAD) {
                     self.entries.get(*later).prefetch();
                 }
-                if let Some(later) = slots.get(nth + ENCODED_AHEAD) {
+                if let Some((_, later)) = same.get(nth + ENCODED_AHEAD) {
                     self.entries.get(*later).value.prefetch();
                 }
-                store.freed_bytes += self.encode(*slot, groups, &mut encoded);
+                store.freed_bytes += self.encode(*slot, &mut encoded);
             }
-            encoded.drain(|group, segment| store.push(group, segment))?;
+            store.push(group_at(same[0].0), encoded.take_segment()?)?;
         }
         Ok(())
     }
 
-    /// For each pass of a flush, the slots of its changed values in ascending order.
-    fn take_dirty(&mut self, own: &Range<u32>, groups: u32) -> [Vec<EntryIndex>; FLUSH_PASSES] {
-        let mut passes: [Vec<EntryIndex>; FLUSH_PASSES] = Default::default();
-        let pass_groups = own.len().div_ceil(FLUSH_PASSES).max(1) as u32;
+    /// The position and slot of each changed value, in the order of records.
+    fn take_dirty(&mut self, groups: u32) -> Vec<(u64, EntryIndex)> {
+        let count: u32 = self.dirty.iter().map(|word| word.count_ones()).sum();
+        let mut order = Vec::with_capacity(count as usize);
         let slots = self.entries.len();
         for (first, word) in (0..).step_by(64).zip(&mut self.dirty) {
             let mut bits = std::mem::take(word);
@@ -253,24 +277,28 @@ impl<V: StateValue> WorkingSet<V> {
                 let slot: EntryIndex = first + bits.trailing_zeros();
                 bits &= bits - 1;
                 if slot + SCANNED_AHEAD < slots {
-                    prefetch_index(from_ref(&self.entries.get(slot + SCANNED_AHEAD).hash), 0);
+                    prefetch_index(from_ref(&self.entries.get(slot + SCANNED_AHEAD).hits), 0);
                 }
                 let entry = self.entries.get_mut(slot);
                 if std::mem::take(&mut entry.is_dirty) {
-                    // The store rejects a key group of another subtask.
-                    let pass = key_group(entry.hash, groups).saturating_sub(own.start) / pass_groups;
-                    passes[(pass as usize).min(FLUSH_PASSES - 1)].push(slot);
+                    order.push((position(entry.hash, groups), slot));
                 }
             }
         }
-        passes
+        order.sort_unstable_by_key(|(position, _)| *position);
+        for same in order
+            .chunk_by_mut(|a, b| a.0 == b.0)
+            .filter(|same| same.len() > 1)
+        {
+            same.sort_unstable_by_key(|(_, slot)| &self.entries.get(*slot).key);
+        }
+        order
     }
 
     /// Encodes a changed value, or the tombstone of an empty one. Returns the bytes by which the state has shrunk.
     #[inline]
-    fn encode(&mut self, slot: EntryIndex, groups: u32, to: &mut EncodedChanges) -> u64 {
+    fn encode(&mut self, slot: EntryIndex, to: &mut EncodedChanges) -> u64 {
         let entry = self.entries.get_mut(slot);
-        let start = to.bytes.out.len();
         append(&mut to.bytes.out, &entry.key);
         let key_end = to.bytes.out.len();
         let is_deleted = entry.value.is_empty();
@@ -279,17 +307,13 @@ impl<V: StateValue> WorkingSet<V> {
             layouts::put_version(self.layouts.version, &mut to.bytes);
             entry.value.encode(&mut to.bytes);
         }
+        to.ends.push((entry.hash, key_end, to.bytes.out.len()));
         let bytes = record_bytes(&entry.key, &to.bytes.out[key_end..]);
         let replaced_bytes = std::mem::replace(&mut entry.stored_bytes, bytes);
-        let change = EncodedChange {
-            hash: entry.hash,
-            start,
-            key_end,
-            end: to.bytes.out.len(),
-            obsolete_bytes: replaced_bytes as usize + if is_deleted { bytes as usize } else { 0 },
-        };
-        to.push(position(entry.hash, groups), change);
+        to.segment_bytes += bytes as usize;
+        to.obsolete_bytes += replaced_bytes as usize;
         if is_deleted {
+            to.obsolete_bytes += bytes as usize;
             self.remove(slot);
         } else {
             self.measure(slot);
@@ -349,6 +373,18 @@ impl<V: StateValue> WorkingSet<V> {
     pub fn unused_bytes(&mut self) -> usize {
         let unused = self.entries.iter_mut().filter(|entry| entry.hits == 0);
         unused.map(|entry| entry.bytes as usize).sum()
+    }
+
+    /// Whether the entries that were found again have so many bytes. It reads only as many entries as that takes.
+    pub fn has_used_again(&mut self, bytes: usize) -> bool {
+        let mut used_bytes = 0;
+        self.entries
+            .iter_mut()
+            .filter(|entry| entry.hits > 0)
+            .any(|entry| {
+                used_bytes += entry.bytes as usize;
+                used_bytes >= bytes
+            })
     }
 
     /// Begins to count hits anew.

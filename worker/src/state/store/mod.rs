@@ -111,11 +111,6 @@ impl RecordStore {
         }
     }
 
-    /// The key groups that it holds.
-    pub fn key_groups(&self) -> Range<u32> {
-        self.first_group..self.first_group + self.layers.len() as u32
-    }
-
     /// The memory that it takes.
     pub fn bytes(&self) -> usize {
         self.bytes + self.timers.bytes()
