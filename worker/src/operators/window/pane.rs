@@ -73,6 +73,10 @@ impl Pane {
         let rest = &rows[numbers.len()..];
         if !rest.is_empty() {
             let interner = Arc::make_mut(&mut self.keys);
+            // Without GROUP BY columns, all rows have the empty key.
+            if keys.key(0).is_empty() {
+                return numbers.resize(rows.len(), interner.intern(keys.hashes[0], &[]).0);
+            }
             numbers.extend(rest.iter().map(|r| {
                 let row = *r as usize;
                 interner.intern(keys.hashes[row], keys.key(row)).0
