@@ -159,6 +159,7 @@ impl KafkaBatch {
 
     /// A batch of records that were converted from an older format.
     pub(crate) fn converted(records: BatchBuilder, offsets: Range<i64>, log_append_time: bool) -> Self {
+        let start = records.records.len().min(HEADER_BYTES);
         Self {
             base_offset: offsets.start,
             next_offset: offsets.end,
@@ -171,7 +172,7 @@ impl KafkaBatch {
             max_timestamp: records.last_ms,
             count: records.count.unsigned_abs() as usize,
             compression: Compression::None,
-            records: records.records.into(),
+            records: Bytes::from(records.records).slice(start..),
         }
     }
 
