@@ -10,9 +10,11 @@ use redis::{
     AsyncConnectionConfig, ErrorKind, IntoConnectionInfo, RedisConnectionInfo, RedisError, RedisResult,
     ServerError, Value,
 };
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A host and a port.
 pub(super) type RedisAddress = (String, u16);
@@ -56,8 +58,11 @@ struct RedisRoutes {
 
 pub(super) struct RedisClient<'a> {
     endpoint: &'a RedisEndpoint,
-    /// The seed to ask first. It moves on after a failure, since a seed that is cut off answers with old routes.
-    first_seed: usize,
+    /// The servers to ask for routes: those of the options, and the masters of a cluster. They rotate after a failure, since
+    /// one that is cut off answers with old routes.
+    seeds: Vec<RedisAddress>,
+    /// The servers that have answered commands since the last barrier.
+    written: BTreeSet<RedisAddress>,
     routes: Option<RedisRoutes>,
     connections: HashMap<RedisAddress, MultiplexedConnection>,
 }
@@ -66,7 +71,8 @@ impl<'a> RedisClient<'a> {
     pub(super) fn new(endpoint: &'a RedisEndpoint) -> Self {
         Self {
             endpoint,
-            first_seed: 0,
+            seeds: endpoint.seeds.clone(),
+            written: BTreeSet::new(),
             routes: None,
             connections: HashMap::new(),
         }
@@ -74,7 +80,13 @@ impl<'a> RedisClient<'a> {
 
     /// Forgets the connections and the routes, which a failover changes.
     pub(super) fn reset(&mut self) {
-        self.first_seed = (self.first_seed + 1) % self.endpoint.seeds.len();
+        if let Some(routes) = self.routes.as_ref().filter(|routes| !routes.slots.is_empty()) {
+            let masters = routes.slots.values().map(Arc::as_ref);
+            let mut known: BTreeSet<&RedisAddress> = masters.chain(&self.endpoint.seeds).collect();
+            self.seeds.retain(|seed| known.remove(seed));
+            self.seeds.extend(known.into_iter().cloned());
+        }
+        self.seeds.rotate_left(1);
         self.routes = None;
         self.connections.clear();
     }
@@ -99,22 +111,98 @@ impl<'a> RedisClient<'a> {
                 .push(index);
         }
         for (server, indexes) in by_server {
-            let mut pipeline = redis::Pipeline::with_capacity(indexes.len());
-            for write in indexes.iter().map(|index| &writes[*index]) {
-                pipeline.cmd(write.name).arg(&write.arguments);
-            }
-            let replies = self.exchange(server, &pipeline).await;
-            for (position, index) in indexes.into_iter().enumerate() {
-                outcomes[index] = match replies.as_ref().map(|replies| replies.get(position)) {
-                    Ok(Some(Value::ServerError(error))) => self.refusal(server, error, &writes[index]),
-                    Ok(Some(_)) => RedisOutcome::Written,
-                    Ok(None) => RedisOutcome::Retriable("a reply is missing".to_owned()),
-                    Err(error) => failure(server, error),
-                };
+            for (target, indexes) in self.send_to(server, false, &indexes, writes, &mut outcomes).await {
+                self.send_to(&target, true, &indexes, writes, &mut outcomes).await;
             }
         }
         self.routes = Some(routes);
         outcomes
+    }
+
+    /// Sends some commands to one server, and sets their outcomes. Returns those that `ASK` has redirected, by the server that is
+    /// importing their slot. Such a server `is_importing`, and needs `ASKING` before each command.
+    async fn send_to(
+        &mut self,
+        server: &RedisAddress,
+        is_importing: bool,
+        indexes: &[usize],
+        writes: &[RedisWrite],
+        outcomes: &mut [RedisOutcome],
+    ) -> BTreeMap<RedisAddress, Vec<usize>> {
+        let mut pipeline = redis::Pipeline::with_capacity(indexes.len());
+        for write in indexes.iter().map(|index| &writes[*index]) {
+            if is_importing {
+                pipeline.cmd("ASKING");
+            }
+            pipeline.cmd(write.name).arg(&write.arguments);
+        }
+        let replies = self.exchange(server, &pipeline).await;
+        let mut redirected: BTreeMap<RedisAddress, Vec<usize>> = BTreeMap::new();
+        for (nth, index) in indexes.iter().copied().enumerate() {
+            let position = if is_importing { 2 * nth + 1 } else { nth };
+            outcomes[index] = match replies.as_ref().map(|replies| replies.get(position)) {
+                Ok(Some(Value::ServerError(error))) => {
+                    if let Some(target) = importing_server(error, server) {
+                        redirected.entry(target).or_default().push(index);
+                    }
+                    self.refusal(server, error, &writes[index])
+                }
+                Ok(Some(_)) => RedisOutcome::Written,
+                Ok(None) => RedisOutcome::Retriable("a reply is missing".to_owned()),
+                Err(error) => failure(server, error),
+            };
+        }
+        if indexes
+            .iter()
+            .any(|index| matches!(outcomes[*index], RedisOutcome::Written))
+        {
+            self.written.insert(server.clone());
+        }
+        redirected
+    }
+
+    /// At a barrier: a server that was written since the last one, and that the sentinels have replaced or are replacing. It
+    /// acknowledges writes for some more seconds, and then discards them. While no sentinel answers, there is no failover.
+    pub(super) async fn replaced_master(&mut self) -> Option<RedisAddress> {
+        let mut written = std::mem::take(&mut self.written);
+        let RedisMode::Sentinel { master, login } = &self.endpoint.mode else {
+            return None;
+        };
+        written.first()?;
+        for _ in 0..self.seeds.len() {
+            if let Ok(current) = self.stable_master(master, login).await {
+                written.retain(|server| Some(server) != current.as_ref());
+                return written.pop_first();
+            }
+            self.seeds.rotate_left(1);
+        }
+        None
+    }
+
+    /// The master that the first sentinel names once no failover is in progress; `None` if one outlasts the timeout.
+    async fn stable_master(
+        &self,
+        master: &str,
+        login: &RedisConnectionInfo,
+    ) -> RedisResult<Option<RedisAddress>> {
+        let mut sentinel = self.connect(&self.seeds[0], login).await?;
+        let began = Instant::now();
+        while began.elapsed() < self.endpoint.timeout {
+            let mut state: HashMap<String, String> = redis::cmd("SENTINEL")
+                .arg("MASTER")
+                .arg(master)
+                .query_async(&mut sentinel)
+                .await?;
+            if !state
+                .get("flags")
+                .is_some_and(|flags| flags.contains("failover_in_progress"))
+            {
+                let port = state.get("port").and_then(|port| port.parse().ok());
+                return Ok(state.remove("ip").zip(port));
+            }
+            tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
+        }
+        Ok(None)
     }
 
     async fn exchange(
@@ -158,8 +246,7 @@ impl<'a> RedisClient<'a> {
             .routes
             .take()
             .ok_or_else(|| RedisOutcome::Retriable("no server is known".to_owned()));
-        let (last, first) = self.endpoint.seeds.split_at(self.first_seed);
-        for seed in first.iter().chain(last) {
+        for seed in &self.seeds {
             if routes.is_err() {
                 routes = self.discover(seed).await.map_err(|error| failure(seed, &error));
             }
@@ -243,10 +330,23 @@ fn slot_range(entry: &Value, asked: &RedisAddress) -> Option<(std::ops::RangeInc
     ))
 }
 
+/// The server in `ASK 100 host:port`. One without a host is on that of the node that was asked.
+fn importing_server(error: &ServerError, asked: &RedisAddress) -> Option<RedisAddress> {
+    let (_slot, address) = error
+        .details()
+        .filter(|_| error.code() == "ASK")?
+        .split_once(' ')?;
+    let (host, port) = address.rsplit_once(':')?;
+    let host = if host.is_empty() { &asked.0 } else { host };
+    Some((host.to_owned(), port.parse().ok()?))
+}
+
 /// The outcome of the commands whose connection has failed.
 fn failure((host, port): &RedisAddress, error: &RedisError) -> RedisOutcome {
     let reason = format!("{host}:{port}: {error}");
     match (error.kind(), error.code()) {
+        // Redis has no code for it, and says it in reply to the login.
+        _ if reason.contains("max number of clients") => RedisOutcome::Retriable(reason),
         (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "NOPERM" | "WRONGPASS")) => {
             RedisOutcome::BadTable(format!("{reason}; check 'username' and the passwords"))
         }

@@ -58,7 +58,11 @@ pub(super) async fn run(
             barrier = next.barrier;
         }
         let bytes = writes.iter().map(RedisWrite::bytes).sum();
-        if let Err(error) = flusher.write(writes.into()).await {
+        let mut written = flusher.write(writes.into()).await;
+        if written.is_ok() && barrier.is_some() {
+            written = flusher.confirm_master().await;
+        }
+        if let Err(error) = written {
             // The failure is set before a barrier is dropped, whose receiver then reads it.
             progress.failure.get_or_init(|| error);
             context.wake.wake();
@@ -117,6 +121,17 @@ impl RedisFlusher<'_> {
             retries += 1;
         }
         Ok(())
+    }
+
+    /// Fails the attempt after a failover, so that the rows since the last checkpoint are written again.
+    async fn confirm_master(&mut self) -> Result<(), ConnectorError> {
+        let Some((host, port)) = self.client.replaced_master().await else {
+            return Ok(());
+        };
+        Err(ConnectorError::Io(format!(
+            "{}: a sentinel failover has replaced the master {host}:{port}; a restart writes its latest rows again",
+            self.table
+        )))
     }
 
     /// Returns whether the sink is blocked on the record.

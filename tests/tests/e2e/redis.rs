@@ -220,6 +220,13 @@ fn the_sink_follows_a_failover(cluster: &Cluster) -> Result<()> {
     job.add_file()?;
     sentinel.wait_for("SENTINEL FAILOVER main", "OK")?;
     job.wait_for_results(&replica)?;
+    // After a planned failover, the old master still acknowledges writes that it then discards.
+    let next = RedisServer::start(28_306, "replicaof 127.0.0.1 28302")?;
+    next.wait_for("ROLE", "connected")?;
+    sentinel.wait_for("SENTINEL FAILOVER main", "OK")?;
+    next.wait_for("ROLE", "master")?;
+    job.add_file()?;
+    job.wait_for_results(&next)?;
     cluster.cancel(&job.id)
 }
 
@@ -251,5 +258,18 @@ fn the_sink_follows_a_moved_slot(cluster: &Cluster) -> Result<()> {
     job.add_file()?;
     job.wait_for_results(&first)?;
     assert_eq!(second.call("LLEN ids")?, job.rows.to_string());
+    // The slot moves back only halfway, so the second node answers `ASK`.
+    first.call(&format!(
+        "CLUSTER SETSLOT {slot} IMPORTING {}",
+        second.call("CLUSTER MYID")?
+    ))?;
+    second.call(&format!(
+        "CLUSTER SETSLOT {slot} MIGRATING {}",
+        first.call("CLUSTER MYID")?
+    ))?;
+    second.call(&format!("MIGRATE 127.0.0.1 28304 ids 0 30000 AUTH {PASSWORD}"))?;
+    job.add_file()?;
+    job.wait_for_results(&second)?;
+
     cluster.cancel(&job.id)
 }
