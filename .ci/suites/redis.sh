@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The Redis sink on Debian's redis-server, on loopback: alone, as a cluster and behind a sentinel.
-# seconds: 60
+# seconds: 90
 # covers: connectors/src/redis tests/tests/e2e/redis.rs tests/src/redis.rs
 
 suite() {

@@ -10,7 +10,7 @@ use benches::nexmark::queries::{NexmarkQuery, QUERIES};
 use benches::nexmark::report::{NexmarkReport, QueryResult};
 use benches::output::{Machine, today};
 use benches::systems::args::SystemArgs;
-use benches::systems::job::{JobRun, run_to_end};
+use benches::systems::job::{JobRun, await_idle, run_to_end};
 use benches::systems::{Setup, System};
 use clap::{Parser, value_parser};
 use std::path::{Path, PathBuf};
@@ -97,6 +97,9 @@ fn measure(
         for turn in 0..systems.len() {
             // The systems take turns at going first.
             let at = (round + turn) % systems.len();
+            systems
+                .iter()
+                .try_for_each(|system| await_idle(system.as_ref()))?;
             let job = run(systems[at].as_mut(), query, &inputs.measured, false)?;
             eprintln!("{} on {}: {job:?}", query.name, systems[at].name());
             turns[at].push(job);

@@ -29,6 +29,23 @@ fn cpu_time(pid: i32) -> Result<Duration> {
     Ok(clock_gettime(clock_getcpuclockid(Pid::from_raw(pid))?)?.into())
 }
 
+/// Waits up to five seconds for a system's worker to be idle. A JVM still compiles after its job, and would compete with the
+/// other system's.
+///
+/// # Errors
+/// If the process is gone.
+pub fn await_idle(system: &dyn System) -> Result<()> {
+    const STEP: Duration = Duration::from_millis(100);
+    for _ in 0..50 {
+        let before = cpu_time(system.worker_pid())?;
+        std::thread::sleep(STEP);
+        if cpu_time(system.worker_pid())?.saturating_sub(before) < STEP / 20 {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Runs a script to its end. Both systems answer the same routes.
 ///
 /// # Errors

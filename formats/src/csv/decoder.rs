@@ -141,6 +141,17 @@ impl CsvDecoder {
     fn regular_prefix(&self, input: &[u8], records: usize) -> usize {
         let names = &self.layout.names[..];
         let width = self.layout.fields.len();
+        // Most records show by their lengths that they are neither empty nor the header. Their line ends take one or two bytes.
+        let starts = &self.run_offsets.records[..=records];
+        let (empty_max, header_min) = (width as u32 + 1, names.len() as u32 + 1);
+        let is_suspect = |length: u32| (length <= empty_max) | (length.wrapping_sub(header_min) < 2);
+        let has_suspect = starts
+            .iter()
+            .zip(&starts[1..])
+            .fold(false, |found, (start, end)| found | is_suspect(end - start));
+        if !has_suspect && width > 1 && !self.options.comments {
+            return records;
+        }
         let first = names.first().copied();
         let is_irregular = |position: &[u32]| {
             let record = &input[position[0] as usize..position[1] as usize - 1];
@@ -150,7 +161,7 @@ impl CsvDecoder {
                 || (self.options.comments && matches!(begin, Some(b' ' | b'#')))
                 || (begin == first && without_return(record) == names)
         };
-        let positions = self.run_offsets.records[..=records].windows(2);
+        let positions = starts.windows(2);
         positions.take_while(|position| !is_irregular(position)).count()
     }
 

@@ -216,7 +216,7 @@ impl ScalarUDFImpl for BoundFunction {
         let arrays = args
             .args
             .into_iter()
-            .map(|a| a.into_array(rows))
+            .map(|argument| super::constant::into_array(argument, rows))
             .collect::<datafusion_common::Result<Vec<_>>>()?;
         let call = Invocation {
             args: &arrays,

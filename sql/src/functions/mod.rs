@@ -7,6 +7,7 @@
 pub(crate) mod aggregate;
 pub(crate) mod cast;
 mod cast_nested;
+mod constant;
 mod error;
 pub(crate) mod floats;
 mod identities;

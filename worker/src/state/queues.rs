@@ -11,6 +11,7 @@ const SMALL_BYTES: usize = 1024;
 /// First capacities. A vector that begins with 8 bytes is moved three times for its first row.
 const QUEUE_BYTES_MIN: usize = 64;
 const PENDING_BYTES_MIN: usize = 128;
+const READ_AHEAD_BYTES: usize = 512;
 const LEN_BYTES: usize = size_of::<u32>();
 const TIME_BYTES: usize = size_of::<i64>();
 
@@ -217,7 +218,7 @@ impl TimeOrderedRows {
     }
 
     /// Removes the first row, if it has this time.
-    #[inline]
+    #[inline(always)]
     pub fn pop_at(&mut self, time_ms: i64) -> Option<PendingRow> {
         if self.first_ms() != Some(time_ms) {
             return None;
@@ -228,6 +229,8 @@ impl TimeOrderedRows {
             }
             _ => self.out_of_order.pop()?.0,
         };
+        // Rows leave in about the order of their bytes.
+        prefetch_index(&self.bytes, row.0 + READ_AHEAD_BYTES);
         self.dead_bytes += self.stored_len(row);
         self.not_before_ms = None;
         Some(row)
@@ -235,7 +238,7 @@ impl TimeOrderedRows {
 
     /// The prefix and the bytes of a row.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, row: PendingRow) -> (&[u8], &[u8]) {
         let prefix = sized(&self.bytes[row.0..]);
         (prefix, sized(&self.bytes[row.0 + LEN_BYTES + prefix.len()..]))

@@ -94,6 +94,7 @@ fn rescale(value: i256, from: i32, to: i32) -> Option<i256> {
     }
 }
 
+#[inline(never)]
 fn compute(op: ArithmeticOp, a: i128, s1: i32, b: i128, s2: i32, scale: i32) -> Option<i256> {
     let (a, b) = (i256::from_i128(a), i256::from_i128(b));
     let both = s1.max(s2);
@@ -135,6 +136,7 @@ struct NarrowArithmetic {
 
 impl NarrowArithmetic {
     /// `None` if the result is rounded after the operation, or a factor is too large.
+    #[inline(always)]
     fn new(op: ArithmeticOp, s1: i32, s2: i32, scale: i32) -> Option<Self> {
         let shifts = match op {
             ArithmeticOp::Multiply => (scale == s1 + s2).then_some((0, 0))?,
@@ -218,11 +220,21 @@ fn arithmetic(call: &Invocation<'_>, op: ArithmeticOp) -> KernelResult {
     let narrow = NarrowArithmetic::new(op, s1, s2, i32::from(scale));
     let nulls = NullBuffer::union(left.nulls(), right.nulls());
     let (left, right): (&[i128], &[i128]) = (left.values(), right.values());
-    Ok(decimals(call.rows, nulls, (precision, scale), |row| {
-        let (a, b) = (left[row], right[row]);
-        let wide = || compute(op, a, s1, b, s2, i32::from(scale))?.to_i128();
-        narrow.and_then(|narrow| narrow.compute(a, b)).or_else(wide)
-    }))
+    Ok(decimals(
+        call.rows,
+        nulls,
+        (precision, scale),
+        #[inline(always)]
+        |row| {
+            let (a, b) = (left[row], right[row]);
+            if let Some(narrow) = narrow
+                && let Some(result) = narrow.compute(a, b)
+            {
+                return Some(result);
+            }
+            compute(op, a, s1, b, s2, i32::from(scale))?.to_i128()
+        },
+    ))
 }
 
 /// The name of [`saturate`] in plans.
