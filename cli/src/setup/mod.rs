@@ -37,7 +37,7 @@ mod tests {
                 .unwrap_or_default()
         };
         assert!(
-            error("pigeon").ends_with("print, savepoint, upsert-kafka)"),
+            error("pigeon").ends_with("redis, savepoint, upsert-kafka)"),
             "{}",
             error("pigeon")
         );
