@@ -16,7 +16,7 @@ use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_planner::Planner;
+use holdfast_plan_cache::PlanCache;
 use holdfast_raft::FatalError;
 use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
 use holdfast_storage::StorageError;
@@ -137,7 +137,7 @@ async fn run_until(
 
     let (live, live_reader) = watch::channel(Arc::new(LiveView::default()));
     let stop = CancellationToken::new();
-    let planner = Planner::new(Arc::clone(&registry));
+    let planner = PlanCache::new(Arc::clone(&registry));
     let deps = LeaderDeps {
         log: Arc::new(handle.clone()),
         hub,

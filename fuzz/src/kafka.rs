@@ -1,7 +1,7 @@
 //! Record batches as brokers send them.
 
 use bytes::Bytes;
-use holdfast_kafka::{BatchBuilder, Compression, KafkaBatch, batches};
+use holdfast_kafka_client::{BatchBuilder, Compression, KafkaBatch, batches};
 
 const CHECKED_FROM: usize = 21;
 

@@ -2,7 +2,7 @@
 //! Transactions, offsets and codecs are tested through the connector.
 #![allow(clippy::unwrap_used)]
 
-use holdfast_kafka::{
+use holdfast_kafka_client::{
     At, BatchBuilder, ClientSettings, Compression, Error, KafkaCluster, Outbound, Producer,
 };
 use std::sync::Arc;

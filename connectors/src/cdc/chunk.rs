@@ -14,7 +14,7 @@ use super::rows::{ChangeRows, KeptRow, RowImage, RowProjection};
 use super::session::CaptureSession;
 use super::shape::{ChunkKey, SourceColumn, TableShape, find_column};
 use holdfast_dataflow::connector::RowKind;
-use holdfast_jdbc::{RowPoll, TextRows, WireConnection};
+use holdfast_sql_client::{RowPoll, TextRows, WireConnection};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;

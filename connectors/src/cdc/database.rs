@@ -11,7 +11,7 @@ use super::rows::RowImage;
 use super::shape::{SourceColumn, SourceTableName, TableShape};
 use super::table::{CdcStartup, CdcTable, LogAccess};
 use holdfast_dataflow::zone::Zone;
-use holdfast_jdbc::WireConnection;
+use holdfast_sql_client::WireConnection;
 use std::rc::Rc;
 use std::time::Instant;
 

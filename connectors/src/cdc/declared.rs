@@ -1,6 +1,6 @@
 //! A column's type as its table declares it, and whether another type holds its values unchanged. Pure.
 
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

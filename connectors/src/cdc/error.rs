@@ -22,8 +22,8 @@ impl CdcError {
     }
 }
 
-impl From<holdfast_jdbc::Error> for CdcError {
-    fn from(error: holdfast_jdbc::Error) -> Self {
+impl From<holdfast_sql_client::Error> for CdcError {
+    fn from(error: holdfast_sql_client::Error) -> Self {
         match error.kind.is_permanent() {
             true => Self::Permanent(error.to_string()),
             false => Self::Transient(error.to_string()),
@@ -32,7 +32,7 @@ impl From<holdfast_jdbc::Error> for CdcError {
 }
 
 /// Adds advice to a permanent error of the server.
-pub(super) fn with_advice(error: holdfast_jdbc::Error, advice: &str) -> CdcError {
+pub(super) fn with_advice(error: holdfast_sql_client::Error, advice: &str) -> CdcError {
     match error.into() {
         CdcError::Permanent(text) => CdcError::Permanent(format!("{text}; {advice}")),
         transient @ CdcError::Transient(_) => transient,

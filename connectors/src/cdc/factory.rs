@@ -6,7 +6,7 @@ use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::descriptor::LocationOption::Name;
 use holdfast_dataflow::graph::TableSpec;
 #[cfg(feature = "jdbc")]
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use std::sync::Arc;
 
 /// `'connector' = 'postgres-cdc'`.

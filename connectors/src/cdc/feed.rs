@@ -17,7 +17,7 @@ use super::table::CdcTable;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{Changelog, RowKind};
 use holdfast_dataflow::zone::Zone;
-use holdfast_jdbc::{SqlDialect, WireConnection};
+use holdfast_sql_client::{SqlDialect, WireConnection};
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use holdfast_common::JobId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{RowKind, SourceContext, Wake};
 use holdfast_dataflow::warnings::Warnings;
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};

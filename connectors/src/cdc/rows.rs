@@ -11,7 +11,7 @@ use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::text::time::{self, Separator};
 use holdfast_dataflow::zone::Zone;
-use holdfast_jdbc::{SqlDialect, TextRows};
+use holdfast_sql_client::{SqlDialect, TextRows};
 use std::io::Write;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use super::position::{CdcPosition, CdcSnapshotProgress, ChangeLogPosition};
 use super::postgres::DescribedRelation;
 use super::shape::{TableShape, find_column};
 use super::table::{CdcStartup, CdcTable, LogAccess};
-use holdfast_jdbc::WireConnection;
+use holdfast_sql_client::WireConnection;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};

@@ -1,7 +1,7 @@
 //! A table as the database has it: its columns, and the key by which its snapshot is cut into chunks.
 
 use super::error::{CdcError, CdcResult};
-use holdfast_jdbc::{SqlDialect, WireConnection};
+use holdfast_sql_client::{SqlDialect, WireConnection};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::fmt::Write;

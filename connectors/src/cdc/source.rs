@@ -11,7 +11,7 @@ use holdfast_dataflow::connector::{
     SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -7,7 +7,7 @@ use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::zone::Zone;
-use holdfast_jdbc::{DatabaseUrl, SqlDialect};
+use holdfast_sql_client::{DatabaseUrl, SqlDialect};
 use regex::{Regex, RegexBuilder};
 
 pub(super) const COMMON_KEYS: &[&str] = &[

@@ -8,7 +8,7 @@ use super::table::{COMMON_KEYS, CdcTable, DEBEZIUM_KEYS, MYSQL_KEYS, POSTGRES_KE
 use crate::testing::test_table;
 use arrow::datatypes::DataType;
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_jdbc::SqlDialect::{self, MySql, Postgres};
+use holdfast_sql_client::SqlDialect::{self, MySql, Postgres};
 
 fn table(dialect: SqlDialect, more: &[(&str, &str)]) -> Result<CdcTable, ConnectorError> {
     let mut options = vec![

@@ -240,7 +240,7 @@ fn warehouse(options: &Options<'_>) -> Result<String, ConnectorError> {
 
 /// The database of a JDBC catalog. An option `jdbc.NAME` is the default of the URL's parameter `NAME`.
 #[cfg(feature = "jdbc")]
-pub(super) fn database_url(spec: &TableSpec) -> Result<holdfast_jdbc::DatabaseUrl, ConnectorError> {
+pub(super) fn database_url(spec: &TableSpec) -> Result<holdfast_sql_client::DatabaseUrl, ConnectorError> {
     let options = Options::with_prefix(spec, "");
     let uri = options.required("uri", "like jdbc:postgresql://localhost:5432/iceberg")?;
     let (address, parameters) = uri.split_once('?').unwrap_or((uri, ""));
@@ -253,14 +253,13 @@ pub(super) fn database_url(spec: &TableSpec) -> Result<holdfast_jdbc::DatabaseUr
         Some(format!("{}={value}&", key.strip_prefix("jdbc.")?))
     });
     let url = format!("{address}?{}{parameters}", defaults.collect::<String>());
-    holdfast_jdbc::DatabaseUrl::parse(&url, options.text("jdbc.user"), options.text("jdbc.password")).map_err(
-        |error| {
+    holdfast_sql_client::DatabaseUrl::parse(&url, options.text("jdbc.user"), options.text("jdbc.password"))
+        .map_err(|error| {
             ConnectorError::Definition(format!(
                 "table '{}': the 'uri' of its JDBC catalog {error}",
                 spec.name
             ))
-        },
-    )
+        })
 }
 
 /// Where a file or a directory of a table is.

@@ -3,7 +3,7 @@
 use super::table;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::TextRows;
+use holdfast_sql_client::TextRows;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;

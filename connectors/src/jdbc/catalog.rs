@@ -4,8 +4,8 @@ use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse, ExternalColumn,
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{CatalogClient, DatabaseUrl, DescribedColumn, SqlDialect};
 use holdfast_runtime::io_pool;
+use holdfast_sql_client::{CatalogClient, DatabaseUrl, DescribedColumn, SqlDialect};
 use std::time::Duration;
 
 /// For the connection and the query. It is below the deadline of planning, whose message would not name the catalog.
@@ -21,7 +21,7 @@ pub(super) fn respond(table: &TableSpec, action: &CatalogAction) -> Result<Catal
     let about = format!("'{}': the JDBC catalog at {database}", table.name);
     let name = options.text("table-name").unwrap_or_default().to_owned();
     let action = action.clone();
-    let response = io_pool::block_on(TIMEOUT, async move || -> Result<_, holdfast_jdbc::Error> {
+    let response = io_pool::block_on(TIMEOUT, async move || -> Result<_, holdfast_sql_client::Error> {
         let dialect = database.dialect;
         let mut client = CatalogClient::open(database).await?;
         Ok(match action {

@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use holdfast_dataflow::text::decimal::parse_decimal;
 use holdfast_dataflow::text::time::{self, Separator};
 use holdfast_formats::sql_name;
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use std::str::FromStr;
 use std::sync::Arc;
 

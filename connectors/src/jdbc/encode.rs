@@ -8,7 +8,7 @@ use arrow::datatypes::{
     TimestampNanosecondType, TimestampSecondType,
 };
 use holdfast_dataflow::text::time;
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use std::io::{self, Write};
 
 /// Appends a value that is not NULL.

@@ -7,7 +7,7 @@
 use super::table::JdbcTable;
 use futures::TryStreamExt;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_jdbc::{Error, Range, TableScanner, TextRows};
+use holdfast_sql_client::{Error, Range, TableScanner, TextRows};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -5,7 +5,7 @@ use super::table::JdbcTable;
 use crate::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext, Wake};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
-use holdfast_jdbc::{ChangeBuffer, Error, Reporter, TableWarning, TableWriter, WriterFence};
+use holdfast_sql_client::{ChangeBuffer, Error, Reporter, TableWarning, TableWriter, WriterFence};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;

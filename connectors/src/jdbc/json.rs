@@ -4,7 +4,7 @@ use super::table::JdbcTable;
 use super::{array, decode};
 use arrow::datatypes::DataType;
 use base64::Engine;
-use holdfast_jdbc::{SqlDialect, TextRows};
+use holdfast_sql_client::{SqlDialect, TextRows};
 use serde_json::Value;
 
 /// An object with the table's columns in their order.

@@ -8,7 +8,7 @@ use arrow::array::{Array, ArrayRef};
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupContext, LookupResult};
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{Error, LookupClient, SqlDialect, TextRows};
+use holdfast_sql_client::{Error, LookupClient, SqlDialect, TextRows};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TryRecvError;

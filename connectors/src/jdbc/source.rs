@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{Range, TextRows};
+use holdfast_sql_client::{Range, TextRows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

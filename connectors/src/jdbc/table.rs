@@ -4,7 +4,7 @@ use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_jdbc::{ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition};
+use holdfast_sql_client::{ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition};
 use std::time::Duration;
 
 /// One table can be read, written and looked up, so each side takes all options.
@@ -84,7 +84,7 @@ impl JdbcTable {
         })
     }
 
-    pub(super) fn failed(&self, error: &holdfast_jdbc::Error) -> ConnectorError {
+    pub(super) fn failed(&self, error: &holdfast_sql_client::Error) -> ConnectorError {
         let text = format!("{self}: {error}");
         match error.kind.is_permanent() {
             true => ConnectorError::Data(text),

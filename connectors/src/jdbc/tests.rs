@@ -7,7 +7,7 @@ use crate::testing::test_table;
 use arrow::array::{Array, ListBuilder, StringBuilder};
 use arrow::datatypes::DataType;
 use holdfast_dataflow::nested;
-use holdfast_jdbc::SqlDialect::Postgres;
+use holdfast_sql_client::SqlDialect::Postgres;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use proptest::{collection::vec, option};

@@ -10,7 +10,7 @@ use futures::stream::{self, StreamExt};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::connector::{Committable, ConnectorError};
-use holdfast_kafka::{ClientSettings, Error, KafkaCluster, ProducerIdentity, ResponseError};
+use holdfast_kafka_client::{ClientSettings, Error, KafkaCluster, ProducerIdentity, ResponseError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

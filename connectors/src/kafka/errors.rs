@@ -2,7 +2,7 @@
 
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::warnings::Warnings;
-use holdfast_kafka::{Error, ResponseError};
+use holdfast_kafka_client::{Error, ResponseError};
 use holdfast_runtime::io_pool;
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::errors;
 use super::position::{PartitionPosition, TopicPartition};
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
-use holdfast_kafka::{ClientSettings, CommittedOffset, Error, KafkaCluster};
+use holdfast_kafka_client::{ClientSettings, CommittedOffset, Error, KafkaCluster};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

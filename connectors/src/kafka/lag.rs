@@ -3,7 +3,7 @@
 //! Fetch responses name the ends. A backpressured reader fetches nothing while its lag grows, so the ends are then listed.
 
 use super::position::{PartitionPosition, TopicPartition};
-use holdfast_kafka::{At, KafkaCluster};
+use holdfast_kafka_client::{At, KafkaCluster};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use bytes::Buf;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
-use holdfast_kafka::{EpochEnd, TopicId};
+use holdfast_kafka_client::{EpochEnd, TopicId};
 
 /// Version 1 has the two offsets. Version 2 adds the leader epoch and its start (-1 for none), and the topic id (zeros for none).
 const OFFSETS_ONLY: u8 = 1;

@@ -2,7 +2,7 @@
 
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
-use holdfast_kafka::{ClientSettings, Compression, Sasl, TokenSource};
+use holdfast_kafka_client::{ClientSettings, Compression, Sasl, TokenSource};
 use holdfast_runtime::tls::{ClientTls, StoreSource};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowOrigins};
-use holdfast_kafka::{KafkaCluster, KafkaRecord};
+use holdfast_kafka_client::{KafkaCluster, KafkaRecord};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};

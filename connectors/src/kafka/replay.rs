@@ -4,7 +4,7 @@ use super::errors;
 use super::position::PartitionPosition;
 use super::source::{OffsetSpec, SourceConfig};
 use holdfast_dataflow::connector::{ConnectorError, Replay};
-use holdfast_kafka::{At, Error, KafkaCluster, TopicId};
+use holdfast_kafka_client::{At, Error, KafkaCluster, TopicId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

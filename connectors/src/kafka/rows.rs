@@ -16,7 +16,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SourceContext, Wake};
 use holdfast_dataflow::nested;
 use holdfast_formats::MessageDecoder;
-use holdfast_kafka::{KafkaBatch, KafkaRecord};
+use holdfast_kafka_client::{KafkaBatch, KafkaRecord};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -11,7 +11,7 @@ use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink,
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_formats::MessageCodec;
-use holdfast_kafka::{ClientSettings, Compression};
+use holdfast_kafka_client::{ClientSettings, Compression};
 use std::sync::Arc;
 use std::time::Duration;
 

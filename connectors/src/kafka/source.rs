@@ -11,7 +11,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
-use holdfast_kafka::{At, ClientSettings, FetchLimits};
+use holdfast_kafka_client::{At, ClientSettings, FetchLimits};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use super::source::{OffsetSpec, SourceConfig};
 use super::table::Topics;
 use holdfast_common::JobId;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_kafka::{At, CommittedOffset, Error, KafkaCluster, TopicMetadata};
+use holdfast_kafka_client::{At, CommittedOffset, Error, KafkaCluster, TopicMetadata};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

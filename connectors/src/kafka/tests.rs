@@ -15,7 +15,7 @@ use super::table;
 use crate::testing::test_table;
 use arrow::datatypes::DataType;
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_kafka::{At, Sasl, TokenSource};
+use holdfast_kafka_client::{At, Sasl, TokenSource};
 
 /// A table with the options `key=value|key=value` on top of the usual ones.
 fn spec(more: &str) -> TableSpec {

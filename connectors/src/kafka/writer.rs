@@ -17,7 +17,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
 use holdfast_formats::{MessageBatch, MessageEncoder};
-use holdfast_kafka::put_headers;
+use holdfast_kafka_client::put_headers;
 use holdfast_runtime::io_pool;
 use std::collections::HashMap;
 use std::sync::Arc;

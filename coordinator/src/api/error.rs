@@ -5,7 +5,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_common::JobId;
 use holdfast_machine::command::Rejection;
-use holdfast_planner::PlannerError;
+use holdfast_plan_cache::PlannerError;
 use holdfast_raft::{MembershipError, ProposeError};
 use holdfast_sql::PlanError;
 use serde_json::json;

@@ -47,7 +47,7 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::{Job, State};
-use holdfast_planner::Planner;
+use holdfast_plan_cache::PlanCache;
 use holdfast_raft::{MemberInfo, RaftHandle};
 use holdfast_rest::model::CoordinatorInfo;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub struct ApiDeps {
     /// The feature levels of the workers' builds.
     pub workers: crate::features::WorkerLevels,
     /// Plans scripts.
-    pub planner: Planner,
+    pub planner: PlanCache,
     /// Snapshot storage, for `fsck`.
     pub snapshots: Arc<dyn crate::leader::ports::Snapshots>,
     /// Diagnostics from workers' messages to this leader.

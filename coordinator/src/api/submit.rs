@@ -15,7 +15,7 @@ use holdfast_common::inject::{bugs, points};
 use holdfast_common::limits::{IDEMPOTENCY_KEY_BYTES_MAX, JOB_TASKS_MAX, SQL_TEXT_BYTES_MAX};
 use holdfast_common::{JobId, features, inject};
 use holdfast_machine::command::{Command, Response as Answered, SubmitOptions};
-use holdfast_planner::PlannedJob;
+use holdfast_plan_cache::PlannedJob;
 use holdfast_raft::ProposeError;
 use holdfast_rest::model::{ExplainResponse, explain_job, job_idempotency_key};
 use holdfast_sql::{AnalyzedScript, JobKind, ScriptStep, SqlSession, without_stored_definitions};

@@ -3,7 +3,7 @@
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::COMMITTABLES_JOB_BYTES_MAX;
 use holdfast_dataflow::adopt::StateMismatch;
-use holdfast_planner::PlannerError;
+use holdfast_plan_cache::PlannerError;
 use holdfast_storage::StorageError;
 use holdfast_storage::savepoint::SavepointError;
 use std::sync::Arc;

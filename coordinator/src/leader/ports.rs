@@ -143,7 +143,7 @@ pub trait TopologyPlanner: Send + Sync + 'static {
 }
 
 #[async_trait]
-impl TopologyPlanner for holdfast_planner::Planner {
+impl TopologyPlanner for holdfast_plan_cache::PlanCache {
     async fn shape(&self, job: &Job) -> Result<JobTopology, JobPlanError> {
         let planned = self.plan_job(&job.sql, &job.settings).await;
         Ok(JobTopology::of(&planned?.graph))

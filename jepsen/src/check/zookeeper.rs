@@ -1,13 +1,13 @@
-//! The checkers of [`zookeeper_workload`], which the simulator shares.
+//! The checkers of [`jepsen_zookeeper`], which the simulator shares.
 //!
 //! Every event of the workload `zookeeper` carries one of their records in the value `record`. Requests but pings are
 //! operations, and all else are notes.
 
 use super::Case;
 use crate::history::{Checker, Event, Finding};
+use jepsen_zookeeper::check::{GUARANTEES, Guarantee};
+use jepsen_zookeeper::history::Record;
 use serde::Deserialize;
-use zookeeper_workload::check::{GUARANTEES, Guarantee};
-use zookeeper_workload::history::Record;
 
 /// The workload's name.
 pub const WORKLOAD: &str = "zookeeper";

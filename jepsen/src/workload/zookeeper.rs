@@ -1,4 +1,4 @@
-//! `zookeeper`: the clients of [`zookeeper_workload`] at every coordinator. Besides the plan's faults, the workload freezes one
+//! `zookeeper`: the clients of [`jepsen_zookeeper`] at every coordinator. Besides the plan's faults, the workload freezes one
 //! of its own processes now and then, for up to twice the session timeout.
 
 use super::Workload;
@@ -9,13 +9,13 @@ use crate::context::RunContext;
 use crate::history::{Checker, Kind};
 use crate::seed::Stream;
 use anyhow::Result;
+use jepsen_zookeeper::history::{Answer, Nanos, Record, Request, Step};
+use jepsen_zookeeper::{ClientHost, ClientRole, ClientSpec, run_client};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
-use zookeeper_workload::history::{Answer, Nanos, Record, Request, Step};
-use zookeeper_workload::{ClientHost, ClientRole, ClientSpec, run_client};
 
 /// Client processes, each in a namespace of its own.
 const PROCESSES: u32 = 2;

@@ -3,6 +3,7 @@
 use super::full::{state_faults, steps};
 use super::{Options, Outcome, Simulator, Violation};
 use clap::Parser;
+use jepsen_zookeeper::check::GUARANTEES;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +11,6 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use zookeeper_workload::check::GUARANTEES;
 
 /// The number of failing seeds that are reported in full. Further ones get only their replay command.
 const REPORTED_MAX: usize = 5;

@@ -5,6 +5,7 @@ use super::Simulator;
 use super::command::Finding;
 use super::full::KEYED_RESULTS;
 use holdfast_common::inject;
+use jepsen_zookeeper::check::{LINEARIZABLE, LOCKS, SESSION_ORDER, WATCHES};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,7 +13,6 @@ use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use zookeeper_workload::check::{LINEARIZABLE, LOCKS, SESSION_ORDER, WATCHES};
 
 /// A seeded bug that a simulator reaches, and the invariants of which one must break.
 #[derive(Debug)]
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn bugs_and_invariants_exist_and_no_bug_is_listed_twice() {
         let mut seen = BTreeSet::new();
-        let guarantees = zookeeper_workload::check::GUARANTEES
+        let guarantees = jepsen_zookeeper::check::GUARANTEES
             .each_ref()
             .map(|g| (g.name, g.promise));
         let simulators = [

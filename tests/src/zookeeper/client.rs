@@ -7,11 +7,11 @@ use holdfast_tree::wire::{
     ClientRequest, ConnectRequest, ConnectResponse, CreateMode, CreateRequest, ErrorCode, ReadRequest, Reply,
     ReplyResult, ServerFrame, Stat, WatchEvent, WriteRequest,
 };
+use jepsen_zookeeper::codec::ClientCodec;
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-use zookeeper_workload::codec::ClientCodec;
 
 /// The longest that a server grants by default. A test that is shorter needs no pings.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(40);

@@ -21,7 +21,7 @@ use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::markers::SHUTDOWN_TIMED_OUT;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_planner::Planner;
+use holdfast_plan_cache::PlanCache;
 use holdfast_proto::control::Leaving;
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
@@ -123,7 +123,7 @@ pub struct Agent {
     events: EngineEvents,
     pub(super) store: SnapshotStore,
     pub(super) registry: Arc<dyn ConnectorRegistry>,
-    pub(super) planner: Planner,
+    pub(super) planner: PlanCache,
     clock: SharedClock,
     random: SharedRandom,
     pub(super) fencing: FencingState,
@@ -152,7 +152,7 @@ impl Agent {
         engine: (TaskEngine, EngineEvents),
         store: SnapshotStore,
         registry: Arc<dyn ConnectorRegistry>,
-        planner: Planner,
+        planner: PlanCache,
         clock: SharedClock,
         random: SharedRandom,
     ) -> Self {

@@ -11,7 +11,7 @@ use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_planner::Planner;
+use holdfast_plan_cache::PlanCache;
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Deploy, DeployFailed, Deployed};
 use holdfast_storage::SnapshotStore;
@@ -53,7 +53,7 @@ pub struct DeployWork {
     /// Runs the tasks.
     pub engine: TaskEngine,
     /// Plans the script.
-    pub planner: Planner,
+    pub planner: PlanCache,
     /// Holds the state.
     pub store: SnapshotStore,
     /// Hold some of it too.

@@ -2,7 +2,7 @@
 //! uids.
 
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_planner::{PlannedJob, Planner};
+use holdfast_plan_cache::{PlanCache, PlannedJob};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub enum ReplanError {
     /// The planner rejects the script.
     #[error("the script cannot be planned here: {0}")]
-    Planning(#[from] holdfast_planner::PlannerError),
+    Planning(#[from] holdfast_plan_cache::PlannerError),
     /// This version plans the script differently than the leader's.
     #[error(
         "this worker's version, {}, plans the script differently than the leader's (fingerprint {actual} instead of \
@@ -43,7 +43,7 @@ impl ReplanError {
 /// # Errors
 /// If the script cannot be planned here, or is planned differently.
 pub async fn replan(
-    planner: &Planner,
+    planner: &PlanCache,
     sql: &str,
     settings: &BTreeMap<String, String>,
     fingerprint: &str,

@@ -14,7 +14,7 @@ use holdfast_common::config::address::{bare, is_loopback};
 use holdfast_common::config::peers::host_of;
 use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_planner::Planner;
+use holdfast_plan_cache::PlanCache;
 use holdfast_storage::{SnapshotStore, StorageError};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -191,7 +191,7 @@ async fn run_until(
         settings: config.clone(),
         leader,
     };
-    let planner = Planner::new(Arc::clone(&registry));
+    let planner = PlanCache::new(Arc::clone(&registry));
     Agent::new(agent_config, engine, store, registry, planner, clock, random)
         .run(shutdown)
         .await

@@ -5,7 +5,7 @@
 use super::layout::BinlogColumn;
 use crate::cdc::error::CdcResult;
 use crate::cdc::shape::SourceTableName;
-use holdfast_jdbc::{SqlDialect, WireConnection};
+use holdfast_sql_client::{SqlDialect, WireConnection};
 
 /// A label with this character is not known. Bytes that are not UTF-8 become it too.
 pub(super) const UNKNOWN_LABEL: char = char::REPLACEMENT_CHARACTER;

@@ -6,7 +6,7 @@
 use super::labels::{self, UNKNOWN_LABEL};
 use crate::cdc::declared::SourceColumnType;
 use crate::cdc::shape::{SourceTableName, SourceValueKind};
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -23,7 +23,7 @@ use super::table::{CdcStartup, CdcTable, LogAccess};
 use binlog::{BinlogDecoder, BinlogServer};
 use gtid::GtidSet;
 use holdfast_dataflow::zone::Zone;
-use holdfast_jdbc::{SqlDialect, WireConnection};
+use holdfast_sql_client::{SqlDialect, WireConnection};
 use layout::BinlogColumn;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::binlog::{BinlogDecoder, BinlogServer};
 use crate::cdc::database::{ChangeLog, ChangeLogEvent, LoggedChange};
 use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::cdc::position::{BinlogPosition, ChangeLogPosition};
-use holdfast_jdbc::{DatabaseUrl, SqlDialect, WireConnection};
+use holdfast_sql_client::{DatabaseUrl, SqlDialect, WireConnection};
 
 const COM_BINLOG_DUMP: u8 = 0x12;
 const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
@@ -23,7 +23,7 @@ pub(in crate::cdc) struct BinlogStream {
     pub(super) decoder: BinlogDecoder,
 }
 
-fn stream_error(error: holdfast_jdbc::Error) -> CdcError {
+fn stream_error(error: holdfast_sql_client::Error) -> CdcError {
     match error.server_code.as_deref() {
         Some("1236") => CdcError::Permanent(format!(
             "the server cannot send its binlog from the job's position: {error}; unless two readers have the same \

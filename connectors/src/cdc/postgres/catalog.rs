@@ -12,7 +12,7 @@ use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::cdc::feed::TableFeed;
 use crate::cdc::shape::SourceTableName;
 use crate::cdc::table::CdcTable;
-use holdfast_jdbc::SqlDialect;
+use holdfast_sql_client::SqlDialect;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -24,7 +24,7 @@ use super::shape::{
 use super::table::{CdcStartup, CdcTable, LogAccess};
 use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::zone::Zone;
-use holdfast_jdbc::{SqlDialect, WireConnection};
+use holdfast_sql_client::{SqlDialect, WireConnection};
 use std::time::{Duration, Instant};
 use stream::WalStream;
 

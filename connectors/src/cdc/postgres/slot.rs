@@ -6,7 +6,7 @@ use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::cdc::position::WalPosition;
 use crate::cdc::shape::{SourceTableName, TableShape};
 use crate::cdc::table::{LogAccess, PublicationMode};
-use holdfast_jdbc::{SqlDialect, WireConnection};
+use holdfast_sql_client::{SqlDialect, WireConnection};
 use std::time::Duration;
 
 /// Pauses of [`POLL_PAUSE`] in which the connection of an earlier attempt must end.

@@ -6,7 +6,7 @@ use crate::cdc::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::cdc::hub::{CdcReaderLink, CdcSubscription};
 use crate::cdc::position::{ChangeLogPosition, WalPosition};
 use crate::cdc::table::LogAccess;
-use holdfast_jdbc::{SqlDialect, WireConnection, WireWriter};
+use holdfast_sql_client::{SqlDialect, WireConnection, WireWriter};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

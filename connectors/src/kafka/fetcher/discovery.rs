@@ -6,7 +6,7 @@ use crate::kafka::position::{PartitionPosition, TopicPartition};
 use crate::kafka::source::Discovery;
 use crate::kafka::start;
 use crate::kafka::table::Topics;
-use holdfast_kafka::{At, Error, TopicId, TopicMetadata};
+use holdfast_kafka_client::{At, Error, TopicId, TopicMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};

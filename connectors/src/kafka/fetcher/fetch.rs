@@ -8,7 +8,7 @@ use super::{FetcherEvent, KafkaFetcher, PartitionFetch};
 use crate::kafka::errors::report_throttle;
 use crate::kafka::position::TopicPartition;
 use futures::stream::{FuturesUnordered, StreamExt};
-use holdfast_kafka::{At, Error, FetchPosition, FetchedPartition, ResponseError};
+use holdfast_kafka_client::{At, Error, FetchPosition, FetchedPartition, ResponseError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};

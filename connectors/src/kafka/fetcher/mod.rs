@@ -12,7 +12,7 @@ use super::source::{OffsetSpec, SourceConfig};
 use super::{group, start};
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_kafka::{At, Error, KafkaCluster, RecordCursor, ResponseError};
+use holdfast_kafka_client::{At, Error, KafkaCluster, RecordCursor, ResponseError};
 use partition_state::PartitionState;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

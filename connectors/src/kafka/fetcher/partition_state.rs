@@ -1,7 +1,7 @@
 //! The fetch state of one partition, and how new metadata change it: a new leader, a deleted topic, a recreated one. Pure.
 
 use crate::kafka::position::PartitionPosition;
-use holdfast_kafka::{Partition, TopicId};
+use holdfast_kafka_client::{Partition, TopicId};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use super::{KafkaSender, METADATA_MAX_AGE, METADATA_RETRY_DELAY, QueueId, Sender
 use crate::kafka::errors::{classify, with_advice};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
-use holdfast_kafka::{Error, Outbound, Produced, RETRY_BACKOFF, ResponseError as Code};
+use holdfast_kafka_client::{Error, Outbound, Produced, RETRY_BACKOFF, ResponseError as Code};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;

@@ -20,7 +20,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
-use holdfast_kafka::{Error, KafkaCluster, ProducerIdentity, TopicConfig, TopicMetadata};
+use holdfast_kafka_client::{Error, KafkaCluster, ProducerIdentity, TopicConfig, TopicMetadata};
 use queues::TopicQueues;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

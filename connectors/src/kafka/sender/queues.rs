@@ -2,7 +2,7 @@
 
 use crate::kafka::sink::{KafkaPartitioner, SinkConfig};
 use bytes::Bytes;
-use holdfast_kafka::{
+use holdfast_kafka_client::{
     BatchBuilder, Compression, Error, KafkaBatch, Producer, ProducerIdentity, TopicConfig, TopicId,
     TopicMetadata, batches, partition_of,
 };

@@ -4,7 +4,7 @@ use super::{BarrierInterval, KafkaSender, METADATA_RETRY_DELAY, QueueId, SenderE
 use crate::kafka::commit::PreparedTransaction;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_kafka::{Error, ProducerIdentity, ResponseError};
+use holdfast_kafka_client::{Error, ProducerIdentity, ResponseError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;

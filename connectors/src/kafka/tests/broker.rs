@@ -9,7 +9,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::connector::{ConnectorError, RowKind, Sink, Source, SourcePoll};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_kafka::{CommittedOffset, Error, KafkaCluster, TopicId};
+use holdfast_kafka_client::{CommittedOffset, Error, KafkaCluster, TopicId};
 use std::sync::Arc;
 
 const EXACT: &str = "sink.delivery-guarantee=exactly-once|sink.transactional-id-prefix=test";

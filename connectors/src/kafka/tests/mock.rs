@@ -1,7 +1,7 @@
 //! A broker with one topic, for what a real one cannot be made to do on request: lose records, throttle, fail.
 
 use bytes::{Bytes, BytesMut};
-use holdfast_kafka::{BatchBuilder, Compression, ResponseError, TopicId, batches};
+use holdfast_kafka_client::{BatchBuilder, Compression, ResponseError, TopicId, batches};
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult,

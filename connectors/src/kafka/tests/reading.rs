@@ -8,7 +8,7 @@ use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{ConnectorError, Replay, Source, SourcePoll, SourceReader, SplitState};
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_dataflow::retractions::RepeatedRows;
-use holdfast_kafka::ResponseError;
+use holdfast_kafka_client::ResponseError;
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
 

@@ -7,7 +7,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, Readiness, RowKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::RecordOrigin;
-use holdfast_kafka::ResponseError;
+use holdfast_kafka_client::ResponseError;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

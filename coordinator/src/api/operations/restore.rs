@@ -13,7 +13,7 @@ use holdfast_machine::operations::{
     EncodedStateMapping, InitialState, Operation, OperationKind, OperationRequest,
 };
 use holdfast_machine::state::JobStatus;
-use holdfast_planner::PlannedJob;
+use holdfast_plan_cache::PlannedJob;
 use holdfast_proto::snapshot::SinkCommittables;
 use holdfast_storage::savepoint::{Savepoint, operator_bytes};
 use std::collections::BTreeMap;

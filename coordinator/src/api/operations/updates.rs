@@ -19,7 +19,7 @@ use holdfast_common::{features, secrets};
 use holdfast_dataflow::compatibility::{ChangedSetting, StateReport, compare};
 use holdfast_machine::operations::OperationKind;
 use holdfast_machine::state::Job;
-use holdfast_planner::PlannedJob;
+use holdfast_plan_cache::PlannedJob;
 use holdfast_sql::{AnalyzedScript, JobKind};
 use holdfast_storage::savepoint::operator_bytes;
 use serde_json::{Value, json};

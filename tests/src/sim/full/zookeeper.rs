@@ -1,4 +1,4 @@
-//! A seed of `sim --zookeeper`: coordinators and gateways serve the clients of [`zookeeper_workload`], and no job runs.
+//! A seed of `sim --zookeeper`: coordinators and gateways serve the clients of [`jepsen_zookeeper`], and no job runs.
 //!
 //! The usual faults meet coordinators and gateways. Further ones last long enough to expire sessions, or meet the clients' links.
 //! Some seeds leave the majority undisturbed instead.
@@ -10,14 +10,14 @@ use super::faults::{self, Fault, Host, Planned};
 use super::shape::ClusterSpec;
 use super::{CALM_MS, LIVENESS_MS, Outcome, clients, simulator, trace};
 use holdfast_runtime::NetStream;
+use jepsen_zookeeper::check::GUARANTEES;
+use jepsen_zookeeper::history::{Nanos, Record, Step};
+use jepsen_zookeeper::{ClientHost, ClientRole, ClientSpec, run_client};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
-use zookeeper_workload::check::GUARANTEES;
-use zookeeper_workload::history::{Nanos, Record, Step};
-use zookeeper_workload::{ClientHost, ClientRole, ClientSpec, run_client};
 
 /// Each client's role, and the index of its gateway. A client without one uses all coordinators.
 const CLIENTS: [(ClientRole, Option<usize>); 9] = [

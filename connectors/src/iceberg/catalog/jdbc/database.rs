@@ -2,8 +2,8 @@
 
 use crate::iceberg::error::{IcebergError, Result};
 use crate::iceberg::options::{IcebergOptions, JDBC_INIT_TABLES, JDBC_SCHEMA_VERSION, database_url};
-use holdfast_jdbc::{CatalogClient, DatabaseUrl, Error, JdbcErrorKind};
 use holdfast_runtime::io_pool;
+use holdfast_sql_client::{CatalogClient, DatabaseUrl, Error, JdbcErrorKind};
 use std::cell::Cell;
 use std::time::Duration;
 

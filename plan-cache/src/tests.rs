@@ -12,7 +12,7 @@ fn script(rows: usize) -> String {
 
 #[tokio::test]
 async fn a_job_is_planned_once_until_it_is_evicted() {
-    let planner = Planner::new(holdfast_connectors::registry());
+    let planner = PlanCache::new(holdfast_connectors::registry());
     let planned = planner
         .plan_script(script(1), Configuration::new())
         .await

@@ -1,5 +1,5 @@
-//! The planner of a process. The REST API, the leader and a worker's agent share it, so each script is planned once. Planning
-//! runs on blocking threads, a few at a time and with a timeout.
+//! The cache of plans of a process. The REST API, the leader and a worker's agent share it, so each script is planned once. On a
+//! miss the planner, `holdfast_sql`, runs on blocking threads, a few at a time and with a timeout.
 
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::features;
@@ -50,7 +50,7 @@ struct CacheEntry {
 
 /// Plans scripts, and caches the plans of jobs. Clones share the cache.
 #[derive(Clone)]
-pub struct Planner {
+pub struct PlanCache {
     registry: Arc<dyn ConnectorRegistry>,
     /// Most recently used first.
     cached: Arc<Mutex<VecDeque<Arc<CacheEntry>>>>,
@@ -81,7 +81,7 @@ fn job_configuration(settings: &BTreeMap<String, String>) -> Result<Configuratio
     Ok(base)
 }
 
-impl Planner {
+impl PlanCache {
     /// Plans with these connectors.
     #[must_use]
     pub fn new(registry: Arc<dyn ConnectorRegistry>) -> Self {
