@@ -1,4 +1,4 @@
-//! `holdfast`: the one binary. It parses the command line and dispatches to a command or a server.
+//! The command line of `holdfast`. It parses the arguments and dispatches to a command or a server.
 //!
 //! A module imports only those below it: `zookeeper`, `commands` and `server`, `shell`, `client`, `setup`, `output`,
 //! `args`, `error`.
@@ -32,7 +32,9 @@ use output::console::print;
 use setup::logging::{init_log, init_quiet_log};
 use std::process::ExitCode;
 
-fn main() -> ExitCode {
+/// Runs the command that the arguments of the process name, and returns its exit code.
+#[must_use]
+pub fn main() -> ExitCode {
     holdfast_worker::state::admit_backends();
     let cli = Cli::parse();
     let outcome = match &cli.command {

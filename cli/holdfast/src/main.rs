@@ -1,0 +1,5 @@
+//! `holdfast`: the one binary.
+
+fn main() -> std::process::ExitCode {
+    holdfast::main()
+}
