@@ -12,7 +12,7 @@ use holdfast_proto::client::{
 };
 use std::sync::Arc;
 use std::time::Duration;
-use tests::cluster::Cluster;
+use test_kit::cluster::Cluster;
 use tokio::sync::Mutex;
 use tonic::transport::{Channel, Endpoint};
 

@@ -24,7 +24,7 @@ import org.apache.flink.streaming.api.functions.sink.filesystem.rollingpolicies.
  * A stateful Flink job with exactly-once output: {@code CountingJob OUTPUT_DIR EVENTS_FILE KEYS}.
  *
  * <p>It counts the numbers 0, 1, 2, ... by their remainder of KEYS, and commits a line "number,count" for each. Its subtasks
- * append their starts and completed checkpoints to EVENTS_FILE, which tests/src/flink/job.rs reads.
+ * append their starts and completed checkpoints to EVENTS_FILE, which tests/kit/src/flink/job.rs reads.
  */
 public class CountingJob {
   private static final int ROWS_PER_SECOND = 50;

@@ -1,30 +1,3 @@
-//! The harness of the end-to-end suites: real processes of the one binary, faults by signal, independent oracles.
-//!
-//! Nothing here may know how Holdfast works inside: it sees what a user sees (commands, files, REST) and nothing else,
-//! so that a suite that passes says something about the product and not about the harness.
+//! The simulators, which link the product. Tests with real processes use the crate `test-kit`.
 
-pub mod back_pressure;
-pub mod binary;
-pub mod cluster;
-pub mod daemon;
-pub mod database;
-pub mod disk;
-pub mod flights;
-pub mod flink;
-pub mod job;
-pub mod kafka;
-pub mod opensearch;
-pub mod operations;
-pub mod oracle;
-pub mod output;
-pub mod probe;
-pub mod process;
-pub mod redis;
-pub mod registry;
-pub mod rest;
-pub mod scenario;
-pub mod script;
 pub mod sim;
-pub mod timeline;
-pub mod wait;
-pub mod zookeeper;

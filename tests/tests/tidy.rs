@@ -64,7 +64,7 @@ const UNFINISHED: &[&str] = &[
 ];
 
 fn root() -> PathBuf {
-    tests::binary::workspace()
+    test_kit::binary::workspace()
 }
 
 fn members() -> Vec<String> {

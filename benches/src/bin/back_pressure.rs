@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tests::back_pressure::{PARALLELISM, SHAPES, Shape, stop_timed_out};
-use tests::cluster::{Cluster, Options};
-use tests::database::{Product, Server};
-use tests::job::JobId;
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER};
+use test_kit::back_pressure::{PARALLELISM, SHAPES, Shape, stop_timed_out};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::database::{Product, Server};
+use test_kit::job::JobId;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER};
 
 /// Checkpoints under back pressure, of the binary in `HOLDFAST_BIN`.
 #[derive(Debug, Parser)]

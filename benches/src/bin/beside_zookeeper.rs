@@ -13,7 +13,7 @@ use clap::Parser;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
-use tests::zookeeper::four_letter_word;
+use test_kit::zookeeper::four_letter_word;
 use tokio::runtime::Runtime;
 
 /// The loads of a round, each with its share of the round's time.

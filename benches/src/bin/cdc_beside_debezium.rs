@@ -12,9 +12,9 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use tests::binary;
-use tests::cluster::{Cluster, Options};
-use tests::database::{Product, Server};
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options};
+use test_kit::database::{Product, Server};
 
 const DEBEZIUM: &str = "3.2.0.Final";
 const TRANSACTION_ROWS: u64 = 100;

@@ -14,7 +14,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use tests::cluster::{Cluster, Options};
+use test_kit::cluster::{Cluster, Options};
 
 /// Length of one measurement, after each of which a line is printed.
 const JOB_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,11 +12,11 @@ use clap::{Parser, ValueEnum};
 use nix::sys::signal::Signal;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
-use tests::cluster::{Cluster, Options};
-use tests::flink::ensemble::{CoordinatorFault, GatewayProcess, connections_to, during_fault};
-use tests::flink::{HaFlink, JVM_FLAGS, RpcTimeouts, with_flink};
-use tests::wait::{self, SOON};
-use tests::zookeeper::peer::{self, PeerOptions, ZooKeeperPeer};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::flink::ensemble::{CoordinatorFault, GatewayProcess, connections_to, during_fault};
+use test_kit::flink::{HaFlink, JVM_FLAGS, RpcTimeouts, with_flink};
+use test_kit::wait::{self, SOON};
+use test_kit::zookeeper::peer::{self, PeerOptions, ZooKeeperPeer};
 
 /// ZooKeeper's usual `tickTime`. It bounds sessions to 40 s, as Holdfast does by default.
 const TICK_TIME_MS: u32 = 2000;

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use tests::process::cpu_time;
+use test_kit::process::cpu_time;
 
 /// Rounds that are measured however long they take.
 const ROUNDS_MIN: usize = 3;

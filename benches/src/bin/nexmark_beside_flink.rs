@@ -174,7 +174,7 @@ fn main() -> Result<()> {
     let is_whole = args.only.is_empty() && args.percent == 100 && !args.systems.alone;
     if let Some(folder) = args
         .store
-        .or_else(|| is_whole.then(|| tests::binary::workspace().join("docs/data")))
+        .or_else(|| is_whole.then(|| test_kit::binary::workspace().join("docs/data")))
     {
         store(&report, &folder)?;
     }

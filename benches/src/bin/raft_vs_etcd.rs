@@ -16,7 +16,7 @@ use serde::Serialize;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
-use tests::cluster::{Cluster, Options};
+use test_kit::cluster::{Cluster, Options};
 
 /// The systems of a round.
 const UNARY: &str = "holdfast-unary";

@@ -14,8 +14,8 @@ use serde_json::Value;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tests::process::cpu_time;
-use tests::wait::LATER;
+use test_kit::process::cpu_time;
+use test_kit::wait::LATER;
 
 /// Longest phase.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -13,9 +13,9 @@ use serde::Serialize;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tests::binary;
-use tests::cluster::{Cluster, Options};
-use tests::script::options_of;
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options};
+use test_kit::script::options_of;
 
 /// Rows per CPU-second of bounded scripts.
 #[derive(Debug, Parser)]

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde::Serialize;
 use std::fmt::Write;
 use std::time::Duration;
-use tests::process::{self, Process};
+use test_kit::process::{self, Process};
 
 /// Working sets shrink and the allocator returns memory within this time.
 const REST: Duration = Duration::from_secs(12);

@@ -13,10 +13,10 @@ use anyhow::{Context, Result};
 use output_gap::{JobCheckpoints, STEP};
 use query::{Changes, Query};
 use std::path::PathBuf;
-use tests::cluster::{Cluster, Options};
-use tests::job::JobId;
-use tests::process::Process;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::job::JobId;
+use test_kit::process::Process;
+use test_kit::wait::{self, SOON};
 
 /// What is measured.
 #[derive(Debug, Clone)]

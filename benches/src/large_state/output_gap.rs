@@ -9,8 +9,8 @@ use holdfast_local::time::Timebase;
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
-use tests::rest::Rest;
-use tests::wait::{self, SOON};
+use test_kit::rest::Rest;
+use test_kit::wait::{self, SOON};
 
 /// The longest that filling the state, one checkpoint or one recovery may take.
 pub const STEP: Duration = Duration::from_secs(900);

@@ -7,9 +7,9 @@ use super::{Workload, busy_workers, checkpoints_of, proc_sum};
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use serde::Serialize;
-use tests::cluster::Cluster;
-use tests::job::JobId;
-use tests::process;
+use test_kit::cluster::Cluster;
+use test_kit::job::JobId;
+use test_kit::process;
 
 /// One failure.
 #[derive(Debug, Clone, Serialize)]

@@ -9,10 +9,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use tests::cluster::Cluster;
-use tests::job::JobId;
-use tests::rest::{Call, Rest};
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::Cluster;
+use test_kit::job::JobId;
+use test_kit::rest::{Call, Rest};
+use test_kit::wait::{self, LATER, SOON};
 
 /// What the proxy adds to each round trip. Opening a connection takes no longer.
 const LATENCY: Duration = Duration::from_millis(20);

@@ -13,8 +13,8 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tests::rest::{Call, Rest};
-use tests::wait::{self, SOON};
+use test_kit::rest::{Call, Rest};
+use test_kit::wait::{self, SOON};
 
 /// The job runs on two of them, and is rescaled to all.
 pub const WORKERS: usize = 4;

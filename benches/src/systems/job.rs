@@ -6,7 +6,7 @@ use nix::time::{clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 use serde::Serialize;
 use std::time::{Duration, Instant};
-use tests::wait::SOON;
+use test_kit::wait::SOON;
 
 /// Longest job.
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);

@@ -9,10 +9,10 @@ use anyhow::{Context, Result, ensure};
 use program::{Program, peer};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tests::cluster::{Cluster, Options};
-use tests::job::JobId;
-use tests::rest::Rest;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::job::JobId;
+use test_kit::rest::Rest;
+use test_kit::wait::{self, LATER, SOON};
 
 /// What both systems are started with.
 pub struct Setup<'a> {

@@ -5,10 +5,10 @@ use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tempfile::TempDir;
-use tests::cluster::{Cluster, CommandLine, Options};
-use tests::wait::{self, LATER};
-use tests::zookeeper::peer::{PeerOptions, ZooKeeperPeer};
-use tests::{binary, process};
+use test_kit::cluster::{Cluster, CommandLine, Options};
+use test_kit::wait::{self, LATER};
+use test_kit::zookeeper::peer::{PeerOptions, ZooKeeperPeer};
+use test_kit::{binary, process};
 
 const SERVERS: usize = 3;
 

@@ -6,7 +6,7 @@ fn main() -> anyhow::Result<()> {
     let home = std::env::args_os()
         .nth(1)
         .map_or_else(|| PathBuf::from("."), PathBuf::from);
-    let lines = tests::flights::check(&home)?;
+    let lines = test_kit::flights::check(&home)?;
     println!("{} rows, all as computed independently", lines.len());
     Ok(())
 }

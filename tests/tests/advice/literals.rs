@@ -16,7 +16,7 @@ const BINARY_FILES: [&str; 6] = [
 
 /// Each file of `formats/src` by its path in there, with its text.
 pub fn sources() -> Vec<(String, String)> {
-    let root = tests::binary::workspace().join("formats/src");
+    let root = test_kit::binary::workspace().join("formats/src");
     let mut found = Vec::new();
     collect(&root, &root, &mut found);
     found

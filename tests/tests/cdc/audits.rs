@@ -6,7 +6,7 @@ use crate::stop_writes;
 use crate::unlogged::while_stopped;
 use anyhow::{Context, Result, ensure};
 use holdfast_dataflow::graph::TableSpec;
-use tests::database::Server;
+use test_kit::database::Server;
 
 /// `@` names a schema and its publication.
 const TABLES: &str = "CREATE SCHEMA @; SET search_path = @;

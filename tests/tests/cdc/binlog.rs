@@ -5,7 +5,7 @@ use crate::readers::{ID_AND_N, create, follow};
 use crate::unlogged::{expect_refusal, while_stopped};
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{Int32, Int64, Utf8};
-use tests::database::{Product, Server};
+use test_kit::database::{Product, Server};
 
 pub fn rollbacks(server: &mut Server) -> Result<()> {
     server.sql(
@@ -63,7 +63,7 @@ pub fn xa_transactions(server: &mut Server) -> Result<()> {
     let write = |id, table| format!("XA START '{id}'; UPDATE {table} SET n = n + 1; XA END '{id}'");
     let prepare = |id, table| format!("{}; XA PREPARE '{id}'", write(id, table));
     // MariaDB frees a prepared transaction a moment after its client has gone.
-    let end = |sql| tests::wait::until(sql, tests::wait::SOON, || server.sql(sql).map(Some));
+    let end = |sql| test_kit::wait::until(sql, test_kit::wait::SOON, || server.sql(sql).map(Some));
     server.sql(&format!("{}; XA ROLLBACK 'a'", prepare("a", "branched")))?;
     server.sql("XA START 'r'; SELECT * FROM branched; XA END 'r'; XA PREPARE 'r'; XA COMMIT 'r'")?;
     server.sql(&prepare("b", "elsewhere"))?;

@@ -12,8 +12,8 @@ use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::warnings::Warnings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tests::database::Server;
-use tests::wait::{self, SOON};
+use test_kit::database::Server;
+use test_kit::wait::{self, SOON};
 
 /// The rows with their numbers, each as its values with tabs between them.
 type CopiedRows = BTreeMap<String, usize>;

@@ -2,10 +2,10 @@
 
 use crate::{create_random_tables, options, sorted_rows, start, start_writes, stop_writes};
 use anyhow::{Result, ensure};
-use tests::cluster::{Cluster, Options};
-use tests::database::{Product, Server};
-use tests::rest::Call;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::database::{Product, Server};
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER};
 
 /// Each is a table of the sink, its columns, and the query that fills it.
 const COPIES: [(&str, &str, &str); 3] = [

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use holdfast_common::clock::Clock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use tests::database::{Product, Server};
-use tests::wait::{self, SOON};
+use test_kit::database::{Product, Server};
+use test_kit::wait::{self, SOON};
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use std::net::TcpListener;
 use std::process::Child;
 use std::sync::atomic::{AtomicU16, Ordering};
-use tests::database::{Product, Server};
+use test_kit::database::{Product, Server};
 
 fn start(product: Product) -> Result<Server> {
     static NEXT: AtomicU16 = AtomicU16::new(26_100);

@@ -10,7 +10,7 @@ use arrow::datatypes::DataType::{
 };
 use arrow::datatypes::TimeUnit::{Microsecond, Millisecond};
 use holdfast_dataflow::graph::TableSpec;
-use tests::database::{Product, Server};
+use test_kit::database::{Product, Server};
 
 pub const ID_AND_N: &[(&str, DataType)] = &[("id", Int32), ("n", Int32)];
 
@@ -82,7 +82,7 @@ fn restores_under_random_writes(server: &mut Server) -> Result<()> {
             .context(name)?;
     }
     if server.product == Product::Postgres {
-        tests::wait::until_true("one connection to the log", tests::wait::SOON, || {
+        test_kit::wait::until_true("one connection to the log", test_kit::wait::SOON, || {
             Ok(server.sql("SELECT count(*) FROM pg_stat_replication")? == "1")
         })?;
     }
@@ -324,7 +324,7 @@ fn failover_and_purge(server: &mut Server) -> Result<()> {
     capture.expect_copy(server, 0, "SELECT * FROM moved")?;
     capture.stop();
     server.sql("FLUSH BINARY LOGS")?;
-    tests::wait::until_true("the binlog to be purged", tests::wait::SOON, || {
+    test_kit::wait::until_true("the binlog to be purged", test_kit::wait::SOON, || {
         let files = server.sql("SHOW BINARY LOGS")?;
         let newest = files
             .lines()

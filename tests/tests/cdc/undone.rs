@@ -6,7 +6,7 @@ use crate::unlogged::while_stopped;
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{Int32, Utf8};
 use holdfast_dataflow::graph::TableSpec;
-use tests::database::Server;
+use test_kit::database::Server;
 
 pub fn catalog_changes(server: &mut Server) -> Result<()> {
     // What the publication has, the statements, and the cause of the stop. `@` names a schema and its publication.

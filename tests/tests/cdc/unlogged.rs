@@ -5,7 +5,7 @@ use crate::readers::{ID_AND_N, create, follow};
 use anyhow::{Context, Result, ensure};
 use arrow::datatypes::DataType::{Decimal128, Int32, Utf8};
 use holdfast_dataflow::graph::TableSpec;
-use tests::database::Server;
+use test_kit::database::Server;
 
 pub fn expect_refusal(spec: TableSpec, cause: &str) -> Result<()> {
     let error = Capture::start(vec![spec])

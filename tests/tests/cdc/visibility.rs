@@ -3,8 +3,8 @@
 use crate::capture::{Capture, table};
 use crate::readers::{ID_AND_N, follow};
 use anyhow::{Result, ensure};
-use tests::database::{Product, Server};
-use tests::wait::{self, SOON};
+use test_kit::database::{Product, Server};
+use test_kit::wait::{self, SOON};
 
 /// Starts a snapshot while a commit waits. `delay` makes commits wait, `waiting` counts them, and `release` ends the wait.
 fn snapshot_beside_a_waiting_commit(

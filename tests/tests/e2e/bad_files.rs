@@ -3,12 +3,12 @@
 use anyhow::{Result, ensure};
 use std::ops::Range;
 use std::path::Path;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::oracle;
-use tests::output::visible_lines;
-use tests::script::csv_table;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::oracle;
+use test_kit::output::visible_lines;
+use test_kit::script::csv_table;
+use test_kit::wait::{self, LATER, SOON};
 
 fn small() -> Options {
     Options {

@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::output::visible_lines;
-use tests::script::{Numbers, csv_table};
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::script::{Numbers, csv_table};
+use test_kit::wait::{self, SOON};
 
 /// A script that must be refused: where, and what the answer must name.
 struct Refused {
@@ -192,7 +192,7 @@ fn bad_input_is_refused_with_its_place() {
         spec.parallelism = 1;
         let id = cluster.submit(&spec.sql())?;
         cluster.wait_state(&id, "FINISHED", SOON)?;
-        tests::output::check_numbers_job(&spec)
+        test_kit::output::check_numbers_job(&spec)
     });
 }
 
@@ -285,7 +285,7 @@ fn bad_row_is_skipped(cluster: &Cluster) -> Result<()> {
 
 fn nonsense(cluster: &Cluster) -> Result<()> {
     use hyper::Method;
-    use tests::rest::Call;
+    use test_kit::rest::Call;
     let calls = [
         (Call::get("/v1/jobs/not-an-id"), 400),
         (Call::get(format!("/v1/jobs/{:032x}", 7)), 404),

@@ -5,9 +5,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
-use tests::binary::{self, Said};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::wait::SOON;
+use test_kit::binary::{self, Said};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::wait::SOON;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 

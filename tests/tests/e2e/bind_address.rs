@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::time::Duration;
-use tests::binary;
-use tests::cluster::{Options, with_cluster};
-use tests::scenario::Running;
+use test_kit::binary;
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::scenario::Running;
 
 const ALL: &str = "0.0.0.0";
 

@@ -4,10 +4,10 @@ use anyhow::ensure;
 use std::collections::HashSet;
 use std::thread::sleep;
 use std::time::Duration;
-use tests::cluster::{Options, with_cluster};
-use tests::output::{Watcher, visible_lines};
-use tests::script::Numbers;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::{Watcher, visible_lines};
+use test_kit::script::Numbers;
+use test_kit::wait::{self, SOON};
 
 #[test]
 fn cancel_stops_an_endless_job() {

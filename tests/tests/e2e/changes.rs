@@ -3,10 +3,10 @@
 use anyhow::ensure;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tests::cluster::{Options, with_cluster};
-use tests::output::visible_lines;
-use tests::scenario::busy_worker;
-use tests::wait::LATER;
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::LATER;
 
 const ROWS: i64 = 200_000;
 const KEYS: i64 = 10;

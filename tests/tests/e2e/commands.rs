@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::output::check_numbers_job;
-use tests::scenario::Running;
-use tests::script::{Numbers, csv_table};
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::output::check_numbers_job;
+use test_kit::scenario::Running;
+use test_kit::script::{Numbers, csv_table};
+use test_kit::wait::{self, LATER, SOON};
 
 fn json(cluster: &Cluster, args: &[&str]) -> Result<Value> {
     let mut all = args.to_vec();
@@ -27,7 +27,7 @@ fn run_follows_a_job_and_commands_show_it() {
             detached.stdout.contains(&id),
             "`run --detach` does not name the job {id}: {detached}"
         );
-        let job = tests::job::JobId(id.clone());
+        let job = test_kit::job::JobId(id.clone());
         cluster.wait_running(&job)?;
         cluster.wait_checkpoints(&job, 2)?;
         for args in [
@@ -47,7 +47,7 @@ fn run_follows_a_job_and_commands_show_it() {
         let addresses = cluster.rest().addresses();
         let urls = format!("http://127.0.0.1:1,http://{}", addresses.join(",http://"));
         let elsewhere = tempfile::tempdir()?;
-        tests::binary::run(elsewhere.path(), &["jobs", "--rest", &urls], SOON)?.expect_text("numbers")?;
+        test_kit::binary::run(elsewhere.path(), &["jobs", "--rest", &urls], SOON)?.expect_text("numbers")?;
         let explained = cluster.cli(&["explain", "numbers.sql"])?.expect_code(0)?;
         explained.expect_text("numbers")?;
         let status = json(cluster, &["status"])?.to_string();
@@ -68,7 +68,7 @@ fn check_rest(cluster: &Cluster) -> Result<()> {
         for address in cluster.rest().addresses() {
             let reply = cluster
                 .rest()
-                .call_at(&address, &tests::rest::Call::get(path), SOON)?
+                .call_at(&address, &test_kit::rest::Call::get(path), SOON)?
                 .ok()?;
             reply.json().with_context(|| format!("{path} at {address}"))?;
         }
@@ -76,7 +76,7 @@ fn check_rest(cluster: &Cluster) -> Result<()> {
     // Whichever is asked: a follower passes the question on to the leader, who alone knows the others' logs.
     for address in cluster.rest().addresses() {
         wait::until_true(format!("all positions from {address}"), SOON, || {
-            let call = tests::rest::Call::get("/v1/cluster");
+            let call = test_kit::rest::Call::get("/v1/cluster");
             let view = cluster.rest().call_at(&address, &call, SOON)?.ok()?.json()?;
             let members = view["coordinators"].as_array().cloned().unwrap_or_default();
             ensure!(members.len() == 3, "{view}");
@@ -150,7 +150,7 @@ fn a_child_that_dies_is_started_again() {
         cluster.refresh_addresses()?;
         wait::until_true("everything to be healthy again", SOON, || {
             let view = cluster.leader_view()?;
-            let attached = tests::cluster::attached_pids(&view);
+            let attached = test_kit::cluster::attached_pids(&view);
             Ok(cluster.workers()?.iter().all(|w| attached.contains(&w.pid)))
         })
     });
@@ -168,7 +168,7 @@ fn metrics_tell_what_operators_alert_on() {
             .with_context(|| "the leader has no REST address".to_owned())?;
         let metrics = cluster
             .rest()
-            .call_at(&leader, &tests::rest::Call::get("/metrics"), SOON)?
+            .call_at(&leader, &test_kit::rest::Call::get("/metrics"), SOON)?
             .ok()?;
         let text = metrics.text();
         ensure!(

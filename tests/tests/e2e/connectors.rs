@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::fmt::Write;
-use tests::binary;
-use tests::cluster::{Options, with_cluster};
-use tests::output::visible_lines;
-use tests::wait::{self, LATER, SOON};
+use test_kit::binary;
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::wait::{self, LATER, SOON};
 
 /// Of 2,000,000 events 46 of 50 are bids.
 const BIDS: u64 = 1_840_000;

@@ -4,9 +4,9 @@ use crate::members::free_port;
 use anyhow::Result;
 use std::path::Path;
 use std::process::{Child, Command};
-use tests::binary;
-use tests::rest::{Call, Rest};
-use tests::wait::{self, SOON};
+use test_kit::binary;
+use test_kit::rest::{Call, Rest};
+use test_kit::wait::{self, SOON};
 
 /// A process that is killed when it is dropped.
 struct Running(Child);

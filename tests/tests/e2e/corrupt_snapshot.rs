@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::output::check_numbers_job;
-use tests::script::Numbers;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::output::check_numbers_job;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, LATER, SOON};
 
 /// All files below a directory.
 fn files_below(dir: &Path, found: &mut Vec<PathBuf>) -> Result<()> {

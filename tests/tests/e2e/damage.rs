@@ -5,10 +5,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::wait::{self, LATER, SOON};
 
 const KEYS: u64 = 2_000;
 

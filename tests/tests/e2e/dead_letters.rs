@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use std::fmt::Write;
 use std::path::Path;
-use tests::cluster::{Options, with_cluster};
-use tests::output::visible_lines;
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER};
 
 const FILES: usize = 12;
 const LINES: usize = 1000;

@@ -2,9 +2,9 @@
 
 use anyhow::ensure;
 use std::collections::BTreeSet;
-use tests::cluster::{Options, with_cluster};
-use tests::output::visible_lines;
-use tests::wait::{LATER, until_true};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::wait::{LATER, until_true};
 
 #[test]
 fn what_was_drawn_and_committed_is_not_drawn_again() {

@@ -5,13 +5,13 @@ use hyper::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tests::binary;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::rest::{Call, Reply};
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER, SOON};
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::rest::{Call, Reply};
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER, SOON};
 
 /// All state is in runs, as large state does.
 fn small() -> Options {

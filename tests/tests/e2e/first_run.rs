@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::time::Duration;
-use tests::cluster::OnlyOne;
-use tests::{binary, flights, oracle, process};
+use test_kit::cluster::OnlyOne;
+use test_kit::{binary, flights, oracle, process};
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to)?;

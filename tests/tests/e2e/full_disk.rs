@@ -5,13 +5,13 @@ use anyhow::{Result, ensure};
 use hyper::Method;
 use std::thread::sleep;
 use std::time::Duration;
-use tests::cluster::{Cluster, Options};
-use tests::disk::SmallDisk;
-use tests::probe::{Kind, Probe};
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::script::Numbers;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::disk::SmallDisk;
+use test_kit::probe::{Kind, Probe};
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, SOON};
 
 /// What the operating system calls it.
 const NO_SPACE: &str = "No space left on device";

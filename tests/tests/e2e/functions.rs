@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use tests::cluster::{Options, with_cluster};
+use test_kit::cluster::{Options, with_cluster};
 
 const PAGE: &str = include_str!("../../../docs/reference/functions.md");
 

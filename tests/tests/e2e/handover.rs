@@ -5,9 +5,9 @@ use hyper::Method;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::rest::{Call, Rest};
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::rest::{Call, Rest};
+use test_kit::wait::{self, SOON};
 
 const HANDOVERS: usize = 6;
 

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use tests::cluster::{Options, with_cluster};
+use test_kit::cluster::{Options, with_cluster};
 
 fn status(address: &str, request: &str, host: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address)?;

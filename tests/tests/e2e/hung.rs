@@ -5,12 +5,12 @@ use hyper::Method;
 use nix::sys::signal::Signal;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::probe::{Kind, Probe};
-use tests::process::Process;
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::probe::{Kind, Probe};
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::wait::{self, SOON};
 
 const HUNG: Duration = Duration::from_secs(3);
 
@@ -69,8 +69,8 @@ fn hung_leader_is_replaced_and_returns_as_a_follower_that_knows_its_place() {
 }
 
 /// A client that knows of all coordinators but one.
-fn others(cluster: &Cluster, but: &Process) -> Result<tests::rest::Rest> {
-    let rest = tests::rest::Rest::new()?;
+fn others(cluster: &Cluster, but: &Process) -> Result<test_kit::rest::Rest> {
+    let rest = test_kit::rest::Rest::new()?;
     let all = cluster.coordinators()?;
     let others = all.into_iter().filter(|p| !p.same_addresses(but));
     rest.set_addresses(others.filter_map(|p| p.rest).collect());

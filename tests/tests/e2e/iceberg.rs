@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use tests::cluster::{Cluster, Options};
-use tests::daemon::Daemon;
-use tests::job::JobId;
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::daemon::Daemon;
+use test_kit::job::JobId;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER};
 
 fn java() -> Result<Command> {
     let libs = std::env::var("ICEBERG_LIBS").context("ICEBERG_LIBS names no folder of jars")?;
@@ -110,7 +110,7 @@ impl Peer {
     pub(crate) fn start(lake: &Lake, kind: &str) -> Result<Self> {
         let mut command = java()?;
         command
-            .arg(tests::binary::workspace().join("tests/tests/e2e/IcebergPeer.java"))
+            .arg(test_kit::binary::workspace().join("tests/tests/e2e/IcebergPeer.java"))
             .arg(format!("type={kind}"));
         command.args(lake.0.iter().map(|(key, value)| format!("{key}={value}")));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -272,7 +272,7 @@ fn kill_worker(cluster: &Cluster, job: &JobId, numbers: &mut NumberFiles) -> Res
     wait::until_true("the restart", LATER, || Ok(cluster.job(job)?.restarts > restarts))
 }
 
-pub(crate) fn run_sql(cluster: &Cluster, sql: &str) -> Result<tests::binary::Said> {
+pub(crate) fn run_sql(cluster: &Cluster, sql: &str) -> Result<test_kit::binary::Said> {
     std::fs::write(cluster.home().join("script.sql"), sql)?;
     cluster.cli(&["sql", "-f", "script.sql"])
 }

@@ -2,7 +2,7 @@
 
 use crate::iceberg::{Lake, NumberFiles, Peer, run_sql, start};
 use anyhow::{Result, ensure};
-use tests::cluster::Cluster;
+use test_kit::cluster::Cluster;
 
 struct SharedLake<'a> {
     cluster: &'a Cluster,

@@ -4,9 +4,9 @@
 
 use crate::iceberg::{Lake, NumberFiles, Peer, run_sql, start};
 use anyhow::{Result, ensure};
-use tests::cluster::Cluster;
-use tests::database::{Product, SHOP, Server};
-use tests::wait::{self, LATER};
+use test_kit::cluster::Cluster;
+use test_kit::database::{Product, SHOP, Server};
+use test_kit::wait::{self, LATER};
 
 const PASSWORD: &str = "hunter2&+%41";
 

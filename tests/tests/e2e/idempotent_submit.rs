@@ -1,12 +1,12 @@
 //! A submission that is retried never runs twice, also across a leader's death.
 
 use anyhow::{Result, ensure};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::script::Numbers;
-use tests::wait::LATER;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::script::Numbers;
+use test_kit::wait::LATER;
 
 fn count_jobs(cluster: &Cluster) -> Result<usize> {
-    let overview = cluster.rest().get("/v1/jobs/overview", tests::wait::SOON)?;
+    let overview = cluster.rest().get("/v1/jobs/overview", test_kit::wait::SOON)?;
     Ok(overview["jobs"].as_array().map_or(0, Vec::len))
 }
 
@@ -26,7 +26,7 @@ fn idempotent_submit_runs_once() {
         );
         ensure!(count_jobs(cluster)? == 1, "{} jobs", count_jobs(cluster)?);
         cluster.wait_state(&first, "FINISHED", LATER)?;
-        tests::output::check_numbers_job(&spec)?;
+        test_kit::output::check_numbers_job(&spec)?;
         // A new submission under another key while the leader dies: retried until it is answered, there is one more.
         let mut other = Numbers::lasting(2, &cluster.home().join("out2"));
         other.parallelism = 1;
@@ -43,7 +43,7 @@ fn idempotent_submit_runs_once() {
         })?;
         ensure!(count_jobs(cluster)? == 2, "{} jobs", count_jobs(cluster)?);
         cluster.wait_state(&submitted, "FINISHED", LATER)?;
-        tests::output::check_numbers_job(&other)?;
+        test_kit::output::check_numbers_job(&other)?;
         Ok(())
     });
 }

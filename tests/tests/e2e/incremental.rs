@@ -5,11 +5,11 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER, SOON};
 
 /// Some 4 MB of state in each of two subtasks.
 const KEYS: usize = 200_000;

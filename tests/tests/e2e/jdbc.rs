@@ -2,9 +2,9 @@
 //! servers' own clients judge.
 
 use anyhow::{Context, Result, ensure};
-use tests::cluster::{Cluster, Options};
-use tests::database::{Product, Server};
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::database::{Product, Server};
+use test_kit::wait::{self, LATER};
 
 fn start(name: &str) -> Result<(Cluster, [Server; 2])> {
     let options = Options {

@@ -2,12 +2,12 @@
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use tests::back_pressure::{SHAPES, Shape};
-use tests::cluster::{Cluster, Options};
-use tests::database::{Product, Server};
-use tests::job::JobId;
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER};
+use test_kit::back_pressure::{SHAPES, Shape};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::database::{Product, Server};
+use test_kit::job::JobId;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER};
 
 const ROWS_PER_SECOND: u32 = 1800;
 /// What the database writes in three checkpoint intervals. Channels that are bounded by bytes alone hold fifty times as many.
@@ -69,7 +69,7 @@ fn jdbc_back_pressure_keeps_few_rows_in_flight() -> Result<()> {
     cluster.signal(&worker, Signal::SIGTERM)?;
     cluster.wait_restarted(&worker)?;
     ensure!(
-        !tests::back_pressure::stop_timed_out(&cluster)?,
+        !test_kit::back_pressure::stop_timed_out(&cluster)?,
         "the jobs have not moved"
     );
     cluster.down()

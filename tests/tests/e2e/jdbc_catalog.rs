@@ -1,10 +1,10 @@
 //! The catalog `jdbc` on real PostgreSQL and MariaDB servers.
 
 use anyhow::{Result, ensure};
-use tests::cluster::{Cluster, Options};
-use tests::database::{Product, Server};
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::database::{Product, Server};
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER};
 
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]

@@ -5,8 +5,8 @@ use anyhow::Result;
 use arrow::array::Int64Array;
 use holdfast_common::JobId;
 use std::sync::Arc;
-use tests::database::{Product, SHOP, Server};
-use tests::wait::{self, LATER};
+use test_kit::database::{Product, SHOP, Server};
+use test_kit::wait::{self, LATER};
 
 #[test]
 #[ignore = "needs PostgreSQL, PgBouncer and MariaDB"]

@@ -6,7 +6,7 @@ use arrow::array::{ArrayRef, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use holdfast_dataflow::graph::TableSpec;
 use std::sync::Arc;
-use tests::database::{Product, Server};
+use test_kit::database::{Product, Server};
 
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]

@@ -16,9 +16,9 @@ use holdfast_dataflow::warnings::Warnings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tests::cluster::OnlyOne;
-use tests::database::{Product, SHOP, Server};
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::OnlyOne;
+use test_kit::database::{Product, SHOP, Server};
+use test_kit::wait::{self, LATER, SOON};
 
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]

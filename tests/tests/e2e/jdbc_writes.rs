@@ -8,8 +8,8 @@ use holdfast_dataflow::connector::{ConnectorError, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::sync::Arc;
-use tests::database::{Product, Server};
-use tests::wait::{self, LATER};
+use test_kit::database::{Product, Server};
+use test_kit::wait::{self, LATER};
 
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]

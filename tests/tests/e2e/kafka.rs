@@ -1,12 +1,12 @@
-//! Topics as tables, on a real broker; Confluent's client fills and reads them. See `tests::kafka` for what they need.
+//! Topics as tables, on a real broker; Confluent's client fills and reads them. See `test_kit::kafka` for what they need.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tests::cluster::{Cluster, Options};
-use tests::job::JobId;
-use tests::kafka::Kafka;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::job::JobId;
+use test_kit::kafka::Kafka;
+use test_kit::wait::{self, LATER};
 
 pub const OFTEN: &str = "SET 'execution.checkpointing.interval' = '300 ms'; SET 'parallelism.default' = '1';";
 pub const ONCE: &str = "SET 'restart-strategy.type' = 'none';";
@@ -25,7 +25,7 @@ pub fn story(name: &str, test: impl FnOnce(&Kafka, &Cluster) -> Result<()>) {
     let options = options
         .set("high-availability.raft.profile", "relaxed")
         .set("heartbeat.timeout", "30 s");
-    tests::cluster::with_cluster(name, options, |cluster| test(&Kafka::from_env()?, cluster));
+    test_kit::cluster::with_cluster(name, options, |cluster| test(&Kafka::from_env()?, cluster));
 }
 
 pub fn table(broker: &str, head: &str, topic: &str, more: &str) -> String {

@@ -1,15 +1,15 @@
 //! Confluent's serializer writes nested records in two versions of a schema. A job copies them in each kind of Avro while
 //! the registry stumbles, and Confluent's deserializer and fastavro find the same records.
 //!
-//! Runs where `tests::kafka` finds a broker, and a Python with `confluent-kafka[avro]`.
+//! Runs where `test_kit::kafka` finds a broker, and a Python with `confluent-kafka[avro]`.
 
 use anyhow::Result;
 use std::process::Command;
-use tests::binary;
-use tests::cluster::{Cluster, Options};
-use tests::kafka::Kafka;
-use tests::registry::Registry;
-use tests::wait::LATER;
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options};
+use test_kit::kafka::Kafka;
+use test_kit::registry::Registry;
+use test_kit::wait::LATER;
 
 const COLUMNS: &str =
     "id BIGINT NOT NULL, state STRING, placed TIMESTAMP(3), buyer ROW<city STRING, born DATE>,

@@ -4,7 +4,7 @@ use super::kafka_examples::{Examples, becomes, with_examples};
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tests::database::{Product, Server};
+use test_kit::database::{Product, Server};
 
 /// A time on one morning, from minutes and seconds.
 fn at(time: &str) -> String {

@@ -4,14 +4,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use std::cell::RefCell;
 use std::process::Command;
-use tests::binary;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::database::{Product, Server};
-use tests::job::JobId;
-use tests::kafka::Kafka;
-use tests::output::visible_lines;
-use tests::registry::Registry;
-use tests::wait::{self, LATER};
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::database::{Product, Server};
+use test_kit::job::JobId;
+use test_kit::kafka::Kafka;
+use test_kit::output::visible_lines;
+use test_kit::registry::Registry;
+use test_kit::wait::{self, LATER};
 
 /// Writes rides as Confluent's serializer does. Arguments: broker, registry, topic.
 const RIDES: &str = r#"

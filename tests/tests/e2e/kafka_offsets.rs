@@ -3,9 +3,9 @@
 use crate::kafka::{BOUNDED, EARLIEST, EXACT, OFTEN, story, table};
 use anyhow::Result;
 use serde_json::{Value, json};
-use tests::cluster::Cluster;
-use tests::job::JobId;
-use tests::wait::{self, LATER};
+use test_kit::cluster::Cluster;
+use test_kit::job::JobId;
+use test_kit::wait::{self, LATER};
 
 fn shown(cluster: &Cluster, job: &JobId) -> Result<String> {
     Ok(cluster.cli(&["job", &job.0])?.stdout)

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use tests::wait::{self, LATER};
+use test_kit::wait::{self, LATER};
 
 /// `{"alg":"none"}` and `{"sub":"ann","exp":4102444800}`, which a broker without keys takes.
 const TOKEN: &str = "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbm4iLCJleHAiOjQxMDI0NDQ4MDB9.";

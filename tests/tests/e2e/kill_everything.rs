@@ -3,9 +3,9 @@
 use anyhow::ensure;
 use std::thread::sleep;
 use std::time::Duration;
-use tests::cluster::{Options, with_cluster};
-use tests::scenario::Running;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::scenario::Running;
+use test_kit::wait::{self, SOON};
 
 #[test]
 fn kill_everything_then_up() {

@@ -4,13 +4,13 @@ use anyhow::{Result, anyhow, ensure};
 use holdfast_drill::stats::Samples;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::output::Pulse;
-use tests::probe::{Kind, Probe};
-use tests::scenario::Running;
-use tests::script::Numbers;
-use tests::timeline::Timeline;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::output::Pulse;
+use test_kit::probe::{Kind, Probe};
+use test_kit::scenario::Running;
+use test_kit::script::Numbers;
+use test_kit::timeline::Timeline;
+use test_kit::wait::{self, SOON};
 
 const KILLS: usize = 5;
 

@@ -5,11 +5,11 @@ use holdfast_drill::stats::Samples;
 use nix::sys::signal::Signal;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tests::cluster::{Options, with_cluster};
-use tests::probe::{Kind, Probe};
-use tests::scenario::Running;
-use tests::timeline::Timeline;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::probe::{Kind, Probe};
+use test_kit::scenario::Running;
+use test_kit::timeline::Timeline;
+use test_kit::wait::{self, SOON};
 
 const STOPS: usize = 5;
 

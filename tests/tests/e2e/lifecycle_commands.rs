@@ -4,11 +4,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tests::binary::Said;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::wait::{self, SOON};
+use test_kit::binary::Said;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::wait::{self, SOON};
 
 fn options(coordinators: u32) -> Options {
     let options = Options {
@@ -348,7 +348,7 @@ fn a_command_outlives_the_leader() {
         let (home, dir) = (cluster.home(), cluster.dir().display().to_string());
         let said = std::thread::scope(|scope| {
             let command =
-                scope.spawn(|| tests::binary::run(home, &["savepoint", "sums", "--dir", &dir], 4 * SOON));
+                scope.spawn(|| test_kit::binary::run(home, &["savepoint", "sums", "--dir", &dir], 4 * SOON));
             wait::until_true("the request", SOON, || {
                 Ok(operations()?["operations"][0].is_object())
             })?;

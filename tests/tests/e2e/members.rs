@@ -3,11 +3,11 @@
 use anyhow::{Context, Result, anyhow, ensure};
 use std::net::TcpListener;
 use std::path::PathBuf;
-use tests::cluster::{Cluster, CommandLine, Options, with_cluster};
-use tests::process::Process;
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, CommandLine, Options, with_cluster};
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::wait::{self, SOON};
 
 /// A port that is free now.
 pub fn free_port() -> Result<u16> {

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::process::Process;
-use tests::rest::Call;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER, SOON};
 
 const LIMIT: &str = "taskmanager.memory.limit";
 
@@ -132,7 +132,7 @@ fn a_growing_join_is_stopped_beside_a_healthy_job_and_goes_on_with_more_room() {
         let pid = large
             .and_then(|large| large["pid"].as_i64())
             .context("no worker 'large'")?;
-        tests::process::send(i32::try_from(pid)?, nix::sys::signal::Signal::SIGKILL)?;
+        test_kit::process::send(i32::try_from(pid)?, nix::sys::signal::Signal::SIGKILL)?;
         let error = standstill_error(cluster, &join, "for its restored state")?;
         ensure!(error.contains("(script line 6)"), "{error}");
         let exceptions = cluster.exceptions(&join)?.to_string();

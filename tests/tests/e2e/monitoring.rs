@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::wait::{self, SOON};
 
 const JOB: &str = "SET 'pipeline.name' = 'counts'; SET 'execution.checkpointing.interval' = '200 ms';
     CREATE TABLE t (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '200');

@@ -5,10 +5,10 @@ use anyhow::Result;
 use hyper::Method;
 use std::path::Path;
 use std::process::{Child, Command};
-use tests::binary;
-use tests::cluster::OnlyOne;
-use tests::rest::{Call, Rest};
-use tests::wait::{self, SOON};
+use test_kit::binary;
+use test_kit::cluster::OnlyOne;
+use test_kit::rest::{Call, Rest};
+use test_kit::wait::{self, SOON};
 
 /// Three names that the C library reads as 127.0.0.1 without asking DNS. No coordinator listens there.
 const NAMES: [&str; 3] = ["0x7f000001", "0x7f.1", "0x7f.0.1"];

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use tests::cluster::{Options, with_cluster};
+use test_kit::cluster::{Options, with_cluster};
 
 const ROW: &str = r#"{"r": {"t": "2024-01-02 03:04:05.1", "l": "2024-01-01 18:04:00Z", "b": true},
     "m": {"k": "2024-01-02 03:04:05.1"}, "list": [{"a": 1, "t": "2024-01-02 03:04:05.1"}]}"#;

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, ensure};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tests::cluster::{Cluster, Options};
-use tests::job::JobId;
-use tests::opensearch::OpenSearchServer;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::job::JobId;
+use test_kit::opensearch::OpenSearchServer;
+use test_kit::wait::{self, LATER};
 
 const KEYS: u64 = 70;
 const FILE_ROWS: u64 = 250;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
-use tests::cluster::{Options, with_cluster};
-use tests::wait::{LATER, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::wait::{LATER, SOON};
 
 const SCRIPT: &str = "SET 'parallelism.default' = '2';
 CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence',

@@ -1,9 +1,9 @@
 //! A job writes Parquet into a folder for each day while a worker dies; another job reads it back.
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Options, with_cluster};
-use tests::output::visible_lines;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::wait::{self, LATER};
 
 #[test]
 fn partitions_hold_every_row_once_and_are_marked() {

@@ -4,11 +4,11 @@ use crate::recover::lose_disks;
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use serde_json::{Value, json};
-use tests::binary::Said;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::rest::Call;
-use tests::wait::{self, LATER};
+use test_kit::binary::Said;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER};
 
 const SECRET: &str = "wr1tten0ut";
 

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
-use tests::binary;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::daemon::Daemon;
-use tests::kafka::Kafka;
-use tests::rest::Rest;
-use tests::wait::{self, LATER, SOON};
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::daemon::Daemon;
+use test_kit::kafka::Kafka;
+use test_kit::rest::Rest;
+use test_kit::wait::{self, LATER, SOON};
 
 const ADDRESS: &str = "127.0.0.1:25790";
 /// The alerts of the second test.

@@ -1,9 +1,9 @@
 //! Queries with their rows, in `queries.txt`: `== name`, a script that writes the table `result`, `--`, the rows in any order.
 
 use anyhow::{Context, ensure};
-use tests::cluster::{Options, with_cluster};
-use tests::output::visible_lines;
-use tests::wait::LATER;
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::wait::LATER;
 
 /// The night in which Oslo's clocks go from 03:00 back to 02:00, at 01:00 UTC.
 const READINGS: &str = "\

@@ -2,10 +2,10 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::rest::Call;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER};
 
 /// Several times what two subtasks keep for a client.
 const ROWS: u64 = 60_000;

@@ -6,12 +6,12 @@ use hyper::Method;
 use nix::sys::signal::Signal;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::output::Pulse;
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::script::Numbers;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::output::Pulse;
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, SOON};
 
 const OUTAGE: Duration = Duration::from_secs(4);
 

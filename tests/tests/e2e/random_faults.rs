@@ -7,11 +7,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::thread::sleep;
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::probe::{Kind, Probe};
-use tests::scenario::Running;
-use tests::script::Numbers;
-use tests::wait;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::probe::{Kind, Probe};
+use test_kit::scenario::Running;
+use test_kit::script::Numbers;
+use test_kit::wait;
 
 const FAULTS: usize = 20;
 /// The seed of every run, unless this variable names another.
@@ -70,7 +70,7 @@ fn draw(random: &mut StdRng) -> Fault {
     }
 }
 
-fn strike(cluster: &Cluster, fault: Fault, victim: &tests::process::Process) -> Result<()> {
+fn strike(cluster: &Cluster, fault: Fault, victim: &test_kit::process::Process) -> Result<()> {
     match fault {
         Fault::Kill => {
             cluster.kill_9(victim)?;
@@ -96,7 +96,7 @@ fn heal(cluster: &Cluster, running: &Running) -> Result<()> {
     wait::until_true("the cluster to heal", HEALED, || {
         let view = cluster.leader_view()?;
         let expected: Vec<i32> = cluster.workers()?.iter().map(|p| p.pid).collect();
-        let attached = tests::cluster::attached_pids(&view);
+        let attached = test_kit::cluster::attached_pids(&view);
         ensure!(
             expected.iter().all(|pid| attached.contains(pid)),
             "attached are {attached:?} of {expected:?}"

@@ -7,14 +7,14 @@ use hyper::Method;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use tests::cluster::{Cluster, CommandLine, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::check_numbers_job;
-use tests::process::Process;
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::script::Numbers;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, CommandLine, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::check_numbers_job;
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, LATER, SOON};
 
 const SECRET: &str = "wr1tten0ut";
 
@@ -347,7 +347,7 @@ fn an_old_cluster_that_returns_neither_commits_nor_deletes() {
             Ok(cluster.view()?["workers"][0].is_object())
         })?;
         let recover = |more: &[&str]| {
-            tests::binary::run(
+            test_kit::binary::run(
                 cluster.home(),
                 &[&["recover", "--rest", address.as_str()][..], more].concat(),
                 LATER,
@@ -439,7 +439,7 @@ fn updated_and_stopped_jobs_come_back_as_they_were() {
 fn kafka_has_every_row_once_after_a_recovery() {
     const ROWS: usize = 10_000;
     with_cluster("recover-kafka", small(), |cluster| {
-        let kafka = tests::kafka::Kafka::from_env()?;
+        let kafka = test_kit::kafka::Kafka::from_env()?;
         let topic = kafka.unique("recovered");
         let id = cluster.submit_running(&format!(
             "{OFTEN} {} CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000',

@@ -3,10 +3,10 @@
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use tests::cluster::{Cluster, Options};
-use tests::job::JobId;
-use tests::redis::{PASSWORD, RedisServer};
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::job::JobId;
+use test_kit::redis::{PASSWORD, RedisServer};
+use test_kit::wait::{self, LATER};
 
 const KEYS: u64 = 70;
 const FILE_ROWS: u64 = 1250;

@@ -4,11 +4,11 @@ use crate::savepoints::{drain_and_check, endless};
 use anyhow::{Result, ensure};
 use hyper::Method;
 use serde_json::json;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::rest::Call;
-use tests::scenario::busy_worker;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::rest::Call;
+use test_kit::scenario::busy_worker;
+use test_kit::wait::{self, LATER, SOON};
 
 fn wait_for_parallelism(cluster: &Cluster, id: &JobId, parallelism: u64) -> Result<()> {
     wait::until_true(format!("parallelism {parallelism}"), LATER, || {

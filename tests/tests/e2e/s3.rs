@@ -7,11 +7,11 @@ use hyper::Method;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use tests::cluster::{Cluster, Options};
-use tests::output::check_numbers_job;
-use tests::rest::{Call, Rest};
-use tests::script::Numbers;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::output::check_numbers_job;
+use test_kit::rest::{Call, Rest};
+use test_kit::script::Numbers;
+use test_kit::wait::{self, LATER, SOON};
 
 const SERVER_VARIABLE: &str = "HOLDFAST_S3_SERVER";
 const BUCKET: &str = "holdfast";
@@ -64,7 +64,7 @@ impl Server {
             .set("s3.path.style.access", "true")
     }
 
-    fn call(&self, method: Method, path: &str, body: &[u8]) -> Result<tests::rest::Reply> {
+    fn call(&self, method: Method, path: &str, body: &[u8]) -> Result<test_kit::rest::Reply> {
         let call = Call::new(method, path)
             .header("authorization", SIGNED)
             .header("content-type", "application/octet-stream")
@@ -75,7 +75,7 @@ impl Server {
     }
 
     /// Reads; the server sometimes stumbles over what others write at the same time.
-    fn get(&self, path: &str) -> Result<tests::rest::Reply> {
+    fn get(&self, path: &str) -> Result<test_kit::rest::Reply> {
         wait::until(format!("GET {path}"), SOON, || {
             Ok(Some(self.call(Method::GET, path, b"")?))
         })

@@ -5,12 +5,12 @@ use hyper::Method;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::rest::Call;
-use tests::script::Numbers;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::rest::Call;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, SOON};
 
 /// Those of `datagen`.
 const SPLITS: u64 = 16;

@@ -5,10 +5,10 @@ use anyhow::{Result, ensure};
 use hyper::Method;
 use std::net::TcpListener;
 use std::path::Path;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::rest::Call;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER};
 
 const WRITTEN: &str = "wr1tten0ut";
 const REFERRED: &str = "kept1nAfile";

@@ -10,11 +10,11 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
-use tests::binary::{self, Said};
-use tests::cluster::{Cluster, Options};
-use tests::output::{check_numbers_job, visible_lines};
-use tests::script::Numbers;
-use tests::wait::{self, LATER, SOON};
+use test_kit::binary::{self, Said};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::output::{check_numbers_job, visible_lines};
+use test_kit::script::Numbers;
+use test_kit::wait::{self, LATER, SOON};
 
 const CERTIFICATES: &str = "conf/certificates";
 

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use tests::binary::{self, Said};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::wait::{self, SOON};
+use test_kit::binary::{self, Said};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::wait::{self, SOON};
 
 const TABLES: &str = "\
 CREATE TABLE three (n INT) WITH ('connector'='datagen', 'fields.n.kind'='sequence', 'fields.n.start'='1', 'fields.n.end'='3');

@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::path::Path;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::output::visible_lines;
-use tests::script::csv_table;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::output::visible_lines;
+use test_kit::script::csv_table;
+use test_kit::wait::{self, LATER};
 
 fn script(home: &Path, output: &Path) -> String {
     let table = |name: &str, options: &str| {

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::fmt::Write;
 use std::path::Path;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::wait::{self, LATER, SOON};
 
 const ROWS: usize = 3000;
 

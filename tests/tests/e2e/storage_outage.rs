@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
-use tests::cluster::{Options, with_cluster};
-use tests::scenario::Running;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::scenario::Running;
+use test_kit::wait::{self, SOON};
 
 /// Longer than any single call to the storage may take.
 const OUTAGE: Duration = Duration::from_secs(30);

@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::scenario::Running;
-use tests::wait::{SOON, until};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::scenario::Running;
+use test_kit::wait::{SOON, until};
 
 /// The newest event that is `wanted`, as one coordinator's own state has it.
 fn event(cluster: &Cluster, address: &str, what: &str, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
-    let call = tests::rest::Call::get("/v1/timeline?stale=true");
+    let call = test_kit::rest::Call::get("/v1/timeline?stale=true");
     until(what, SOON, || {
         let timeline = cluster.rest().call_at(address, &call, SOON)?.ok()?.json()?;
         Ok(timeline["events"]

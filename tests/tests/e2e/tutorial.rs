@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use tests::cluster::OnlyOne;
-use tests::{binary, process, wait};
+use test_kit::cluster::OnlyOne;
+use test_kit::{binary, process, wait};
 
 const PAGE: &str = include_str!("../../../docs/guides/tutorial.md");
 

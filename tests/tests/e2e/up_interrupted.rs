@@ -3,9 +3,9 @@
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
-use tests::cluster::{Cluster, Options};
-use tests::process;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::process;
+use test_kit::wait::{self, SOON};
 
 /// Waits for the first child of a starting `up`: one that was not there before.
 fn first_child(cluster: &Cluster, before: &BTreeSet<i32>) -> Result<()> {

@@ -8,15 +8,15 @@ use holdfast_common::markers::STATE_DIVERGED;
 use nix::sys::signal::Signal;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::job::JobId;
-use tests::output::{Watcher, visible_lines};
-use tests::process::Process;
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::script::{Numbers, csv_table};
-use tests::wait::{self, LATER, SOON};
-use tests::{binary, oracle};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::{Watcher, visible_lines};
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::script::{Numbers, csv_table};
+use test_kit::wait::{self, LATER, SOON};
+use test_kit::{binary, oracle};
 
 /// The releases of feature levels 1 and 2.
 const FIRST_RELEASE: &str = "01c8cf5";

@@ -11,9 +11,9 @@ use holdfast_proto::control::worker_message::Body as Said;
 use holdfast_proto::control::{Heartbeat, Register, WorkerMessage};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::scenario::Running;
-use tests::wait::SOON;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::scenario::Running;
+use test_kit::wait::SOON;
 
 #[test]
 fn strangers_and_giants_on_the_wire_are_refused_by_name() {

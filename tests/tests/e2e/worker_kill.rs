@@ -4,11 +4,11 @@ use anyhow::ensure;
 use holdfast_drill::stats::Samples;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-use tests::cluster::{Options, with_cluster};
-use tests::output::Pulse;
-use tests::scenario::Running;
-use tests::script::Numbers;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::output::Pulse;
+use test_kit::scenario::Running;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, SOON};
 
 const KILLS: usize = 5;
 /// Longer than the test waits for anything: the job goes on only if the leader notices the worker's death by other means.

@@ -4,9 +4,9 @@ use anyhow::ensure;
 use nix::sys::signal::Signal;
 use std::thread::sleep;
 use std::time::Duration;
-use tests::cluster::{Options, with_cluster};
-use tests::scenario::Running;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::scenario::Running;
+use test_kit::wait::{self, SOON};
 
 #[test]
 fn worker_sigstop_makes_a_harmless_zombie() {

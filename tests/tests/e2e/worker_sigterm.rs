@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::scenario::busy_worker;
-use tests::script::Numbers;
-use tests::wait::{self, SOON};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::scenario::busy_worker;
+use test_kit::script::Numbers;
+use test_kit::wait::{self, SOON};
 
 /// The lines that the job's `print` sink has written, as often as it has.
 fn printed(cluster: &Cluster) -> Result<Vec<String>> {
@@ -63,7 +63,7 @@ fn worker_sigterm_moves_the_job_and_works_no_row_twice() {
             "{twice} of {} printed rows were worked twice",
             printed.len()
         );
-        let committed = tests::output::visible_lines(&spec.raw)?;
+        let committed = test_kit::output::visible_lines(&spec.raw)?;
         let distinct = committed.iter().collect::<BTreeSet<_>>().len();
         ensure!(
             distinct > 0 && distinct == committed.len(),

@@ -11,14 +11,14 @@ use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::flink::ensemble::{CoordinatorFault, GatewayProcess, during_fault};
-use tests::process::Process;
-use tests::rest::Call;
-use tests::scenario::Running;
-use tests::wait::{self, SOON};
-use tests::zookeeper::client::{SESSION_TIMEOUT, get_data, new_session, set_data};
-use tests::zookeeper::{ZooKeeperClient, four_letter_word};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::flink::ensemble::{CoordinatorFault, GatewayProcess, during_fault};
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::scenario::Running;
+use test_kit::wait::{self, SOON};
+use test_kit::zookeeper::client::{SESSION_TIMEOUT, get_data, new_session, set_data};
+use test_kit::zookeeper::{ZooKeeperClient, four_letter_word};
 
 fn ensemble() -> Options {
     // Away from 2181, where a client that is not part of the test may look for a ZooKeeper.
@@ -420,7 +420,7 @@ fn sasl_admits_the_users_of_a_jaas_file_to_their_own_nodes() {
         let port = ports.pick(23900, 1)?[0];
         let lax = Command::new("timeout")
             .arg("60")
-            .arg(tests::binary::holdfast()?)
+            .arg(test_kit::binary::holdfast()?)
             .args([
                 "zookeeper",
                 "gateway",

@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use tests::binary;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::daemon::Daemon;
-use tests::flink::{FIRST_PORT, JVM_DEADLINE, JVM_FLAGS};
-use tests::wait;
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::daemon::Daemon;
+use test_kit::flink::{FIRST_PORT, JVM_DEADLINE, JVM_FLAGS};
+use test_kit::wait;
 
 #[test]
 #[ignore = "needs Kafka 3.9: .ci/suite zookeeper"]

@@ -14,9 +14,9 @@ use holdfast_tree::wire::{
 use rand::RngExt;
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
-use tests::cluster::{Options, with_cluster};
-use tests::zookeeper::peer::{PeerOptions, SUPER_DIGEST, ZooKeeperPeer};
-use tests::zookeeper::{ZooKeeperClient, four_letter_word};
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::zookeeper::peer::{PeerOptions, SUPER_DIGEST, ZooKeeperPeer};
+use test_kit::zookeeper::{ZooKeeperClient, four_letter_word};
 
 use comparison::{Comparison, Pair};
 use requests::RandomRequests;

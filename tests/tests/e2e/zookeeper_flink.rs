@@ -3,13 +3,13 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::time::Duration;
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::flink::ensemble::{CoordinatorFault, GatewayProcess, connections_to, during_fault};
-use tests::flink::job::SubtaskEventKind;
-use tests::flink::{HaFlink, RpcTimeouts, with_flink};
-use tests::process::Process;
-use tests::wait::{self, SOON};
-use tests::zookeeper::peer::ZooKeeperPeer;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::flink::ensemble::{CoordinatorFault, GatewayProcess, connections_to, during_fault};
+use test_kit::flink::job::SubtaskEventKind;
+use test_kit::flink::{HaFlink, RpcTimeouts, with_flink};
+use test_kit::process::Process;
+use test_kit::wait::{self, SOON};
+use test_kit::zookeeper::peer::ZooKeeperPeer;
 
 /// Flink's sessions are granted 40 s, and a client gives up its connection after two thirds of that. So the session of a
 /// connected client has a third left, however slow the machine is.

@@ -10,12 +10,12 @@ use holdfast_tree::wire::{
 };
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tests::binary::{self, Said};
-use tests::cluster::{Cluster, Options, with_cluster};
-use tests::wait::{LATER, SOON};
-use tests::zookeeper::ZooKeeperClient;
-use tests::zookeeper::client::get_data;
-use tests::zookeeper::peer::{
+use test_kit::binary::{self, Said};
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::wait::{LATER, SOON};
+use test_kit::zookeeper::ZooKeeperClient;
+use test_kit::zookeeper::client::get_data;
+use test_kit::zookeeper::peer::{
     FIRST_PORT, PeerOptions, SASL_PASSWORD, SASL_USER, SUPER_DIGEST, ZooKeeperPeer,
 };
 
@@ -296,7 +296,7 @@ fn zookeeper_import_copies_100_000_children_and_reports_a_changing_source() {
         let busy = std::thread::scope(|scope| {
             let writer = scope.spawn(|| -> Result<()> {
                 // Pipelined, so that the source always has a write to apply.
-                let write = || tests::zookeeper::client::set_data("/busy", b"changing");
+                let write = || test_kit::zookeeper::client::set_data("/busy", b"changing");
                 source.send_all(std::iter::repeat_with(write).take(16))?;
                 while !is_done.load(Ordering::Relaxed) {
                     source.call(write())??;

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, ensure};
 use holdfast_tree::wire::CreateMode;
-use tests::cluster::{Options, with_cluster};
-use tests::rest::Call;
-use tests::wait::{self, SOON};
-use tests::zookeeper::ZooKeeperClient;
+use test_kit::cluster::{Options, with_cluster};
+use test_kit::rest::Call;
+use test_kit::wait::{self, SOON};
+use test_kit::zookeeper::ZooKeeperClient;
 
 #[test]
 fn zookeeper_monitoring_counts_the_clients_of_all_coordinators() {

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
-use tests::binary;
-use tests::cluster::{Cluster, OnlyOne, Options, with_cluster};
-use tests::daemon::Daemon;
-use tests::wait::{self, LATER, SOON};
-use tests::zookeeper::{ZooKeeperClient, four_letter_word};
+use test_kit::binary;
+use test_kit::cluster::{Cluster, OnlyOne, Options, with_cluster};
+use test_kit::daemon::Daemon;
+use test_kit::wait::{self, LATER, SOON};
+use test_kit::zookeeper::{ZooKeeperClient, four_letter_word};
 
 const FIRST_PORT: u16 = 23_700;
 

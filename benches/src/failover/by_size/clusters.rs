@@ -7,11 +7,11 @@ use nix::sys::signal::Signal;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tests::cluster::{Cluster, Options};
-use tests::job::JobId;
-use tests::process::{self, Process};
-use tests::rest::Rest;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::{Cluster, Options};
+use test_kit::job::JobId;
+use test_kit::process::{self, Process};
+use test_kit::rest::Rest;
+use test_kit::wait::{self, LATER, SOON};
 
 /// A worker's memory for RocksDB.
 const MANAGED_MB: u64 = 512;

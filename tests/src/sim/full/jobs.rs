@@ -5,7 +5,6 @@ use super::determinism::SeededRng;
 use super::keyed::KeyedQueries;
 use super::shape::ClusterSpec;
 use super::trace;
-use crate::script::Numbers;
 use holdfast_common::config::Configuration;
 use holdfast_common::{JobId, NodeId};
 use holdfast_machine::command::{Command, Proposal, Response};
@@ -13,6 +12,7 @@ use holdfast_machine::state::JobStatus;
 use holdfast_raft::{AppliedProposal, ProposeError, testing};
 use std::path::Path;
 use std::time::Duration;
+use test_kit::script::Numbers;
 use tokio::sync::oneshot;
 
 type Answer = oneshot::Receiver<Result<AppliedProposal, ProposeError>>;

@@ -1,13 +1,13 @@
 //! Two more queries over the job's numbers, with enough keys that checkpoints write deltas and compact them: a `GROUP BY`, and
 //! a `HOP` window. Their results are known in closed form.
 
-use crate::oracle::check_rows;
-use crate::output::visible_lines;
-use crate::script::csv_table;
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use test_kit::oracle::check_rows;
+use test_kit::output::visible_lines;
+use test_kit::script::csv_table;
 
 /// A third of them changes between two checkpoints at most.
 const KEYS: u64 = 1000;
@@ -50,7 +50,7 @@ impl KeyedQueries {
         }
     }
 
-    /// Adds them to the script of [`crate::script::Numbers`].
+    /// Adds them to the script of [`test_kit::script::Numbers`].
     #[must_use]
     pub fn add_to(&self, script: &str) -> String {
         let columns = "g BIGINT, c BIGINT, s BIGINT, m BIGINT";

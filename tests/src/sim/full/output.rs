@@ -3,11 +3,11 @@
 
 use super::super::Violation;
 use super::trace;
-use crate::oracle;
-use crate::output::{visible_files, visible_lines};
-use crate::script::Numbers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use test_kit::oracle;
+use test_kit::output::{visible_files, visible_lines};
+use test_kit::script::Numbers;
 
 /// Splits of the generated table: row `n` belongs to split `n` modulo this.
 const SPLITS: u64 = 16;

@@ -3,10 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::time::Instant;
-use tests::cluster::Cluster;
-use tests::job::JobId;
-use tests::rest::{Call, Rest};
-use tests::wait::LATER;
+use test_kit::cluster::Cluster;
+use test_kit::job::JobId;
+use test_kit::rest::{Call, Rest};
+use test_kit::wait::LATER;
 
 #[derive(Clone)]
 pub struct Session {

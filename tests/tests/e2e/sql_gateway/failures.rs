@@ -4,9 +4,9 @@ use super::client::{Operation, Session, assert_fails};
 use super::{ENDLESS, INSERT, NOWHERE, options};
 use anyhow::Result;
 use serde_json::json;
-use tests::cluster::{Cluster, with_cluster};
-use tests::job::JobId;
-use tests::wait::{self, LATER};
+use test_kit::cluster::{Cluster, with_cluster};
+use test_kit::job::JobId;
+use test_kit::wait::{self, LATER};
 
 /// Several times what a subtask keeps for a client.
 const ROWS: u64 = 40_000;

@@ -6,9 +6,9 @@ use super::{ENDLESS, INSERT, NOWHERE};
 use anyhow::{Context, Result};
 use std::path::Path;
 use std::process::Command;
-use tests::binary::{self, Said};
-use tests::cluster::Cluster;
-use tests::wait::LATER;
+use test_kit::binary::{self, Said};
+use test_kit::cluster::Cluster;
+use test_kit::wait::LATER;
 
 /// The client sends all of its configuration to the gateway.
 const CLIENT_CONFIG: &str = "\

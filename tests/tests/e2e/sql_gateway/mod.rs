@@ -8,7 +8,7 @@ mod rows;
 mod statements;
 mod tokens;
 
-use tests::cluster::Options;
+use test_kit::cluster::Options;
 
 const ENDLESS: &str = "CREATE TABLE endless (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '10')";
 const NOWHERE: &str = "CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole')";

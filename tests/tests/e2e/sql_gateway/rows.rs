@@ -4,8 +4,8 @@ use super::client::{Session, assert_fails};
 use super::{ENDLESS, options};
 use anyhow::Result;
 use serde_json::json;
-use tests::cluster::with_cluster;
-use tests::wait::LATER;
+use test_kit::cluster::with_cluster;
+use test_kit::wait::LATER;
 
 /// Expression | logical type | JSON | PLAIN_TEXT, in the time zone GMT+08:00.
 const VALUES: &str = r#"TRUE | BOOLEAN | true | TRUE

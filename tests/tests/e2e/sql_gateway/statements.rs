@@ -4,10 +4,10 @@ use super::client::{Session, assert_fails};
 use super::{ENDLESS, INSERT, NOWHERE, options};
 use anyhow::Result;
 use serde_json::json;
-use tests::cluster::{Cluster, with_cluster};
-use tests::job::JobId;
-use tests::output::visible_lines;
-use tests::wait::LATER;
+use test_kit::cluster::{Cluster, with_cluster};
+use test_kit::job::JobId;
+use test_kit::output::visible_lines;
+use test_kit::wait::LATER;
 
 /// The manual's limits of a session.
 const OPERATIONS_MAX: usize = 128;

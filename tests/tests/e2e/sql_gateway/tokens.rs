@@ -5,10 +5,10 @@ use super::{ENDLESS, INSERT, NOWHERE, options};
 use anyhow::Result;
 use serde_json::json;
 use std::path::Path;
-use tests::cluster::Cluster;
-use tests::process::Process;
-use tests::rest::Call;
-use tests::wait::{self, LATER, SOON};
+use test_kit::cluster::Cluster;
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER, SOON};
 
 pub const ADMIN: &str = "admin-token-of-the-test";
 pub const READ_ONLY: &str = "read-only-token-of-the-test";

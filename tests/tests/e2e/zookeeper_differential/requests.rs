@@ -8,7 +8,7 @@ use holdfast_tree::wire::{
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use tests::zookeeper::peer::SUPER_DIGEST;
+use test_kit::zookeeper::peer::SUPER_DIGEST;
 
 use super::comparison::Pair;
 
