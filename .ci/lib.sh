@@ -1,56 +1,58 @@
-# shellcheck shell=bash
-# What .ci/run and the suites share: the environment, steps and their summary, and the installation of tools.
+# shellcheck shell=bash disable=SC2034
+# What .ci/run and the suites share: the programs under test, steps, and the installation of tools.
 
-export CARGO_TARGET_DIR="${HOLDFAST_CI_TARGET:-$HOME/.cache/holdfast-ci-target}"
-export CARGO_INCREMENTAL=0 CARGO_TERM_COLOR=never CARGO_NET_RETRY=5
-unset HOLDFAST_BIN HOLDFAST_REST
-# The released binary, which the tests upgrade, rejects variables that it does not know.
-export -n HOLDFAST_CI_SUITES HOLDFAST_CI_TARGET
-mkdir -p "$CARGO_TARGET_DIR"
-log=$(mktemp)
-trap 'mv "$log" "$CARGO_TARGET_DIR/ci.log"' EXIT
+# Cargo's target directory, which also keeps the installed tools from run to run.
+tools="${HOLDFAST_CI_TARGET:-$HOME/.cache/holdfast-ci-target}"
+bin="${HOLDFAST_CI_BIN:-$tools/bin}"
+# Holdfast rejects variables with its prefix that it does not know.
+unset HOLDFAST_CI_TARGET HOLDFAST_CI_BIN HOLDFAST_REST
 
-TEST_COMMAND="cargo test --release --workspace --config .cargo/assertions.toml"
-holdfast="$CARGO_TARGET_DIR/release/holdfast"
-jepsen="$CARGO_TARGET_DIR/release/jepsen"
-sim="$CARGO_TARGET_DIR/release/sim"
-results="$CARGO_TARGET_DIR/jepsen-results"
+holdfast="$bin/holdfast"
+holdfast_release="$bin/release/holdfast"
+jepsen="$bin/jepsen"
+sim="$bin/sim"
+bench="$bin/bench"
+shim="$bin/libholdfast_shim.so"
+# Grows with each commit, for slices that take their cases in turn.
+turn=${CI_TURN:-$(git rev-list --count HEAD)}
 
-started=$SECONDS
-summary=()
-failures=0
+# The README's second command, and the features that CI adds to it.
+test_options=(--release --workspace --config .cargo/assertions.toml)
+all_features=(--locked --features "holdfast/iceberg,holdfast/rocksdb")
 
-# step NAME COMMAND... : runs the command, shows its output, and records the result. Fails if the command does.
+export CARGO_TARGET_DIR="$tools" CARGO_TERM_COLOR=never CARGO_NET_RETRY=5 ROCKSDB_LIB_DIR="$tools/rocksdb"
+export HOLDFAST_BIN="$holdfast" RELEASED_BINARIES="${RELEASED_BINARIES:-$(realpath -m ../shared/released)}"
+mkdir -p "$tools"
+
+# record VERDICT SECONDS NAME : adds a line to the file `summary`.
+record() {
+    printf '%-8s %5d s  %s\n' "$@" >>"${summary:?}"
+}
+
+# step NAME COMMAND... : runs the command in a subshell and records the result. Fails if the command does.
 step() {
     local name="$1" from=$SECONDS verdict=ok
     shift
-    printf '\n==== [%4d s] %s: %s\n' "$((SECONDS - started))" "$name" "$*"
-    if ! "$@" 2>&1 | tee -a "$log"; then
-        verdict=FAILED
-        failures=$((failures + 1))
-    fi
-    printf -- '---- [%4d s] %s: %s after %d s\n' "$((SECONDS - started))" "$name" "$verdict" "$((SECONDS - from))"
-    summary+=("$(printf '%-7s %5d s  %s' "$verdict" "$((SECONDS - from))" "$name")")
+    printf '\n==== %s: %s\n' "$name" "$*"
+    ("$@") 2>&1 || verdict=FAILED
+    printf -- '==== %s: %s after %d s\n' "$name" "$verdict" "$((SECONDS - from))"
+    record "$verdict" "$((SECONDS - from))" "$name"
     [ "$verdict" = ok ]
 }
 
+# skip NAME REASON
 skip() {
-    printf '\n==== %s: skipped, %s\n' "$1" "$2"
-    summary+=("$(printf '%-7s %5s    %s (%s)' skipped '' "$1" "$2")")
+    record "LEFT OUT" 0 "$1: $2"
 }
 
-# named_tests COMMAND... : runs tests that are chosen by name. Fails if no test has such a name, which cargo takes for success.
-named_tests() {
-    local out="$CARGO_TARGET_DIR/named-tests.log"
-    "$@" 2>&1 | tee "$out" || return 1
-    grep -qE '^test result: ok\. [1-9]' "$out" || { echo "no test matches: $*"; return 1; }
-}
-
-# ignored_tests NAME OPTION... : the ignored tests with NAME in their names, whose server or privilege is there now.
-ignored_tests() {
-    local name="$1"
+# run_tests TARGET ARGUMENT... : runs a built test program. Fails if no test ran, which the program counts as a success.
+run_tests() {
+    local program="$bin/tests/$1" output package
     shift
-    named_tests $TEST_COMMAND --locked --no-fail-fast "$@" -- --ignored "$name"
+    output=$(mktemp -p "${results:?}")
+    package=$(cat "$program.package" 2>/dev/null || echo tests)
+    (cd "$package" && "$program" "$@") 2>&1 | tee "$output" || return 1
+    grep -qE '^test result: ok\. [1-9]' "$output" || { echo "no test matches: $*"; return 1; }
 }
 
 as_root() {
@@ -60,15 +62,16 @@ as_root() {
 install_packages() {
     dpkg -s "$@" >/dev/null 2>&1 && return
     as_root apt-get update -q &&
-        as_root env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "$@"
+        as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install -q -y --no-install-recommends "$@"
 }
 
 # install_python DIR REQUIREMENT... : a Python of its own with these packages.
 install_python() {
     local dir="$1"
     shift
+    [ "$(cat "$dir/installed" 2>/dev/null)" = "$*" ] && return
     python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv || return 1
-    python3 -m venv "$dir" && "$dir/bin/pip" install -q "$@"
+    python3 -m venv "$dir" && "$dir/bin/pip" install -q "$@" && echo "$*" >"$dir/installed"
 }
 
 # install_conda DIR PACKAGE=VERSION... : programs from conda-forge, in DIR/bin.
@@ -82,56 +85,10 @@ install_conda() {
 
 # with_deployment_tools COMMAND... : runs it with helm, kubectl, docker-compose and a Python that reads YAML.
 with_deployment_tools() {
-    local tools="$CARGO_TARGET_DIR/deployment-tools"
-    install_conda "$tools" kubernetes-helm=4 kubernetes-client=1.34 docker-compose=5 pyyaml && PATH="$tools/bin:$PATH" "$@"
+    local dir="$tools/deployment-tools"
+    install_conda "$dir" kubernetes-helm=4 kubernetes-client=1.34 docker-compose=5 pyyaml && PATH="$dir/bin:$PATH" "$@"
 }
 
 install_java() {
     command -v javac >/dev/null && command -v mvn >/dev/null || install_packages default-jdk-headless maven
-}
-
-# The programs of the packages tests and jepsen. They come with the tests, so nothing is compiled twice for them.
-build_harnesses() {
-    $TEST_COMMAND --locked --no-run -q && cargo build --locked --release -q -p holdfast-shim
-}
-
-# Network namespaces, and file systems in images.
-prepare_faults() {
-    if ! { command -v ip && command -v mkfs.ext4 && command -v nsenter; } >/dev/null; then
-        install_packages iproute2 e2fsprogs util-linux || return 1
-    fi
-    rm -rf "$results"
-    build_harnesses
-}
-
-# faults BINARY COMMAND OPTION... : runs the fault harness on that binary. A violation (exit code 1) fails at once. A run without a
-# verdict (2: the harness failed, or no fault took effect) is repeated once.
-faults() {
-    local -x HOLDFAST_BIN="$1" HOLDFAST_SHIM="$CARGO_TARGET_DIR/release/libholdfast_shim.so"
-    local code=0
-    "$jepsen" "$2" --dir "$results" "${@:3}" || code=$?
-    [ "$code" = 2 ] || return "$code"
-    echo "no verdict: retrying once"
-    "$jepsen" "$2" --dir "$results" "${@:3}"
-}
-
-# run_suite NAME : runs the function `suite` of .ci/suites/NAME.sh, and records the outcome for .ci/select-suites.
-run_suite() {
-    local from=$SECONDS before=$failures outcome=passed
-    # shellcheck source=/dev/null
-    . ".ci/suites/$1.sh"
-    suite || true
-    [ "$failures" = "$before" ] || outcome=failed
-    .ci/select-suites record "$1" "$outcome" "$((SECONDS - from))"
-}
-
-# Prints every step's result and the failed tests, and exits.
-finish() {
-    printf '\n==== %d s in all\n' "$((SECONDS - started))"
-    printf '%s\n' "${summary[@]}"
-    # Once more, for a reader who sees only the end of the output.
-    sed -n '/^---- .* stdout ----$/,/^failures:$/p' "$log" | cut -c1-300 | awk '/^---- /{ n = 0 } n++ < 40'
-    awk '/^test result:/ { passed += $4; failed += $6; ignored += $8 }
-         END { printf "%d passed, %d failed, %d ignored\n", passed, failed, ignored }' "$log"
-    exit "$((failures > 0))"
 }

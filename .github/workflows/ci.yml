@@ -5,7 +5,7 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    # Every night, all suites and the newest advisories.
+    # Every night, the soak and the newest advisories.
     - cron: "17 2 * * *"
 
 permissions:
@@ -20,10 +20,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     env:
-      CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
-      # Enough for every suite whose files have changed.
-      CI_SECONDS_MAX: 14400
-      HOLDFAST_CI_SUITES: ${{ github.event_name == 'schedule' && 'all' || '' }}
+      CI_SECONDS_MAX: 20400
+      SOAK: ${{ github.event_name == 'schedule' && 'yes' || '' }}
       HOLDFAST_CI_TARGET: /mnt/holdfast-ci-target
     steps:
       - uses: actions/checkout@v4
@@ -44,7 +42,7 @@ jobs:
       - name: Run .ci/run as root, for network namespaces and disk images
         run: |
           git config --global --add safe.directory "$PWD"
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${SOAK:+--soak}
 
   advisories:
     runs-on: ubuntu-24.04

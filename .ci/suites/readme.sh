@@ -1,0 +1,24 @@
+# shellcheck shell=bash
+# The README's first command. Its rows are compared with an independent computation.
+compiles=true
+
+first_command=(cargo run --release -- up --job examples/flights.sql)
+
+readme_names_the_commands() {
+    grep -F -- "${first_command[*]}" README.md && grep -F -- "cargo test ${test_options[*]}" README.md
+}
+
+build() {
+    rm -f "$holdfast_release" && mkdir -p "$bin/release" &&
+        cargo build --locked --release && ln "$tools/release/holdfast" "$holdfast_release"
+}
+
+run_first_command() {
+    timeout --foreground --kill-after=30 300 "${first_command[@]}" && "$bin/check-flights"
+}
+
+slice() {
+    unset HOLDFAST_BIN
+    step "README: commands" readme_names_the_commands
+    step "README: build" build && step "README: first command" run_first_command
+}
