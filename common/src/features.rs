@@ -31,9 +31,10 @@
 //! | 3 | the log has ZooKeeper's data tree ([`ZOOKEEPER`]); key-value writes share entries ([`KV_BATCHES`]) |
 //! | 3 | scripts have the catalogs `iceberg` and `jdbc` ([`EXTERNAL_CATALOGS`]) |
 //! | 3 | the log has SQL catalogs ([`PERSISTENT_CATALOGS`]) |
+//! | 4 | manifests name version 0.4 ([`manifest_version`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// The level of the first release, whose messages name none.
 pub const FIRST_LEVEL: u32 = 1;
@@ -123,15 +124,13 @@ pub const EXACT_RETRACTIONS: u32 = 3;
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;
 
-/// The version of both releases before level 3.
-const VERSION_OF_LEVELS_1_AND_2: &str = "0.1.0";
-
 /// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
 /// versions, so during a rolling upgrade a newer leader names the version that the others still run.
 #[must_use]
 pub fn manifest_version(level: u32) -> &'static str {
     match level {
-        ..=2 => VERSION_OF_LEVELS_1_AND_2,
+        ..=2 => "0.1.0",
+        3 => "0.3.0",
         _ => env!("CARGO_PKG_VERSION"),
     }
 }
@@ -143,6 +142,7 @@ mod tests {
     #[test]
     fn released_coordinators_accept_manifests_until_the_level_is_raised() {
         assert_eq!([0, 1, 2].map(manifest_version), ["0.1.0"; 3]);
+        assert_eq!(manifest_version(FEATURE_LEVEL - 1), "0.3.0");
         assert_eq!(manifest_version(FEATURE_LEVEL), env!("CARGO_PKG_VERSION"));
     }
 }

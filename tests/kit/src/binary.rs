@@ -39,23 +39,6 @@ pub fn holdfast() -> Result<PathBuf> {
     })
 }
 
-/// Puts the binary of a released commit into `dir`. `tests/released/binary` unpacks it, or builds it from its commit.
-///
-/// # Errors
-/// If it can be neither found nor built.
-pub fn released(commit: &str, dir: &Path) -> Result<PathBuf> {
-    let program = dir.join("holdfast");
-    let status = Command::new(workspace().join("tests/released/binary"))
-        .arg(commit)
-        .arg(&program)
-        .status()?;
-    ensure!(
-        status.success(),
-        "failed to get the binary of release {commit}: {status}"
-    );
-    Ok(program)
-}
-
 /// What a finished command said.
 #[derive(Debug)]
 pub struct Said {

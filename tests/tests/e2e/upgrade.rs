@@ -18,12 +18,18 @@ use test_kit::script::{Numbers, csv_table};
 use test_kit::wait::{self, LATER, SOON};
 use test_kit::{binary, oracle};
 
-/// The releases of feature levels 1 and 2.
 const FIRST_RELEASE: &str = "01c8cf5";
-const LAST_RELEASE: &str = "c9aec77";
+const LAST_RELEASE: &str = "2a39e18";
+const LAST_RELEASE_LEVEL: u32 = FEATURE_LEVEL - 1;
 /// New files in each step, and as many of the first ones grow: enough that two rules of sharing them would differ.
 const FILES_PER_STEP: u64 = 6;
 const ROWS_PER_WRITE: u64 = 5;
+
+/// The binary that `tests/released/binary` has provided.
+fn released(commit: &str) -> Result<PathBuf> {
+    let dir = std::env::var_os("RELEASED_DIR").context("set RELEASED_DIR, or run `.ci/suite released`")?;
+    Ok(Path::new(&dir).join(format!("holdfast-{commit}/holdfast")))
+}
 
 /// The jobs that live through the upgrade, and their input.
 struct Load {
@@ -207,11 +213,8 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
         .expect_code(1)?
         .expect_text("runs an older version")?;
     roll_workers(cluster, load, new)?;
-    expect_level(cluster, 2)?;
-    ensure!(
-        !stands_still(cluster)?,
-        "the new build writes log records of level 3"
-    );
+    expect_level(cluster, LAST_RELEASE_LEVEL)?;
+    ensure!(stands_still(cluster)?, "level 3 has no effect in the new build");
 
     // Back and forth in the other order: the old build leads new workers, and reads the log and the checkpoints that the new
     // one has written.
@@ -224,7 +227,7 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
         timeline["replicated"] == true && timeline["events"][0].is_object(),
         "{timeline}"
     );
-    expect_level(cluster, 2)?;
+    expect_level(cluster, LAST_RELEASE_LEVEL)?;
     cluster.cli(&enable)?.expect_code(0)?;
     for address in cluster.rest().addresses() {
         wait::until_true("every coordinator has the leader's events", SOON, || {
@@ -235,7 +238,6 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
         })?;
     }
     expect_level(cluster, FEATURE_LEVEL)?;
-    ensure!(stands_still(cluster)?, "level 3 has no effect");
 
     // The jobs leave the old worker, and go on at the new level from what they stored at the old one.
     let busy = cluster.wait_running(&load.watched)?.by_worker();
@@ -258,10 +260,9 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
 #[test]
 #[ignore = "needs a released binary"]
 fn a_stopped_cluster_of_the_first_release_opens_directly() -> Result<()> {
-    let dir = tempfile::tempdir()?;
     let options = Options {
         slots: 4,
-        program: Some(binary::released(FIRST_RELEASE, dir.path())?),
+        program: Some(released(FIRST_RELEASE)?),
         ..Options::default()
     };
     with_cluster("upgrade-stopped", options, |cluster| {
@@ -272,8 +273,10 @@ fn a_stopped_cluster_of_the_first_release_opens_directly() -> Result<()> {
         cluster.up()?;
         expect_level(cluster, 1)?;
         load.step(cluster)?;
+        ensure!(!stands_still(cluster)?, "level 1 has log records of level 3");
         cluster.cli(&["features", "enable"])?.expect_code(0)?;
         expect_level(cluster, FEATURE_LEVEL)?;
+        ensure!(stands_still(cluster)?, "the new level has no effect");
         // The jobs go on at the new level from what they stored at the first.
         cluster.down()?;
         cluster.up()?;
@@ -287,8 +290,7 @@ fn a_stopped_cluster_of_the_first_release_opens_directly() -> Result<()> {
 #[test]
 #[ignore = "needs a released binary"]
 fn a_released_cluster_is_upgraded_process_by_process_and_back() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let old = binary::released(LAST_RELEASE, dir.path())?;
+    let old = released(LAST_RELEASE)?;
     let options = Options {
         slots: 4,
         program: Some(old.clone()),

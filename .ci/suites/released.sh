@@ -1,0 +1,31 @@
+# shellcheck shell=bash disable=SC2154
+# What the releases have stored and promised (tests/released), and upgrades of their clusters.
+
+export RELEASED_DIR="$tools/released"
+
+provide_binaries() {
+    sed -n 's/^const [A-Z]*_RELEASE: &str = "\(.*\)";/\1/p' tests/tests/e2e/upgrade.rs |
+        xargs -I COMMIT tests/released/binary COMMIT "$RELEASED_DIR"
+}
+
+prepare() {
+    step "released: tools" install_packages iproute2 xz-utils &&
+        step "released: binaries" provide_binaries
+}
+
+# Side by side, because their jobs mostly wait for rate-limited sources.
+open_archives() {
+    basename -s .tar.xz tests/released/*.tar.xz | xargs -P 0 -n 1 .ci/isolated tests/released/open.sh "$holdfast"
+}
+
+slice() {
+    if .ci/isolated true; then
+        step "released: archives" open_archives
+        step "released: interfaces" .ci/isolated tests/released/interface.py "$holdfast"
+    else
+        skip "released: archives and interfaces" "they need root or user namespaces"
+    fi
+    step "released: upgrades" run_tests e2e --ignored upgrade::
+}
+
+soak() { slice; }
