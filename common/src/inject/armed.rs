@@ -122,9 +122,9 @@ pub(super) fn point(name: &'static str) -> io::Result<()> {
     }
 }
 
-pub(super) fn bug(name: &'static str) -> bool {
+/// The seeded bug that is on.
+pub(super) fn seeded_bug() -> Option<&'static str> {
     static ON: OnceLock<Option<String>> = OnceLock::new();
-    static LOGGED: AtomicBool = AtomicBool::new(false);
     let on = ON.get_or_init(|| {
         let name = std::env::var("HOLDFAST_BUG").ok()?;
         if !super::bugs::BUGS.iter().any(|bug| bug.name == name) {
@@ -133,7 +133,12 @@ pub(super) fn bug(name: &'static str) -> bool {
         }
         Some(name)
     });
-    let is_on = on.as_deref() == Some(name);
+    on.as_deref()
+}
+
+pub(super) fn bug(name: &'static str) -> bool {
+    static LOGGED: AtomicBool = AtomicBool::new(false);
+    let is_on = seeded_bug() == Some(name);
     if is_on && !LOGGED.swap(true, Ordering::SeqCst) {
         log(&format!("reached bug={name}"));
     }

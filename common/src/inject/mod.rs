@@ -66,5 +66,28 @@ pub fn bug(name: &'static str) -> bool {
     }
 }
 
+/// Whether invariants are asserted: with debug assertions, unless a seeded bug is on. Such a bug tests a checker, so no
+/// assertion may end the process before the checker can see the effect.
+#[inline]
+#[must_use]
+pub fn asserts_invariants() -> bool {
+    #[cfg(feature = "inject")]
+    if armed::seeded_bug().is_some() {
+        return false;
+    }
+    cfg!(debug_assertions)
+}
+
+/// A `debug_assert!` that is off under a seeded bug ([`inject::asserts_invariants`](crate::inject::asserts_invariants)). The
+/// message says what must hold.
+#[macro_export]
+macro_rules! assert_invariant {
+    ($holds:expr, $($message:tt)+) => {
+        if $crate::inject::asserts_invariants() {
+            assert!($holds, "invariant violated: {}", format_args!($($message)+));
+        }
+    };
+}
+
 #[cfg(feature = "inject")]
 mod armed;
