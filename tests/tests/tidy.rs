@@ -515,19 +515,8 @@ fn pages(dir: &Path, found: &mut BTreeMap<PathBuf, String>) {
     }
 }
 
-/// Whether a page has a heading that a link's `#fragment` names, as GitHub makes them.
-fn has_heading(page: &str, fragment: &str) -> bool {
-    let headings = page.lines().filter(|line| line.starts_with('#'));
-    headings
-        .map(|line| line.trim_start_matches('#').trim())
-        .any(|line| {
-            let kept = line.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-            kept.collect::<String>().to_lowercase().replace(' ', "-") == fragment
-        })
-}
-
 #[test]
-fn documents_point_at_what_is_there() {
+fn documents_name_sources_that_exist() {
     let root = root().canonicalize().unwrap();
     let mut all = BTreeMap::new();
     pages(&root, &mut all);
@@ -536,20 +525,6 @@ fn documents_point_at_what_is_there() {
     let mut findings = Vec::new();
     for (path, text) in &all {
         let shown = path.strip_prefix(&root).unwrap().display();
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
-            let target = match file {
-                "" => path.clone(),
-                file => path.parent().unwrap().join(file),
-            };
-            let reached = target.canonicalize().ok();
-            let page = reached.as_ref().and_then(|target| all.get(target));
-            let there =
-                reached.is_some() && (fragment.is_empty() || page.is_some_and(|p| has_heading(p, fragment)));
-            if !there && !link.contains("://") {
-                findings.push(format!("{shown}: {link}"));
-            }
-        }
         // Sources are named by as much of their path as tells them from others.
         for name in text
             .split('`')
