@@ -1,21 +1,37 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 # The web page in Chromium, on clusters whose leader and workers are killed; then Flink's own dashboard and command line.
-# seconds: 450
-# covers: coordinator/web coordinator/src/api rest/src tests/browser
 
-install_flink() {
-    [ -d "$1/lib" ] && return
-    mkdir -p "$1" && "$2" -m pip download -q --no-deps --no-binary :all: -d "$1" apache-flink-libraries==2.3.0 &&
-        tar xzf "$1"/*.tar.gz -C "$1" --strip-components=2 --wildcards '*/deps/lib' && rm "$1"/*.tar.gz
+python="$tools/browser/python/bin/python"
+flink="$tools/browser/flink"
+
+if ! .ci/isolated --check; then
+    slice() { skip browser "it needs root or user namespaces"; }
+    return
+fi
+
+install_flink_clients() {
+    [ -d "$flink/lib" ] && return
+    "$python" -m pip download -q --no-deps --no-binary :all: -d "$results" apache-flink-libraries==2.3.0 &&
+        tar xzf "$results"/*.tar.gz -C "$results" --strip-components=2 --wildcards '*/deps/lib' &&
+        mkdir -p "$flink" && mv "$results/lib" "$flink"
 }
 
-suite() {
-    local dir="$CARGO_TARGET_DIR/browser"
-    local python="$dir/python/bin/python"
-    step "browser: Chromium" install_packages chromium fonts-dejavu-core fonts-inter &&
-        step "browser: driver" install_python "$dir/python" 'playwright==1.*' || return
-    step "browser: the page" "$python" -B tests/browser/page.py "$holdfast" "$dir/pictures"
-    step "browser: Java" install_java && step "browser: Flink's jars" install_flink "$dir/flink" "$python" || return
-    step "browser: Flink's clients" "$python" -B tests/browser/flink.py "$holdfast" "$dir/pictures" "$dir/flink/lib" \
-        tests/browser/dashboard.py
+prepare() {
+    step "browser: Chromium" install_packages chromium fonts-dejavu-core fonts-inter iproute2 &&
+        step "browser: driver" install_python "$tools/browser/python" 'playwright==1.*' &&
+        step "browser: Java" install_java &&
+        step "browser: Flink's jars" install_flink_clients
+}
+
+# browse SCRIPT ARGUMENT...
+browse() { .ci/isolated "$python" -B "tests/browser/$1" "$holdfast" "$results" "${@:2}"; }
+
+slice() {
+    local others=(lifecycle large locked)
+    step "browser: the page" browse page.py failovers "${others[turn % ${#others[@]}]}"
+}
+
+soak() {
+    step "browser: the page" browse page.py
+    step "browser: Flink's clients" browse flink.py "$flink/lib" tests/browser/dashboard.py
 }

@@ -1,24 +1,22 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 # The Debian package, installed and used in a clean root, and the image with the Compose file.
-# It packs the quick profile: `dist` takes too long here.
-# seconds: 250
-# covers: local/src deploy/package deploy/licence-notices deploy/unlink-missing deploy/test-package deploy/debian deploy/systemd deploy/compose examples
+# They have the README's build: deploy/package refuses a binary with crash points, and the profile `dist` takes too long.
 
-test_package() {
-    local made packages
-    made=$(deploy/package --only deb,tar --out "$CARGO_TARGET_DIR/packages" "$holdfast") || return
-    mapfile -t packages <<<"$made"
-    deploy/test-package "${packages[@]}"
+export CLEAN_ROOT="$tools/clean-root.tar"
+
+if [ "$(id -u)" != 0 ]; then
+    slice() { skip package "it needs root"; }
+    return
+fi
+
+prepare() {
+    step "package: tools" install_packages mmdebstrap systemd iproute2 binutils &&
+        step "package: Compose" with_deployment_tools true &&
+        step "package: clean root" deploy/test-package --prepare
 }
 
-test_compose() {
-    local image
-    image=$(deploy/package --only image --out "$CARGO_TARGET_DIR/packages" "$holdfast") &&
-        with_deployment_tools deploy/compose/test "$image"
-}
-
-suite() {
-    step "package: tools" install_packages mmdebstrap systemd iproute2 binutils || return
-    step "package: test" test_package
-    step "package: Compose" test_compose
+slice() {
+    GZIP_LEVEL=1 step "package: build" deploy/package --only deb,tar,image --out "$results" "$holdfast_release" || return
+    step "package: Debian" .ci/isolated deploy/test-package "$results"/*.deb "$results"/*.tar.gz
+    step "package: Compose" with_deployment_tools .ci/isolated deploy/compose/test "$results"/*-image.tar
 }

@@ -19,7 +19,7 @@ open_archives() {
 }
 
 slice() {
-    if .ci/isolated true; then
+    if .ci/isolated --check; then
         step "released: archives" open_archives
         step "released: interfaces" .ci/isolated tests/released/interface.py "$holdfast"
     else
@@ -27,5 +27,3 @@ slice() {
     fi
     step "released: upgrades" run_tests e2e --ignored upgrade::
 }
-
-soak() { slice; }

@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import secrets
 import shlex
 import shutil
@@ -17,6 +18,7 @@ from pathlib import Path
 NAMESPACE = f"holdfast-test-{secrets.token_hex(3)}"
 KUBECTL = [*shlex.split(os.environ.get("KUBECTL", "kubectl")), "--namespace", NAMESPACE]
 DEADLINE_S = 180
+IS_QUICK = sys.argv[1:] == ["--quick"]
 UNBOUND_SINCE = {}
 DEPLOY = Path(__file__).resolve().parent.parent
 
@@ -71,8 +73,36 @@ def schedule_again(pods):
                 kubectl("delete", "pod", pod["metadata"]["name"], "--ignore-not-found")
 
 
+def delete_by_force(pod: str) -> None:
+    kubectl("delete", "pod", pod, "--force", "--grace-period=0")
+
+
+def kill(pod: str) -> None:
+    """SIGKILL, if KILL names a command for it. A deletion sends SIGTERM first, even by force."""
+    if "KILL" not in os.environ:
+        delete_by_force(pod)
+        return
+    query = "get", "pod", pod, "-o", "jsonpath={.spec.nodeName} {.status.containerStatuses[0].containerID}"
+    node, container = kubectl(*query).split()
+    subprocess.run([*shlex.split(os.environ["KILL"]), node, container.partition("://")[2]], check=True, timeout=DEADLINE_S)
+    until(f"a new container in {pod}", lambda: container not in kubectl(*query))
+
+
+def edit(path: Path, pattern: str, replacement: str) -> None:
+    text, count = re.subn(pattern, replacement, path.read_text())
+    if not count:
+        raise Failed(f"{path} has no '{pattern}'")
+    path.write_text(text)
+
+
+def set_image(kustomization: Path, variable: str) -> None:
+    if variable in os.environ:
+        name, _, tag = os.environ[variable].rpartition(":")
+        edit(kustomization, "newName: [^}]*", f'newName: "{name}", newTag: "{tag}"')
+
+
 def main(run, usage):
-    if sys.argv[1:] or ":" not in os.environ.get("IMAGE", ""):
+    if (sys.argv[1:] and not IS_QUICK) or ":" not in os.environ.get("IMAGE", ""):
         sys.exit(usage)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as cleanup:

@@ -69,9 +69,8 @@ class Cluster:
     def __exit__(self, error, *_):
         self.command("down")
         if error:
-            print("the cluster's logs are in", self.dir)
-        else:
-            shutil.rmtree(self.dir)
+            subprocess.run(["tail", "-n", "20", *self.dir.glob("holdfast-data/log/*")], stdin=subprocess.DEVNULL)
+        shutil.rmtree(self.dir)
 
     def command(self, *words):
         return subprocess.run([self.binary, *words], cwd=self.dir, check=True, stdout=subprocess.PIPE, text=True, timeout=180).stdout

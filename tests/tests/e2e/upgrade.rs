@@ -27,7 +27,7 @@ const ROWS_PER_WRITE: u64 = 5;
 
 /// The binary that `tests/released/binary` has provided.
 fn released(commit: &str) -> Result<PathBuf> {
-    let dir = std::env::var_os("RELEASED_DIR").context("set RELEASED_DIR, or run `.ci/suite released`")?;
+    let dir = std::env::var_os("RELEASED_DIR").context("set RELEASED_DIR, or run `.ci/run released`")?;
     Ok(Path::new(&dir).join(format!("holdfast-{commit}/holdfast")))
 }
 
