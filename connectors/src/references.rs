@@ -524,8 +524,8 @@ impl SinkWriter for Redacting<Box<dyn SinkWriter>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::test_table;
     use arrow::datatypes::DataType;
+    use holdfast_base::testing::test_table;
 
     fn table(connector: &str, options: &[(&str, &str)]) -> TableSpec {
         test_table(connector, options, &[("a", DataType::Int32)])

@@ -1,6 +1,6 @@
 //! The list of connectors. A new connector adds one line to `FACTORIES`.
 
-use crate::factory::{ConnectorFactory, FactoryContext};
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::config::Configuration;
 use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
 use holdfast_dataflow::connector::{COLLECT, Cells, ConnectorError, ConnectorRegistry, Sink, Source};
@@ -14,23 +14,23 @@ use std::sync::Arc;
 const FACTORIES: &[&dyn ConnectorFactory] = &[
     &crate::blackhole::BlackholeFactory,
     &crate::datagen::DatagenFactory,
-    &crate::elasticsearch::ELASTICSEARCH_6,
-    &crate::elasticsearch::ELASTICSEARCH_7,
-    &crate::elasticsearch::ELASTICSEARCH_8,
+    &holdfast_elasticsearch::ELASTICSEARCH_6,
+    &holdfast_elasticsearch::ELASTICSEARCH_7,
+    &holdfast_elasticsearch::ELASTICSEARCH_8,
     &crate::faker::FakerFactory,
-    &crate::filesystem::FileSystemFactory,
-    &crate::iceberg::IcebergFactory,
+    &holdfast_filesystem::FileSystemFactory,
+    &holdfast_iceberg::IcebergFactory,
     &crate::jdbc::JdbcFactory,
-    &crate::kafka::KafkaFactory,
+    &holdfast_kafka::KafkaFactory,
     &crate::cdc::MySqlCdcFactory,
     &crate::nexmark::NexmarkFactory,
-    &crate::elasticsearch::OPENSEARCH,
-    &crate::elasticsearch::OPENSEARCH_2,
-    &crate::elasticsearch::OPENSEARCH_3,
+    &holdfast_elasticsearch::OPENSEARCH,
+    &holdfast_elasticsearch::OPENSEARCH_2,
+    &holdfast_elasticsearch::OPENSEARCH_3,
     &crate::cdc::PostgresCdcFactory,
     &crate::print::PrintFactory,
-    &crate::redis::RedisFactory,
-    &crate::kafka::UpsertKafkaFactory,
+    &holdfast_redis::RedisFactory,
+    &holdfast_kafka::UpsertKafkaFactory,
 ];
 
 /// All connectors, with S3 credentials from the environment.
@@ -97,7 +97,7 @@ impl ConnectorRegistry for FactoryRegistry {
     }
 
     fn cells(&self, rows: &arrow::record_batch::RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
-        crate::collect::cells(rows)
+        holdfast_base::display::cells(rows)
     }
 }
 
@@ -105,7 +105,7 @@ impl ConnectorRegistry for FactoryRegistry {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::test_table;
+    use holdfast_base::testing::test_table;
 
     #[test]
     fn unknown_connectors_and_wrong_directions_are_named() {
@@ -148,6 +148,22 @@ mod tests {
                 }]
             );
         }
+    }
+
+    #[test]
+    fn the_hosts_of_elasticsearch_can_be_a_reference() {
+        let options = [
+            ("hosts", "${env:SEARCH}"),
+            ("index", "i"),
+            ("username", "u"),
+            ("password", "${env:SECRET}"),
+        ];
+        let columns = [("name", arrow::datatypes::DataType::Utf8)];
+        assert!(
+            registry()
+                .sink(&test_table("elasticsearch-7", &options, &columns))
+                .is_ok()
+        );
     }
 
     #[test]

@@ -50,17 +50,7 @@ fn flights() -> TableSpec {
 #[test]
 fn every_flight_is_read() {
     let source = holdfast_connectors::registry().source(&flights()).unwrap();
-    let context = SourceContext {
-        job: JobId(1),
-        subtask: 0,
-        parallelism: 1,
-        clock: Arc::new(SystemClock),
-        bad_records: Arc::default(),
-        warnings: Arc::default(),
-        wake: Wake::default(),
-        feature_level: holdfast_common::features::FEATURE_LEVEL,
-        rejections: Arc::default(),
-    };
+    let context = holdfast_base::testing::source_context();
     let bad = context.bad_records.clone();
     let mut reader = source.reader(context, Vec::new()).unwrap();
     let (mut rows, mut cancelled, mut sums) = (0, 0, [0i64; 3]);

@@ -24,8 +24,8 @@ pub fn stored(input: &[u8]) {
                 assert_eq!(Proposal::decode(&proposal.encode()).expect("written"), proposal);
             }
         }
-        3 => holdfast_connectors::fuzzing::file_position(rest),
-        _ => holdfast_connectors::fuzzing::kafka_position(rest),
+        3 => holdfast_filesystem::file_position(rest),
+        _ => holdfast_kafka::kafka_position(rest),
     }
 }
 

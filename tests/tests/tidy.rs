@@ -426,11 +426,7 @@ fn cargo_enforces_the_layers() {
         ("holdfast-dataflow", &["tokio", "tonic"], "the graph is a value"),
         (
             "holdfast-formats",
-            &[
-                "holdfast-connectors",
-                "holdfast-sql-client",
-                "holdfast-kafka-client",
-            ],
+            &["holdfast-base", "holdfast-sql-client", "holdfast-kafka-client"],
             "formats are independent of the connectors that use them",
         ),
         (

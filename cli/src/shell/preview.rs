@@ -255,7 +255,7 @@ mod tests {
         std::fs::write(name("csv"), b"k\nx\xff\x1b\n").unwrap();
         std::fs::write(
             name("avro"),
-            include_bytes!("../../../connectors/foreign/fastavro.avro"),
+            include_bytes!("../../../connectors/filesystem/foreign/fastavro.avro"),
         )
         .unwrap();
         let preview = preview(dir.path(), JOB, &["k".into(), "day".into()]).unwrap();

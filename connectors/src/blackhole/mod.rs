@@ -1,7 +1,7 @@
 //! The `blackhole` connector: a sink that discards its rows.
 
-use crate::factory::{ConnectorFactory, FactoryContext};
 use arrow::record_batch::RecordBatch;
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,

@@ -3,11 +3,11 @@
 mod column;
 mod nested;
 
-use crate::factory::{ConnectorFactory, FactoryContext};
 use crate::generator::GeneratedSource;
 use crate::generator::reader::Generator;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Source};
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;

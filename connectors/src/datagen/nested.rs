@@ -222,9 +222,9 @@ mod tests {
     use super::*;
     use crate::datagen::Datagen;
     use crate::generator::reader::Generator as _;
-    use crate::testing::test_table;
     use arrow::datatypes::Int32Type;
     use arrow::util::display::array_value_to_string;
+    use holdfast_base::testing::test_table;
     use holdfast_dataflow::nested;
 
     fn generator(data_type: DataType, options: &[(&str, &str)]) -> Result<Datagen, ConnectorError> {

@@ -10,13 +10,13 @@ mod regexify;
 mod tests;
 mod words;
 
-use crate::factory::{ConnectorFactory, FactoryContext};
 use crate::generator::GeneratedSource;
 use crate::generator::reader::Generator;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use column::{FakeColumn, FakeColumnPlanner};
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{
     ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceReader, SplitState,
 };

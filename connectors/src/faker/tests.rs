@@ -4,10 +4,10 @@
 use super::expression::{FakeText, names, normalized};
 use super::*;
 use crate::generator::random::RandomStream;
-use crate::generator::tests::{clock, lines, read_rescaled};
-use crate::testing::test_table;
+use crate::generator::tests::{lines, read_rescaled};
 use arrow::array::Int32Array;
 use arrow::datatypes::{DataType, TimeUnit};
+use holdfast_base::testing::{clock, test_table};
 use holdfast_dataflow::connector::Wake;
 use holdfast_dataflow::nested;
 use regex::Regex;

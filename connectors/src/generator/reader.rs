@@ -1,8 +1,8 @@
 //! Reads a generator. Splits stride over the row numbers, so any parallelism emits each row exactly once. Rate limiting
 //! decides when a row is emitted, never its values.
 
-use crate::monotonic_time::MonotonicTime;
 use arrow::record_batch::RecordBatch;
+use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
 use holdfast_dataflow::connector::{
     ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState,

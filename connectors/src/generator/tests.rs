@@ -4,30 +4,17 @@
 use super::*;
 use crate::datagen::datagen;
 use crate::nexmark::nexmark;
-use crate::testing::test_table;
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Int64Type, TimeUnit, TimestampMillisecondType};
 use arrow::record_batch::RecordBatch;
-use holdfast_common::JobId;
+use holdfast_base::testing::{TestClock, clock, test_table};
 use holdfast_common::clock::Clock;
-use holdfast_dataflow::connector::{Source, SourceContext, SourcePoll, SourceReader, SplitState, Wake};
+use holdfast_dataflow::connector::{Source, SourceContext, SourcePoll, SourceReader, SplitState};
 use holdfast_formats::{TextColumn, TextStyle};
 use proptest::prelude::*;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-pub(crate) struct TestClock(AtomicU64);
-
-impl Clock for TestClock {
-    fn now_ms(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-}
-
-pub(crate) fn clock() -> Arc<TestClock> {
-    Arc::new(TestClock(AtomicU64::new(1_000_000)))
-}
 
 fn readers(
     source: &dyn Source,
@@ -37,15 +24,10 @@ fn readers(
 ) -> Vec<Box<dyn SourceReader>> {
     let reader = |subtask| {
         let context = SourceContext {
-            job: JobId(1),
             subtask,
             parallelism,
             clock: clock.clone(),
-            bad_records: Arc::default(),
-            warnings: Arc::default(),
-            wake: Wake::default(),
-            feature_level: holdfast_common::features::FEATURE_LEVEL,
-            rejections: Arc::default(),
+            ..holdfast_base::testing::source_context()
         };
         source.reader(context, restored.to_vec()).unwrap()
     };
@@ -330,15 +312,8 @@ fn a_changed_number_of_splits_is_refused() {
     let columns = [("x", DataType::Int32)];
     let other = datagen(&test_table("datagen", &[("scan.splits", "6")], &columns)).unwrap();
     let context = SourceContext {
-        job: JobId(1),
-        subtask: 0,
-        parallelism: 1,
         clock,
-        bad_records: Arc::default(),
-        warnings: Arc::default(),
-        wake: Wake::default(),
-        feature_level: holdfast_common::features::FEATURE_LEVEL,
-        rejections: Arc::default(),
+        ..holdfast_base::testing::source_context()
     };
     let error = other.reader(context, states).err().unwrap();
     assert!(

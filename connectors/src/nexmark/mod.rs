@@ -4,8 +4,8 @@
 mod events;
 mod stream;
 
-use crate::factory::{ConnectorFactory, FactoryContext};
 use crate::generator::GeneratedSource;
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 
 use crate::generator::reader::Generator;

@@ -1,7 +1,7 @@
 //! The `print` connector: writes rows to the worker's standard output or standard error, in Flink's format.
 
-use crate::factory::{ConnectorFactory, FactoryContext};
 use arrow::record_batch::RecordBatch;
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
@@ -145,8 +145,8 @@ impl SinkWriter for PrintWriter {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::test_table;
     use arrow::array::{Float64Array, StringArray, TimestampMillisecondArray};
+    use holdfast_base::testing::test_table;
     use std::sync::Arc;
 
     #[test]

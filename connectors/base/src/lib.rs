@@ -1,0 +1,9 @@
+//! What the connectors share: the interface to the registry, and the mechanisms that several of them use.
+
+pub mod buffer_limit;
+pub mod display;
+pub mod factory;
+pub mod monotonic_time;
+pub mod snapshot_rows;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;

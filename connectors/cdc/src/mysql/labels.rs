@@ -1,0 +1,76 @@
+//! The labels of `ENUM` and `SET` columns, of which the binlog has only the numbers.
+//!
+//! The catalog's texts are in utf8mb3, so they have `?` for an emoji.
+
+use super::layout::BinlogColumn;
+use crate::error::CdcResult;
+use crate::shape::SourceTableName;
+use holdfast_sql_client::{SqlDialect, WireConnection};
+
+/// A label with this character is not known. Bytes that are not UTF-8 become it too.
+pub(super) const UNKNOWN_LABEL: char = char::REPLACEMENT_CHARACTER;
+
+/// Asks the server for the labels in which the catalog has a `?`.
+pub(super) async fn restore(
+    connection: &mut WireConnection,
+    table: &SourceTableName,
+    column: &mut BinlogColumn,
+) -> CdcResult<()> {
+    let has_emoji = matches!(
+        column.charset.as_str(),
+        "utf8mb4" | "utf16" | "utf16le" | "utf32" | "gb18030" | "binary"
+    );
+    let Some(declared) = column.declared.as_mut().filter(|_| has_emoji) else {
+        return Ok(());
+    };
+    let labels = declared.arguments.iter_mut().zip(1u32..);
+    let doubtful: Vec<_> = labels.filter(|(label, _)| label.contains('?')).collect();
+    if doubtful.is_empty() {
+        return Ok(());
+    }
+    let numbers: Vec<_> = doubtful
+        .iter()
+        .map(|(_, number)| format!("SELECT {number} AS n"))
+        .collect();
+    // The first part of a recursive query fixes its types, so the second part's numbers are stored as labels. It needs only
+    // SELECT, and reads no row.
+    let sql = format!(
+        "WITH RECURSIVE labels AS (SELECT 0 AS n, t.{} AS label FROM (SELECT 1) AS one LEFT JOIN {} AS t ON FALSE \
+           UNION ALL SELECT asked.n, {} FROM labels, ({}) AS asked WHERE labels.n = 0) \
+         SELECT label FROM labels WHERE n > 0 ORDER BY n",
+        SqlDialect::MySql.quote(&column.name),
+        table.sql(SqlDialect::MySql),
+        if declared.base == "set" {
+            "1 << (asked.n - 1)"
+        } else {
+            "asked.n"
+        },
+        numbers.join(" UNION ALL ")
+    );
+    let mut answers = match connection.query(&sql).await {
+        // MySQL 5.7 has no such queries, and the column may be gone.
+        Err(error) if error.server_code.is_some() && error.kind.is_permanent() => Vec::new().into_iter(),
+        answers => answers?.into_iter(),
+    };
+    for (label, _) in doubtful {
+        *label = answers
+            .next()
+            .map_or_else(|| UNKNOWN_LABEL.to_string(), |[answer]| answer);
+    }
+    Ok(())
+}
+
+/// Corrects a statement's labels, which are in its client's character set, by the catalog's, which may be newer.
+pub(super) fn reconcile(stated: &mut [String], current: &[String]) {
+    let is_doubtful = |label: &String| !label.is_ascii() && !current.contains(label);
+    let is_in_place = |(label, now)| label == now || is_doubtful(label);
+    if stated.len() <= current.len() && stated.iter().zip(current).all(is_in_place) {
+        for (label, now) in stated
+            .iter_mut()
+            .zip(current)
+            .filter(|(_, now)| !now.contains(UNKNOWN_LABEL))
+        {
+            label.clone_from(now);
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The columns of a table at a point of the binlog. Pure.
+//!
+//! By default the binlog has neither the names of columns, nor their signs, character sets or `ENUM` labels. The catalog has
+//! them only for the present. So a position stores them, and each `ALTER TABLE` in the binlog is applied to them.
+
+use super::labels::{self, UNKNOWN_LABEL};
+use crate::declared::SourceColumnType;
+use crate::shape::{SourceTableName, SourceValueKind};
+use holdfast_sql_client::SqlDialect;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BinlogColumn {
+    pub name: String,
+    /// As in `information_schema.COLUMNS`, like `int unsigned` or `enum('a','b')`; empty until the catalog was asked.
+    pub column_type: String,
+    /// Empty for bytes and other types.
+    pub charset: String,
+    /// By the last statement that defined it. The catalog may be several statements ahead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<SourceColumnType>,
+}
+
+impl BinlogColumn {
+    pub(super) fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn defined(name: &str, declared: Option<SourceColumnType>) -> Self {
+        Self {
+            declared,
+            ..Self::named(name)
+        }
+    }
+
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        self.name.to_lowercase() == name.to_lowercase()
+    }
+
+    pub(super) fn base_type(&self) -> &str {
+        self.column_type.split(['(', ' ']).next().unwrap_or_default()
+    }
+
+    pub(super) fn kind(&self) -> SourceValueKind {
+        match self.base_type() {
+            "float" => SourceValueKind::Float,
+            "double" => SourceValueKind::Double,
+            "date" => SourceValueKind::Date,
+            "datetime" => SourceValueKind::DateTime,
+            "timestamp" => SourceValueKind::Instant,
+            "bit" => SourceValueKind::Bits,
+            "set" => SourceValueKind::Set,
+            _ if self.column_type.ends_with("zerofill") => SourceValueKind::Padded,
+            _ => SourceValueKind::Plain,
+        }
+    }
+
+    fn arguments(&self) -> &[String] {
+        self.declared.as_ref().map_or(&[], |declared| &declared.arguments)
+    }
+
+    /// Those of an `ENUM` or a `SET`; `None` for one that is not known.
+    pub(super) fn labels(&self) -> Vec<Option<String>> {
+        let known = |label: &String| (!label.contains(UNKNOWN_LABEL)).then(|| label.clone());
+        self.arguments().iter().map(known).collect()
+    }
+
+    /// Those of a time's seconds.
+    pub(super) fn fraction_digits(&self) -> usize {
+        let digits = self.arguments().first().and_then(|digits| digits.parse().ok());
+        digits.unwrap_or(0).min(6)
+    }
+
+    /// Takes from the catalog what the column's statement has not told.
+    fn complete(&mut self, now: &Self) {
+        self.name.clone_from(&now.name);
+        self.column_type.clone_from(&now.column_type);
+        if matches!(self.charset.as_str(), "" | "default")
+            || self.charset == "utf8" && now.charset == "utf8mb3"
+        {
+            self.charset.clone_from(&now.charset);
+        }
+        match &mut self.declared {
+            Some(declared) if declared.base == now.base_type() => {
+                labels::reconcile(&mut declared.arguments, now.arguments())
+            }
+            Some(_) => {}
+            None => self.declared.clone_from(&now.declared),
+        }
+    }
+}
+
+/// The layouts by their tables' qualified names.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BinlogLayouts(BTreeMap<String, (SourceTableName, Vec<BinlogColumn>)>);
+
+impl BinlogLayouts {
+    pub(super) fn get(&self, name: &SourceTableName) -> Option<&Vec<BinlogColumn>> {
+        self.0
+            .get(&name.sql(SqlDialect::MySql))
+            .map(|(_, columns)| columns)
+    }
+
+    pub(super) fn insert(&mut self, name: &SourceTableName, columns: Vec<BinlogColumn>) {
+        self.0
+            .insert(name.sql(SqlDialect::MySql), (name.clone(), columns));
+    }
+
+    pub(super) fn remove(&mut self, name: &SourceTableName) -> Option<Vec<BinlogColumn>> {
+        self.0
+            .remove(&name.sql(SqlDialect::MySql))
+            .map(|(_, columns)| columns)
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &SourceTableName> {
+        self.0.values().map(|(name, _)| name)
+    }
+
+    /// Fills in what is unknown of a table from its current columns.
+    pub(super) fn complete(&mut self, name: &SourceTableName, current: &[BinlogColumn]) {
+        let mut columns = self.remove(name).unwrap_or_else(|| current.to_vec());
+        for column in columns.iter_mut().filter(|column| column.column_type.is_empty()) {
+            if let Some(now) = current.iter().find(|now| now.is_named(&column.name)) {
+                column.complete(now);
+            }
+        }
+        self.insert(name, columns);
+    }
+}
+
+/// Where `ALTER TABLE` puts a column.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ColumnPlacement {
+    /// Where it is, or last.
+    Default,
+    First,
+    After(String),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ColumnAlteration {
+    Add {
+        name: String,
+        definition: BinlogColumnDefinition,
+        placement: ColumnPlacement,
+    },
+    Change {
+        old: String,
+        name: String,
+        definition: BinlogColumnDefinition,
+        placement: ColumnPlacement,
+    },
+    Rename {
+        old: String,
+        name: String,
+    },
+    Drop(String),
+    /// `CONVERT TO CHARACTER SET`.
+    ConvertAll(String),
+}
+
+/// What follows a column's name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct BinlogColumnDefinition {
+    pub declared: Option<SourceColumnType>,
+    pub charset: Option<String>,
+    pub is_generated: bool,
+}
+
+impl BinlogColumnDefinition {
+    pub(super) fn column(&self, name: &str) -> BinlogColumn {
+        BinlogColumn {
+            charset: self.charset.clone().unwrap_or_default(),
+            ..BinlogColumn::defined(name, self.declared.clone())
+        }
+    }
+}
+
+impl ColumnAlteration {
+    fn is_about(&self, column: &BinlogColumn) -> bool {
+        matches!(self, Self::Change { old, .. } | Self::Rename { old, .. } | Self::Drop(old) if column.is_named(old))
+    }
+
+    /// Whether the column has lost its name.
+    pub(super) fn removes(&self, column: &BinlogColumn) -> bool {
+        self.is_about(column)
+            && !matches!(self, Self::Change { name, .. } | Self::Rename { name, .. } if column.is_named(name))
+    }
+
+    /// Whether the column's values are printed differently afterwards.
+    pub(super) fn reformats(&self, column: &BinlogColumn) -> bool {
+        let Self::Change { definition, .. } = self else {
+            return false;
+        };
+        let types = column.declared.as_ref().zip(definition.declared.as_ref());
+        self.is_about(column) && types.is_some_and(|(old, new)| old.is_reformatted_by(new, SqlDialect::MySql))
+    }
+
+    /// Whether values of the column may have changed. A strict session fails where another replaces a value that does not fit.
+    pub(super) fn rewrites(&self, column: &BinlogColumn, is_strict: bool, is_mariadb: bool) -> bool {
+        let loses_characters = |charset: &str| {
+            let is_kept =
+                charset == "utf8mb4" || column.charset.is_empty() || column.charset.starts_with(charset);
+            !is_strict && !is_kept
+        };
+        // MariaDB's JSON is another name for LONGTEXT.
+        let stored = |declared: &SourceColumnType| match declared.base.as_str() {
+            "json" if is_mariadb => SourceColumnType {
+                base: "longtext".to_owned(),
+                ..declared.clone()
+            },
+            _ => declared.clone(),
+        };
+        match self {
+            Self::ConvertAll(charset) => loses_characters(charset),
+            Self::Change { definition, .. } if self.is_about(column) => {
+                let types = column.declared.as_ref().zip(definition.declared.as_ref());
+                definition.is_generated
+                    || definition.charset.as_deref().is_some_and(loses_characters)
+                    || types.is_some_and(|(old, new)| {
+                        !stored(old).is_kept_by(&stored(new), SqlDialect::MySql, is_strict)
+                    })
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Applies one statement. Its clauses name the columns from before it, so they can swap two names. A statement that the columns
+/// already reflect changes nothing.
+pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -> Vec<BinlogColumn> {
+    use ColumnAlteration::{Add, Change, ConvertAll, Drop, Rename};
+    let altered =
+        |column: &BinlogColumn| match alterations.iter().find(|alteration| alteration.is_about(column)) {
+            Some(Drop(_)) => None,
+            Some(Change { name, definition, .. }) => Some(definition.column(name)),
+            Some(Rename { name, .. }) => Some(BinlogColumn {
+                name: name.clone(),
+                ..column.clone()
+            }),
+            _ => Some(column.clone()),
+        };
+    let mut columns: Vec<_> = before.iter().filter_map(altered).collect();
+    for alteration in alterations {
+        let (Add { name, placement, .. } | Change { name, placement, .. }) = alteration else {
+            continue;
+        };
+        let column = match (
+            alteration,
+            columns.iter().position(|column| column.is_named(name)),
+        ) {
+            (Add { definition, .. }, None) => definition.column(name),
+            (Change { .. }, Some(index)) if *placement != ColumnPlacement::Default => columns.remove(index),
+            _ => continue,
+        };
+        let index = match placement {
+            ColumnPlacement::Default => None,
+            ColumnPlacement::First => Some(0),
+            ColumnPlacement::After(other) => columns
+                .iter()
+                .position(|column| column.is_named(other))
+                .map(|index| index + 1),
+        };
+        columns.insert(index.unwrap_or(columns.len()), column);
+    }
+    for alteration in alterations {
+        let ConvertAll(charset) = alteration else { continue };
+        for column in columns
+            .iter_mut()
+            .filter(|column| !matches!(column.charset.as_str(), "" | "binary"))
+        {
+            column.column_type.clear();
+            column.charset.clone_from(charset);
+        }
+    }
+    columns
+}

@@ -1,0 +1,130 @@
+//! The connection on which MySQL or MariaDB sends its binlog, as to a replica.
+
+use super::binlog::{BinlogDecoder, BinlogServer};
+use crate::database::{ChangeLog, ChangeLogEvent, LoggedChange};
+use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
+use crate::position::{BinlogPosition, ChangeLogPosition};
+use holdfast_sql_client::{DatabaseUrl, SqlDialect, WireConnection};
+
+const COM_BINLOG_DUMP: u8 = 0x12;
+const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
+const BINLOG_THROUGH_GTID: u16 = 4;
+/// The offset of a file's first event.
+pub(super) const FIRST_EVENT: u64 = 4;
+pub(super) const GRANT_ADVICE: &str =
+    "the user needs GRANT SELECT, REPLICATION SLAVE, REPLICATION CLIENT ON *.*";
+/// Checksums, a heartbeat twice a second, and MariaDB's GTID events. Newer servers read the names with `source`.
+const REPLICA_SETTINGS: &str = "SET @master_binlog_checksum = @@global.binlog_checksum, \
+    @source_binlog_checksum = @@global.binlog_checksum, @master_heartbeat_period = 500000000, \
+    @source_heartbeat_period = 500000000, @mariadb_slave_capability = 4";
+
+pub(crate) struct BinlogStream {
+    pub(super) connection: WireConnection,
+    pub(super) decoder: BinlogDecoder,
+}
+
+fn stream_error(error: holdfast_sql_client::Error) -> CdcError {
+    match error.server_code.as_deref() {
+        Some("1236") => CdcError::Permanent(format!(
+            "the server cannot send its binlog from the job's position: {error}; unless two readers have the same \
+             'server-id', the binlog was purged (see binlog_expire_logs_seconds) or a database failover has lost it; \
+             {START_AGAIN}"
+        )),
+        Some("4052") => CdcError::Permanent(format!("{error}; give each job its own 'server-id'")),
+        _ => with_advice(error, GRANT_ADVICE),
+    }
+}
+
+/// Opens a connection on which the server sends its binlog from a position.
+pub(super) async fn request_binlog(
+    database: &DatabaseUrl,
+    server: &BinlogServer,
+    replica_id: u32,
+    from: &BinlogPosition,
+) -> CdcResult<WireConnection> {
+    let mut connection = WireConnection::open(database, "", true).await?;
+    connection.rows(REPLICA_SETTINGS).await?;
+    let id = replica_id.to_le_bytes();
+    let dump = |file: &str, offset: u32| {
+        [
+            &[COM_BINLOG_DUMP][..],
+            &offset.to_le_bytes(),
+            &[0; 2],
+            &id,
+            file.as_bytes(),
+        ]
+        .concat()
+    };
+    let command = match &from.gtids {
+        Some(gtids) if server.is_mariadb => {
+            let state = SqlDialect::MySql.literal(&gtids.to_string());
+            connection
+                .rows(&format!(
+                    "SET @slave_connect_state = {state}, @slave_gtid_strict_mode = 0"
+                ))
+                .await?;
+            dump("", 4)
+        }
+        Some(gtids) => {
+            let gtids = gtids.encode();
+            let length = u32::try_from(gtids.len()).unwrap_or(u32::MAX).to_le_bytes();
+            let (flags, no_file) = (BINLOG_THROUGH_GTID.to_le_bytes(), [0; 4]);
+            [
+                &[COM_BINLOG_DUMP_GTID][..],
+                &flags,
+                &id,
+                &no_file,
+                &FIRST_EVENT.to_le_bytes(),
+                &length,
+                &gtids,
+            ]
+            .concat()
+        }
+        None => {
+            let too_far = |_| {
+                CdcError::Permanent(format!(
+                    "without GTIDs, a binlog is not read beyond 4 GiB; {START_AGAIN}"
+                ))
+            };
+            dump(&from.file, from.offset.try_into().map_err(too_far)?)
+        }
+    };
+    connection.mysql_command(&command).await?;
+    Ok(connection)
+}
+
+impl ChangeLog for BinlogStream {
+    fn connection(&mut self) -> &mut WireConnection {
+        &mut self.connection
+    }
+
+    fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
+        loop {
+            if let Some(event) = self.decoder.next_event()? {
+                return Ok(event);
+            }
+            match self.connection.poll_log().map_err(stream_error)? {
+                Some(event) => self.decoder.decode(event)?,
+                None => return Ok(ChangeLogEvent::NeedsInput),
+            }
+        }
+    }
+
+    fn change(&self) -> &LoggedChange {
+        &self.decoder.change
+    }
+
+    fn position(&self) -> ChangeLogPosition {
+        ChangeLogPosition::Binlog(self.decoder.position.clone())
+    }
+
+    fn has_reached(&self, position: &ChangeLogPosition) -> bool {
+        let ChangeLogPosition::Binlog(other) = position else {
+            return false;
+        };
+        match (&self.decoder.position.gtids, &other.gtids) {
+            (Some(own), Some(other)) => own.includes(other),
+            _ => self.decoder.reached >= other.coordinates(),
+        }
+    }
+}

@@ -1,0 +1,501 @@
+//! A table of the script: its options, and the columns that the job reads. Pure.
+
+use super::mysql::gtid::GtidSet;
+use super::shape::SourceTableName;
+use arrow::datatypes::{DataType, SchemaRef};
+use holdfast_dataflow::connector::{Changelog, ConnectorError};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_dataflow::zone::Zone;
+use holdfast_sql_client::{DatabaseUrl, SqlDialect};
+use regex::{Regex, RegexBuilder};
+
+pub(super) const COMMON_KEYS: &[&str] = &[
+    "hostname",
+    "port",
+    "username",
+    "password",
+    "database-name",
+    "table-name",
+    "connect.timeout",
+    "scan.startup.mode",
+    "scan.incremental.snapshot.chunk.size",
+    "scan.read-changelog-as-append-only.enabled",
+];
+pub(super) const POSTGRES_KEYS: &[&str] = &[
+    "schema-name",
+    "slot.name",
+    "decoding.plugin.name",
+    "changelog-mode",
+    "scan.lsn-commit.checkpoints-num-delay",
+];
+pub(super) const MYSQL_KEYS: &[&str] = &[
+    "server-id",
+    "server-time-zone",
+    "scan.startup.timestamp-millis",
+    "scan.startup.specific-offset.file",
+    "scan.startup.specific-offset.pos",
+    "scan.startup.specific-offset.gtid-set",
+    "scan.startup.specific-offset.skip-events",
+    "scan.startup.specific-offset.skip-rows",
+];
+/// They tune parts of Flink CDC that have no counterpart here.
+const KEYS_WITHOUT_EFFECT: &[&str] = &[
+    "chunk-key.even-distribution.factor.lower-bound",
+    "chunk-key.even-distribution.factor.upper-bound",
+    "chunk-meta.group.size",
+    "connect.max-retries",
+    "connection.pool.size",
+    "heartbeat.interval",
+    "heartbeat.interval.ms",
+    "scan.binlog.newly-added-table.enabled",
+    "scan.include-partitioned-tables.enabled",
+    "scan.incremental.close-idle-reader.enabled",
+    "scan.incremental.snapshot.backfill.skip",
+    "scan.incremental.snapshot.chunk.key-column",
+    "scan.incremental.snapshot.enabled",
+    "scan.incremental.snapshot.unbounded-chunk-first.enabled",
+    "scan.newly-added-table.enabled",
+    "scan.parse.online.schema.changes.enabled",
+    "scan.snapshot.fetch.size",
+    "server-time-zone",
+    "split-key.even-distribution.factor.lower-bound",
+    "split-key.even-distribution.factor.upper-bound",
+    "use.legacy.json.format",
+];
+/// The options after `debezium.` that are read, beside `database.ssl*`. The job warns of others.
+pub(super) const DEBEZIUM_KEYS: &[&str] = &[
+    "plugin.name",
+    "publication.autocreate.mode",
+    "publication.name",
+    "skipped.operations",
+    "slot.drop.on.stop",
+    "slot.name",
+    "snapshot.mode",
+    "truncate.handling.mode",
+];
+const SYSTEM_SCHEMAS: [&str; 5] = [
+    "information_schema",
+    "mysql",
+    "performance_schema",
+    "pg_catalog",
+    "sys",
+];
+
+/// Where a job without a checkpoint begins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum CdcStartup {
+    Initial,
+    SnapshotOnly,
+    Latest,
+    /// The oldest binlog, or where the slot stands.
+    Earliest,
+    Timestamp {
+        epoch_ms: i64,
+    },
+    Offset {
+        file: String,
+        offset: u64,
+        gtids: Option<GtidSet>,
+        rows_skipped: u64,
+    },
+}
+
+impl CdcStartup {
+    pub(super) fn has_snapshot(&self) -> bool {
+        matches!(self, Self::Initial | Self::SnapshotOnly)
+    }
+
+    fn of(options: &Options<'_>, dialect: SqlDialect) -> Result<Self, ConnectorError> {
+        const KEY: &str = "scan.startup.mode";
+        let modes: &[&str] = match dialect {
+            SqlDialect::Postgres => &["initial", "snapshot", "latest-offset", "committed-offset"],
+            SqlDialect::MySql => &[
+                "initial",
+                "snapshot",
+                "latest-offset",
+                "earliest-offset",
+                "specific-offset",
+                "timestamp",
+            ],
+        };
+        Ok(match options.choice(KEY, modes)? {
+            "initial" => match options
+                .text("debezium.snapshot.mode")
+                .map(str::to_ascii_lowercase)
+                .as_deref()
+            {
+                Some("never") => Self::Earliest,
+                Some("schema_only" | "no_data") => Self::Latest,
+                Some("initial_only") => Self::SnapshotOnly,
+                _ => Self::Initial,
+            },
+            "snapshot" => Self::SnapshotOnly,
+            "latest-offset" => Self::Latest,
+            "timestamp" => {
+                let key = "scan.startup.timestamp-millis";
+                options.required(key, "milliseconds since 1970")?;
+                Self::Timestamp {
+                    epoch_ms: number(options, key)?.unwrap_or_default(),
+                }
+            }
+            "specific-offset" => Self::offset(&Options::with_prefix(
+                options.table(),
+                "scan.startup.specific-offset.",
+            ))?,
+            _ => Self::Earliest,
+        })
+    }
+
+    fn offset(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        let invalid = || {
+            options.invalid(
+                "gtid-set",
+                "is not like 3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5 or 0-1-5",
+            )
+        };
+        let gtids = options
+            .text("gtid-set")
+            .map(|text| GtidSet::parse(text).ok_or_else(invalid))
+            .transpose()?;
+        if gtids.is_none() {
+            options.required("file", "the binlog file, unless a GTID set is given")?;
+            options.required("pos", "the offset of a transaction in the binlog file")?;
+        }
+        if number(options, "skip-events")?.is_some_and(|events: u64| events > 0) {
+            return Err(options.invalid(
+                "skip-events",
+                "is not supported; use skip-rows, or the next transaction's offset",
+            ));
+        }
+        Ok(Self::Offset {
+            file: options.text("file").unwrap_or_default().trim().to_owned(),
+            offset: number(options, "pos")?.unwrap_or_default(),
+            gtids,
+            rows_skipped: number(options, "skip-rows")?.unwrap_or_default(),
+        })
+    }
+}
+
+/// What the connector does when PostgreSQL's publication lacks a table.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PublicationMode {
+    Filtered,
+    AllTables,
+    Disabled,
+}
+
+/// How the log is reached. The tables of a job share a connection if their `identity` is the same.
+#[derive(Clone)]
+pub(super) struct LogAccess {
+    pub database: DatabaseUrl,
+    pub identity: String,
+    pub slot: String,
+    pub drops_slot: bool,
+    pub publication: String,
+    pub publication_mode: PublicationMode,
+    pub server_id: Option<u32>,
+}
+
+impl LogAccess {
+    fn of(options: &Options<'_>, dialect: SqlDialect, startup: &CdcStartup) -> Result<Self, ConnectorError> {
+        let is_postgres = dialect == SqlDialect::Postgres;
+        let host = options.required("hostname", "the database server")?;
+        let port = number(options, "port")?.unwrap_or(if is_postgres { 5432 } else { 3306 });
+        let user = options.required("username", "a user who may read the log")?;
+        let name = options.required("database-name", "the database of the table")?;
+        let parameters = options.table().options.iter().filter_map(|(key, value)| {
+            let name = key
+                .strip_prefix("jdbc.properties.")
+                .or(key.strip_prefix("debezium.database."))?;
+            Some((if name == "ssl.mode" { "sslmode" } else { name }, value.as_str()))
+        });
+        let login = (user, options.text("password"));
+        let database = DatabaseUrl::from_parts(
+            dialect,
+            (host, port),
+            is_postgres.then_some(name),
+            login,
+            parameters.clone(),
+        );
+        let mut database = database.map_err(|reason| {
+            let table = &options.table().name;
+            ConnectorError::Definition(format!(
+                "table '{table}': the connection of 'jdbc.properties.*' and 'debezium.database.*' {reason}"
+            ))
+        })?;
+        if let Some(timeout) = options.value("connect.timeout")? {
+            database.set_connect_timeout(timeout);
+        }
+        let slot = options
+            .text("slot.name")
+            .or(options.text("debezium.slot.name"))
+            .unwrap_or("holdfast");
+        let publication = options
+            .text("debezium.publication.name")
+            .unwrap_or("dbz_publication");
+        // Positions that are counted in binlog files cannot be ordered against sets of GTIDs.
+        let start = match startup {
+            CdcStartup::Initial | CdcStartup::Latest => None,
+            CdcStartup::Earliest if is_postgres => None,
+            other => Some(other),
+        };
+        let parameters: Vec<_> = parameters.collect();
+        let first_id = |ids: &str| ids.split('-').next()?.trim().parse().ok().filter(|id| *id > 0);
+        let invalid_id =
+            || options.invalid("server-id", "is not a positive number or a range like 5400-5404");
+        let modes = [
+            PublicationMode::Filtered,
+            PublicationMode::AllTables,
+            PublicationMode::Disabled,
+        ];
+        let mode = options.choice_index(
+            "debezium.publication.autocreate.mode",
+            &["filtered", "all_tables", "disabled"],
+        )?;
+        Ok(Self {
+            identity: format!("{dialect:?} {user}@{database} {parameters:?} {slot} {publication} {start:?}"),
+            database,
+            slot: slot.trim().to_owned(),
+            drops_slot: is_postgres && options.flag("debezium.slot.drop.on.stop")?,
+            publication: publication.trim().to_owned(),
+            publication_mode: modes[mode],
+            server_id: options
+                .text("server-id")
+                .map(|ids| first_id(ids).ok_or_else(invalid_id))
+                .transpose()?,
+        })
+    }
+}
+
+/// A name, or a regular expression for whole names. Case is ignored, as in Flink CDC.
+struct NamePattern {
+    text: String,
+    regex: Regex,
+}
+
+impl NamePattern {
+    fn of(options: &Options<'_>, key: &str) -> Result<Self, ConnectorError> {
+        let text = options.required(key, "a name or a regular expression")?;
+        let regex = RegexBuilder::new(&format!("^(?:{text})$"))
+            .case_insensitive(true)
+            .build();
+        Ok(Self {
+            text: text.to_owned(),
+            regex: regex.map_err(|_| options.invalid(key, "is not a valid regular expression"))?,
+        })
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        self.text == name || self.regex.is_match(name)
+    }
+}
+
+/// Where a column's values come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CdcColumnSource {
+    Stored,
+    DatabaseName,
+    SchemaName,
+    TableName,
+    CommitTime,
+    RowKind,
+}
+
+/// A column that the job reads.
+pub(super) struct CdcColumn {
+    /// Its index in the schema.
+    pub field: usize,
+    pub source: CdcColumnSource,
+    pub is_key: bool,
+}
+
+impl CdcColumn {
+    fn all(options: &Options<'_>, dialect: SqlDialect) -> Result<Vec<Self>, ConnectorError> {
+        let spec = options.table();
+        let mut columns = Vec::new();
+        for (index, field) in spec.schema.fields().iter().enumerate() {
+            let refuse = |reason: &str| Err(options.invalid_column(field.name(), reason));
+            let source = match (spec.metadata.get(&index).map(String::as_str), field.data_type()) {
+                (None, declared) if holdfast_jdbc::table::kind(declared, SqlDialect::Postgres).is_none() => {
+                    return refuse(
+                        "has a type that change data capture does not support; declare JSON and others as STRING",
+                    );
+                }
+                (None, _) => CdcColumnSource::Stored,
+                (Some("database_name"), DataType::Utf8) => CdcColumnSource::DatabaseName,
+                (Some("schema_name"), DataType::Utf8) if dialect == SqlDialect::Postgres => {
+                    CdcColumnSource::SchemaName
+                }
+                (Some("table_name"), DataType::Utf8) => CdcColumnSource::TableName,
+                (Some("op_ts"), DataType::Timestamp(..)) => CdcColumnSource::CommitTime,
+                (Some("row_kind"), DataType::Utf8) => CdcColumnSource::RowKind,
+                (Some(key), _) => {
+                    return refuse(&format!(
+                        "has the unknown metadata '{key}', or the wrong type for it; there are op_ts as TIMESTAMP_LTZ(3), and \
+                         database_name, table_name, row_kind and PostgreSQL's schema_name as STRING"
+                    ));
+                }
+            };
+            let is_key = spec.primary_key.contains(&index);
+            if is_key || !spec.unread.contains(&index) {
+                columns.push(Self {
+                    field: index,
+                    source,
+                    is_key,
+                });
+            }
+        }
+        Ok(columns)
+    }
+}
+
+pub(super) struct CdcTable {
+    /// Its name in the script.
+    pub name: String,
+    pub schema: SchemaRef,
+    pub columns: Vec<CdcColumn>,
+    pub access: LogAccess,
+    /// PostgreSQL's database.
+    pub database_name: Option<String>,
+    /// PostgreSQL's schemas, or MySQL's databases.
+    schemas: NamePattern,
+    tables: NamePattern,
+    pub startup: CdcStartup,
+    pub chunk_rows: usize,
+    pub changelog: Changelog,
+    /// Whether the job needs only the primary key of a retraction.
+    pub retracts_by_key: bool,
+    pub zone: Option<Zone>,
+    /// The letters of `debezium.skipped.operations`.
+    pub skipped_operations: Vec<u8>,
+    /// The number of completed checkpoints that the slot stays behind.
+    pub checkpoints_delay: usize,
+    pub ignored_options: Vec<String>,
+}
+
+fn number<T: std::str::FromStr>(options: &Options<'_>, key: &str) -> Result<Option<T>, ConnectorError> {
+    let number = options.text(key).map(|text| text.trim().parse()).transpose();
+    number.map_err(|_| options.invalid(key, "is not a whole number in the option's range"))
+}
+
+fn skipped_operations(options: &Options<'_>) -> Result<Vec<u8>, ConnectorError> {
+    let key = "debezium.skipped.operations";
+    let mut letters = Vec::new();
+    for word in options.text(key).unwrap_or_default().split(',').map(str::trim) {
+        match word {
+            "c" | "u" | "d" | "t" => letters.extend(word.bytes()),
+            "none" | "" => {}
+            _ => return Err(options.invalid(key, "is not a list of c, u, d and t, or none")),
+        }
+    }
+    letters.extend((options.text("debezium.truncate.handling.mode") == Some("skip")).then_some(b't'));
+    Ok(letters)
+}
+
+impl CdcTable {
+    pub(super) fn new(spec: &TableSpec, dialect: SqlDialect) -> Result<Self, ConnectorError> {
+        let is_postgres = dialect == SqlDialect::Postgres;
+        let given = spec.options.keys().map(String::as_str);
+        let mut known = [
+            COMMON_KEYS,
+            if is_postgres { POSTGRES_KEYS } else { MYSQL_KEYS },
+            KEYS_WITHOUT_EFFECT,
+        ]
+        .concat();
+        known.extend(
+            given
+                .clone()
+                .filter(|key| key.starts_with("debezium.") || key.starts_with("jdbc.properties.")),
+        );
+        let options = Options::new(spec, &known)?;
+        let is_ignored = |key: &&str| {
+            key.strip_prefix("debezium.")
+                .is_some_and(|key| !DEBEZIUM_KEYS.contains(&key) && !key.starts_with("database.ssl"))
+        };
+        let startup = CdcStartup::of(&options, dialect)?;
+        let is_upsert = options.choice("changelog-mode", &["all", "upsert"])? == "upsert";
+        let changelog = if options.flag("scan.read-changelog-as-append-only.enabled")?
+            || startup == CdcStartup::SnapshotOnly
+        {
+            Changelog::Append
+        } else if is_upsert {
+            Changelog::Upsert
+        } else {
+            Changelog::Retract
+        };
+        let zone = options
+            .text("server-time-zone")
+            .map(|name| Zone::parse(name.trim()))
+            .transpose();
+        let chunk_rows: Option<std::num::NonZeroUsize> =
+            number(&options, "scan.incremental.snapshot.chunk.size")?;
+        Ok(Self {
+            name: spec.name.clone(),
+            schema: spec.schema.clone(),
+            columns: CdcColumn::all(&options, dialect)?,
+            access: LogAccess::of(&options, dialect, &startup)?,
+            database_name: options
+                .text("database-name")
+                .filter(|_| is_postgres)
+                .map(str::to_owned),
+            schemas: NamePattern::of(
+                &options,
+                if is_postgres {
+                    "schema-name"
+                } else {
+                    "database-name"
+                },
+            )?,
+            tables: NamePattern::of(&options, "table-name")?,
+            startup,
+            chunk_rows: chunk_rows.map_or(usize::MAX, usize::from),
+            changelog,
+            retracts_by_key: !spec.primary_key.is_empty()
+                && (is_upsert || spec.retracts_by_key && changelog == Changelog::Retract),
+            zone: zone.map_err(|reason| options.invalid("server-time-zone", &format!("is an {reason}")))?,
+            skipped_operations: skipped_operations(&options)?,
+            // A reader is not told which of its positions a completed checkpoint has, so the newest one is never certain.
+            checkpoints_delay: number(&options, "scan.lsn-commit.checkpoints-num-delay")?
+                .unwrap_or(1)
+                .max(1),
+            ignored_options: given.filter(is_ignored).map(str::to_owned).collect(),
+        })
+    }
+
+    pub(super) fn matches(&self, name: &SourceTableName) -> bool {
+        let is_system = SYSTEM_SCHEMAS.contains(&name.schema.as_str()) && self.schemas.text != name.schema;
+        self.tables.matches(&name.table) && self.schemas.matches(&name.schema) && !is_system
+    }
+
+    /// `schema.table` as the options have them.
+    pub(super) fn pattern(&self) -> String {
+        format!("{}.{}", self.schemas.text, self.tables.text)
+    }
+
+    /// The names of the database's columns that the job reads.
+    pub(super) fn stored_columns(&self) -> impl Iterator<Item = &str> {
+        let stored = self
+            .columns
+            .iter()
+            .filter(|column| column.source == CdcColumnSource::Stored);
+        stored.map(|column| self.schema.field(column.field).name().as_str())
+    }
+
+    /// The type as which the job reads a column of the database, if it reads it.
+    pub(super) fn read_type(&self, column: &str) -> Option<&DataType> {
+        let name = self
+            .stored_columns()
+            .find(|read| read.to_lowercase() == column.to_lowercase())?;
+        Some(self.schema.field_with_name(name).ok()?.data_type())
+    }
+
+    /// Whether the job's rows depend on how the database prints a column's values.
+    pub(super) fn reads_text_of(&self, column: &str) -> bool {
+        let mut read = self.read_type(column);
+        while let Some(DataType::List(element)) = read {
+            read = Some(element.data_type());
+        }
+        matches!(read, Some(DataType::Utf8 | DataType::Binary))
+    }
+}

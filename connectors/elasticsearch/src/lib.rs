@@ -1,0 +1,58 @@
+//! The sinks for Elasticsearch and OpenSearch. All versions take the same bulk requests, so one sink serves Flink's six names.
+//!
+//! `document` turns rows into actions, `sink` buffers them on the slot thread, and `flusher` sends them through `client`.
+
+mod client;
+mod document;
+mod flusher;
+mod index;
+mod options;
+mod sink;
+#[cfg(test)]
+mod tests;
+
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
+use holdfast_dataflow::connector::{ConnectorError, Sink};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind};
+use holdfast_dataflow::graph::TableSpec;
+use std::sync::Arc;
+
+/// `'connector' = 'elasticsearch-7'`, or another of its names.
+pub struct ElasticsearchFactory(&'static ConnectorDescriptor);
+
+/// `elasticsearch-6`
+pub const ELASTICSEARCH_6: ElasticsearchFactory = ElasticsearchFactory(&descriptor("elasticsearch-6"));
+/// `elasticsearch-7`
+pub const ELASTICSEARCH_7: ElasticsearchFactory = ElasticsearchFactory(&descriptor("elasticsearch-7"));
+/// `elasticsearch-8`
+pub const ELASTICSEARCH_8: ElasticsearchFactory = ElasticsearchFactory(&descriptor("elasticsearch-8"));
+/// `opensearch`
+pub const OPENSEARCH: ElasticsearchFactory = ElasticsearchFactory(&descriptor("opensearch"));
+/// `opensearch-2`
+pub const OPENSEARCH_2: ElasticsearchFactory = ElasticsearchFactory(&descriptor("opensearch-2"));
+/// `opensearch-3`
+pub const OPENSEARCH_3: ElasticsearchFactory = ElasticsearchFactory(&descriptor("opensearch-3"));
+
+const fn descriptor(identifier: &'static str) -> ConnectorDescriptor {
+    ConnectorDescriptor {
+        feature_level: 3,
+        sink: Some(SinkKind::Upsert),
+        append_only_advice: Some(
+            "name the 'index' after a column and not after now(), so that a change finds its document",
+        ),
+        location_options: &[LocationOption::Name("index")],
+        ..ConnectorDescriptor::new(identifier)
+    }
+}
+
+impl ConnectorFactory for ElasticsearchFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        self.0
+    }
+
+    fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(Arc::new(sink::ElasticsearchSink(Arc::new(
+            options::ElasticsearchTable::new(table)?,
+        ))))
+    }
+}

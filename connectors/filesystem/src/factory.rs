@@ -1,0 +1,44 @@
+//! The factory of `filesystem`.
+
+use super::source::FileSource;
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
+use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind, SplitKind};
+use holdfast_dataflow::graph::TableSpec;
+use std::sync::Arc;
+
+/// `'connector' = 'filesystem'`.
+pub struct FileSystemFactory;
+
+impl ConnectorFactory for FileSystemFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                is_source: true,
+                sink: Some(SinkKind::Append),
+                append_only_advice: Some(
+                    "use the format 'debezium-json', or write to 'jdbc' or 'upsert-kafka' with a PRIMARY KEY",
+                ),
+                location_options: &[LocationOption::Path("path")],
+                splits: SplitKind::File,
+                ..ConnectorDescriptor::new("filesystem")
+            }
+        }
+    }
+
+    fn format_option_keys(&self, table: &TableSpec) -> Option<Vec<String>> {
+        Some(holdfast_formats::FileCodec::option_keys(table))
+    }
+
+    fn resolves_references(&self) -> bool {
+        false
+    }
+
+    fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(Arc::new(FileSource::new(table)?))
+    }
+
+    fn sink(&self, table: &TableSpec, context: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        super::sink::create(table, &context.s3)
+    }
+}

@@ -1,0 +1,30 @@
+//! The `filesystem` connector: files and directories as sources, directories and object stores as sinks.
+//!
+//! A source without `source.monitor-interval` reads the files that exist when the job first starts, and ends.
+//!
+//! A sink rolls its files at every checkpoint, so `rollover-interval` has no effect, and renames them once the checkpoint is
+//! complete. One worker commits for all subtasks, so **workers on several machines need a shared directory** or an object
+//! store. Sources need one too: any worker may have to read any file.
+
+mod factory;
+mod options;
+mod partition;
+mod path;
+mod sink;
+mod source;
+
+#[cfg(feature = "fuzzing")]
+pub use source::file_position;
+#[cfg(test)]
+mod tests;
+
+pub use factory::FileSystemFactory;
+pub use sink::names::is_result_of;
+
+use holdfast_dataflow::connector::ConnectorError;
+use std::path::Path;
+
+/// The error of an operation on a file.
+fn io_error(action: &str, path: &Path, error: &std::io::Error) -> ConnectorError {
+    ConnectorError::Io(format!("cannot {action} '{}': {error}", path.display()))
+}

@@ -1,0 +1,498 @@
+//! The `filesystem` sink on a local directory. A file is written under a hidden name, synced at the barrier, and renamed when
+//! the checkpoint is complete. Any worker may commit the files of all subtasks, so all workers must share the directory.
+
+use super::names::{self, WriterNames};
+use super::output::SinkOptions;
+use super::part::{FirstFailure, PartFile, PartWriter, checksum};
+use crate::io_error;
+use crate::partition::split_folder;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::inject::{self, bugs, points};
+use holdfast_common::markers::COMMITTED_ROWS_LOST;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+};
+use rustix::fs::{CWD, RenameFlags};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const VERSION: u32 = 1;
+
+/// Listings of recovery before it gives up: a directory that is never clean has another writer.
+const SWEEPS_MAX: usize = 100;
+
+/// Makes the names in an open directory durable. Handed in, so that tests can fail it.
+pub(super) type SyncDirectory = fn(&File) -> std::io::Result<()>;
+
+/// Makes a directory's names durable. Only what the sync itself reports is a failed sync, after which a worker ends: a
+/// directory that cannot be opened is tried again.
+fn sync_directory(sync: SyncDirectory, directory: &Path) -> Result<(), ConnectorError> {
+    let opened = File::open(directory).map_err(|e| io_error("open", directory, &e))?;
+    holdfast_storage::sync_names(&opened, sync).map_err(|e| sync_error(directory, &e))
+}
+
+/// The directory of a partition.
+fn below(directory: &Path, folder: &str) -> PathBuf {
+    folder
+        .split_terminator('/')
+        .fold(directory.to_owned(), |path, name| path.join(name))
+}
+
+/// A checked sink table.
+pub(super) struct LocalSink {
+    directory: PathBuf,
+    output: Arc<SinkOptions>,
+    sync: SyncDirectory,
+}
+
+/// A durable file that waits under a hidden name.
+#[derive(Debug, Serialize, Deserialize)]
+struct PreparedFile {
+    v: u32,
+    dir: PathBuf,
+    /// Its partition, which is part of `dir`, too.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    folder: String,
+    tmp: String,
+    name: String,
+    size: u64,
+    crc32c: u32,
+    rows: u64,
+}
+
+impl LocalSink {
+    pub(super) fn new(directory: PathBuf, output: Arc<SinkOptions>) -> Self {
+        Self {
+            directory,
+            output,
+            sync: File::sync_all,
+        }
+    }
+
+    /// With another way to make a directory durable.
+    #[cfg(test)]
+    pub(super) fn syncing_by(mut self, sync: SyncDirectory) -> Self {
+        self.sync = sync;
+        self
+    }
+
+    /// Wanted files in the directory and its partitions, by their paths below it. There may be millions of others.
+    /// The directories that are there are added to `listed`.
+    fn list(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        listed: &mut BTreeSet<PathBuf>,
+    ) -> Result<Vec<String>, ConnectorError> {
+        use std::io::ErrorKind::{NotADirectory, NotFound};
+        let (mut paths, mut folders) = (Vec::new(), vec![(String::new(), 0)]);
+        while let Some((folder, depth)) = folders.pop() {
+            let directory = below(&self.directory, &folder);
+            let failed = |e: std::io::Error| io_error("list", &directory, &e);
+            let entries = match std::fs::read_dir(&directory) {
+                Err(e) if e.kind() == NotFound || (depth > 0 && e.kind() == NotADirectory) => continue,
+                other => other.map_err(failed)?,
+            };
+            listed.insert(directory.clone());
+            for entry in entries {
+                // Names that are not UTF-8 are not ours.
+                let name = entry
+                    .map_err(failed)?
+                    .file_name()
+                    .into_string()
+                    .unwrap_or_default();
+                if is_wanted(&name) {
+                    paths.push(format!("{folder}{name}"));
+                } else if self
+                    .output
+                    .partitioning
+                    .prefix(depth)
+                    .is_some_and(|prefix| name.starts_with(prefix))
+                {
+                    folders.push((format!("{folder}{name}/"), depth + 1));
+                }
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Removes abandoned files until a listing shows none, and then once more.
+    ///
+    /// A commit that still runs elsewhere, of a checkpoint that is being undone, may give a file its visible name while
+    /// the directory is listed, so that the listing shows neither name. It can do so once per file, and not after the
+    /// hidden name was removed: the second of two listings shows what the first one missed, and after a listing without
+    /// abandoned files nothing of them can come back.
+    pub(super) fn sweep(
+        &self,
+        mut list: impl FnMut() -> Result<Vec<String>, ConnectorError>,
+        is_abandoned: impl Fn(&str) -> bool,
+    ) -> Result<(), ConnectorError> {
+        let mut clean = 0;
+        for _ in 0..SWEEPS_MAX {
+            let abandoned: Vec<String> = list()?.into_iter().filter(|name| is_abandoned(name)).collect();
+            clean = if abandoned.is_empty() { clean + 1 } else { 0 };
+            if clean == 2 {
+                return Ok(());
+            }
+            for name in abandoned
+                .into_iter()
+                .flat_map(|path| self.output.to_remove_with(path))
+            {
+                let path = self.directory.join(name);
+                match std::fs::remove_file(&path) {
+                    Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                        return Err(io_error("remove", &path, &e));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Err(ConnectorError::Io(format!(
+            "'{}' keeps receiving files of earlier attempts; check whether a stale worker still writes there",
+            self.directory.display()
+        )))
+    }
+}
+
+impl Sink for LocalSink {
+    fn changelog(&self) -> Changelog {
+        self.output.changelog
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        holdfast_storage::create_dirs_durably(&self.directory)
+            .map_err(|e| io_error("create the directory", &self.directory, &e))?;
+        let names = WriterNames::new(
+            context.job,
+            &context.uid,
+            context.attempt,
+            context.subtask,
+            self.output.extension,
+        );
+        let parts = PartWriter::new(self.directory.clone(), names.clone(), self.output.clone());
+        Ok(Box::new(LocalWriter {
+            directory: self.directory.clone(),
+            names,
+            subtask: context.subtask,
+            parts,
+            sync: self.sync,
+        }))
+    }
+
+    fn commits(&self) -> bool {
+        true
+    }
+
+    fn stages_output(&self) -> bool {
+        true
+    }
+
+    fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        let (mut touched, mut conflict) = (BTreeSet::new(), None);
+        for (index, committable) in committables.iter().enumerate() {
+            if index > 0 {
+                inject::point(points::WORKER_COMMIT_BETWEEN)
+                    .map_err(|e| io_error("commit to", &self.directory, &e))?;
+            }
+            let prepared = decode(&committable.data)?;
+            match publish(&prepared) {
+                // It would not go away, and the others would be lost with it. Its directory may not even be there.
+                Err(error @ ConnectorError::Conflict(_)) => {
+                    conflict.get_or_insert(error);
+                }
+                other => {
+                    other?;
+                    touched.insert(prepared.dir);
+                }
+            }
+        }
+        // Also when every file was there already: the run that renamed them may have died before this.
+        touched
+            .iter()
+            .try_for_each(|dir| sync_directory(self.sync, dir))?;
+        conflict.map_or(Ok(()), Err)
+    }
+
+    fn recover(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        restored: Option<CheckpointId>,
+    ) -> Result<(), ConnectorError> {
+        let is_abandoned = |name: &str| {
+            let parsed = names::parse(split_folder(name).1, job, self.output.extension);
+            parsed.is_some_and(|name| name.is_abandoned(attempt, restored))
+        };
+        let mut listed = BTreeSet::new();
+        self.sweep(|| self.list(is_abandoned, &mut listed), is_abandoned)?;
+        // Also when nothing was left: an earlier recovery may have removed it and crashed before its sync.
+        listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
+    }
+
+    fn location(&self) -> Option<String> {
+        Some(self.directory.display().to_string())
+    }
+}
+
+fn decode(data: &[u8]) -> Result<PreparedFile, ConnectorError> {
+    let wrong = |reason: String| ConnectorError::Conflict(format!("invalid committable of a file: {reason}"));
+    let prepared: PreparedFile = serde_json::from_slice(data).map_err(|e| wrong(e.to_string()))?;
+    if prepared.v != VERSION {
+        return Err(wrong(format!(
+            "version {}, this build supports {VERSION}",
+            prepared.v
+        )));
+    }
+    Ok(prepared)
+}
+
+/// Gives a prepared file its visible name, or finds that it has it already.
+fn publish(prepared: &PreparedFile) -> Result<(), ConnectorError> {
+    let tmp = prepared.dir.join(&prepared.tmp);
+    let name = prepared.dir.join(&prepared.name);
+    match std::fs::metadata(&tmp) {
+        Ok(found) if found.len() != prepared.size => {
+            return Err(ConnectorError::Conflict(format!(
+                "prepared file '{}' has {} bytes instead of {}",
+                tmp.display(),
+                found.len(),
+                prepared.size
+            )));
+        }
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(io_error("read", &tmp, &e)),
+        _ => {}
+    }
+    match rename_noreplace(&tmp, &name) {
+        Ok(()) => Ok(()),
+        Err(_) if name.exists() && inject::bug(bugs::COMMIT_NOT_IDEMPOTENT) => write_again(&name),
+        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
+            check_published(prepared, &tmp, &name)?;
+            std::fs::remove_file(&tmp).map_err(|e| io_error("remove", &tmp, &e))
+        }
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => check_published(prepared, &tmp, &name),
+        Err(e) => Err(io_error("rename", &tmp, &e)),
+    }
+}
+
+fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(), ConnectorError> {
+    let found = match checksum(name) {
+        Ok(found) => found,
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
+            return Err(ConnectorError::Conflict(format!(
+                "neither the prepared file '{}' nor the committed file '{}' exists: {} {COMMITTED_ROWS_LOST}. One \
+                 worker commits the files of all subtasks: if workers run on several machines, '{}' must be a \
+                 directory that all of them share",
+                tmp.display(),
+                name.display(),
+                prepared.rows,
+                prepared.dir.display()
+            )));
+        }
+        Err(e) => return Err(io_error("read", name, &e)),
+    };
+    if found == (prepared.size, prepared.crc32c) {
+        return Ok(());
+    }
+    Err(ConnectorError::Conflict(format!(
+        "'{}' exists and its content differs from '{}' ({} bytes, checksum {:08x}; expected {}, {:08x})",
+        name.display(),
+        tmp.display(),
+        found.0,
+        found.1,
+        prepared.size,
+        prepared.crc32c
+    )))
+}
+
+/// Renames without ever replacing. File systems that cannot do it in one step get a hard link, then lose the old name.
+fn rename_noreplace(from: &Path, to: &Path) -> std::io::Result<()> {
+    use rustix::io::Errno;
+    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Ok(()) => Ok(()),
+        Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
+            std::fs::hard_link(from, to)?;
+            std::fs::remove_file(from)
+        }
+        Err(e) => Err(e.into()),
+    }
+}
+
+fn sync_error(path: &Path, error: &std::io::Error) -> ConnectorError {
+    ConnectorError::Sync(io_error("sync", path, error).to_string())
+}
+
+/// A seeded bug: the rows of a committed file once more, under another name.
+fn write_again(name: &Path) -> Result<(), ConnectorError> {
+    let extension = name.extension().unwrap_or_default().to_string_lossy();
+    let again = name.with_extension(format!("again.{extension}"));
+    std::fs::copy(name, &again)
+        .map(|_| ())
+        .map_err(|e| io_error("copy", name, &e))
+}
+
+struct LocalWriter {
+    directory: PathBuf,
+    names: WriterNames,
+    subtask: u32,
+    parts: PartWriter,
+    sync: SyncDirectory,
+}
+
+impl SinkWriter for LocalWriter {
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.parts.write(rows, &[])
+    }
+
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.parts.write(rows, kinds)
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        let parts = self.parts.take()?;
+        let mut job = PrepareTask {
+            directory: self.directory.clone(),
+            names: self.names.clone(),
+            subtask: self.subtask,
+            checkpoint,
+            parts,
+            failure: self.parts.failure.clone(),
+            sync: self.sync,
+        };
+        Ok(Box::new(move || job.run()))
+    }
+}
+
+/// Makes closed files durable. If it fails, or is dropped without having run, their rows are lost to this attempt.
+struct PrepareTask {
+    directory: PathBuf,
+    names: WriterNames,
+    subtask: u32,
+    checkpoint: CheckpointId,
+    parts: Vec<PartFile>,
+    failure: FirstFailure,
+    sync: SyncDirectory,
+}
+
+impl PrepareTask {
+    fn run(&mut self) -> Result<Vec<Committable>, ConnectorError> {
+        let parts = std::mem::take(&mut self.parts);
+        if parts.is_empty() {
+            return Ok(Vec::new());
+        }
+        let result = self.make_durable(parts);
+        if let Err(error) = &result {
+            self.failure.set(error);
+        }
+        result
+    }
+
+    fn make_durable(&self, parts: Vec<PartFile>) -> Result<Vec<Committable>, ConnectorError> {
+        let mut committables = Vec::with_capacity(parts.len());
+        let synced = !inject::bug(bugs::PREPARE_NOT_SYNCED);
+        let mut touched = BTreeSet::new();
+        for (index, part) in parts.into_iter().enumerate() {
+            let tmp = self.names.pending(part.number, self.checkpoint);
+            let path = part.temp.path();
+            if synced {
+                // The rows come back by replay into another file: this one is never synced again.
+                part.with_file(File::sync_all)?
+                    .map_err(|e| sync_error(path, &e))?;
+            }
+            part.verify()?;
+            let dir = below(&self.directory, &part.folder);
+            if !part.folder.is_empty() {
+                std::fs::create_dir_all(&dir).map_err(|e| io_error("create the directory", &dir, &e))?;
+            }
+            // Also folders that were there: the process that made them may have died before its sync.
+            let within = dir
+                .ancestors()
+                .take_while(|above| above.starts_with(&self.directory));
+            touched.extend(within.map(Path::to_owned));
+            rename_noreplace(path, &dir.join(&tmp)).map_err(|e| io_error("rename", path, &e))?;
+            part.temp.keep();
+            let prepared = PreparedFile {
+                v: VERSION,
+                dir,
+                folder: part.folder,
+                tmp,
+                name: self.names.committed(self.checkpoint, index),
+                size: part.size,
+                crc32c: part.crc32c,
+                rows: part.rows,
+            };
+            if inject::bug(bugs::VISIBLE_ON_PREPARE) {
+                publish(&prepared)?;
+            }
+            committables.push(Committable {
+                checkpoint: self.checkpoint,
+                subtask: self.subtask,
+                data: serde_json::to_vec(&prepared).map_err(|e| {
+                    ConnectorError::Definition(format!("the sink's path is not valid UTF-8: {e}"))
+                })?,
+            });
+        }
+        if synced {
+            touched
+                .iter()
+                .rev()
+                .try_for_each(|dir| sync_directory(self.sync, dir))?;
+        }
+        Ok(committables)
+    }
+}
+
+impl Drop for PrepareTask {
+    fn drop(&mut self) {
+        if !self.parts.is_empty() {
+            self.failure.set(&ConnectorError::Io(format!(
+                "rows prepared for checkpoint {} in '{}' were dropped before they were durable",
+                self.checkpoint,
+                self.directory.display()
+            )));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// A failed sync ends the worker. What is none must not: every worker that is asked next would end as well.
+    #[test]
+    fn only_a_sync_that_fails_is_a_failed_sync() {
+        let here = tempfile::tempdir().unwrap();
+        let has_no_sync = |_: &File| Err(rustix::io::Errno::INVAL.into());
+        assert_eq!(sync_directory(has_no_sync, here.path()), Ok(()));
+        let gone = sync_directory(File::sync_all, &here.path().join("gone"));
+        assert!(matches!(gone, Err(ConnectorError::Io(_))), "{gone:?}");
+        let broken = |_: &File| Err(rustix::io::Errno::IO.into());
+        let broken = sync_directory(broken, here.path());
+        assert!(matches!(broken, Err(ConnectorError::Sync(_))), "{broken:?}");
+    }
+
+    #[test]
+    fn a_directory_that_is_not_shared_is_named_as_a_reason_of_lost_rows() {
+        let prepared = PreparedFile {
+            v: VERSION,
+            dir: "/nonexistent/out".into(),
+            folder: String::new(),
+            tmp: ".a.pending".into(),
+            name: "a.csv".into(),
+            size: 8,
+            crc32c: 0,
+            rows: 3,
+        };
+        let error = publish(&prepared).unwrap_err();
+        let text = error.to_string();
+        assert!(matches!(error, ConnectorError::Conflict(_)), "{text}");
+        assert!(text.contains("3 committed rows are lost"), "{text}");
+        assert!(
+            text.contains("'/nonexistent/out' must be a directory that all of them share"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,602 @@
+//! Reads a subtask's Parquet or Avro files, in the same order as the text reader. A position's offset counts rows, and its
+//! identity holds the file's fingerprint.
+//!
+//! In a monitored directory a file is read once it is complete. Its fingerprint decides which subtask reads it, so the same
+//! subtask recognises it after a rename.
+
+use super::bad_input::{SKIP_FILE, reject, report_removed, was_removed};
+use super::monitor::GONE_FILES_MAX;
+use super::position::{FileIdentity, FilePosition, FileSegment, LISTED};
+use super::segments::{Segmentation, file_of, id_of, owner, segment_of, stem_of};
+use super::split::millis;
+use super::stream::{FileStat, is_gone, stat_of};
+use super::table::{FileListing, FileTable, ListedFile};
+use crate::io_error;
+use arrow::datatypes::Fields;
+use arrow::record_batch::RecordBatch;
+use holdfast_base::monotonic_time::MonotonicTime;
+use holdfast_dataflow::connector::{
+    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+};
+use holdfast_dataflow::rejection::RowOrigins;
+use holdfast_formats::{
+    BinaryCodec, ConformingReader, FileError, OpenedFile, RowChunk, Selection, identify, missing_fields,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Files that are read concurrently for event time: each holds a page of every column.
+const OPEN_MAX: usize = 16;
+/// A monitored file that stays incomplete and unchanged for this long is reported.
+const INCOMPLETE_MS: u64 = 60_000;
+/// A poll rejects so many small rows, or one large one: the worker writes dead letters between polls.
+const REJECTED_PER_POLL_MAX: usize = 256;
+const REJECTED_BYTES_SMALL: usize = 16 << 10;
+
+pub(super) struct BinaryReader {
+    table: Arc<FileTable>,
+    format: Arc<dyn BinaryCodec>,
+    context: SourceContext,
+    is_one_file: bool,
+    /// By their numbers. Of a file that has grown only the newest split is kept.
+    splits: BTreeMap<usize, BinarySplit>,
+    listed: usize,
+    /// Splits that are not finished, with their files once those are open.
+    unfinished: BTreeMap<usize, Option<OpenFile>>,
+    /// Finished splits that were not reported yet.
+    finished: VecDeque<usize>,
+    /// All files of a monitored directory at the last scan, so that unchanged ones are not opened again.
+    seen: BTreeMap<String, ScannedFile>,
+    time: MonotonicTime,
+    next_scan_ms: u64,
+    /// Of the last batch.
+    origins: Option<RowOrigins>,
+}
+
+struct BinarySplit {
+    id: String,
+    path: PathBuf,
+    position: FilePosition,
+}
+
+struct OpenFile {
+    rows: ConformingReader,
+    /// The file's rows before the split.
+    rows_before: u64,
+}
+
+struct ScannedFile {
+    stat: FileStat,
+    fingerprint: Option<u64>,
+    /// When to tell that it lacks its end.
+    report_at_ms: Option<u64>,
+}
+
+impl BinarySplit {
+    fn name(&self) -> &str {
+        self.position.moved_to.as_deref().unwrap_or(file_of(&self.id))
+    }
+
+    fn fingerprint(&self) -> Option<u64> {
+        self.position.identity.map(|identity| identity.first_line)
+    }
+
+    /// Whether the file system takes a file for this one. Two files may have the same content, and both count.
+    fn is_same_object(&self, stat: FileStat) -> bool {
+        self.position
+            .identity
+            .is_some_and(|known| known.object == stat.object)
+            || self.position.mtime_ns == stat.mtime_ns
+    }
+}
+
+/// Names the file in what goes wrong. The libraries panic on some damaged files.
+fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, FileError>) -> Result<T, ConnectorError> {
+    let result = catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|_| Err(FileError::corrupt("it cannot be decoded")));
+    result.map_err(|reason| match &reason {
+        FileError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::Io(format!(
+            "file '{}' is gone. Is its file system mounted here? If it was removed on purpose, {SKIP_FILE}",
+            path.display()
+        )),
+        FileError::Io(error) => io_error("read", path, error),
+        _ => ConnectorError::Data(format!("{}: {reason}", path.display())),
+    })
+}
+
+impl BinaryReader {
+    pub(super) fn new(
+        table: Arc<FileTable>,
+        format: Arc<dyn BinaryCodec>,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> Result<Self, ConnectorError> {
+        let mut reader = Self {
+            is_one_file: table.is_one_file(&restored),
+            table,
+            format,
+            context,
+            splits: BTreeMap::new(),
+            listed: 0,
+            unfinished: BTreeMap::new(),
+            finished: VecDeque::new(),
+            seen: BTreeMap::new(),
+            time: MonotonicTime::default(),
+            next_scan_ms: 0,
+            origins: None,
+        };
+        let files = reader.table.files_if_there(reader.is_one_file)?;
+        if restored.is_empty() && reader.table.monitor.is_none() {
+            reader.assign_files(&files);
+        }
+        for state in restored.into_iter().filter(|state| state.split_id != LISTED) {
+            let name = file_of(&state.split_id);
+            let split = BinarySplit {
+                path: files
+                    .get(name)
+                    .map_or_else(|| reader.table.root.join(name), |found| found.path.clone()),
+                position: FilePosition::decode(&state.split_id, &state.position)?,
+                id: state.split_id,
+            };
+            if reader.reads(&split.id, split.fingerprint()) {
+                let number = reader.push(split);
+                if state.finished {
+                    reader.finish(number);
+                }
+            }
+        }
+        Ok(reader)
+    }
+
+    fn assign_files(&mut self, files: &FileListing) {
+        let unit = if self.format.is_splittable() {
+            self.table.segment_bytes
+        } else {
+            u64::MAX
+        };
+        for (name, found) in files {
+            let segmentation = Segmentation::new(found.stat.size, unit);
+            for number in 0..segmentation.count {
+                let id = id_of(name, number);
+                if self.reads(&id, None) {
+                    let segment = (segmentation.count > 1).then(|| FileSegment {
+                        segmentation,
+                        begin: segmentation.begin_of(number),
+                        number,
+                    });
+                    let position = FilePosition {
+                        segment,
+                        size: found.stat.size,
+                        ..FilePosition::default()
+                    };
+                    self.push(BinarySplit {
+                        id,
+                        path: found.path.clone(),
+                        position,
+                    });
+                }
+            }
+        }
+    }
+
+    fn reads(&self, id: &str, fingerprint: Option<u64>) -> bool {
+        let (me, all) = (self.context.subtask, self.context.parallelism);
+        match fingerprint.filter(|_| self.table.monitor.is_some() && !self.is_one_file) {
+            Some(fingerprint) => fingerprint % u64::from(all.max(1)) == u64::from(me),
+            None => owner(file_of(id), segment_of(id), all) == me,
+        }
+    }
+
+    fn push(&mut self, split: BinarySplit) -> usize {
+        let number = self.listed;
+        self.listed += 1;
+        self.splits.insert(number, split);
+        self.unfinished.insert(number, None);
+        number
+    }
+
+    fn finish(&mut self, number: usize) {
+        if self.unfinished.remove(&number).is_some() {
+            self.finished.push_back(number);
+        }
+    }
+
+    /// The next rows of a split, if it has some now.
+    fn step(&mut self, number: usize, max_rows: usize) -> Result<Option<RecordBatch>, ConnectorError> {
+        let (Some(split), Some(slot)) = (self.splits.get_mut(&number), self.unfinished.get_mut(&number))
+        else {
+            return Ok(None);
+        };
+        if slot.is_none() {
+            let opened = reading(&split.path, || {
+                open(&self.table, &*self.format, &split.path, &mut split.position)
+            })?;
+            match opened {
+                OpenOutcome::Open(opened) => {
+                    if split.position.offset == 0 && segment_of(&split.id) == 0 {
+                        report_missing_fields(&self.table, &self.context, &split.path, &opened.fields);
+                    }
+                    *slot = Some(OpenFile {
+                        rows: ConformingReader::new(opened.chunks, self.table.origins.content.clone()),
+                        rows_before: opened.rows_before,
+                    });
+                }
+                OpenOutcome::Empty { had_content } => {
+                    if had_content {
+                        report_removed(
+                            &self.context,
+                            &split.path,
+                            &format!("row {}", split.position.offset),
+                        );
+                    }
+                    self.finish(number);
+                    return Ok(None);
+                }
+                OpenOutcome::Other => {}
+            }
+        }
+        let Some(file) = slot else {
+            // A scan says what became of it.
+            self.seen.remove(split.name());
+            self.next_scan_ms = 0;
+            return Ok(None);
+        };
+        for _ in 0..REJECTED_PER_POLL_MAX {
+            let first_row = file.rows_before + split.position.offset + 1;
+            match reading(&split.path, || file.rows.next(max_rows))? {
+                Some(RowChunk::Rows(rows)) => {
+                    let path = split.path.clone();
+                    self.origins = Some(Arc::new(move |row| row_origin(&path, first_row + row as u64)));
+                    let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
+                    split.position.offset += rows.num_rows() as u64;
+                    return Ok(Some(rows));
+                }
+                Some(RowChunk::Unreadable { reason, bytes }) => {
+                    reject(&self.context, row_origin(&split.path, first_row), reason, &bytes)?;
+                    split.position.offset += 1;
+                    if bytes.len() > REJECTED_BYTES_SMALL {
+                        break;
+                    }
+                }
+                None => {
+                    self.finish(number);
+                    break;
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn row_origin(path: &Path, row: u64) -> String {
+    format!("{}, row {row}", path.display())
+}
+
+/// What opening a file finds.
+enum OpenOutcome {
+    Open(OpenedFile),
+    /// It has no bytes. It may have had some when it was listed.
+    Empty {
+        had_content: bool,
+    },
+    /// A monitored file is no longer the one that the last scan has found.
+    Other,
+}
+
+/// Opens a file at a position.
+fn open(
+    table: &FileTable,
+    format: &dyn BinaryCodec,
+    path: &Path,
+    position: &mut FilePosition,
+) -> Result<OpenOutcome, FileError> {
+    let is_watched = table.monitor.is_some();
+    let file = match File::open(path) {
+        Err(_) if is_watched && is_gone(path) => return Ok(OpenOutcome::Other),
+        file => file?,
+    };
+    let stat = stat_of(&file.metadata()?);
+    let is_begun = position.offset > 0;
+    if position.size == 0 && is_watched || stat.size == 0 && !is_watched {
+        let had_content = position.size > 0;
+        return Ok(OpenOutcome::Empty { had_content });
+    }
+    // A file that was not begun may be fixed while the job restarts.
+    if !is_watched && !is_begun && position.segment.is_none() {
+        position.size = stat.size;
+    }
+    let fingerprint = identify(format, &file, position.size.min(stat.size))?;
+    let is_other = fingerprint != position.identity.map(|identity| identity.first_line);
+    if is_watched && is_other {
+        return Ok(OpenOutcome::Other);
+    }
+    if (is_begun && is_other) || stat.size < position.size {
+        let rows = position.offset;
+        return Err(FileError::Modified(format!(
+            "it was changed after {rows} rows had been read, and files of a source must not change: restore it, \
+             or else {SKIP_FILE}"
+        )));
+    }
+    let first_line = fingerprint.ok_or_else(|| {
+        let reason =
+            "it is incomplete: truncated, damaged, or still being written; copy it again once it is complete";
+        FileError::Incomplete(reason.to_owned())
+    })?;
+    position.identity = Some(FileIdentity {
+        first_line,
+        object: stat.object,
+    });
+    position.mtime_ns = stat.mtime_ns;
+    let selection = Selection {
+        bytes: position.segment.map_or(0..position.size, |segment| {
+            segment.begin..segment.segmentation.begin_of(segment.number + 1)
+        }),
+        skip: position.offset,
+        columns: Some(&table.origins.content),
+    };
+    format.read(file, &selection).map(OpenOutcome::Open)
+}
+
+fn report_missing_fields(table: &FileTable, context: &SourceContext, path: &Path, found: &Fields) {
+    for missing in missing_fields(found, table.origins.content.fields()) {
+        let example = || {
+            let (path, name) = (path.display(), &missing.path);
+            format!("{path} has no column '{name}'; it has {:?}", missing.present)
+        };
+        let what = "columns that a file lacks and that are NULL in its rows";
+        context.warnings.report(what, 1, example);
+    }
+}
+
+/// Of a monitored directory.
+impl BinaryReader {
+    /// This subtask's complete files, by fingerprint and name.
+    fn complete_files(&mut self, now_ms: u64) -> Result<BTreeMap<(u64, String), ListedFile>, ConnectorError> {
+        let (mut before, mut mine) = (std::mem::take(&mut self.seen), BTreeMap::new());
+        let files = self.table.files_if_there(self.is_one_file)?;
+        for (name, found) in files.into_iter().filter(|(_, found)| found.is_wanted) {
+            let (path, stat) = (&found.path, found.stat);
+            let mut seen = match before.remove(&name).filter(|seen| seen.stat == stat) {
+                Some(seen) => seen,
+                None => {
+                    let fingerprint =
+                        match reading(path, || identify(&*self.format, &File::open(path)?, stat.size)) {
+                            Err(_) if is_gone(path) => continue,
+                            fingerprint => fingerprint?,
+                        };
+                    let reports = fingerprint.is_none() && stat.size > 0 && self.context.subtask == 0;
+                    ScannedFile {
+                        stat,
+                        fingerprint,
+                        report_at_ms: reports.then_some(now_ms + INCOMPLETE_MS),
+                    }
+                }
+            };
+            if seen.report_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+                self.context
+                    .warnings
+                    .report("incomplete files that are not read yet", 1, || {
+                        path.display().to_string()
+                    });
+            }
+            if let Some(fingerprint) = seen.fingerprint.filter(|_| self.reads(&name, seen.fingerprint)) {
+                mine.insert((fingerprint, name.clone()), found);
+            }
+            self.seen.insert(name, seen);
+        }
+        Ok(mine)
+    }
+
+    fn scan(&mut self, now_ms: u64) -> Result<(), ConnectorError> {
+        let mut free = self.complete_files(now_ms)?;
+        let (mut again, mut moved, mut lost) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, split) in &self.splits {
+            let key = (split.fingerprint().unwrap_or(0), split.name().to_owned());
+            match (!split.position.is_gone).then(|| free.remove(&key)).flatten() {
+                Some(found) => again.push((*number, key.1, found)),
+                None => moved.push((*number, key.0, split)),
+            }
+        }
+        for (number, fingerprint, split) in moved {
+            let mut alike = free
+                .range((fingerprint, String::new())..)
+                .take_while(|(key, _)| key.0 == fingerprint);
+            let key = alike
+                .find(|(_, found)| split.is_same_object(found.stat))
+                .map(|(key, _)| key.clone());
+            match key.and_then(|key| free.remove_entry(&key)) {
+                Some(((_, name), found)) => again.push((number, name, found)),
+                None => lost.push(number),
+            }
+        }
+        for (number, name, found) in again {
+            self.rebind(number, name, found);
+        }
+        for number in lost {
+            self.handle_missing(number)?;
+        }
+        if !free.is_empty() {
+            self.add_new_files(free);
+        }
+        Ok(())
+    }
+
+    fn rebind(&mut self, number: usize, name: String, found: ListedFile) {
+        let Some(mut split) = self.splits.remove(&number) else {
+            return;
+        };
+        split.path = found.path;
+        split.position.moved_to = (name != file_of(&split.id)).then_some(name);
+        split.position.is_gone = false;
+        split.position.mtime_ns = found.stat.mtime_ns;
+        if found.stat.size > split.position.size && !self.unfinished.contains_key(&number) {
+            // A finished split never speaks again, so appended blocks are a new one.
+            split.id = format!("{}//{}", stem_of(&split.id), split.position.size);
+            split.position.size = found.stat.size;
+            self.push(split);
+        } else {
+            self.splits.insert(number, split);
+        }
+    }
+
+    /// A split's file is not among the complete ones.
+    fn handle_missing(&mut self, number: usize) -> Result<(), ConnectorError> {
+        let Some(split) = self.splits.get_mut(&number) else {
+            return Ok(());
+        };
+        let replacement = self.seen.get(split.name());
+        let is_being_written = replacement.is_some_and(|seen| seen.fingerprint.is_none());
+        match self.unfinished.get(&number) {
+            // It can be read to its end as long as it is open.
+            Some(Some(_)) => {}
+            None => split.position.is_gone |= !is_being_written,
+            // Nothing was read of it: if it comes back, it is new.
+            Some(None) if split.position.offset == 0 => {
+                self.splits.remove(&number);
+                self.finish(number);
+            }
+            Some(None) if replacement.is_none() && !was_removed(&split.path, split.position.mtime_ns) => {
+                return Err(ConnectorError::Data(format!(
+                    "file '{}' is gone; the job had read {} rows of it. Is its file system mounted here? If it was removed on \
+                     purpose, {SKIP_FILE}",
+                    split.path.display(),
+                    split.position.offset
+                )));
+            }
+            Some(None) => {
+                if replacement.is_none_or(|seen| seen.stat.size == 0) {
+                    report_removed(
+                        &self.context,
+                        &split.path,
+                        &format!("row {}", split.position.offset),
+                    );
+                } else if !is_being_written {
+                    let example = || format!("{}: after row {}", split.path.display(), split.position.offset);
+                    self.context.warnings.report(
+                        "files that were replaced before they were read to their end",
+                        1,
+                        example,
+                    );
+                }
+                // Whenever it is found again, it counts as grown and is read on.
+                split.position.size = 0;
+                self.finish(number);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_new_files(&mut self, free: BTreeMap<(u64, String), ListedFile>) {
+        let gone = self.splits.iter().filter(|(_, split)| split.position.is_gone);
+        let gone: Vec<usize> = gone.map(|(number, _)| *number).collect();
+        for number in &gone[..gone.len().saturating_sub(GONE_FILES_MAX).min(free.len())] {
+            self.splits.remove(number);
+        }
+        let mut stems: BTreeSet<String> = self
+            .splits
+            .values()
+            .map(|split| stem_of(&split.id).to_owned())
+            .collect();
+        let mut new: Vec<_> = free.into_iter().collect();
+        new.sort_by(|a, b| a.0.1.cmp(&b.0.1));
+        for ((fingerprint, name), ListedFile { path, stat, .. }) in new {
+            let mut id = format!("{name}//~{fingerprint:x}");
+            while !stems.insert(id.clone()) {
+                id.push('+');
+            }
+            let position = FilePosition {
+                size: stat.size,
+                mtime_ns: stat.mtime_ns,
+                identity: Some(FileIdentity {
+                    first_line: fingerprint,
+                    object: stat.object,
+                }),
+                ..FilePosition::default()
+            };
+            self.push(BinarySplit { id, path, position });
+        }
+    }
+
+    /// Scans if that is due. Returns the time until the next scan.
+    fn watch(&mut self, interval: Duration) -> Result<Duration, ConnectorError> {
+        let longest_ms = millis(interval).saturating_mul(2).max(1_000);
+        let mut now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
+        if now_ms >= self.next_scan_ms {
+            self.scan(now_ms)?;
+            // A large directory takes longer than its interval.
+            now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
+            self.next_scan_ms = now_ms.saturating_add(millis(interval));
+        }
+        Ok(Duration::from_millis(self.next_scan_ms - now_ms))
+    }
+}
+
+impl SourceReader for BinaryReader {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        self.poll_by_event_time(max_rows, &|_| 0)
+    }
+
+    fn poll_by_event_time(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Result<SourcePoll, ConnectorError> {
+        let until_scan = self
+            .table
+            .monitor
+            .map(|interval| self.watch(interval))
+            .transpose()?;
+        if let Some(number) = self.finished.pop_front() {
+            return Ok(SourcePoll::SplitFinished(number));
+        }
+        let readable = self.unfinished.keys().copied().take(OPEN_MAX);
+        let Some(split) = readable.min_by_key(|number| event_time_ms(*number)) else {
+            // Event time must not wait for a subtask that can never have the table's one file.
+            let may_get_more = !self.is_one_file || self.reads(&self.table.own_name(), None);
+            return Ok(until_scan
+                .filter(|_| may_get_more)
+                .map_or(SourcePoll::End, SourcePoll::Pending));
+        };
+        Ok(match self.step(split, max_rows.max(1))? {
+            Some(rows) => SourcePoll::Batch(SourceBatch { split, rows }),
+            None => SourcePoll::Pending(Duration::ZERO),
+        })
+    }
+
+    fn origins(&self) -> Option<RowOrigins> {
+        self.origins.clone()
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.splits_from(0)
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        let id = |number| {
+            self.splits
+                .get(&number)
+                .map(|split| split.id.clone())
+                .unwrap_or_default()
+        };
+        (first..self.listed).map(id).collect()
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        let state = |id: &str, position: &FilePosition, finished| SplitState {
+            split_id: id.to_owned(),
+            position: position.encode(),
+            finished,
+        };
+        if self.splits.is_empty() && self.table.monitor.is_none() {
+            return Ok(vec![state(LISTED, &FilePosition::default(), true)]);
+        }
+        let splits = self.splits.iter();
+        Ok(splits
+            .map(|(number, split)| state(&split.id, &split.position, !self.unfinished.contains_key(number)))
+            .collect())
+    }
+}

@@ -1,0 +1,96 @@
+//! Recognises a file by its content after it was renamed, copied or compressed.
+
+use super::header::BYTE_ORDER_MARK;
+use super::position::{FilePosition, TAIL_BYTES};
+use super::stream::{beginning_of, checksum, has_text_tail};
+use super::table::ListedFile;
+use crate::io_error;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_formats::TextDecoder;
+use memchr::memchr;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+/// Hash of the line of a file's first row; `None` as long as there is none. It never changes while the file grows, and is that
+/// of a compressed copy, too. Very long lines count by their beginning.
+pub(super) fn first_line(path: &Path, decoder: &dyn TextDecoder) -> Result<Option<u64>, ConnectorError> {
+    let Some((head, is_all)) = beginning_of(path)? else {
+        return Ok(None);
+    };
+    let text = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
+    let before = match decoder.parse_header(text, false) {
+        Ok(beginning) => beginning.map_or(text.len(), |beginning| beginning.before.bytes),
+        // The reader of the file reports the error.
+        Err(_) => 0,
+    };
+    let rows = text.get(before..).unwrap_or_default();
+    let line = memchr(b'\n', rows).map(|length| &rows[..length]);
+    let line = line.or((!is_all).then_some(text));
+    // 0 means none.
+    Ok(line.map(|line| xxhash_rust::xxh3::xxh3_64(line).max(1)))
+}
+
+/// How a file holds what was read of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ContentMatch {
+    Same,
+    /// It was compressed.
+    Compressed,
+}
+
+/// Whether a file begins with all that was read up to a position.
+pub(super) fn content_match(
+    found: &ListedFile,
+    position: &FilePosition,
+    decoder: &dyn TextDecoder,
+) -> Result<Option<ContentMatch>, ConnectorError> {
+    let same = Some(ContentMatch::Same);
+    let Some(tail) = position.tail else {
+        let is_same = found.stat.size == position.size && found.stat.mtime_ns == position.mtime_ns;
+        return Ok(same.filter(|_| position.offset == 0 || is_same || has_text_tail(&found.path, position)));
+    };
+    if found.stat.size >= position.offset
+        && bytes_before(&found.path, position.offset)?.is_some_and(|bytes| checksum(&bytes) == tail)
+    {
+        return Ok(same);
+    }
+    let is_long_enough = decompressed_bytes(found)?.is_some_and(|length| length >= position.offset);
+    let is_compressed = is_long_enough
+        && position.first_line().is_some()
+        && first_line(&found.path, decoder)? == position.first_line();
+    Ok(is_compressed.then_some(ContentMatch::Compressed))
+}
+
+/// Whether a file is a copy of another's beginning, or of all of it.
+pub(super) fn is_copy_of(copy: &ListedFile, original: &Path) -> Result<bool, ConnectorError> {
+    let size = copy.stat.size;
+    let end = bytes_before(&copy.path, size)?;
+    Ok(size > 0 && end.is_some() && end == bytes_before(original, size)?)
+}
+
+/// The bytes just before an offset; `None` if the file has none there, or is gone.
+fn bytes_before(path: &Path, offset: u64) -> Result<Option<Vec<u8>>, ConnectorError> {
+    let length = offset.min(u64::from(TAIL_BYTES));
+    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+    let read = File::open(path).and_then(|file| file.read_exact_at(&mut bytes, offset - length));
+    match read {
+        Ok(()) => Ok(Some(bytes)),
+        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(None),
+        Err(e) => Err(io_error("read", path, &e)),
+    }
+}
+
+/// How long the text in a file is that was compressed with gzip: it says so at its end, up to 4 GiB.
+fn decompressed_bytes(found: &ListedFile) -> Result<Option<u64>, ConnectorError> {
+    let head = bytes_before(&found.path, 2)?;
+    let end = bytes_before(&found.path, found.stat.size)?;
+    let length = end
+        .as_deref()
+        .and_then(<[u8]>::last_chunk)
+        .map(|length| u32::from_le_bytes(*length));
+    Ok(length
+        .filter(|_| head.is_some_and(|head| head == [0x1f, 0x8b]))
+        .map(u64::from))
+}

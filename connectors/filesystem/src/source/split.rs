@@ -1,0 +1,291 @@
+//! One split of a text file: its position, and whether it is finished. Knows no other split.
+
+use super::line_locator::LineLocator;
+use super::position::{FilePosition, FileSegment, PendingSegments};
+use super::segment_boundary::first_record;
+use super::segments::{file_of, id_of, stem_of};
+use super::stream::{FileStat, TextStream};
+use crate::io_error;
+use holdfast_dataflow::connector::{ConnectorError, SplitState};
+use holdfast_formats::{Consumed, FileLayout, TextCodec};
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a monitored file must be unchanged before its last line is read without a line end: a minute, or so many
+/// intervals if that is longer. Programs that buffer their output leave half a line behind whenever they pause.
+const LAST_LINE_WAIT: Duration = Duration::from_secs(60);
+const LAST_LINE_INTERVALS: u32 = 10;
+
+/// A file that is read, or the segments of one that this subtask reads in turn. Of a monitored file the newest split.
+pub(super) struct FileSplit {
+    pub(super) id: String,
+    /// What callers know it by: its index among all that were ever listed.
+    pub(super) number: usize,
+    pub(super) path: PathBuf,
+    /// Its tail is computed lazily after the offset moves.
+    pub(super) position: FilePosition,
+    pub(super) finished: bool,
+    /// How the open file's records are read, once its head has said so.
+    pub(super) layout: Option<FileLayout>,
+    /// Segments to read after this one. What comes later in a file may then have been read before only by a subtask whose event
+    /// time does not count for it, so that no more rows are late than if one subtask read all.
+    pub(super) waiting: Option<PendingSegments>,
+    /// Monitored files: what the file looked like when it was last found, and found to be the same.
+    pub(super) found: Option<FileStat>,
+    /// Monitored files: it may be the copy of one that is about to be emptied, and then it was read already.
+    pub(super) is_copy: bool,
+    /// Monitored files: another subtask reads it, or it was evicted.
+    pub(super) is_dropped: bool,
+    /// Monitored files: not before this time.
+    pub(super) idle_until_ms: u64,
+    /// Monitored files: what the file looked like when it was last opened, and since when.
+    seen: Option<(FileStat, u64)>,
+    /// Unchanged for an interval: the file is at its end if that is a line's.
+    unchanged: bool,
+    /// Nothing will be appended, so the last line needs no line end.
+    complete: bool,
+    locator: Option<Arc<LineLocator>>,
+}
+
+impl FileSplit {
+    /// `complete`: the file is not monitored, and is read as it is.
+    pub(super) fn new(
+        id: String,
+        number: usize,
+        path: PathBuf,
+        position: FilePosition,
+        complete: bool,
+    ) -> Self {
+        Self {
+            id,
+            number,
+            path,
+            position,
+            finished: false,
+            layout: None,
+            waiting: None,
+            found: None,
+            is_copy: false,
+            is_dropped: false,
+            idle_until_ms: 0,
+            seen: None,
+            unchanged: complete,
+            complete,
+            locator: None,
+        }
+    }
+
+    /// What its file is called now.
+    pub(super) fn name(&self) -> &str {
+        self.position.moved_to.as_deref().unwrap_or(file_of(&self.id))
+    }
+
+    /// What a monitored file looked like when it was last found or opened; `None` if a checkpoint does not say all of it.
+    pub(super) fn last_seen(&self) -> Option<FileStat> {
+        let of_position = self.position.identity.map(|identity| FileStat {
+            size: self.position.size,
+            mtime_ns: self.position.mtime_ns,
+            object: identity.object,
+        });
+        self.found.or(of_position)
+    }
+
+    /// Whether nothing happened to a monitored file since then.
+    pub(super) fn looks_like(&self, stat: FileStat) -> bool {
+        let has_grown = self.finished && self.position.size != stat.size;
+        !self.position.is_gone && !has_grown && self.last_seen() == Some(stat)
+    }
+
+    /// Notes what a monitored file looks like now. `false` if there is nothing to read in it yet.
+    pub(super) fn observe(
+        &mut self,
+        stream: &TextStream,
+        stat: FileStat,
+        now_ms: u64,
+        interval: Duration,
+    ) -> bool {
+        let since_ms = match self.seen {
+            Some((seen, since_ms)) if seen == stat => since_ms,
+            _ => now_ms,
+        };
+        self.seen = Some((stat, since_ms));
+        let quiet_ms = now_ms.saturating_sub(since_ms);
+        self.unchanged = quiet_ms >= millis(interval);
+        if !stream.is_plain() {
+            // A partly written compressed file looks damaged, so it is not read until it stops changing.
+            self.complete = self.unchanged;
+            return self.complete;
+        }
+        if self.is_copy && !self.unchanged {
+            return false;
+        }
+        let wait = LAST_LINE_WAIT.max(interval.saturating_mul(LAST_LINE_INTERVALS));
+        self.complete = quiet_ms >= millis(wait);
+        // Of an unchanged file everything was read but a line without its end. That may still become a row, which would be
+        // late if the split were finished: event time waits for it, and no longer than this.
+        let half_a_line = self.unchanged && self.position.offset < stat.size;
+        self.complete || !half_a_line
+    }
+
+    /// Whether the last record in the window is whole, line end or not.
+    pub(super) fn ends_with(&self, stream: &TextStream) -> bool {
+        stream.at_end() && self.complete
+    }
+
+    /// Whether nothing is left of a file whose end was reached.
+    pub(super) fn is_read(&self, stream: &TextStream) -> bool {
+        self.complete || (self.unchanged && stream.window().is_empty())
+    }
+
+    /// Moves on by what was decoded.
+    pub(super) fn take(&mut self, stream: &mut TextStream, decoded: Consumed) {
+        if decoded.bytes == 0 {
+            return;
+        }
+        // A byte order mark is not a line.
+        self.position.mid_line = decoded.lines > 0 && stream.window().get(decoded.bytes - 1) != Some(&b'\n');
+        stream.advance(decoded.bytes);
+        self.position.offset = stream.offset();
+        self.position.line += decoded.lines;
+        self.position.tail = None;
+        self.position.text_tail = None;
+        self.take_next_segments();
+    }
+
+    /// Becomes the split of what was appended: a finished one never speaks again.
+    pub(super) fn continue_after_append(&mut self, number: usize) {
+        self.id = format!("{}//{}", stem_of(&self.id), self.position.offset);
+        self.number = number;
+        self.finished = false;
+    }
+
+    /// For messages: a line of the file, by its number as the decoder has it.
+    pub(super) fn location(&self, line: u64) -> String {
+        LineLocator::new(&self.path, self.first_offset()).name(line)
+    }
+
+    /// As [`Self::location`], for many lines and for later.
+    pub(super) fn locator(&mut self) -> Arc<LineLocator> {
+        let start = self.first_offset();
+        self.locator.take_if(|locator| !locator.is_for(&self.path, start));
+        let new = || Arc::new(LineLocator::new(&self.path, start));
+        self.locator.get_or_insert_with(new).clone()
+    }
+
+    /// The offset from which lines are counted.
+    fn first_offset(&self) -> u64 {
+        self.position.segment.map_or(0, |segment| segment.begin)
+    }
+}
+
+/// Of a segmented file.
+impl FileSplit {
+    /// Goes to the first record of the next segment. `false` if it has none.
+    pub(super) fn begin_segment(&mut self, format: &dyn TextCodec) -> Result<bool, ConnectorError> {
+        let Some(waiting) = self.waiting.as_mut().filter(|w| !w.segments.is_empty()) else {
+            return Ok(true);
+        };
+        let (number, segmentation) = (waiting.segments.remove(0), waiting.segmentation);
+        let cut = segmentation.begin_of(number);
+        let found = match number {
+            0 => Some(0),
+            _ => self.first_record(cut, format)?,
+        };
+        let begin = found.unwrap_or(cut);
+        self.position = FilePosition {
+            offset: begin,
+            line: if number == 0 { 1 } else { 2 },
+            segment: Some(FileSegment {
+                segmentation,
+                begin,
+                number,
+            }),
+            ..FilePosition::default()
+        };
+        Ok(found.is_some())
+    }
+
+    /// Where the next segment begins that another split reads; `None` if this one reads to the file's end.
+    pub(super) fn end(&self, format: &dyn TextCodec) -> Result<Option<u64>, ConnectorError> {
+        let Some(FileSegment {
+            segmentation, number, ..
+        }) = self.position.segment
+        else {
+            return Ok(None);
+        };
+        let mine = self.waiting.as_ref().map_or(&[][..], |waiting| &waiting.segments);
+        for (step, next) in (number + 1..segmentation.count).enumerate() {
+            if mine.get(step) == Some(&next) {
+                continue;
+            }
+            if let Some(begin) = self.first_record(segmentation.begin_of(next), format)? {
+                return Ok(Some(begin));
+            }
+        }
+        Ok(None)
+    }
+
+    fn first_record(&self, cut: u64, format: &dyn TextCodec) -> Result<Option<u64>, ConnectorError> {
+        let failed = |e: std::io::Error| io_error("read", &self.path, &e);
+        let file = File::open(&self.path).map_err(failed)?;
+        first_record(&file, cut, format).map_err(failed)
+    }
+
+    /// The segments that follow are read without a break if they are this split's, too.
+    fn take_next_segments(&mut self) {
+        let (Some(segment), Some(waiting)) = (&mut self.position.segment, &mut self.waiting) else {
+            return;
+        };
+        while waiting.segments.first() == Some(&(segment.number + 1))
+            && self.position.offset >= segment.segmentation.begin_of(segment.number + 1)
+        {
+            waiting.segments.remove(0);
+            segment.number += 1;
+        }
+    }
+
+    /// Whether a segment follows the one that has ended. It is a split of its own then.
+    pub(super) fn go_to_next_segment(&mut self, number: usize) -> bool {
+        let next = self
+            .waiting
+            .as_ref()
+            .and_then(|waiting| waiting.segments.first().copied());
+        let Some(next) = next else {
+            return false;
+        };
+        self.id = id_of(file_of(&self.id), next);
+        self.number = number;
+        self.position = FilePosition::default();
+        true
+    }
+
+    /// What a checkpoint holds of it: where it is, and what it has not begun.
+    pub(super) fn states(&self) -> impl Iterator<Item = SplitState> {
+        let waiting = self
+            .waiting
+            .as_ref()
+            .filter(|waiting| !waiting.segments.is_empty());
+        let has_begun = self.position.segment.is_some() || waiting.is_none();
+        let current = has_begun.then(|| SplitState {
+            split_id: self.id.clone(),
+            position: self.position.encode(),
+            finished: self.finished,
+        });
+        let rest = waiting.map(|waiting| SplitState {
+            split_id: id_of(file_of(&self.id), waiting.segments[0]),
+            position: FilePosition {
+                waiting: Some(waiting.clone()),
+                ..FilePosition::default()
+            }
+            .encode(),
+            finished: false,
+        });
+        current.into_iter().chain(rest)
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1)
+}

@@ -1,0 +1,447 @@
+//! A sliding window over a file's text, decompressed and converted to UTF-8. Knows no format.
+
+use super::bad_input::SKIP_FILE;
+use super::position::{FilePosition, TAIL_BYTES};
+use super::utf16::Utf16Reader;
+use crate::io_error;
+use flate2::bufread::MultiGzDecoder;
+use holdfast_common::limits::{FILE_LINE_BYTES_MAX, RECORD_BYTES_MAX, SOURCE_CHUNK_BYTES};
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_formats::{FileEncoding, HEAD_BYTES, UnsupportedContent, detect_encoding};
+use std::fs::File;
+use std::io::{BufReader, Cursor, Read, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+/// The longest record with its line end, and so what the window holds at most, unless it is one line. Whether a record is too
+/// long must not depend on where a reader began.
+pub(super) const WINDOW_BYTES_MAX: usize = RECORD_BYTES_MAX + 1;
+/// What the window grows by for a longer line. Less than a record, so that no other one gains from it.
+const LONG_LINE_STEP_BYTES: usize = RECORD_BYTES_MAX / 2;
+
+enum StreamInput {
+    /// The text is the file's bytes.
+    Plain(File),
+    /// It comes out of them, and nothing was read yet: a file that is still being written may have only half a beginning.
+    Encoded(Option<File>, FileEncoding),
+    /// It comes out of them.
+    Decoded(Box<dyn Read + Send>),
+}
+
+/// An open file.
+pub(super) struct TextStream {
+    path: PathBuf,
+    input: StreamInput,
+    buffer: Vec<u8>,
+    start: usize,
+    end: usize,
+    /// Offset of `start` in the text.
+    offset: u64,
+    /// Text still to be skipped before the window begins (what is compressed cannot be entered in the middle).
+    to_skip: u64,
+    /// Where the text ends for this reader, if not with the file: at the beginning of a record.
+    until: Option<u64>,
+    /// It is a log that may be truncated.
+    may_shrink: bool,
+    at_end: bool,
+}
+
+/// What a file system says of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FileStat {
+    pub size: u64,
+    pub mtime_ns: i64,
+    /// Hash of its inode and of when that was made: the same after a rename, and another for a new file that got the inode of
+    /// a deleted one. Some network file systems give a new one at each mount.
+    pub object: u64,
+}
+
+/// What the beginning of an open file says of it.
+pub(super) fn coding_of(path: &Path, file: &File) -> Result<FileEncoding, ConnectorError> {
+    let mut head = [0; HEAD_BYTES];
+    let length = read_head(file, &mut head).map_err(|e| io_error("read", path, &e))?;
+    detect_encoding(&head[..length]).map_err(|foreign| unreadable(path, foreign))
+}
+
+fn read_head(file: &File, head: &mut [u8]) -> std::io::Result<usize> {
+    let mut length = 0;
+    while length < head.len() {
+        match file.read_at(&mut head[length..], length as u64) {
+            Ok(0) => break,
+            Ok(read) => length += read,
+            Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(e) => return Err(e),
+        }
+    }
+    Ok(length)
+}
+
+fn unreadable(path: &Path, foreign: UnsupportedContent) -> ConnectorError {
+    ConnectorError::Data(format!(
+        "{} is {}: {}, or exclude it with 'source.path.regex-pattern'",
+        path.display(),
+        foreign.what,
+        foreign.remedy
+    ))
+}
+
+/// The text of a file whose bytes are something else.
+fn decode_content(
+    path: &Path,
+    file: File,
+    coding: FileEncoding,
+) -> Result<Box<dyn Read + Send>, ConnectorError> {
+    let damaged = |e: std::io::Error| {
+        let path = path.display();
+        ConnectorError::Data(format!(
+            "{path}: the compressed content is damaged at its beginning: {e}"
+        ))
+    };
+    let file = BufReader::with_capacity(SOURCE_CHUNK_BYTES / 4, file);
+    let mut decompressed: Box<dyn Read + Send> = match coding {
+        FileEncoding::Plain => return Ok(Box::new(file)),
+        FileEncoding::Utf16 { big_endian } => return Ok(Box::new(Utf16Reader::new(file, big_endian))),
+        FileEncoding::Gzip => Box::new(MultiGzDecoder::new(file)),
+        FileEncoding::Zstandard => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(damaged)?),
+    };
+    let mut head = Vec::new();
+    (&mut decompressed)
+        .take(HEAD_BYTES as u64)
+        .read_to_end(&mut head)
+        .map_err(damaged)?;
+    let within = detect_encoding(&head).map_err(|foreign| unreadable(path, foreign))?;
+    let whole = Cursor::new(head).chain(decompressed);
+    match within {
+        FileEncoding::Plain => Ok(Box::new(whole)),
+        FileEncoding::Utf16 { big_endian } => Ok(Box::new(Utf16Reader::new(whole, big_endian))),
+        FileEncoding::Gzip | FileEncoding::Zstandard => Err(unreadable(
+            path,
+            UnsupportedContent {
+                what: "compressed twice",
+                remedy: "decompress it once",
+            },
+        )),
+    }
+}
+
+/// The beginning of a file's text, and whether that is all of it; `None` if the file is gone, or compressed and not complete.
+pub(super) fn beginning_of(path: &Path) -> Result<Option<(Vec<u8>, bool)>, ConnectorError> {
+    let file = match File::open(path) {
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        file => file.map_err(|e| io_error("open", path, &e))?,
+    };
+    let mut head = Vec::new();
+    let read = match coding_of(path, &file)? {
+        FileEncoding::Plain => file.take(HEAD_BYTES as u64).read_to_end(&mut head),
+        coding => match decode_content(path, file, coding) {
+            Ok(text) => text.take(HEAD_BYTES as u64).read_to_end(&mut head),
+            Err(_) => return Ok(None),
+        },
+    };
+    Ok(read.ok().map(|length| (head, length < HEAD_BYTES)))
+}
+
+/// Whether nothing is at a path any more.
+pub(super) fn is_gone(path: &Path) -> bool {
+    std::fs::metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
+
+pub(super) fn stat_of(metadata: &std::fs::Metadata) -> FileStat {
+    let made = metadata.created().ok();
+    let made = made.and_then(|made| made.duration_since(std::time::UNIX_EPOCH).ok());
+    let object = [u128::from(metadata.ino()), made.map_or(0, |made| made.as_nanos())];
+    FileStat {
+        size: metadata.size(),
+        mtime_ns: metadata
+            .mtime()
+            .saturating_mul(1_000_000_000)
+            .saturating_add(metadata.mtime_nsec()),
+        object: xxhash_rust::xxh3::xxh3_64(&object.map(u128::to_le_bytes).concat()),
+    }
+}
+
+/// The bytes just before an offset.
+fn read_tail(file: &File, offset: u64) -> std::io::Result<Vec<u8>> {
+    let length = offset.min(u64::from(TAIL_BYTES));
+    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+    file.read_exact_at(&mut bytes, offset - length)?;
+    Ok(bytes)
+}
+
+pub(super) fn checksum(tail: &[u8]) -> (u16, u32) {
+    (
+        u16::try_from(tail.len()).unwrap_or(TAIL_BYTES),
+        crc32c::crc32c(tail),
+    )
+}
+
+impl TextStream {
+    /// Opens a file at a position, after checking that it is still the file that the position is of.
+    pub(super) fn open(path: &Path, position: &FilePosition) -> Result<(Self, FileStat), ConnectorError> {
+        let mut file = File::open(path).map_err(|e| io_error("open", path, &e))?;
+        let stat = stat_of(&file.metadata().map_err(|e| io_error("read", path, &e))?);
+        let coding = coding_of(path, &file)?;
+        let mut tail = Vec::new();
+        let (input, to_skip) = match coding {
+            FileEncoding::Plain => {
+                let failed = |e: std::io::Error| io_error("read", path, &e);
+                if stat.size >= position.offset {
+                    tail = read_tail(&file, position.offset).map_err(failed)?;
+                }
+                file.seek(SeekFrom::Start(position.offset)).map_err(failed)?;
+                (StreamInput::Plain(file), 0)
+            }
+            _ => (StreamInput::Encoded(Some(file), coding), position.offset),
+        };
+        if position.offset > 0 {
+            check_same(path, coding, stat, position, &tail)?;
+        }
+        let stream = Self {
+            path: path.to_owned(),
+            input,
+            start: tail.len(),
+            end: tail.len(),
+            buffer: tail,
+            offset: position.offset,
+            to_skip,
+            until: None,
+            may_shrink: false,
+            at_end: false,
+        };
+        Ok((stream, stat))
+    }
+
+    /// Whether the text is the file's bytes, so that reading can begin anywhere in it.
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self.input, StreamInput::Plain(_))
+    }
+
+    /// It is no error that the file becomes shorter while it is read.
+    pub(super) fn allow_shrinking(&mut self) {
+        self.may_shrink = true;
+    }
+
+    /// Lets the text end at an offset.
+    pub(super) fn end_at(&mut self, until: Option<u64>) {
+        self.until = until;
+    }
+
+    /// Whether more of the file follows than this reader sees.
+    pub(super) fn has_limit(&self) -> bool {
+        self.until.is_some()
+    }
+
+    /// The content from the current offset on, as far as it was read.
+    pub(super) fn window(&self) -> &[u8] {
+        &self.buffer[self.start..self.end]
+    }
+
+    /// Moves the window on.
+    pub(super) fn advance(&mut self, bytes: usize) {
+        self.start += bytes;
+        self.offset += bytes as u64;
+    }
+
+    /// Offset of the window's first byte.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Length and checksum of the bytes just before the offset, if they are the file's.
+    pub(super) fn tail(&self) -> Option<(u16, u32)> {
+        self.is_plain().then(|| self.text_tail())?
+    }
+
+    /// Length and checksum of the text just before the offset, once it was read.
+    pub(super) fn text_tail(&self) -> Option<(u16, u32)> {
+        let length = self.offset.min(u64::from(TAIL_BYTES));
+        let begin = self.start.checked_sub(usize::try_from(length).ok()?)?;
+        (self.to_skip == 0 && length > 0 || self.is_plain())
+            .then(|| checksum(&self.buffer[begin..self.start]))
+    }
+
+    /// Nothing follows the window.
+    pub(super) fn at_end(&self) -> bool {
+        self.at_end && !self.is_cut_off()
+    }
+
+    /// The record that the window begins with is longer than any may be.
+    pub(super) fn is_full(&self) -> bool {
+        self.end - self.start >= self.window_bytes_max() || self.is_cut_off()
+    }
+
+    fn window_bytes_max(&self) -> usize {
+        match self.window().get(..WINDOW_BYTES_MAX) {
+            Some(start) if memchr::memchr(b'\n', start).is_none() => FILE_LINE_BYTES_MAX + 1,
+            _ => WINDOW_BYTES_MAX,
+        }
+    }
+
+    /// What is wrong if [`Self::is_full`].
+    pub(super) fn too_long(&self) -> String {
+        match self.window_bytes_max() {
+            WINDOW_BYTES_MAX => format!(
+                "the record that begins here is longer than {RECORD_BYTES_MAX} bytes; is a quote not closed? Close it, or \
+                 write the record on one line"
+            ),
+            _ => format!("the line is longer than {FILE_LINE_BYTES_MAX} bytes: shorten or remove it"),
+        }
+    }
+
+    /// What is left of the window should have ended before the next record begins.
+    fn is_cut_off(&self) -> bool {
+        self.start < self.end && self.until == Some(self.offset + (self.end - self.start) as u64)
+    }
+
+    /// Reads one chunk more; returns how many bytes that was. `location`: file and line of the window, for an error.
+    pub(super) fn fill(&mut self, location: impl FnOnce() -> String) -> Result<usize, ConnectorError> {
+        if self.is_full() {
+            return Err(ConnectorError::Data(format!(
+                "{}: {}",
+                location(),
+                self.too_long()
+            )));
+        }
+        // The tail stays in the buffer: the file may have been replaced by the time a checkpoint needs it.
+        let gone = self.start.saturating_sub(usize::from(TAIL_BYTES));
+        self.buffer.copy_within(gone..self.end, 0);
+        self.end -= gone;
+        self.start -= gone;
+        let shown = self.end - self.start;
+        let is_long_line = shown >= WINDOW_BYTES_MAX;
+        let mut free_bytes = match is_long_line {
+            true => LONG_LINE_STEP_BYTES.min(FILE_LINE_BYTES_MAX + 1 - shown),
+            false => SOURCE_CHUNK_BYTES.min(WINDOW_BYTES_MAX - shown),
+        };
+        if let Some(until) = self.until {
+            let left = until.saturating_sub(self.offset + shown as u64);
+            free_bytes = free_bytes.min(usize::try_from(left).unwrap_or(free_bytes));
+        }
+        if free_bytes == 0 {
+            self.at_end = true;
+            return Ok(0);
+        }
+        if self.buffer.len() < self.end + free_bytes {
+            self.buffer.resize(self.end + free_bytes, 0);
+        }
+        let mut read = 0;
+        // Decompressors return small parts, and the decoder would scan a long line again after each.
+        while let part @ 1.. = self.read(free_bytes - read)? {
+            self.end += part;
+            read += part;
+            if !is_long_line || read == free_bytes {
+                break;
+            }
+        }
+        if self.to_skip > 0 {
+            let skipped = usize::try_from(self.to_skip).map_or(read, |skip| skip.min(read));
+            self.start += skipped;
+            self.to_skip -= skipped as u64;
+        }
+        if read == 0 {
+            self.reached_end()?;
+        }
+        Ok(read)
+    }
+
+    fn read(&mut self, length: usize) -> Result<usize, ConnectorError> {
+        if let StreamInput::Encoded(file, coding) = &mut self.input
+            && let Some(file) = file.take()
+        {
+            self.input = StreamInput::Decoded(decode_content(&self.path, file, *coding)?);
+        }
+        let target = &mut self.buffer[self.end..self.end + length];
+        loop {
+            let result = match &mut self.input {
+                StreamInput::Plain(file) => file.read(target),
+                StreamInput::Decoded(text) => text.read(target),
+                StreamInput::Encoded(..) => Ok(0),
+            };
+            match result {
+                Ok(read) => return Ok(read),
+                Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(e) if !self.is_plain() => {
+                    return Err(ConnectorError::Data(format!(
+                        "{}: the compressed content is damaged after byte {}: {e}",
+                        self.path.display(),
+                        self.offset
+                    )));
+                }
+                Err(e) => return Err(io_error("read", &self.path, &e)),
+            }
+        }
+    }
+
+    fn reached_end(&mut self) -> Result<(), ConnectorError> {
+        self.at_end = true;
+        let reached = self.offset + (self.end - self.start) as u64;
+        let short = match &self.input {
+            StreamInput::Plain(file) => {
+                let metadata = file.metadata().map_err(|e| io_error("read", &self.path, &e))?;
+                metadata.size() < reached && !self.may_shrink
+            }
+            StreamInput::Encoded(..) | StreamInput::Decoded(_) => self.to_skip > 0,
+        };
+        if short {
+            return Err(ConnectorError::Data(format!(
+                "file '{}' became shorter while it was read: byte {reached} is no longer there",
+                self.path.display()
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a file still has the text before a position in compressed or UTF-16 input, as after a later line was fixed.
+pub(super) fn has_text_tail(path: &Path, position: &FilePosition) -> bool {
+    let text_tail = || {
+        let (mut stream, _) = TextStream::open(path, &FilePosition::default()).ok()?;
+        while stream.offset < position.offset {
+            if stream.window().is_empty() && stream.fill(String::new).ok()? == 0 {
+                return None;
+            }
+            let left = usize::try_from(position.offset - stream.offset).unwrap_or(usize::MAX);
+            stream.advance(left.min(stream.window().len()));
+        }
+        stream.text_tail()
+    };
+    position.text_tail.is_some() && text_tail() == position.text_tail
+}
+
+fn check_same(
+    path: &Path,
+    coding: FileEncoding,
+    stat: FileStat,
+    position: &FilePosition,
+    tail: &[u8],
+) -> Result<(), ConnectorError> {
+    let reason = if coding != FileEncoding::Plain {
+        let same = stat.size == position.size && stat.mtime_ns == position.mtime_ns;
+        (!same && !has_text_tail(path, position)).then(|| {
+            format!(
+                "its size was {} bytes and is {}, or its modification time differs",
+                position.size, stat.size
+            )
+        })
+    } else if stat.size < position.offset {
+        Some(format!("it has only {} bytes now", stat.size))
+    } else {
+        let differs = position
+            .tail
+            .or(position.text_tail)
+            .is_some_and(|known| known != checksum(tail));
+        differs.then(|| "the bytes before that position differ now".to_owned())
+    };
+    let remedy = match position.segment {
+        Some(_) => "subtasks read this large file in parallel segments, so a fixed line must keep its length",
+        None => "only lines after that position may change",
+    };
+    match reason {
+        None => Ok(()),
+        Some(reason) => Err(ConnectorError::Data(format!(
+            "file '{}' was changed after it had been read up to {}: {reason}; {remedy}. Undo the change, or else {SKIP_FILE}",
+            path.display(),
+            position.location()
+        ))),
+    }
+}

@@ -1,0 +1,520 @@
+//! Reads a subtask's text files: in the order of their names or, with event time, always the one that is furthest behind. All
+//! files are splits from the start, so the order of reading makes no row late, and reading them in step lets the watermark
+//! advance. (Flink counts a file only once it is being read, and drops the rows of the next file as late.)
+//!
+//! The files of a bounded table are fixed when the job first starts. Files added later are not read after a restart either,
+//! or the result would depend on failures. A restart before the first checkpoint is a first start.
+//!
+//! In a monitored directory the reader discovers new and growing files. A file is finished once it has not changed for one
+//! interval. What is appended later becomes a new split, so a finished file never holds the watermark back. Only the newest
+//! split of a file is kept.
+
+use super::bad_input::reject;
+use super::changelog_order::by_name;
+use super::header::{failure, preamble, report_warning};
+use super::position::{FileIdentity, FilePosition, LISTED};
+use super::split::{FileSplit, millis};
+use super::stream::{FileStat, TextStream, is_gone};
+use super::table::{FileListing, FileTable};
+use holdfast_base::monotonic_time::MonotonicTime;
+use holdfast_base::snapshot_rows::SnapshotWarning;
+use holdfast_common::features::FILE_TEXT_TAIL;
+use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
+use holdfast_dataflow::connector::{
+    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+};
+use holdfast_dataflow::rejection::RowOrigins;
+use holdfast_formats::{BadRecord, Consumed, ParseFailure, TextCodec, TextDecoder};
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Between two polls of a monitored table at least so much time counts, however short its interval.
+const STEP_MS: u64 = 1_000;
+/// A poll skips so many rejected records however few rows it wants: one without rows is followed by a pause.
+const REJECTED_PER_POLL_MIN: usize = 256;
+
+pub(super) struct TextFileReader {
+    pub(super) table: Arc<FileTable>,
+    format: Arc<dyn TextCodec>,
+    pub(super) context: SourceContext,
+    /// Of a monitored table the newest split of every file.
+    pub(super) splits: Vec<FileSplit>,
+    /// Indexes in `splits` whose split was dropped.
+    pub(super) vacant: Vec<usize>,
+    /// How many splits there were, those included that a newer one of their file has replaced.
+    pub(super) listed: usize,
+    /// Open files by their place in `splits`.
+    pub(super) open: BTreeMap<usize, TextStream>,
+    pub(super) decoder: Box<dyn TextDecoder>,
+    snapshot_warning: SnapshotWarning,
+    /// Numbers of finished splits that were not reported yet.
+    pub(super) finished: VecDeque<usize>,
+    /// The table is one file. Once it was read, it may go.
+    pub(super) is_one_file: bool,
+    /// Files of a monitored directory that other subtasks read, as they were when that was decided.
+    pub(super) others: BTreeMap<String, FileStat>,
+    /// The splits were not listed yet: those of the checkpoint must be listed before others replace them.
+    pub(super) is_starting: bool,
+    time: MonotonicTime,
+    /// At this poll.
+    now_ms: u64,
+    /// Files at rest wait for it, too: those that have grown are known before more is read, or their rows would be late.
+    next_scan_ms: u64,
+    /// Of the last batch.
+    origins: Option<RowOrigins>,
+}
+
+/// What reading a split for one poll came to.
+enum ReadProgress {
+    /// Rows may be there; there is more to come.
+    More,
+    /// The split is at its end permanently.
+    Finished,
+    /// The split is at its end for now.
+    Idle,
+}
+
+impl TextFileReader {
+    pub(super) fn new(
+        table: Arc<FileTable>,
+        format: Arc<dyn TextCodec>,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> Result<Self, ConnectorError> {
+        let decoder = format.decoder(&table.origins.content, &table.origins.unread);
+        let mut reader = Self {
+            is_one_file: table.is_one_file(&restored),
+            snapshot_warning: table.snapshot_risk.warning(&context, !restored.is_empty()),
+            format,
+            table,
+            context,
+            splits: Vec::new(),
+            vacant: Vec::new(),
+            listed: 0,
+            open: BTreeMap::new(),
+            decoder,
+            finished: VecDeque::new(),
+            others: BTreeMap::new(),
+            is_starting: true,
+            time: MonotonicTime::default(),
+            now_ms: 0,
+            next_scan_ms: 0,
+            origins: None,
+        };
+        if reader.table.monitor.is_some() {
+            reader.restore_watched(restored)?;
+            reader.scan()?;
+            reader.is_starting = false;
+            return Ok(reader);
+        }
+        let files = reader.files()?;
+        // Of all subtasks: one that had no files must not take any later.
+        match restored.is_empty() {
+            true => reader.assign_files(&files)?,
+            false => reader.assign_restored(restored, &files)?,
+        }
+        Ok(reader)
+    }
+
+    /// The files that are there.
+    pub(super) fn files(&self) -> Result<FileListing, ConnectorError> {
+        let mut files = self.table.files_if_there(self.is_one_file)?;
+        if self.assigns_by_name() {
+            // A file that is renamed to another subtask's name is a new one there.
+            files.retain(|name, _| self.owner(name, 0) == self.context.subtask);
+        }
+        Ok(files)
+    }
+
+    pub(super) fn push(
+        &mut self,
+        id: String,
+        path: PathBuf,
+        position: FilePosition,
+        finished: bool,
+    ) -> &mut FileSplit {
+        let complete = self.table.monitor.is_none();
+        let mut split = FileSplit::new(id, self.listed, path, position, complete);
+        split.finished = finished;
+        if finished {
+            self.finished.push_back(split.number);
+        }
+        self.listed += 1;
+        let index = self.vacant.pop().unwrap_or(self.splits.len());
+        match self.splits.get_mut(index) {
+            Some(dropped) => *dropped = split,
+            None => self.splits.push(split),
+        }
+        &mut self.splits[index]
+    }
+
+    /// The next split to read: the open one, else the first that is neither finished nor at rest. By event time, the
+    /// least of those that may be read concurrently.
+    fn next_split(&self, event_time_ms: Option<&dyn Fn(usize) -> i64>) -> Option<usize> {
+        let now = self.now_ms;
+        let mut readable = (0..self.splits.len()).filter(|i| {
+            let split = &self.splits[*i];
+            !split.finished && split.idle_until_ms <= now
+        });
+        match event_time_ms {
+            _ if self.format.is_changelog() => {
+                let open = self.open.keys().next().copied();
+                open.or_else(|| {
+                    readable.min_by(|a, b| by_name(self.splits[*a].name(), self.splits[*b].name()))
+                })
+            }
+            None => {
+                let open = self.open.keys().next().copied();
+                open.or_else(|| readable.next())
+            }
+            Some(time) => readable
+                .take(SOURCE_FILES_OPEN_MAX)
+                .min_by_key(|i| (time(self.splits[*i].number), *i)),
+        }
+    }
+
+    /// Opens a split's file at its position. `false` if it is to rest first.
+    fn open(&mut self, index: usize) -> Result<bool, ConnectorError> {
+        if self.open.contains_key(&index) {
+            return Ok(true);
+        }
+        let split = &mut self.splits[index];
+        if split.position.segment.is_none() && !split.begin_segment(&*self.format)? {
+            self.finish(index);
+            return Ok(false);
+        }
+        let opened = TextStream::open(&split.path, &split.position);
+        let Some(interval) = self.table.monitor else {
+            let (mut stream, stat) = opened?;
+            stream.end_at(split.end(&*self.format)?);
+            (split.position.size, split.position.mtime_ns) = (stat.size, stat.mtime_ns);
+            self.open.insert(index, stream);
+            return Ok(true);
+        };
+        if opened.is_err() && is_gone(&split.path) {
+            // The next scan says what became of it.
+            split.idle_until_ms = self.next_scan_ms;
+            return Ok(false);
+        }
+        let (mut stream, stat) = opened?;
+        if !split.observe(&stream, stat, self.now_ms, interval) {
+            split.idle_until_ms = self.next_scan_ms;
+            return Ok(false);
+        }
+        stream.allow_shrinking();
+        (split.position.size, split.position.mtime_ns) = (stat.size, stat.mtime_ns);
+        split.position.identity = Some(FileIdentity {
+            first_line: split.position.first_line().unwrap_or(0),
+            object: stat.object,
+        });
+        self.open.insert(index, stream);
+        Ok(true)
+    }
+
+    /// Parses until `max_rows` rows are gathered, the poll's share of input is used up or the file ends.
+    fn step(&mut self, index: usize, max_rows: usize) -> Result<ReadProgress, ConnectorError> {
+        let Some(stream) = self.open.get_mut(&index) else {
+            return Ok(ReadProgress::More);
+        };
+        let split = &mut self.splits[index];
+        if let Some(layout) = &split.layout {
+            self.decoder.set_layout(layout);
+        }
+        // Whose a monitored file is, is asked again when more of it was read.
+        let is_claimed = self.table.monitor.is_none() || split.position.first_line().is_some();
+        let (mut work, mut rejected) = (0, 0);
+        loop {
+            let at_end = split.ends_with(stream);
+            let preamble = match split.layout {
+                Some(_) => None,
+                None => preamble(&mut *self.decoder, stream, split, at_end, &self.context.warnings)?,
+            };
+            let decoded = match preamble {
+                Some(decoded) => decoded,
+                None => match self
+                    .decoder
+                    .decode(stream.window(), at_end, split.position.line, max_rows)
+                {
+                    Ok(decoded) => decoded,
+                    Err(bad) => {
+                        work += skip_rejected(&self.context, stream, split, bad)?;
+                        rejected += 1;
+                        if rejected >= max_rows.max(REJECTED_PER_POLL_MIN) || work >= SOURCE_POLL_BYTES_MAX {
+                            return Ok(ReadProgress::More);
+                        }
+                        continue;
+                    }
+                },
+            };
+            split.take(stream, decoded);
+            work += decoded.bytes;
+            if self.decoder.rows() >= max_rows || work >= SOURCE_POLL_BYTES_MAX {
+                return Ok(ReadProgress::More);
+            }
+            if preamble.is_some() && decoded.bytes > 0 {
+                continue;
+            }
+            if !stream.at_end() {
+                let full = stream.is_full();
+                match full.then(|| self.decoder.skip_line(stream.window())).flatten() {
+                    Some(line) => split.take(stream, line),
+                    None if full && let Some(bad) = unclosed_quote(&*self.format, stream, split) => {
+                        skip_rejected(&self.context, stream, split, bad)?;
+                        return Ok(ReadProgress::More);
+                    }
+                    None => work += stream.fill(|| split.location(split.position.line))?,
+                }
+                if is_claimed {
+                    continue;
+                }
+                return Ok(ReadProgress::More);
+            }
+            return Ok(if split.is_read(stream) {
+                ReadProgress::Finished
+            } else {
+                ReadProgress::Idle
+            });
+        }
+    }
+
+    fn rows(&mut self, index: usize) -> Result<Option<SourcePoll>, ConnectorError> {
+        let kinds = self.decoder.take_kinds();
+        let lines = self.decoder.take_lines();
+        let (rows, skipped) = self.decoder.flush()?;
+        self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
+        for warning in self.decoder.take_warnings() {
+            report_warning(&self.context.warnings, &self.splits[index], warning);
+        }
+        let origin = || self.splits[index].path.display().to_string();
+        self.snapshot_warning
+            .count(self.decoder.take_snapshot_rows(), &self.context, origin);
+        if rows.num_rows() == 0 {
+            return Ok(None);
+        }
+        let split = &mut self.splits[index];
+        let locator = split.locator();
+        self.origins = Some(Arc::new(move |row| locator.name(lines.line_of(row).unwrap_or(1))));
+        let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
+        let batch = SourceBatch {
+            split: split.number,
+            rows,
+        };
+        Ok(Some(match kinds.is_empty() {
+            true => SourcePoll::Batch(batch),
+            false => SourcePoll::Changes(batch, kinds),
+        }))
+    }
+
+    /// Closes a file. A monitored one may be opened again, and must be the same up to there then. So must one that is cut, as
+    /// long as other segments of it are not finished.
+    fn close(&mut self, index: usize) {
+        self.splits[index].layout = None;
+        if let Some(stream) = self.open.remove(&index)
+            && (self.table.monitor.is_some() || self.splits[index].position.segment.is_some())
+        {
+            self.splits[index].position.tail = stream.tail();
+        }
+    }
+
+    fn finish(&mut self, index: usize) {
+        let is_plain = self.open.get(&index).is_some_and(TextStream::is_plain);
+        self.close(index);
+        let split = &mut self.splits[index];
+        split.position.text_tail = None;
+        // What was appended after the file was opened may have been read, too.
+        if is_plain {
+            split.position.size = split.position.offset;
+        }
+        self.finished.push_back(split.number);
+        if split.go_to_next_segment(self.listed) {
+            self.listed += 1;
+        } else {
+            split.finished = true;
+        }
+    }
+
+    /// A monitored file has no more for now.
+    fn rest(&mut self, index: usize) {
+        self.close(index);
+        self.splits[index].idle_until_ms = self.next_scan_ms;
+    }
+
+    fn idle(&self, interval: Duration) -> SourcePoll {
+        let wait = Duration::from_millis(self.next_scan_ms.saturating_sub(self.now_ms).max(1));
+        SourcePoll::Pending(wait.min(interval))
+    }
+}
+
+/// Moves past a record that the dead-letter table takes, and past the rows before it. Returns how many bytes that were.
+#[cold]
+fn skip_rejected(
+    context: &SourceContext,
+    stream: &mut TextStream,
+    split: &mut FileSplit,
+    bad: ParseFailure,
+) -> Result<usize, ConnectorError> {
+    let Some(BadRecord {
+        before,
+        extent,
+        length,
+    }) = bad.record
+    else {
+        return Err(failure(split, &bad));
+    };
+    let record = &stream.window()[before.bytes..][..length];
+    let mut reason = bad.reason;
+    if split.position.segment.is_some()
+        && context.parallelism > 1
+        && !context.rejections.has_dead_letter_table()
+    {
+        reason.push_str(
+            ". Subtasks read this large file in parallel segments: if you fix the line, keep its length",
+        );
+    }
+    reject(context, split.locator().name(bad.line), reason, record)?;
+    split.take(stream, before);
+    split.take(stream, extent);
+    Ok(before.bytes + extent.bytes)
+}
+
+/// The first line of a CSV record that is too long. The lines after it are probably records of their own.
+fn unclosed_quote(format: &dyn TextCodec, stream: &TextStream, split: &FileSplit) -> Option<ParseFailure> {
+    let newline = memchr::memchr(b'\n', stream.window())?;
+    let extent = Consumed {
+        bytes: newline + 1,
+        lines: 1,
+    };
+    (format.has_multiline_fields() && split.layout.is_some()).then(|| ParseFailure {
+        line: split.position.line,
+        reason: stream.too_long(),
+        record: Some(BadRecord {
+            before: Consumed::default(),
+            extent,
+            length: newline,
+        }),
+    })
+}
+
+impl TextFileReader {
+    /// The table is one file, which another subtask reads. If this one went on waiting, event time would wait for it.
+    fn is_unassigned(&self) -> bool {
+        let reader = self.owner(&self.table.own_name(), 0);
+        self.is_one_file && reader != self.context.subtask
+    }
+
+    fn poll_by(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: Option<&dyn Fn(usize) -> i64>,
+    ) -> Result<SourcePoll, ConnectorError> {
+        if let Some(interval) = self.table.monitor {
+            let longest_ms = STEP_MS.max(millis(interval) * 2);
+            self.now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
+            if self.now_ms >= self.next_scan_ms {
+                self.scan()?;
+                // A large directory takes longer than its interval: the next scan would be due at once.
+                self.now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
+                self.next_scan_ms = self.now_ms + millis(interval);
+            }
+        }
+        if let Some(index) = self.finished.pop_front() {
+            return Ok(SourcePoll::SplitFinished(index));
+        }
+        let Some(index) = self.next_split(event_time_ms) else {
+            let more = self.table.monitor.filter(|_| !self.is_unassigned());
+            return Ok(more.map_or(SourcePoll::End, |interval| self.idle(interval)));
+        };
+        if !self.open(index)? {
+            return Ok(SourcePoll::Pending(Duration::ZERO));
+        }
+        if self.table.monitor.is_some() && !self.claim(index)? {
+            return Ok(SourcePoll::Pending(Duration::ZERO));
+        }
+        let step = self.step(index, max_rows.max(1))?;
+        let rows = self.rows(index)?;
+        match (step, self.table.monitor) {
+            (ReadProgress::More, _) => {}
+            (ReadProgress::Idle, Some(_)) => self.rest(index),
+            (ReadProgress::Finished | ReadProgress::Idle, _) => {
+                self.finish(index);
+                // Its next segment gets a position at once: by that a checkpoint notices if the earlier ones have moved.
+                while !self.splits[index].finished && !self.open(index)? {}
+            }
+        }
+        Ok(rows.unwrap_or(SourcePoll::Pending(Duration::ZERO)))
+    }
+}
+
+impl SourceReader for TextFileReader {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        self.poll_by(max_rows, None)
+    }
+
+    fn poll_by_event_time(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Result<SourcePoll, ConnectorError> {
+        self.poll_by(max_rows, Some(event_time_ms))
+    }
+
+    fn origins(&self) -> Option<RowOrigins> {
+        self.origins.clone()
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.splits_from(0)
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        // Those that were replaced keep their numbers, nothing else.
+        let mut ids = vec![String::new(); self.listed.saturating_sub(first)];
+        if ids.is_empty() {
+            return ids;
+        }
+        for split in &self.splits {
+            if let Some(id) = split.number.checked_sub(first).and_then(|at| ids.get_mut(at)) {
+                id.clone_from(&split.id);
+            }
+        }
+        ids
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        let mut states = Vec::with_capacity(self.splits.len());
+        let is_legacy = self.assigns_by_name();
+        let splits = self.splits.iter_mut().enumerate();
+        for (index, split) in splits.filter(|(_, split)| !split.is_dropped) {
+            if let Some(stream) = self.open.get(&index)
+                && split.position.tail.is_none()
+            {
+                split.position.tail = stream.tail();
+                if !stream.is_plain() && !split.finished && self.context.feature_level >= FILE_TEXT_TAIL {
+                    split.position.text_tail = stream.text_tail().or(split.position.text_tail);
+                }
+            }
+            match is_legacy
+                .then(|| super::legacy_assignment::position(split))
+                .flatten()
+            {
+                Some(position) => states.push(SplitState {
+                    split_id: split.id.clone(),
+                    position: position.encode(),
+                    finished: split.finished,
+                }),
+                None => states.extend(split.states()),
+            }
+        }
+        if states.is_empty() && self.table.monitor.is_none() {
+            states.push(SplitState {
+                split_id: LISTED.to_owned(),
+                position: FilePosition::default().encode(),
+                finished: true,
+            });
+        }
+        Ok(states)
+    }
+}

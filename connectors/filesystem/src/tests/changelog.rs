@@ -1,0 +1,135 @@
+//! Files of changes: written with their kinds, and read in their order.
+#![allow(clippy::unwrap_used)]
+
+use crate::sink::tests::{COLUMNS, SinkHarness, objects, prepare};
+use crate::source::FileSource;
+use crate::source::tests::harness::{SourceHarness, append, source};
+use arrow::array::{AsArray, Int64Array, StringArray};
+use arrow::datatypes::{DataType, Int64Type};
+use arrow::record_batch::RecordBatch;
+use holdfast_base::testing::test_table;
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::{Changelog, RowKind, SourcePoll, SourceReader};
+use holdfast_dataflow::retractions::RepeatedRows;
+use std::sync::Arc;
+use tempfile::TempDir;
+
+const DEBEZIUM: (&str, &str) = ("format", "debezium-json");
+
+/// Up to `count` changes. Event time would prefer the last file.
+fn changes(reader: &mut dyn SourceReader, count: usize) -> Vec<String> {
+    let mut all = Vec::new();
+    while all.len() < count {
+        match reader.poll_by_event_time(1, &|split| -(split as i64)).unwrap() {
+            SourcePoll::Changes(batch, kinds) => {
+                let ids = batch.rows.column(0).as_primitive::<Int64Type>().values();
+                all.extend(
+                    kinds
+                        .iter()
+                        .zip(ids)
+                        .map(|(kind, id)| format!("{}{id}", kind.short())),
+                );
+            }
+            SourcePoll::Batch(_) => panic!("rows without kinds"),
+            SourcePoll::End => break,
+            SourcePoll::Pending(_) | SourcePoll::SplitFinished(_) => {}
+        }
+    }
+    all
+}
+
+#[test]
+fn one_subtask_reads_all_changes_in_their_order_also_after_a_restart() {
+    let dir = TempDir::new().unwrap();
+    let update = |id: u32| {
+        format!(
+            r#"{{"op":"u","before":{{"id":{id}}},"after":{{"id":{}}}}}"#,
+            id + 1
+        ) + "\n"
+    };
+    for (name, ids) in [("part-9", [1, 2]), ("part-10", [3, 4]), ("part-011", [5, 6])] {
+        append(&dir.path().join(name), &ids.map(update).concat());
+    }
+    let (fixture, source) = (SourceHarness::new(), source(dir.path(), &[DEBEZIUM]).cut_at(10));
+    let mut first = fixture.open(&source, (0, 2), &[]).unwrap();
+    let mut all = changes(&mut *first, 6);
+    let states = first.snapshot().unwrap();
+    for subtask in [2, 1, 0] {
+        let mut reader = fixture.open(&source, (subtask, 3), &states).unwrap();
+        let rest = changes(&mut *reader, 99);
+        assert_eq!(rest.is_empty(), subtask > 0);
+        all.extend(rest);
+    }
+    assert_eq!(all.concat(), "-U1+U2-U2+U3-U3+U4-U4+U5-U5+U6-U6+U7");
+}
+
+#[test]
+fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
+    let options = [DEBEZIUM, ("sink.partition-commit.policy.kind", "success-file")];
+    let fixture = SinkHarness::of(Some("memory://"), &options, &COLUMNS, &[1]);
+    assert_eq!(fixture.sink.changelog(), Changelog::Retract);
+    let (ids, folders) = (
+        Int64Array::from(vec![1, 2, 3]),
+        StringArray::from(vec!["b", "a", "b"]),
+    );
+    let schema = test_table("x", &[], &COLUMNS).schema;
+    let rows = RecordBatch::try_new(schema, vec![Arc::new(ids), Arc::new(folders)]).unwrap();
+    let mut writer = fixture.writer(1, 0);
+    writer.write(&rows.slice(0, 1)).unwrap();
+    writer
+        .write_changelog(
+            &rows,
+            &[RowKind::UpdateBefore, RowKind::Delete, RowKind::UpdateAfter],
+        )
+        .unwrap();
+    fixture
+        .sink
+        .commit(CheckpointId(1), &prepare(&mut *writer, 1))
+        .unwrap();
+    let files = objects(&fixture.path);
+    let texts = files.iter().filter(|(path, _)| path.ends_with(".json"));
+    let adds = |id| format!(r#"{{"before":null,"after":{{"id":{id}}},"op":"c"}}"#) + "\n";
+    let deletes = |id| format!(r#"{{"before":{{"id":{id}}},"after":null,"op":"d"}}"#) + "\n";
+    assert_eq!(
+        texts.map(|(_, text)| text.clone()).collect::<Vec<_>>(),
+        [deletes(2), [adds(1), deletes(1), adds(3)].concat()]
+    );
+}
+
+#[test]
+fn snapshot_rows_that_could_count_twice_are_reported() {
+    for (format, snapshot_row, other) in [
+        (
+            "debezium-json",
+            r#"{"op":"r","after":{"id":1}}"#,
+            r#"{"op":"c","after":{"id":2}}"#,
+        ),
+        (
+            "maxwell-json",
+            r#"{"type":"bootstrap-insert","data":{"id":1}}"#,
+            r#"{"type":"insert","data":{"id":2}}"#,
+        ),
+        (
+            "canal-json",
+            r#"{"type":"INSERT","data":[{"id":1}]}"#,
+            r#"{"type":"DELETE","data":[{"id":2}]}"#,
+        ),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let path = dir.path().join("changes");
+        append(&path, &format!("{snapshot_row}\n{other}\n{snapshot_row}\n"));
+        let options = [("path", path.to_str().unwrap()), ("format", format)];
+        let mut table = test_table("filesystem", &options, &[("id", DataType::Int64)]);
+        table.repeated_rows = RepeatedRows::Count;
+        let fixture = SourceHarness::new();
+        let mut reader = fixture
+            .open(&FileSource::new(&table).unwrap(), (0, 1), &[])
+            .unwrap();
+        assert_eq!(changes(&mut *reader, 9).len(), 3);
+        let warnings = fixture.warnings.list();
+        assert!(
+            matches!(&warnings[..], [entry] if entry.count == 2 && entry.example.contains("PRIMARY KEY")),
+            "{format}: {warnings:?}"
+        );
+    }
+}

@@ -1,0 +1,246 @@
+//! Requests to a REST catalog, with its OAuth2 login.
+
+use crate::error::{IcebergError, Result};
+use base64::Engine;
+use holdfast_runtime::io_pool;
+use holdfast_runtime::tls::ClientTls;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE};
+use reqwest::{Client, Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+/// Below the deadline of a commit, after which another worker is asked.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+/// The metadata of a table with some hundred thousand snapshots.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+const MESSAGE_CHARS_MAX: usize = 500;
+
+/// One part of a path, or one value of a query or a form.
+pub(super) fn encoded(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// An answer of any status.
+pub(super) struct CatalogReply {
+    pub status: StatusCode,
+    body: Vec<u8>,
+}
+
+impl CatalogReply {
+    /// Fails unless the request has succeeded.
+    pub(super) fn check(&self) -> Result<()> {
+        if self.status.is_success() {
+            return Ok(());
+        }
+        let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        let messages = [
+            &body["error"]["message"],
+            &body["error_description"],
+            &body["error"],
+        ];
+        let message = messages
+            .into_iter()
+            .find_map(Value::as_str)
+            .unwrap_or("no message");
+        let message: String = message
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(MESSAGE_CHARS_MAX)
+            .collect();
+        let text = format!("the REST catalog answers {}: {message}", self.status);
+        Err(match self.status.as_u16() {
+            400 | 405 | 406 | 409 | 422 => IcebergError::Refused(text),
+            401 | 403 => {
+                IcebergError::Unavailable(format!("{text}; check the catalog's 'credential' or 'token'"))
+            }
+            _ => IcebergError::Unavailable(text),
+        })
+    }
+
+    /// The body of a request that has succeeded.
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T> {
+        self.check()?;
+        serde_json::from_slice(&self.body).map_err(|error| {
+            IcebergError::Refused(format!("the REST catalog's answer cannot be read: {error}"))
+        })
+    }
+
+    /// Whether the catalog itself says that there is no such table or namespace. A proxy without its server answers 404 too.
+    pub(super) fn is_about_missing_object(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+            && serde_json::from_slice(&self.body).is_ok_and(|body: Value| body["error"].is_object())
+    }
+
+    /// `false` if the status is `expected`, which says that there was nothing to do.
+    pub(super) fn is_done(&self, expected: StatusCode) -> Result<bool> {
+        match self.status == expected {
+            true => Ok(false),
+            false => self.check().map(|()| true),
+        }
+    }
+}
+
+/// A client of one catalog.
+pub(super) struct CatalogHttp {
+    client: Client,
+    uri: String,
+    options: BTreeMap<String, String>,
+    /// The value of the header `Authorization`.
+    authorization: Mutex<Option<String>>,
+}
+
+impl CatalogHttp {
+    /// Whether an option has a part in a client.
+    pub(super) fn uses(key: &str) -> bool {
+        let keys = [
+            "credential",
+            "token",
+            "scope",
+            "audience",
+            "resource",
+            "oauth2-server-uri",
+        ];
+        keys.contains(&key) || key.starts_with("header.") || key.starts_with("rest.auth.")
+    }
+
+    pub(super) fn new(uri: &str, options: BTreeMap<String, String>) -> Result<Self> {
+        let failed = |error: &dyn std::fmt::Display| {
+            IcebergError::Unavailable(format!("cannot make an HTTP client: {error}"))
+        };
+        // Credentials go to the named hosts alone.
+        let builder = Client::builder()
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none());
+        let is_secure = |url: &str| url.starts_with("https://");
+        // It fails only if a provider is already installed.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let builder = match is_secure(uri)
+            || options.get("oauth2-server-uri").is_some_and(|url| is_secure(url))
+        {
+            true => builder.tls_backend_preconfigured(ClientTls::default().load().map_err(|e| failed(&e))?),
+            // The machine need not have any certificates then.
+            false => builder.tls_certs_only([]),
+        };
+        let basic = options
+            .get("rest.auth.basic.username")
+            .zip(options.get("rest.auth.basic.password"));
+        let basic = basic.map(|(user, password)| {
+            base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"))
+        });
+        let bearer = options.get("token").map(|token| format!("Bearer {token}"));
+        Ok(Self {
+            client: builder.build().map_err(|e| failed(&e))?,
+            uri: uri.to_owned(),
+            authorization: Mutex::new(bearer.or(basic.map(|login| format!("Basic {login}")))),
+            options,
+        })
+    }
+
+    /// Sends a request to a path below `/v1/`. It logs in first, and again if its token has expired.
+    pub(super) fn call(&self, method: &Method, path: &str, body: Option<&Value>) -> Result<CatalogReply> {
+        let attempt = |authorization: Option<String>| {
+            let mut request = self.request(method.clone(), &format!("{}/v1/{path}", self.uri));
+            if let Some(authorization) = authorization {
+                request = request.header(AUTHORIZATION, authorization);
+            }
+            if let Some(body) = body {
+                request = request
+                    .header(CONTENT_TYPE, "application/json")
+                    .body(body.to_string());
+            }
+            self.send(request)
+        };
+        let lock = || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock().clone();
+        let Some(credential) = self.options.get("credential") else {
+            return attempt(known);
+        };
+        if known.is_some() {
+            let reply = attempt(known)?;
+            if !matches!(reply.status.as_u16(), 401 | 403 | 419) {
+                return Ok(reply);
+            }
+        }
+        let fresh = Some(self.log_in(credential)?);
+        lock().clone_from(&fresh);
+        attempt(fresh)
+    }
+
+    fn log_in(&self, credential: &str) -> Result<String> {
+        let option = |key: &str| self.options.get(key).map(String::as_str);
+        let (id, secret) = credential.split_once(':').unzip();
+        let form = [
+            ("grant_type", Some("client_credentials")),
+            ("client_id", id),
+            ("client_secret", secret.or(Some(credential))),
+            ("scope", option("scope").or(Some("catalog"))),
+            ("audience", option("audience")),
+            ("resource", option("resource")),
+        ];
+        let form: Vec<_> = form
+            .iter()
+            .filter_map(|(key, value)| Some(format!("{key}={}", encoded((*value)?))))
+            .collect();
+        let own_url = format!("{}/v1/oauth/tokens", self.uri);
+        let request = self.request(Method::POST, option("oauth2-server-uri").unwrap_or(&own_url));
+        let request = request
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .body(form.join("&"));
+        let failed = |reason: &dyn std::fmt::Display| {
+            IcebergError::Unavailable(format!("the OAuth2 login failed: {reason}"))
+        };
+        let answer: Value = self
+            .send(request)
+            .and_then(|reply| reply.json())
+            .map_err(|e| failed(&e))?;
+        let token = answer["access_token"]
+            .as_str()
+            .ok_or_else(|| failed(&"its answer has no access_token"))?;
+        Ok(format!("Bearer {token}"))
+    }
+
+    fn request(&self, method: Method, url: &str) -> RequestBuilder {
+        let headers = self
+            .options
+            .iter()
+            .filter_map(|(key, value)| Some((key.strip_prefix("header.")?, value)));
+        headers.fold(self.client.request(method, url), |request, (name, value)| {
+            request.header(name, value)
+        })
+    }
+
+    fn send(&self, request: RequestBuilder) -> Result<CatalogReply> {
+        let unreachable = |reason: &dyn std::fmt::Display| {
+            let uri = holdfast_common::secrets::shown("uri", &self.uri);
+            IcebergError::Unavailable(format!("cannot reach the REST catalog at {uri}: {reason}"))
+        };
+        let reply = io_pool::block_on(REQUEST_TIMEOUT, async move || -> reqwest::Result<_> {
+            let mut response = request.send().await?;
+            let mut body = Vec::new();
+            while let Some(chunk) = response.chunk().await? {
+                body.extend_from_slice(&chunk);
+                if body.len() > RESPONSE_BYTES_MAX {
+                    return Ok(None);
+                }
+            }
+            let status = response.status();
+            Ok(Some(CatalogReply { status, body }))
+        });
+        let reply = reply.map_err(|e| unreachable(&e))?.map_err(|error| {
+            let error = error.without_url();
+            let causes =
+                std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
+            unreachable(&causes.last().map(ToString::to_string).unwrap_or_default())
+        })?;
+        reply.ok_or_else(|| {
+            unreachable(&format!(
+                "its answer exceeds {RESPONSE_BYTES_MAX} bytes; expire the table's snapshots"
+            ))
+        })
+    }
+}

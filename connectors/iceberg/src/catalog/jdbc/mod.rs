@@ -1,0 +1,247 @@
+//! Iceberg's JDBC catalog: a row in PostgreSQL or MySQL names each table's current metadata file.
+//!
+//! A commit writes a new file, and then changes the row if that still names the old one. Reading changes nothing: a database
+//! without the catalog's SQL tables is an empty catalog.
+
+mod database;
+
+use super::metadata::MetadataDocument;
+use super::{IcebergCatalog, LoadedTable, NewIcebergTable, purge};
+use crate::error::{IcebergError, Result};
+use crate::options::IcebergOptions;
+use crate::warehouse::{Warehouse, unique_bits};
+use database::{CatalogDatabase, NAMESPACES, TABLES, TYPE_COLUMN};
+use iceberg::TableUpdate;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) struct IcebergJdbcCatalog<'a> {
+    options: &'a IcebergOptions,
+    name: &'a str,
+    warehouse: &'a str,
+    /// That of the table, with dots between its levels.
+    namespace: String,
+    database: CatalogDatabase,
+    files: Warehouse,
+}
+
+/// A new location `VERSION-UUID.metadata.json`. Other clients parse both parts.
+fn metadata_file(directory: &str, version: u64) -> String {
+    let mut uuid = format!("{:016x}{:016x}", unique_bits(), unique_bits());
+    for index in [8, 13, 18, 23] {
+        uuid.insert(index, '-');
+    }
+    format!("{directory}/{version:05}-{uuid}.metadata.json")
+}
+
+/// A table that was registered from a Hadoop catalog has none.
+fn version_of(location: &str) -> Option<u32> {
+    location.rsplit('/').next()?.split_once('-')?.0.parse().ok()
+}
+
+impl<'a> IcebergJdbcCatalog<'a> {
+    pub(super) fn new(options: &'a IcebergOptions, name: &'a str, warehouse: &'a str) -> Result<Self> {
+        Ok(Self {
+            options,
+            name,
+            warehouse,
+            namespace: options.namespace().join("."),
+            database: CatalogDatabase::new(options)?,
+            files: Warehouse::new(options, &BTreeMap::new(), &BTreeMap::new()),
+        })
+    }
+
+    fn catalog_filter(&self) -> String {
+        format!("catalog_name = {}", self.database.literal(self.name))
+    }
+
+    fn namespace_filter(&self, column: &str) -> String {
+        format!(
+            "{} AND {column} = {}",
+            self.catalog_filter(),
+            self.database.literal(&self.namespace)
+        )
+    }
+
+    fn table_filter(&self) -> String {
+        let name = self.database.literal(&self.options.table);
+        format!(
+            "{} AND table_name = {name}",
+            self.namespace_filter("table_namespace")
+        )
+    }
+
+    /// The different values of a column; none if its SQL table does not exist yet.
+    fn select(&self, column: &str, table: &'static str, filter: &str) -> Result<Vec<String>> {
+        match self.database.has_table(table)? {
+            true => self
+                .database
+                .query(format!("SELECT DISTINCT {column} FROM {table} WHERE {filter}")),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    fn without_views(&self, filter: String) -> Result<String> {
+        Ok(match self.database.has_column(TABLES, TYPE_COLUMN)? {
+            true => format!("{filter} AND COALESCE({TYPE_COLUMN}, 'TABLE') = 'TABLE'"),
+            false => filter,
+        })
+    }
+
+    /// The namespaces that have a property, a table or a view. Their parents exist too.
+    fn namespaces(&self) -> Result<Vec<String>> {
+        let mut names = self.select("namespace", NAMESPACES, &self.catalog_filter())?;
+        names.extend(self.select("table_namespace", TABLES, &self.catalog_filter())?);
+        Ok(names)
+    }
+
+    /// The names of the namespaces directly in `parent`.
+    fn children(&self, parent: &[String]) -> Result<BTreeSet<String>> {
+        let prefix: String = parent.iter().flat_map(|level| [level.as_str(), "."]).collect();
+        let namespaces = self.namespaces()?;
+        let children = namespaces
+            .iter()
+            .filter_map(|name| name.strip_prefix(&prefix)?.split('.').next());
+        Ok(children
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect())
+    }
+
+    fn current_file(&self) -> Result<Option<String>> {
+        let filter = self.without_views(self.table_filter())?;
+        Ok(self.select("metadata_location", TABLES, &filter)?.pop())
+    }
+
+    fn load_file(&self, location: String) -> Result<LoadedTable> {
+        let document = MetadataDocument::decode(&location, &self.files.read_existing(&location)?)?;
+        Ok(LoadedTable {
+            metadata: document.parse()?,
+            document,
+            metadata_location: Some(location),
+            files: self.files.clone(),
+        })
+    }
+}
+
+impl IcebergCatalog for IcebergJdbcCatalog<'_> {
+    fn databases(&self) -> Result<Vec<String>> {
+        self.children(&self.options.base_namespace).map(Vec::from_iter)
+    }
+
+    fn create_database(&self) -> Result<bool> {
+        self.database.initialize(self.options)?;
+        if self.databases()?.contains(&self.options.database) {
+            return Ok(false);
+        }
+        let row = [
+            ("catalog_name", self.name),
+            ("namespace", self.namespace.as_str()),
+            ("property_key", "exists"),
+            ("property_value", "true"),
+        ];
+        self.database.insert(NAMESPACES, &row)
+    }
+
+    fn drop_database(&self) -> Result<bool> {
+        let mut members = self.select("table_name", TABLES, &self.namespace_filter("table_namespace"))?;
+        members.extend(self.children(&self.options.namespace())?);
+        if let Some(name) = members.first() {
+            return Err(IcebergError::Refused(format!(
+                "the database is not empty: drop its view or namespace '{name}' with another client of the catalog"
+            )));
+        }
+        let sql = format!(
+            "DELETE FROM {NAMESPACES} WHERE {}",
+            self.namespace_filter("namespace")
+        );
+        Ok(self.database.has_table(NAMESPACES)? && self.database.change(sql)?)
+    }
+
+    fn tables(&self) -> Result<Vec<String>> {
+        let filter = self.without_views(self.namespace_filter("table_namespace"))?;
+        self.select("table_name", TABLES, &filter)
+    }
+
+    fn create_table(&self, table: NewIcebergTable) -> Result<bool> {
+        let location = match &table.location {
+            Some(own) => own.trim_end_matches('/').to_owned(),
+            None => format!(
+                "{}/{}/{}",
+                self.warehouse,
+                self.options.namespace().join("/"),
+                self.options.table
+            ),
+        };
+        let file = match table.properties.get("write.metadata.path") {
+            Some(directory) => metadata_file(directory.trim().trim_end_matches('/'), 0),
+            None => metadata_file(&format!("{location}/metadata"), 0),
+        };
+        let mut row = vec![
+            ("catalog_name", self.name),
+            ("table_namespace", self.namespace.as_str()),
+            ("table_name", self.options.table.as_str()),
+            ("metadata_location", file.as_str()),
+        ];
+        if self.database.has_column(TABLES, TYPE_COLUMN)? {
+            row.push((TYPE_COLUMN, "TABLE"));
+        }
+        self.files.write(&file, table.first_version(location)?.into())?;
+        if self.database.insert(TABLES, &row)? {
+            return Ok(true);
+        }
+        self.files.discard(&file);
+        match self.current_file()? {
+            Some(_) => Ok(false),
+            None => Err(IcebergError::Refused(
+                "the catalog has a view of this name: give the table another name".to_owned(),
+            )),
+        }
+    }
+
+    fn drop_table(&self) -> Result<bool> {
+        let Some(file) = self.current_file()? else {
+            return Ok(false);
+        };
+        // A table whose files are lost can still be dropped.
+        let table = match self.files.read(&file)? {
+            Some(_) => Some(self.load_file(file)?),
+            None => None,
+        };
+        let filter = self.without_views(self.table_filter())?;
+        let is_dropped = self
+            .database
+            .change(format!("DELETE FROM {TABLES} WHERE {filter}"))?;
+        if is_dropped && let Some(table) = table {
+            purge::delete_files(&table);
+        }
+        Ok(is_dropped)
+    }
+
+    fn load(&self) -> Result<Option<LoadedTable>> {
+        self.current_file()?.map(|file| self.load_file(file)).transpose()
+    }
+
+    fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool> {
+        let previous = base.metadata_location.as_deref().unwrap_or_default();
+        let mut document = base.document.clone();
+        let expired = document.begin_version(previous, base.next_timestamp_ms());
+        updates.iter().try_for_each(|update| document.apply(update))?;
+        let version = version_of(previous).map_or(0, |version| u64::from(version) + 1);
+        let file = metadata_file(&base.directory("metadata"), version);
+        self.files.write(&file, document.to_bytes().into())?;
+        let previous = self.database.literal(previous);
+        // After an error the row may name the new file, now or later, so the file stays.
+        let is_committed = self.database.change(format!(
+            "UPDATE {TABLES} SET metadata_location = {}, previous_metadata_location = {previous} \
+             WHERE {} AND metadata_location = {previous}",
+            self.database.literal(&file),
+            self.table_filter()
+        ))?;
+        if !is_committed {
+            self.files.discard(&file);
+        } else if base.deletes_old_versions() {
+            expired.iter().for_each(|file| self.files.discard(file));
+        }
+        Ok(is_committed)
+    }
+}

@@ -1,0 +1,145 @@
+//! The factory of `iceberg`, and its sink. Without the feature `iceberg` the sink can be planned, and says how to get it when it
+//! is to run.
+
+use super::options::IcebergOptions;
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
+use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind};
+use holdfast_dataflow::graph::TableSpec;
+use std::sync::Arc;
+
+/// `'connector' = 'iceberg'`, and the tables of an Iceberg catalog.
+pub struct IcebergFactory;
+
+impl ConnectorFactory for IcebergFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                feature_level: 3,
+                sink: Some(SinkKind::Upsert),
+                append_only_advice: Some(
+                    "give the table a PRIMARY KEY (...) NOT ENFORCED and 'format-version' = '2'",
+                ),
+                location_options: &[
+                    LocationOption::Name("warehouse"),
+                    LocationOption::Name("catalog-database"),
+                    LocationOption::Name("catalog-table"),
+                ],
+                ..ConnectorDescriptor::new("iceberg")
+            }
+        }
+    }
+
+    fn sink(&self, table: &TableSpec, context: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        let table = IcebergOptions::new(table, &context.s3)?;
+        table.check_sink()?;
+        Ok(Arc::new(IcebergSink(Arc::new(table))))
+    }
+
+    fn catalog(
+        &self,
+        table: &TableSpec,
+        action: &CatalogAction,
+        context: &FactoryContext,
+    ) -> Result<CatalogResponse, ConnectorError> {
+        let table = IcebergOptions::new(table, &context.s3)?;
+        if matches!(action, CatalogAction::CreateTable { .. }) {
+            table.check_sink()?;
+        }
+        #[cfg(feature = "iceberg")]
+        return super::ddl::respond(&table, action).map_err(|error| error.about(&table));
+        #[cfg(not(feature = "iceberg"))]
+        Err(match (action, not_built(&table)) {
+            // The planner asks for a definition before it knows whether the table is read or written.
+            (CatalogAction::DescribeTable, ConnectorError::Definition(text)) => ConnectorError::Definition(
+                format!("{text}, if the script writes this table; no build can read Iceberg tables"),
+            ),
+            (_, error) => error,
+        })
+    }
+}
+
+struct IcebergSink(Arc<IcebergOptions>);
+
+#[cfg_attr(not(feature = "iceberg"), expect(unused_variables))]
+impl Sink for IcebergSink {
+    fn changelog(&self) -> Changelog {
+        match self.0.takes_changes() {
+            true => Changelog::Upsert,
+            false => Changelog::Append,
+        }
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        #[cfg(feature = "iceberg")]
+        return Ok(Box::new(super::write::IcebergWriter::start(
+            self.0.clone(),
+            context,
+        )));
+        #[cfg(not(feature = "iceberg"))]
+        Err(not_built(&self.0))
+    }
+
+    fn commits(&self) -> bool {
+        true
+    }
+
+    fn stages_output(&self) -> bool {
+        true
+    }
+
+    /// Other writers may have built on a snapshot.
+    fn retracts_output(&self) -> bool {
+        false
+    }
+
+    fn commit(&self, _: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+        #[cfg(feature = "iceberg")]
+        return super::commit::commit(&self.0, committables).map_err(|error| error.about(&self.0));
+        #[cfg(not(feature = "iceberg"))]
+        Err(not_built(&self.0))
+    }
+
+    fn recover(
+        &self,
+        job: JobId,
+        _: AttemptId,
+        restored: Option<CheckpointId>,
+    ) -> Result<(), ConnectorError> {
+        #[cfg(feature = "iceberg")]
+        return super::commit::recover(&self.0, job, restored).map_err(|error| error.about(&self.0));
+        #[cfg(not(feature = "iceberg"))]
+        Err(not_built(&self.0))
+    }
+
+    fn location(&self) -> Option<String> {
+        Some(self.0.location())
+    }
+}
+
+#[cfg(not(feature = "iceberg"))]
+fn not_built(table: &IcebergOptions) -> ConnectorError {
+    ConnectorError::Definition(format!(
+        "'{}': this binary was built without Iceberg; build it with `cargo build --release --features iceberg`, or install a \
+         package or the image",
+        table.spec.name
+    ))
+}
+
+#[cfg(all(test, not(feature = "iceberg")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_to_rebuild_promises_no_reading() {
+        let options = [("catalog-type", "hadoop"), ("warehouse", "file:///warehouse")];
+        let table = holdfast_base::testing::test_table("iceberg", &options, &[]);
+        let context = FactoryContext {
+            s3: Default::default(),
+        };
+        let outcome = IcebergFactory.catalog(&table, &CatalogAction::DescribeTable, &context);
+        assert!(outcome.is_err_and(|error| error.to_string().contains("no build can read Iceberg tables")));
+    }
+}

@@ -1,0 +1,348 @@
+//! The options of an Iceberg table: where its catalog is, and how it is written. Does no IO.
+//!
+//! Iceberg takes any key as a property of a catalog or a table, so no key is unknown.
+
+use arrow::datatypes::DataType;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_storage::S3Settings;
+
+/// The table property that makes every row replace the row of its key.
+pub(super) const UPSERT: &str = "write.upsert.enabled";
+/// The same as an option of one INSERT.
+const UPSERT_OPTION: &str = "upsert-enabled";
+pub(super) const FORMAT_VERSION: &str = "format-version";
+pub(super) const JDBC_SCHEMA_VERSION: &str = "jdbc.schema-version";
+pub(super) const JDBC_INIT_TABLES: &str = "jdbc.init-catalog-tables";
+/// Parquet's codecs by Iceberg's names, the default first.
+pub(super) const CODECS: [&str; 6] = ["zstd", "snappy", "gzip", "lz4", "uncompressed", "none"];
+
+/// Where a catalog is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum CatalogAddress {
+    /// The URL of a REST catalog, without a slash at its end.
+    Rest(String),
+    /// The warehouse of a Hadoop catalog, without a slash at its end.
+    Hadoop(String),
+    /// A JDBC catalog, in the database of [`database_url`].
+    Jdbc {
+        /// One database can have several catalogs.
+        name: String,
+        /// Where new tables are stored, without a slash at its end.
+        warehouse: String,
+    },
+}
+
+/// A checked table.
+#[derive(Debug, Clone)]
+pub(super) struct IcebergOptions {
+    pub spec: TableSpec,
+    pub address: CatalogAddress,
+    /// The namespace that has the catalog's databases.
+    pub base_namespace: Vec<String>,
+    pub database: String,
+    pub table: String,
+    /// What the options say of upserts; otherwise the table's property counts.
+    pub upserts: Option<bool>,
+    /// The process's own settings, which the catalog's options override.
+    pub s3: S3Settings,
+}
+
+impl IcebergOptions {
+    pub(super) fn new(spec: &TableSpec, s3: &S3Settings) -> Result<Self, ConnectorError> {
+        let options = Options::with_prefix(spec, "");
+        // Without these two options a table has the names that the script gives it, as in Flink.
+        let mut own_names = spec.name.rsplit('.');
+        let own_table = own_names.next().unwrap_or_default();
+        let own_database = own_names.next().unwrap_or("default_database");
+        let base_namespace = options
+            .text("base-namespace")
+            .map(|names| names.split('.').map(str::to_owned));
+        let table = Self {
+            spec: spec.clone(),
+            address: address(&options)?,
+            base_namespace: base_namespace.into_iter().flatten().collect(),
+            database: options
+                .text("catalog-database")
+                .unwrap_or(own_database)
+                .to_owned(),
+            table: options.text("catalog-table").unwrap_or(own_table).to_owned(),
+            upserts: options.value(UPSERT_OPTION)?.or(options.value(UPSERT)?),
+            s3: s3.clone(),
+        };
+        let is_no_directory = |name: &&String| name.contains('/') || *name == "." || *name == "..";
+        if !matches!(table.address, CatalogAddress::Rest(_))
+            && let Some(name) = [&table.database, &table.table].into_iter().find(is_no_directory)
+        {
+            return Err(table.invalid(&format!(
+                "'{name}' cannot be the name of a directory in the warehouse"
+            )));
+        }
+        Ok(table)
+    }
+
+    /// Checks what writing needs beyond the table's address.
+    pub(super) fn check_sink(&self) -> Result<(), ConnectorError> {
+        let spec = &self.spec;
+        let options = Options::with_prefix(spec, "");
+        if self.table.is_empty() || self.database.is_empty() {
+            return Err(self.invalid("'catalog-database' and 'catalog-table' must not be empty"));
+        }
+        for key in ["write.format.default", "write-format"] {
+            if options.choice(key, &["parquet"]).is_err() {
+                return Err(options.invalid(key, "is not supported: data files are written as 'parquet'"));
+            }
+        }
+        for key in ["write.parquet.compression-codec", "compression-codec"] {
+            options.choice(key, &CODECS)?;
+        }
+        for key in ["write.target-file-size-bytes", "target-file-size-bytes"] {
+            options.value::<u64>(key)?;
+        }
+        if options.flag("overwrite-enabled")? {
+            return Err(options.invalid(
+                "overwrite-enabled",
+                "is not supported: the sink appends and upserts",
+            ));
+        }
+        let version = options.choice(FORMAT_VERSION, &["2", "1", "3"])?;
+        if self.upserts == Some(true) && spec.primary_key.is_empty() {
+            return Err(self.invalid(&format!("'{UPSERT}' needs a PRIMARY KEY (...) NOT ENFORCED")));
+        }
+        if self.upserts == Some(true) && version != "2" {
+            return Err(options.invalid(FORMAT_VERSION, "is not supported with upserts: write '2'"));
+        }
+        for (index, field) in spec.schema.fields().iter().enumerate() {
+            let is_key = spec.primary_key.contains(&index);
+            let reason = match field.data_type() {
+                _ if spec.metadata.contains_key(&index) => "is METADATA, and connector 'iceberg' has none",
+                nested if nested.is_nested() && (is_key || spec.partitioned_by.contains(&index)) => {
+                    "is a ROW, ARRAY or MAP, which Iceberg takes neither as a key nor as a partition"
+                }
+                DataType::Float32 | DataType::Float64 if is_key => {
+                    "is a FLOAT or DOUBLE, which Iceberg does not take in a PRIMARY KEY: use DECIMAL"
+                }
+                _ => continue,
+            };
+            return Err(options.invalid_column(field.name(), reason));
+        }
+        Ok(())
+    }
+
+    /// Whether the script's definition allows updates and deletes.
+    pub(super) fn takes_changes(&self) -> bool {
+        !self.spec.primary_key.is_empty()
+            && self
+                .text(FORMAT_VERSION)
+                .is_none_or(|version| version.trim() == "2")
+    }
+
+    fn invalid(&self, reason: &str) -> ConnectorError {
+        ConnectorError::Definition(format!("table '{}': {reason}", self.spec.name))
+    }
+
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        self.spec.options.get(key).map(String::as_str)
+    }
+
+    /// The namespace of the table's database.
+    pub(super) fn namespace(&self) -> Vec<String> {
+        [&self.base_namespace[..], std::slice::from_ref(&self.database)].concat()
+    }
+
+    /// The directory of a Hadoop table, or the table's name at its catalog.
+    pub(super) fn location(&self) -> String {
+        match &self.address {
+            CatalogAddress::Hadoop(warehouse) => {
+                format!("{warehouse}/{}/{}", self.namespace().join("/"), self.table)
+            }
+            CatalogAddress::Jdbc { name, .. } => {
+                let uri = self.text("uri").and_then(|uri| uri.split('?').next());
+                let uri = holdfast_common::secrets::shown("uri", uri.unwrap_or_default());
+                format!("{name}.{}.{} at {uri}", self.namespace().join("."), self.table)
+            }
+            CatalogAddress::Rest(uri) => {
+                let uri = holdfast_common::secrets::shown("uri", uri);
+                format!("{}.{} at {uri}", self.namespace().join("."), self.table)
+            }
+        }
+    }
+}
+
+fn address(options: &Options<'_>) -> Result<CatalogAddress, ConnectorError> {
+    const ADVICE: &str = "the supported Iceberg catalogs are 'rest', 'jdbc' and 'hadoop'. Hive, Glue and Nessie catalogs can be \
+        reached through a REST catalog server";
+    let key = ["catalog-impl", "catalog-type"]
+        .into_iter()
+        .find(|key| options.text(key).is_some());
+    let Some(key) = key else {
+        let name = &options.table().name;
+        let text = format!(
+            "table '{name}': its Iceberg catalog needs a 'catalog-type', whose default is 'hive'; {ADVICE}"
+        );
+        return Err(ConnectorError::Definition(text));
+    };
+    match options
+        .text(key)
+        .unwrap_or_default()
+        .trim()
+        .to_lowercase()
+        .as_str()
+    {
+        "rest" | "org.apache.iceberg.rest.restcatalog" => {
+            let uri = options.required("uri", "the REST catalog's address, like http://localhost:8181")?;
+            if !uri.starts_with("http://") && !uri.starts_with("https://") {
+                return Err(options.invalid("uri", "must begin with http:// or https://"));
+            }
+            let signs = |key: &str| {
+                options
+                    .text(key)
+                    .is_some_and(|text| ["true", "sigv4"].contains(&&*text.to_lowercase()))
+            };
+            if let Some(key) = ["rest.sigv4-enabled", "rest.auth.type"]
+                .into_iter()
+                .find(|key| signs(key))
+            {
+                return Err(options.invalid(key, "is not supported: log in with 'credential' or 'token'"));
+            }
+            Ok(CatalogAddress::Rest(uri.trim_end_matches('/').to_owned()))
+        }
+        "hadoop" | "org.apache.iceberg.hadoop.hadoopcatalog" => {
+            warehouse(options).map(CatalogAddress::Hadoop)
+        }
+        "jdbc" | "org.apache.iceberg.jdbc.jdbccatalog" => {
+            #[cfg(feature = "jdbc")]
+            database_url(options.table())?;
+            options.choice(JDBC_SCHEMA_VERSION, &["v0", "v1"])?;
+            options.flag(JDBC_INIT_TABLES)?;
+            let name = options.required(
+                "catalog-name",
+                "the name under which the JDBC catalog stores its tables",
+            )?;
+            Ok(CatalogAddress::Jdbc {
+                name: name.to_owned(),
+                warehouse: warehouse(options)?,
+            })
+        }
+        _ => Err(options.invalid(key, &format!("is not supported: {ADVICE}"))),
+    }
+}
+
+fn warehouse(options: &Options<'_>) -> Result<String, ConnectorError> {
+    let warehouse = options.required("warehouse", "like file:///data/lake or s3://bucket/lake")?;
+    if FileAddress::of(warehouse).is_none() {
+        let reason = "is not supported: write file:///absolute/path or s3://bucket/prefix";
+        return Err(options.invalid("warehouse", reason));
+    }
+    Ok(warehouse.trim_end_matches('/').to_owned())
+}
+
+/// The database of a JDBC catalog. An option `jdbc.NAME` is the default of the URL's parameter `NAME`.
+#[cfg(feature = "jdbc")]
+pub(super) fn database_url(spec: &TableSpec) -> Result<holdfast_sql_client::DatabaseUrl, ConnectorError> {
+    let options = Options::with_prefix(spec, "");
+    let uri = options.required("uri", "like jdbc:postgresql://localhost:5432/iceberg")?;
+    let (address, parameters) = uri.split_once('?').unwrap_or((uri, ""));
+    let defaults = spec.options.iter().filter_map(|(key, value)| {
+        let value = value
+            .replace('%', "%25")
+            .replace('&', "%26")
+            .replace('+', "%2B")
+            .replace(' ', "+");
+        Some(format!("{}={value}&", key.strip_prefix("jdbc.")?))
+    });
+    let url = format!("{address}?{}{parameters}", defaults.collect::<String>());
+    holdfast_sql_client::DatabaseUrl::parse(&url, options.text("jdbc.user"), options.text("jdbc.password"))
+        .map_err(|error| {
+            ConnectorError::Definition(format!(
+                "table '{}': the 'uri' of its JDBC catalog {error}",
+                spec.name
+            ))
+        })
+}
+
+/// Where a file or a directory of a table is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FileAddress<'a> {
+    /// An absolute path.
+    Local(&'a str),
+    S3 {
+        bucket: &'a str,
+        key: &'a str,
+    },
+}
+
+impl<'a> FileAddress<'a> {
+    /// Iceberg's locations look like URLs, but nothing in them is escaped.
+    pub(super) fn of(location: &'a str) -> Option<Self> {
+        if let Some(("s3" | "s3a" | "s3n" | "s3p", rest)) = location.split_once("://") {
+            let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+            return (!bucket.is_empty()).then_some(Self::S3 { bucket, key });
+        }
+        let path = location
+            .strip_prefix("file://")
+            .or(location.strip_prefix("file:"));
+        Some(path.unwrap_or(location))
+            .filter(|path| path.starts_with('/'))
+            .map(Self::Local)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use holdfast_base::testing::test_table;
+
+    fn checked(options: &[(&str, &str)]) -> Result<String, ConnectorError> {
+        let spec = test_table("iceberg", options, &[("a", DataType::Int32)]);
+        let table = IcebergOptions::new(&spec, &S3Settings::default())?;
+        table.check_sink().map(|()| table.location())
+    }
+
+    #[test]
+    fn a_table_is_found_as_in_flink() {
+        let hadoop = [("catalog-type", "Hadoop"), ("warehouse", "s3a://b/lake/")];
+        assert_eq!(checked(&hadoop).unwrap(), "s3a://b/lake/default_database/t");
+        let rest = [
+            ("catalog-impl", "org.apache.iceberg.rest.RESTCatalog"),
+            ("uri", "http://catalog.invalid/"),
+            ("base-namespace", "a.b"),
+            ("catalog-database", "c"),
+            ("catalog-table", "d"),
+        ];
+        assert_eq!(checked(&rest).unwrap(), "a.b.c.d at http://catalog.invalid");
+    }
+
+    #[test]
+    fn what_is_not_supported_is_named() {
+        assert!(
+            checked(&[])
+                .unwrap_err()
+                .to_string()
+                .contains("default is 'hive'")
+        );
+        for (key, value, expected) in [
+            ("catalog-type", "hive", "'rest', 'jdbc' and 'hadoop'"),
+            (
+                "catalog-impl",
+                "org.apache.iceberg.aws.glue.GlueCatalog",
+                "'rest', 'jdbc' and 'hadoop'",
+            ),
+            ("catalog-type", "rest", "needs the option 'uri'"),
+            (
+                "warehouse",
+                "hdfs://name:8020/lake",
+                "write file:///absolute/path",
+            ),
+            ("catalog-table", "..", "name of a directory"),
+            ("write.format.default", "orc", "written as 'parquet'"),
+            (UPSERT, "true", "needs a PRIMARY KEY"),
+        ] {
+            let options = [("catalog-type", "hadoop"), ("warehouse", "/lake"), (key, value)];
+            let error = checked(&options).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

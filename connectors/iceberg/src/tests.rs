@@ -1,0 +1,184 @@
+//! Commits that are repeated, sliced or concurrent, on a Hadoop catalog in a directory. The end-to-end tests judge the rows.
+#![allow(clippy::unwrap_used)]
+
+use super::catalog;
+use super::commit::PreparedIcebergFiles;
+use super::options::IcebergOptions;
+use arrow::array::Int64Array;
+use arrow::datatypes::DataType;
+use arrow::record_batch::RecordBatch;
+use holdfast_base::factory::ConnectorFactory as _;
+use holdfast_base::testing::test_table;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{Committable, ConnectorError, Sink, SinkContext};
+use holdfast_dataflow::graph::TableSpec;
+use iceberg::spec::TableMetadata;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const JOB: JobId = JobId(7);
+
+struct TestLake {
+    dir: tempfile::TempDir,
+    spec: TableSpec,
+    sink: Arc<dyn Sink>,
+}
+
+impl TestLake {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let options = [
+            ("catalog-type", "hadoop"),
+            ("warehouse", dir.path().to_str().unwrap()),
+        ];
+        let spec = test_table("iceberg", &options, &[("id", DataType::Int64)]);
+        let sink = crate::IcebergFactory.sink(&spec, &Default::default()).unwrap();
+        Self { dir, spec, sink }
+    }
+
+    /// The committable of one row.
+    fn prepared(&self, job: JobId, subtask: u32, checkpoint: u64) -> Committable {
+        let context = SinkContext {
+            job,
+            subtask,
+            parallelism: 2,
+            tmp_dir: self.dir.path().join("tmp"),
+            ..holdfast_base::testing::sink_context()
+        };
+        let mut writer = self.sink.writer(context).unwrap();
+        let rows = RecordBatch::try_new(
+            self.spec.schema.clone(),
+            vec![Arc::new(Int64Array::from(vec![1]))],
+        );
+        writer.write(&rows.unwrap()).unwrap();
+        let committable = writer.prepare(CheckpointId(checkpoint)).unwrap()()
+            .unwrap()
+            .remove(0);
+        assert_eq!(
+            writer.prepare(CheckpointId(checkpoint + 1)).unwrap()().unwrap(),
+            []
+        );
+        committable
+    }
+
+    fn commit(&self, committables: &[Committable]) {
+        self.sink.commit(CheckpointId(9), committables).unwrap();
+    }
+
+    fn metadata(&self) -> TableMetadata {
+        let options = IcebergOptions::new(&self.spec, &Default::default()).unwrap();
+        catalog::open(&options).unwrap().load_existing().unwrap().metadata
+    }
+
+    fn snapshots_and_rows(&self) -> (usize, u64) {
+        let metadata = self.metadata();
+        let summary = &metadata
+            .current_snapshot()
+            .unwrap()
+            .summary()
+            .additional_properties;
+        (
+            metadata.snapshots().len(),
+            summary["total-records"].parse().unwrap(),
+        )
+    }
+}
+
+#[test]
+fn a_commit_in_slices_and_its_repetition_add_each_file_once() {
+    let lake = TestLake::new();
+    let all =
+        [(0, 1), (0, 2), (1, 1), (1, 2)].map(|(subtask, checkpoint)| lake.prepared(JOB, subtask, checkpoint));
+    lake.commit(&all[..2]);
+    assert_eq!(lake.snapshots_and_rows(), (2, 2));
+    for _ in 0..2 {
+        lake.commit(&all);
+        assert_eq!(lake.snapshots_and_rows(), (4, 4));
+    }
+}
+
+#[test]
+fn zombies_and_other_jobs_commit_at_the_same_time() {
+    let lake = TestLake::new();
+    let jobs = [1, 2, 3].map(|job| [0, 1].map(|subtask| lake.prepared(JobId(job), subtask, 1)));
+    std::thread::scope(|scope| {
+        for committables in jobs.iter().chain(&jobs) {
+            scope.spawn(|| lake.commit(committables));
+        }
+    });
+    assert_eq!(lake.snapshots_and_rows(), (3, 6));
+}
+
+#[test]
+fn a_job_neither_goes_back_past_its_commits_nor_commits_into_a_new_table() {
+    let lake = TestLake::new();
+    let committed = [lake.prepared(JOB, 0, 5)];
+    lake.commit(&committed);
+    let recover = |job, checkpoint| {
+        lake.sink
+            .recover(job, AttemptId(2), Some(CheckpointId(checkpoint)))
+    };
+    assert_eq!((recover(JOB, 5), recover(JobId(8), 1)), (Ok(()), Ok(())));
+    assert!(matches!(recover(JOB, 4), Err(ConnectorError::Conflict(text)) if text.contains("checkpoint 5")));
+
+    std::fs::remove_dir_all(lake.metadata().location()).unwrap();
+    lake.prepared(JobId(8), 0, 1);
+    let refusal = lake.sink.commit(CheckpointId(5), &committed);
+    assert!(
+        matches!(refusal, Err(ConnectorError::Conflict(text)) if text.contains("dropped and created again"))
+    );
+}
+
+#[test]
+fn a_slow_commit_does_not_take_the_place_of_a_deleted_version() {
+    let lake = TestLake::new();
+    let all = [1, 2, 3, 4].map(|checkpoint| lake.prepared(JOB, 0, checkpoint));
+    let options = IcebergOptions::new(&lake.spec, &Default::default()).unwrap();
+    let catalog = catalog::open(&options).unwrap();
+    let properties = [
+        ("write.metadata.delete-after-commit.enabled", "true"),
+        ("write.metadata.previous-versions-max", "1"),
+    ];
+    let updates = properties
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .into();
+    let updates = [iceberg::TableUpdate::SetProperties { updates }];
+    assert!(
+        catalog
+            .commit(&catalog.load_existing().unwrap(), &updates)
+            .unwrap()
+    );
+    let outdated = catalog.load_existing().unwrap();
+    lake.commit(&all);
+    assert!(!catalog.commit(&outdated, &updates).unwrap());
+    assert_eq!(lake.snapshots_and_rows(), (4, 4));
+}
+
+#[test]
+fn a_commit_keeps_a_dropped_partition_column_and_unknown_fields() {
+    let lake = TestLake::new();
+    lake.prepared(JOB, 0, 1);
+    let directory = lake.metadata().location().to_owned();
+    let path = |version: u32| format!("{directory}/metadata/v{version}.metadata.json");
+    let read = |version| -> Value { serde_json::from_slice(&std::fs::read(path(version)).unwrap()).unwrap() };
+    let mut before = read(1);
+    before["partition-specs"][0]["fields"] =
+        json!([{"name": "gone", "transform": "void", "source-id": 2, "field-id": 1000}]);
+    before["unknown"] = json!(true);
+    std::fs::write(path(1), before.to_string()).unwrap();
+    lake.commit(&[lake.prepared(JOB, 0, 2)]);
+    assert_eq!(lake.snapshots_and_rows(), (1, 1));
+    for key in ["partition-specs", "unknown"] {
+        assert_eq!(read(2)[key], before[key]);
+    }
+}
+
+#[test]
+fn the_stored_form_of_a_committable_stays_readable() {
+    let stored = r#"{"v":1,"job":"00000000000000000000000000000007","sink":"s","subtask":1,"checkpoint":2,"table_uuid":"u","#
+        .to_owned()
+        + r#""groups":[{"schema_id":0,"spec_id":0,"files":""}]}"#;
+    let prepared = PreparedIcebergFiles::read(stored.as_bytes()).unwrap();
+    assert_eq!(serde_json::to_string(&prepared).unwrap(), stored);
+    assert!(PreparedIcebergFiles::read(stored.replace(r#""v":1"#, r#""v":2"#).as_bytes()).is_err());
+}

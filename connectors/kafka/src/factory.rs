@@ -1,0 +1,66 @@
+//! The factories of `kafka` and `upsert-kafka`.
+
+use super::{KafkaSink, KafkaSource};
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
+use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind, SplitKind};
+use holdfast_dataflow::graph::TableSpec;
+use std::sync::Arc;
+
+const LOCATIONS: &[LocationOption] = &[
+    LocationOption::List("topic"),
+    LocationOption::Name("topic-pattern"),
+];
+
+/// `'connector' = 'kafka'`.
+pub struct KafkaFactory;
+
+impl ConnectorFactory for KafkaFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                is_source: true,
+                location_options: LOCATIONS,
+                splits: SplitKind::TopicPartition,
+                sink: Some(SinkKind::Append),
+                append_only_advice: Some(
+                    "use the connector 'upsert-kafka' with a PRIMARY KEY, or the format 'debezium-json'",
+                ),
+                ..ConnectorDescriptor::new("kafka")
+            }
+        }
+    }
+
+    fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(Arc::new(KafkaSource::new(table)?))
+    }
+
+    fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(Arc::new(KafkaSink::new(table)?))
+    }
+}
+
+/// `'connector' = 'upsert-kafka'`.
+pub struct UpsertKafkaFactory;
+
+impl ConnectorFactory for UpsertKafkaFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                is_source: true,
+                location_options: LOCATIONS,
+                splits: SplitKind::TopicPartition,
+                sink: Some(SinkKind::Upsert),
+                ..ConnectorDescriptor::new("upsert-kafka")
+            }
+        }
+    }
+
+    fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(Arc::new(KafkaSource::new(table)?))
+    }
+
+    fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(Arc::new(KafkaSink::new(table)?))
+    }
+}

@@ -1,0 +1,261 @@
+//! Polls the metadata: finds new partitions and topics, follows leaders, and notices topics that were deleted or recreated.
+
+use super::partition_state::TopicChange;
+use super::{FetcherEvent, KafkaFetcher};
+use crate::position::{PartitionPosition, TopicPartition};
+use crate::source::Discovery;
+use crate::start;
+use crate::table::Topics;
+use holdfast_kafka_client::{At, Error, TopicId, TopicMetadata};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Between two requests while a partition has no leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Between two requests at most. A former leader that is cut off from the other brokers continues answering "nothing new".
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The default discovery interval. Rows of a new partition are late if the others move the watermark past them first.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The default interval grows by this for each partition in an answer and each subtask, which bounds the brokers' load at
+/// 20,000 partitions a second.
+const INTERVAL_PER_PARTITION: Duration = Duration::from_micros(50);
+/// An error that lasts so long is reported, and again after the same time.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+
+/// What earlier metadata have shown.
+#[derive(Default)]
+struct DiscoveredTopics {
+    /// The table's topics.
+    topics: BTreeMap<String, Option<TopicId>>,
+    partitions: usize,
+    /// When all topics of the cluster were last listed, and how many partitions they had.
+    listed: Option<(Instant, usize)>,
+    /// When new partitions were last taken up, with no topic missing.
+    discovered: Option<Instant>,
+    /// The reader knows that the table has partitions.
+    is_announced: bool,
+    has_refreshed: bool,
+}
+
+impl KafkaFetcher {
+    pub(super) async fn watch_cluster(&self) -> Error {
+        let mut known = DiscoveredTopics::default();
+        loop {
+            if let Err(error) = self.tolerate(self.refresh(&mut known).await) {
+                return error;
+            }
+            let is_urgent = self.check_leaders();
+            let interval = match self.interval(known.partitions) {
+                _ if self.reading.end.is_some() => INTERVAL_MAX,
+                _ if known.discovered.is_none() => INTERVAL_MIN,
+                interval => interval.min(INTERVAL_MAX),
+            };
+            sleep(RETRY_PAUSE).await;
+            if !is_urgent {
+                let _ = timeout(interval.saturating_sub(RETRY_PAUSE), self.leader_lost.notified()).await;
+            }
+        }
+    }
+
+    /// The discovery interval for answers with so many partitions.
+    fn interval(&self, partitions: usize) -> Duration {
+        match self.reading.discovery {
+            Discovery::Off => Duration::MAX,
+            Discovery::Every(interval) => interval,
+            Discovery::Continuous => {
+                let load = u32::try_from(partitions).unwrap_or(u32::MAX);
+                (INTERVAL_PER_PARTITION * load.saturating_mul(self.context.parallelism)).max(INTERVAL_MIN)
+            }
+        }
+    }
+
+    async fn refresh(&self, known: &mut DiscoveredTopics) -> Result<(), Error> {
+        let names = self.topic_names(known).await?;
+        let topics = self.cluster.topics(Some(&names), false).await?;
+        let has_new_topic = topics
+            .iter()
+            .any(|topic| known.topics.get(&topic.name) != Some(&topic.id));
+        let is_due = self.reading.discovery == Discovery::Continuous
+            || known
+                .discovered
+                .is_none_or(|at| at.elapsed() >= self.interval(known.partitions));
+        if self.reading.end.is_none() && (is_due || has_new_topic) {
+            // Before the others are read again, so that they do not move the watermark past the new ones.
+            let added = self.add_partitions(&topics, known).await;
+            let missing = start::missing(&self.reading.topics, &topics);
+            known.discovered = self
+                .tolerate(added)?
+                .filter(|()| missing.is_none())
+                .map(|()| Instant::now());
+            let is_first = !std::mem::replace(&mut known.has_refreshed, true);
+            if let Some(missing) = missing.filter(|_| is_first && self.context.subtask == 0) {
+                self.warn("topics that the job had to wait for", missing);
+            }
+        }
+        known.topics = topics
+            .iter()
+            .map(|topic| (topic.name.clone(), topic.id))
+            .collect();
+        known.partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        self.observe(&topics).await
+    }
+
+    /// The topics to ask for. A pattern needs a list of all topics now and then.
+    async fn topic_names(&self, known: &mut DiscoveredTopics) -> Result<Vec<String>, Error> {
+        let mut names: BTreeSet<String> = known.topics.keys().cloned().collect();
+        let is_due = |(at, partitions): (Instant, usize)| at.elapsed() >= self.interval(partitions);
+        match &self.reading.topics {
+            Topics::Named(named) => names.extend(named.iter().cloned()),
+            pattern
+                if self.reading.end.is_none() && (names.is_empty() || known.listed.is_none_or(is_due)) =>
+            {
+                let asked = Instant::now();
+                let all = self.cluster.topics(None, false).await?;
+                known.listed = Some((asked, all.iter().map(|topic| topic.partitions.len()).sum()));
+                names.extend(
+                    all.into_iter()
+                        .map(|topic| topic.name)
+                        .filter(|name| pattern.contains(name)),
+                );
+            }
+            Topics::Pattern(_) => {}
+        }
+        let partitions = self.partitions.borrow();
+        let partition_state = partitions
+            .iter()
+            .filter(|(_, partition_state)| !partition_state.is_deleted);
+        names.extend(partition_state.map(|(topic_partition, _)| topic_partition.topic.clone()));
+        Ok(Vec::from_iter(names))
+    }
+
+    /// Takes up the partitions that have appeared; all of their records are new.
+    async fn add_partitions(
+        &self,
+        topics: &[TopicMetadata],
+        known: &mut DiscoveredTopics,
+    ) -> Result<(), Error> {
+        let mut added = Vec::new();
+        for topic in topics {
+            let mut topic_partitions = start::assigned_partitions(topic, &self.context);
+            topic_partitions
+                .retain(|topic_partition| !self.partitions.borrow().contains_key(topic_partition));
+            if topic_partitions.is_empty() {
+                continue;
+            }
+            let numbers: Vec<i32> = topic_partitions
+                .iter()
+                .map(|topic_partition| topic_partition.partition)
+                .collect();
+            // A single try: the other partitions wait for their leaders meanwhile.
+            let cluster = self.cluster.with_retry_timeout(Duration::ZERO);
+            let oldest = self.tolerate(cluster.offsets(&topic.name, &numbers, At::Earliest, false).await)?;
+            for topic_partition in topic_partitions {
+                // A partition that has no leader yet is empty, and must hold the watermark from now on.
+                let oldest = oldest
+                    .as_ref()
+                    .and_then(|offsets| offsets.get(&topic_partition.partition));
+                let position = PartitionPosition {
+                    topic_id: topic.id,
+                    ..PartitionPosition::new(oldest.copied().unwrap_or(0), i64::MAX)
+                };
+                added.push((topic_partition, position));
+            }
+        }
+        if !added.is_empty() || !(known.is_announced || topics.is_empty()) {
+            known.is_announced = true;
+            self.send(FetcherEvent::Partitions(added.clone())).await;
+            self.follow(added, true);
+        }
+        Ok(())
+    }
+
+    /// Applies metadata to the partitions that are read.
+    async fn observe(&self, topics: &[TopicMetadata]) -> Result<(), Error> {
+        let by_name: BTreeMap<&str, &TopicMetadata> =
+            topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
+        let now = Instant::now();
+        let mut deleted = Vec::new();
+        let mut returned = Vec::new();
+        for (topic_partition, partition_state) in self.partitions.borrow_mut().iter_mut() {
+            if partition_state.position.is_at_end() {
+                continue;
+            }
+            let found = by_name.get(topic_partition.topic.as_str()).and_then(|topic| {
+                let index = topic
+                    .partitions
+                    .binary_search_by_key(&topic_partition.partition, |p| p.index);
+                Some((topic.id, topic.partitions[index.ok()?]))
+            });
+            let was_deleted = partition_state.is_deleted;
+            if let Some(change) = partition_state.observe(found, now) {
+                self.report(topic_partition, change)?;
+                deleted.extend((change == TopicChange::Deleted).then_some(partition_state.split));
+            }
+            if was_deleted && !partition_state.is_deleted {
+                // Not fetched before the reader knows the split.
+                partition_state.busy = true;
+                partition_state.split = self.next_split();
+                returned.push((topic_partition.clone(), partition_state.position));
+            }
+        }
+        if !returned.is_empty() {
+            self.send(FetcherEvent::Partitions(returned.clone())).await;
+        }
+        for (topic_partition, _) in &returned {
+            self.update(topic_partition, |partition_state| partition_state.busy = false)?;
+        }
+        self.leaders_found.notify_one();
+        if !deleted.is_empty() {
+            self.send(FetcherEvent::Deleted(deleted)).await;
+        }
+        Ok(())
+    }
+
+    fn report(&self, topic_partition: &TopicPartition, change: TopicChange) -> Result<(), Error> {
+        if self.reading.end.is_some() {
+            return Err(Error::DataLoss(format!(
+                "{topic_partition} was deleted or recreated before the job had read it up to 'scan.bounded.mode'; submit the job again"
+            )));
+        }
+        match change {
+            TopicChange::Deleted => self.warn(
+                "partitions that were deleted",
+                format!("{topic_partition}; it no longer holds the watermark back, and is read again if the topic is recreated"),
+            ),
+            TopicChange::Recreated { read_to } => self.warn(
+                "partitions of recreated topics, read from their beginning",
+                format!("{topic_partition}; the old topic was read up to offset {read_to}, and any later records of it are lost"),
+            ),
+        }
+        Ok(())
+    }
+
+    /// Whether a partition waits for metadata. Reports those that have been out of reach for long.
+    fn check_leaders(&self) -> bool {
+        let mut partitions = self.partitions.borrow_mut();
+        let mut is_urgent = false;
+        let mut unheard = None;
+        for (topic_partition, partition_state) in partitions.iter_mut() {
+            is_urgent |= partition_state.needs_metadata();
+            if partition_state.is_live()
+                && !partition_state.busy
+                && partition_state.unanswered_since.elapsed() >= REPORT_AFTER
+            {
+                partition_state.unanswered_since = Instant::now();
+                unheard = Some(topic_partition);
+            }
+        }
+        if let Some(topic_partition) = unheard {
+            let why = self
+                .last_error
+                .take()
+                .map_or_else(|| "it has no leader".to_owned(), |e| e.to_string());
+            self.warn(
+                "periods of 10 s in which Kafka could not be read",
+                format!("{topic_partition}: {why}"),
+            );
+        }
+        is_urgent
+    }
+}

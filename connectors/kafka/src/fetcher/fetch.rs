@@ -1,0 +1,320 @@
+//! Keeps one fetch in flight to each leader, and resets a position that is no longer in the log.
+//!
+//! A fetch carries the topic id and the leader epoch, so the broker rejects it after a recreation or an election. After an
+//! election the position is validated against the new leader's log before the next fetch (KIP-320).
+
+use super::partition_state::{LastFetch, PartitionState};
+use super::{FetcherEvent, KafkaFetcher, PartitionFetch};
+use crate::errors::report_throttle;
+use crate::position::TopicPartition;
+use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_kafka_client::{At, Error, FetchPosition, FetchedPartition, ResponseError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// A fetch with fewer bytes takes at least this long: a request costs as much as hundreds of rows.
+const SMALL_FETCH_BYTES: usize = 64 << 10;
+const SMALL_FETCH_INTERVAL: Duration = Duration::from_millis(4);
+
+fn topic_partition_of(start: &FetchPosition) -> TopicPartition {
+    TopicPartition {
+        topic: start.topic.clone(),
+        partition: start.partition,
+    }
+}
+
+impl KafkaFetcher {
+    pub(super) async fn fetch_all(&self) -> Error {
+        let mut running = FuturesUnordered::new();
+        let mut asked = BTreeSet::new();
+        loop {
+            for (leader, due) in self.due(&asked) {
+                asked.insert(leader);
+                running.push(async move { self.fetch(leader, due).await.map(|()| leader) });
+            }
+            tokio::select! {
+                Some(done) = running.next() => match done {
+                    Ok(leader) => _ = asked.remove(&leader),
+                    Err(error) => return error,
+                },
+                () = self.leaders_found.notified() => {}
+            }
+        }
+    }
+
+    /// The next request for each leader that has none.
+    fn due(&self, asked: &BTreeSet<i32>) -> BTreeMap<i32, DueFetches> {
+        let mut due: BTreeMap<i32, DueFetches> = BTreeMap::new();
+        for (topic_partition, partition_state) in self.partitions.borrow_mut().iter_mut() {
+            let is_free = !partition_state.busy && partition_state.is_live();
+            let Some(leader) = partition_state
+                .leader
+                .filter(|leader| is_free && !asked.contains(leader))
+            else {
+                continue;
+            };
+            partition_state.busy = true;
+            let start = FetchPosition {
+                topic: topic_partition.topic.clone(),
+                topic_id: partition_state.position.topic_id,
+                partition: topic_partition.partition,
+                leader_epoch: partition_state.leader_epoch,
+                offset: partition_state.position.next,
+            };
+            let due = due.entry(leader).or_default();
+            match partition_state.epoch_to_validate() {
+                Some(epoch) => due.unvalidated.push((start, epoch)),
+                None => due.starts.push(start),
+            }
+        }
+        due
+    }
+
+    async fn fetch(
+        &self,
+        leader: i32,
+        DueFetches {
+            mut starts,
+            unvalidated,
+        }: DueFetches,
+    ) -> Result<(), Error> {
+        let began = Instant::now();
+        let all = starts.iter().chain(unvalidated.iter().map(|(start, _)| start));
+        let topic_partitions: Vec<TopicPartition> = all.map(topic_partition_of).collect();
+        if !unvalidated.is_empty() {
+            starts.extend(Box::pin(self.validate(leader, unvalidated)).await?);
+            starts.sort_by(|a, b| a.topic.cmp(&b.topic));
+        }
+        let (fetch_results, throttle) = self.fetch_partitions(leader, starts).await?;
+        let heard: BTreeSet<usize> = fetch_results
+            .iter()
+            .map(|fetch_result| fetch_result.split)
+            .collect();
+        let bytes: usize = fetch_results
+            .iter()
+            .map(|fetch_result| fetch_result.records.bytes())
+            .sum();
+        self.send(FetcherEvent::Fetched(fetch_results)).await;
+        if !throttle.is_zero() {
+            report_throttle(&self.context.warnings, leader, "consumer_byte_rate");
+            sleep(throttle).await;
+        }
+        if bytes < SMALL_FETCH_BYTES {
+            sleep_until(began + SMALL_FETCH_INTERVAL).await;
+        }
+        for topic_partition in topic_partitions {
+            self.update(&topic_partition, |partition_state| {
+                partition_state.busy = false;
+                // The answer to a throttled fetch is empty.
+                if heard.contains(&partition_state.split) || (heard.is_empty() && !throttle.is_zero()) {
+                    partition_state.unanswered_since = Instant::now();
+                } else {
+                    partition_state.leader = None;
+                    self.leader_lost.notify_one();
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Also returns for how long the broker throttles this client.
+    async fn fetch_partitions(
+        &self,
+        leader: i32,
+        mut starts: Vec<FetchPosition>,
+    ) -> Result<(Vec<PartitionFetch>, Duration), Error> {
+        let mut fetch_results = Vec::new();
+        if starts.is_empty() {
+            return Ok((fetch_results, Duration::ZERO));
+        }
+        // Only the first partition with records is sure to get any. A hash keeps brokers that take turns out of step.
+        let rotation = self.rotation.replace(self.rotation.get().wrapping_add(1));
+        let first = xxhash_rust::xxh3::xxh3_64(&rotation.to_le_bytes()) as usize % starts.len();
+        starts.rotate_left(first);
+        let reading = &self.reading;
+        let answer = self
+            .cluster
+            .fetch(leader, &starts, reading.committed_only, reading.limits)
+            .await;
+        let Some(answer) = self.tolerate(answer)? else {
+            for start in &starts {
+                self.update(&topic_partition_of(start), |partition_state| {
+                    partition_state.last_fetch = LastFetch::Unanswered
+                })?;
+            }
+            return Ok((fetch_results, Duration::ZERO));
+        };
+        for fetched in answer.partitions {
+            fetch_results.extend(self.tolerate(self.fetch_result(fetched).await)?);
+        }
+        Ok((fetch_results, answer.throttle))
+    }
+
+    /// Moves positions back to where the leader's log differs from what was read. Returns those that can be fetched.
+    async fn validate(
+        &self,
+        leader: i32,
+        positions: Vec<(FetchPosition, i32)>,
+    ) -> Result<Vec<FetchPosition>, Error> {
+        let ends = self.tolerate(self.cluster.epoch_ends(leader, &positions).await)?;
+        let mut valid = Vec::new();
+        for ((mut start, _), end) in positions.into_iter().zip(ends.unwrap_or_default()) {
+            let Some(end) = self.tolerate(end)? else { continue };
+            let topic_partition = topic_partition_of(&start);
+            let position = self.update(&topic_partition, |partition_state| partition_state.position)?;
+            if let Some((epoch, end)) = end.and_then(|end| Some((end.epoch, position.divergence(end)?))) {
+                let mut stop = position.stop;
+                if self.reading.end.is_some() {
+                    // The log may never grow to its former end again.
+                    let Some(latest) = self.tolerate(self.offset(&topic_partition, At::Latest).await)? else {
+                        continue;
+                    };
+                    stop = stop.min(latest);
+                }
+                self.warn(
+                    "truncated logs, read again from where they differ",
+                    format!(
+                        "{topic_partition} has lost the offsets {end} to {} after the job had read them, as after \
+                         an unclean leader election; their rows stay in the result, and reading resumes at offset \
+                         {end}",
+                        start.offset - 1
+                    ),
+                );
+                start.offset = end;
+                self.update(&topic_partition, |partition_state| {
+                    partition_state.position.next = end;
+                    partition_state.position.stop = stop;
+                    partition_state.position.assume_epoch(Some(epoch));
+                })?;
+            }
+            self.update(&topic_partition, |partition_state| {
+                partition_state.validated_in = start.leader_epoch
+            })?;
+            valid.push(start);
+        }
+        Ok(valid)
+    }
+
+    pub(super) fn update<T>(
+        &self,
+        topic_partition: &TopicPartition,
+        update: impl FnOnce(&mut PartitionState) -> T,
+    ) -> Result<T, Error> {
+        let updated = self.partitions.borrow_mut().get_mut(topic_partition).map(update);
+        updated.ok_or_else(|| {
+            Error::Damaged(format!(
+                "Kafka returned {topic_partition}, which was not requested"
+            ))
+        })
+    }
+
+    async fn fetch_result(&self, fetched: FetchedPartition) -> Result<PartitionFetch, Error> {
+        let topic_partition = TopicPartition {
+            topic: fetched.topic,
+            partition: fetched.partition,
+        };
+        let reset = match fetched.error {
+            None => None,
+            Some(ResponseError::OffsetOutOfRange) => Some(Box::pin(self.reset(&topic_partition)).await?),
+            Some(code) => {
+                self.update(&topic_partition, |partition_state| {
+                    if partition_state.last_fetch == LastFetch::Served {
+                        partition_state.last_fetch = LastFetch::Refused;
+                    }
+                })?;
+                let what = format!("{topic_partition} cannot be read");
+                return Err(Error::Refused { what, code });
+            }
+        };
+        self.update(&topic_partition, |partition_state| {
+            let position = &mut partition_state.position;
+            if let Some(offset) = reset {
+                position.next = offset;
+                position.assume_epoch(None);
+            }
+            let from = *position;
+            position.next = fetched
+                .records
+                .end_offset()
+                .map_or(from.next, |end| end.max(from.next));
+            if let Some((epoch, first)) = fetched.records.end_epoch() {
+                position.read_in_epoch(epoch, first.max(from.next), fetched.leader_epoch);
+            } else if from.epoch.is_none() || fetched.leader_epoch.is_none() {
+                // Before the first record, use the epoch of the leader that has accepted the position.
+                position.assume_epoch(fetched.leader_epoch);
+            }
+            partition_state.validated_in = fetched.leader_epoch;
+            partition_state.last_fetch = LastFetch::Served;
+            partition_state.wants_oldest &= reset.is_some();
+            PartitionFetch {
+                split: partition_state.split,
+                records: fetched.records,
+                from,
+                to: *position,
+                is_idle: reset.is_none() && from.next >= fetched.high_watermark,
+                high_watermark: fetched.high_watermark,
+                at: Instant::now(),
+            }
+        })
+    }
+
+    async fn offset(&self, topic_partition: &TopicPartition, at: At) -> Result<i64, Error> {
+        let offsets = self
+            .cluster
+            .offsets(&topic_partition.topic, &[topic_partition.partition], at, false)
+            .await?;
+        Ok(offsets.into_values().next().unwrap_or(0))
+    }
+
+    /// Where a partition resumes after the leader has reported its position as out of range, even if the log has grown
+    /// past the position since. Records are skipped only if the table says so.
+    async fn reset(&self, topic_partition: &TopicPartition) -> Result<i64, Error> {
+        let oldest = self.offset(topic_partition, At::Earliest).await?;
+        let (next, wants_oldest) = self.update(topic_partition, |partition_state| {
+            (partition_state.position.next, partition_state.wants_oldest)
+        })?;
+        if wants_oldest {
+            return Ok(oldest);
+        }
+        let found = match next < oldest {
+            true => format!(
+                "{topic_partition} no longer has offset {next}: retention has deleted records that were not read"
+            ),
+            false => {
+                format!(
+                    "{topic_partition} ends before offset {next}: the topic was recreated or its log truncated"
+                )
+            }
+        };
+        let to = match self.reading.reset {
+            Some(At::Earliest) => oldest,
+            Some(at) => self.offset(topic_partition, at).await?,
+            None => {
+                let retry = match next < oldest {
+                    true => "",
+                    false => {
+                        ", and a restart skips the records before that offset once the log has reached it"
+                    }
+                };
+                return Err(Error::DataLoss(format!(
+                    "{found}{retry}; submit the job again, with 'properties.auto.offset.reset' = 'earliest' to \
+                     continue in such a case"
+                )));
+            }
+        };
+        self.warn(
+            "offset resets by 'properties.auto.offset.reset'",
+            format!("{found}; reading resumed at offset {to}"),
+        );
+        Ok(to)
+    }
+}
+
+/// The partitions of one request.
+#[derive(Default)]
+struct DueFetches {
+    starts: Vec<FetchPosition>,
+    /// Each with the epoch of its last record.
+    unvalidated: Vec<(FetchPosition, i32)>,
+}

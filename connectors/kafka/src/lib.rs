@@ -1,0 +1,40 @@
+//! The `kafka` and `upsert-kafka` connectors. A slot thread never waits for a broker: requests run in tasks on the IO pool.
+//!
+//! Reading: `source` (options), `start` (starting offsets), `fetcher` (task), `reader` (slot thread), `rows` (records to
+//! columns), `group` (committed offsets).
+//!
+//! Writing: `sink` (options), `writer` (slot thread), `sender` (task), `sender_status` (shared by the two), and for
+//! transactions `transactional_ids` and `commit`.
+
+mod backlog;
+mod commit;
+mod errors;
+mod factory;
+mod fetcher;
+mod group;
+mod lag;
+mod metadata;
+mod outgoing;
+mod position;
+mod properties;
+mod reader;
+mod replay;
+mod rows;
+mod sender;
+mod sender_status;
+mod sink;
+mod source;
+mod start;
+mod table;
+mod transactional_ids;
+mod writer;
+
+#[cfg(feature = "fuzzing")]
+pub use position::kafka_position;
+
+pub use factory::{KafkaFactory, UpsertKafkaFactory};
+use sink::KafkaSink;
+use source::KafkaSource;
+
+#[cfg(test)]
+mod tests;

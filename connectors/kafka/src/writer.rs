@@ -1,0 +1,387 @@
+//! Encodes rows as records, on the slot's thread, and hands them to its sender.
+
+use super::commit;
+use super::metadata::{KafkaMetadata, cast};
+use super::outgoing::{EncodedRecord, EncodedRecords, LastByKey};
+use super::sender::{KafkaSender, SenderCommand};
+use super::sender_status::SenderStatus;
+use super::sink::SinkConfig;
+use super::table::{RecordLayout, RecordPart};
+use super::transactional_ids::{JobPrefix, TransactionalIds};
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::TimestampMillisecondType;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::{
+    Changelog, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
+};
+use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
+use holdfast_formats::{MessageBatch, MessageEncoder};
+use holdfast_kafka_client::put_headers;
+use holdfast_runtime::io_pool;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio_util::task::AbortOnDropHandle;
+
+/// Topics that rows may name. A broker makes each on demand, so that a wrong column would flood it.
+const TOPICS_MAX: usize = 10_000;
+
+pub(super) struct KafkaWriter {
+    target: Arc<SinkConfig>,
+    layout: RecordLayout,
+    context: SinkContext,
+    key: Option<MessageEncoder>,
+    value: MessageEncoder,
+    topics: HashMap<String, usize>,
+    /// The size of a record in the last batch of rows.
+    record_bytes: usize,
+    /// Rows that were encoded or rejected.
+    rows: u64,
+    /// A row cannot be encoded, and so no later row or checkpoint of this attempt is written.
+    is_blocked: bool,
+    buffer: LastByKey,
+    buffered_since_ms: Option<u64>,
+    commands: UnboundedSender<SenderCommand>,
+    status: Arc<SenderStatus>,
+    completed: CheckpointId,
+    _sweep: Option<AbortOnDropHandle<()>>,
+}
+
+impl KafkaWriter {
+    pub(super) fn new(
+        target: &Arc<SinkConfig>,
+        layout: &RecordLayout,
+        context: SinkContext,
+    ) -> Result<Self, ConnectorError> {
+        let encoder = |part: &RecordPart| part.format.encoder(context.wake.clone());
+        let (key, value) = (
+            layout.key.as_ref().map(encoder).transpose()?,
+            encoder(&layout.value)?,
+        );
+        let SinkContext {
+            job,
+            attempt,
+            subtask,
+            ..
+        } = context;
+        let job = target
+            .transaction_prefix
+            .as_ref()
+            .map(|prefix| JobPrefix::new(prefix, job));
+        let names = job
+            .as_ref()
+            .map(|job| TransactionalIds::new(job, attempt, &context.uid, subtask));
+        let sweep = job.filter(|_| subtask == 0).map(|job| {
+            let settings = target.settings.clone();
+            io_pool::spawn_owned(move || commit::sweep(settings, job, attempt))
+        });
+        let status = Arc::new(SenderStatus::new(
+            target.buffer_bytes,
+            context.wake.clone(),
+            context.rejections.clone(),
+        ));
+        let (commands, commands_out) = unbounded_channel();
+        if let Some(topic) = target.topics.single() {
+            let _ = commands.send(SenderCommand::Topic(topic.to_owned()));
+        }
+        let shared = (target.clone(), status.clone(), context.clone());
+        // The sender outlives this writer by the time that it takes to abort.
+        io_pool::spawn(move || KafkaSender::new(shared.0, shared.1, shared.2, names).run(commands_out));
+        Ok(Self {
+            target: target.clone(),
+            layout: layout.clone(),
+            context,
+            key,
+            value,
+            topics: HashMap::new(),
+            record_bytes: 0,
+            rows: 0,
+            is_blocked: false,
+            buffer: LastByKey::default(),
+            buffered_since_ms: None,
+            commands,
+            status,
+            completed: CheckpointId::default(),
+            _sweep: sweep,
+        })
+    }
+
+    fn command(&self, command: SenderCommand) {
+        // A sender that has ended has left its error in the status, for the next poll and the next checkpoint.
+        let _ = self.commands.send(command);
+    }
+
+    fn send(&self, records: EncodedRecords) {
+        self.status
+            .charge(records.entries.iter().map(EncodedRecord::charge).sum());
+        self.command(SenderCommand::Records(records));
+    }
+
+    fn flush_buffer(&mut self) {
+        if self.buffered_since_ms.take().is_some() {
+            let records = self.buffer.take();
+            self.send(records);
+        }
+    }
+
+    fn metadata(
+        &self,
+        rows: &RecordBatch,
+        metadata: KafkaMetadata,
+    ) -> Result<Option<ArrayRef>, ConnectorError> {
+        let own = |column| {
+            cast(rows.column(column), &metadata.data_type()).map_err(|e| {
+                ConnectorError::Data(format!(
+                    "column '{}': {e}",
+                    self.layout.schema.field(column).name()
+                ))
+            })
+        };
+        self.layout.column_of(metadata).map(own).transpose()
+    }
+
+    /// The number of each row's topic. Empty for a table with one topic, whose column `topic` does not count, as in Flink.
+    fn topics_of(&mut self, rows: &RecordBatch) -> Result<Vec<usize>, ConnectorError> {
+        let Some(names) = self
+            .metadata(rows, KafkaMetadata::Topic)?
+            .filter(|_| self.target.topics.single().is_none())
+        else {
+            return Ok(Vec::new());
+        };
+        let number = |name: Option<&str>| {
+            let name = name.ok_or_else(|| ConnectorError::Data("a row's topic is NULL".to_owned()))?;
+            if let Some(number) = self.topics.get(name) {
+                return Ok(*number);
+            }
+            if !self.target.topics.contains(name) {
+                return Err(ConnectorError::Data(format!(
+                    "a row's topic '{name:.250}' is not among the table's 'topic' or 'topic-pattern'"
+                )));
+            }
+            if self.topics.len() >= TOPICS_MAX {
+                return Err(ConnectorError::Data(format!(
+                    "rows name more than {TOPICS_MAX} topics, the last is '{name}'"
+                )));
+            }
+            self.command(SenderCommand::Topic(name.to_owned()));
+            self.topics.insert(name.to_owned(), self.topics.len());
+            Ok(self.topics.len() - 1)
+        };
+        names.as_string::<i32>().iter().map(number).collect()
+    }
+
+    fn encode(
+        &mut self,
+        rows: &RecordBatch,
+        kinds: &[RowKind],
+        now_ms: u64,
+    ) -> Result<EncodedRecords, ConnectorError> {
+        let topics = self.topics_of(rows)?;
+        let times = self.metadata(rows, KafkaMetadata::Timestamp)?;
+        let times = times
+            .as_ref()
+            .map(|times| times.as_primitive::<TimestampMillisecondType>());
+        let headers = self
+            .metadata(rows, KafkaMetadata::Headers)?
+            .or(self.metadata(rows, KafkaMetadata::HeaderList)?);
+        let project = |part: &RecordPart| {
+            rows.project(&part.columns)
+                .map_err(|e| ConnectorError::Data(e.to_string()))
+        };
+        let (key_rows, value_rows) = (
+            self.layout.key.as_ref().map(project).transpose()?,
+            project(&self.layout.value)?,
+        );
+        let keys = self
+            .key
+            .as_ref()
+            .zip(key_rows.as_ref())
+            .map(|(encoder, rows)| encoder.batch(rows, &[]))
+            .transpose()?;
+        let values = self.value.batch(&value_rows, kinds)?;
+        let count = rows.num_rows();
+        let mut bytes = Vec::with_capacity((self.record_bytes * count / 8 * 9).min(self.target.buffer_bytes));
+        let mut entries = Vec::with_capacity(count);
+        put_headers(&mut bytes, std::iter::empty());
+        let no_headers = 0..bytes.len();
+        for row in 0..count {
+            let mut write = |messages: Option<&MessageBatch<'_>>| -> Result<_, ConnectorError> {
+                let begin = bytes.len();
+                let is_there = messages.map_or(Ok(false), |messages| messages.write(&mut bytes, row))?;
+                Ok(is_there.then_some(begin..bytes.len()))
+            };
+            let is_tombstone = self.layout.changelog == Changelog::Upsert
+                && kinds.get(row).is_some_and(|kind| !kind.is_accumulate());
+            let (key, value) = (write(keys.as_ref())?, write((!is_tombstone).then_some(&values))?);
+            let timestamp_ms = times
+                .filter(|times| times.is_valid(row))
+                .map_or(now_ms.cast_signed(), |times| times.value(row));
+            if timestamp_ms < 0 {
+                return Err(ConnectorError::Data(format!(
+                    "a row's timestamp is before 1970 ({timestamp_ms} ms), which Kafka does not accept"
+                )));
+            }
+            let headers = match headers.as_ref().filter(|headers| headers.is_valid(row)) {
+                Some(headers) => write_headers(&mut bytes, headers, row),
+                None => no_headers.clone(),
+            };
+            entries.push(EncodedRecord {
+                topic: topics.get(row).copied().unwrap_or(0),
+                row: self.rows + row as u64,
+                timestamp_ms,
+                key,
+                value,
+                headers,
+            });
+        }
+        self.record_bytes = bytes.len() / count.max(1);
+        // The outbox counts lengths.
+        bytes.shrink_to(bytes.len() * 2);
+        Ok(EncodedRecords { bytes, entries })
+    }
+
+    /// Writes the halves of rows that cannot be encoded, until the row at fault is alone.
+    #[cold]
+    fn find_bad_row(
+        &mut self,
+        rows: &RecordBatch,
+        kinds: &[RowKind],
+        reason: String,
+    ) -> Result<(), ConnectorError> {
+        let count = rows.num_rows();
+        if count > 1 {
+            let half = count / 2;
+            let (first, second) = kinds.split_at(half.min(kinds.len()));
+            self.write_changelog(&rows.slice(0, half), first)?;
+            return self.write_changelog(&rows.slice(half, count - half), second);
+        }
+        let rejected = Rejected {
+            reason: reason.clone(),
+            origin: if count == 0 {
+                RecordOrigin::Table
+            } else {
+                RecordOrigin::Row(self.rows)
+            },
+            key: None,
+            value: as_json(rows),
+        };
+        self.rows += count as u64;
+        match self.status.reject(rejected, &mut self.is_blocked) {
+            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::Block => self.flush_buffer(),
+            RejectionAction::DeadLettered => {}
+        }
+        Ok(())
+    }
+}
+
+/// A single row as an object of texts.
+fn as_json(row: &RecordBatch) -> Option<Vec<u8>> {
+    let cells = holdfast_base::display::cells(row).ok()?.pop()?;
+    let names = row.schema_ref().fields().iter().map(|field| field.name().clone());
+    let object: serde_json::Map<_, _> = names
+        .zip(cells.into_iter().map(serde_json::Value::from))
+        .collect();
+    serde_json::to_vec(&object).ok()
+}
+
+/// Appends a row's headers. As in Flink a map's entries without a value are left out.
+fn write_headers(out: &mut Vec<u8>, column: &ArrayRef, row: usize) -> std::ops::Range<usize> {
+    let (offsets, entries, is_list) = match column.as_map_opt() {
+        Some(map) => (map.value_offsets(), map.entries(), false),
+        None => (
+            column.as_list::<i32>().value_offsets(),
+            column.as_list::<i32>().values().as_struct(),
+            true,
+        ),
+    };
+    let (names, values) = (
+        entries.column(0).as_string::<i32>(),
+        entries.column(1).as_binary::<i32>(),
+    );
+    let headers = (offsets[row] as usize..offsets[row + 1] as usize)
+        .filter(|at| entries.is_valid(*at) && names.is_valid(*at) && (is_list || values.is_valid(*at)))
+        .map(|at| (names.value(at), values.is_valid(at).then(|| values.value(at))));
+    let begin = out.len();
+    put_headers(out, headers);
+    begin..out.len()
+}
+
+impl SinkWriter for KafkaWriter {
+    fn debloat(&mut self, target: Duration) {
+        // Records that are meant to linger for longer need the whole buffer.
+        if self.target.linger < target {
+            self.status.debloat(target);
+        }
+    }
+
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
+        if !(self.status.has_room()?
+            && self.value.ready()?
+            && self.key.as_mut().map_or(Ok(true), MessageEncoder::ready)?)
+        {
+            return Ok(Readiness::Full);
+        }
+        let Some(((_, interval), since_ms)) = self.target.buffer_flush.zip(self.buffered_since_ms) else {
+            return Ok(Readiness::Ready(None));
+        };
+        // A clock that was set back must not hold rows up.
+        let left = interval.saturating_sub(Duration::from_millis(now_ms.abs_diff(since_ms)));
+        if left.is_zero() {
+            self.flush_buffer();
+        }
+        Ok(Readiness::Ready((!left.is_zero()).then_some(left)))
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.write_changelog(rows, &[])
+    }
+
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        if self.is_blocked {
+            return Ok(());
+        }
+        let now_ms = self.context.clock.now_ms();
+        let records = match self.encode(rows, kinds, now_ms) {
+            Err(ConnectorError::Data(reason)) => return self.find_bad_row(rows, kinds, reason),
+            encoded => encoded?,
+        };
+        self.rows += rows.num_rows() as u64;
+        let Some((keys_max, _)) = self.target.buffer_flush else {
+            self.send(records);
+            return Ok(());
+        };
+        for entry in &records.entries {
+            self.buffer.put(&records, entry);
+            self.buffered_since_ms.get_or_insert(now_ms);
+            if self.buffer.keys() >= keys_max || self.buffer.bytes() >= self.target.buffer_bytes {
+                self.flush_buffer();
+            }
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        self.flush_buffer();
+        if !self.is_blocked {
+            self.command(SenderCommand::Barrier {
+                checkpoint,
+                completed: self.completed,
+            });
+        }
+        let (status, subtask) = (self.status.clone(), self.context.subtask);
+        Ok(Box::new(move || {
+            status
+                .wait(checkpoint)?
+                .iter()
+                .map(|prepared| prepared.committable(subtask))
+                .collect()
+        }))
+    }
+
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.completed = self.completed.max(checkpoint);
+    }
+}

@@ -1,0 +1,40 @@
+//! The sink for Redis, with the options and column order of `jeff-zou/flink-connector-redis`, which continues Apache Bahir's.
+//!
+//! `layout` turns rows into the commands that `command` lists, `sink` queues them, and `flusher` sends them through `client`.
+
+mod client;
+mod command;
+mod flusher;
+mod layout;
+mod options;
+mod sink;
+#[cfg(test)]
+mod tests;
+
+use holdfast_base::factory::{ConnectorFactory, FactoryContext};
+use holdfast_dataflow::connector::{ConnectorError, Sink};
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
+use holdfast_dataflow::graph::TableSpec;
+use std::sync::Arc;
+
+/// `'connector' = 'redis'`
+pub struct RedisFactory;
+
+const DESCRIPTOR: ConnectorDescriptor = ConnectorDescriptor {
+    feature_level: 3,
+    sink: Some(SinkKind::Upsert),
+    append_only_advice: Some("remove 'set.if.absent', so that an update can replace the value"),
+    ..ConnectorDescriptor::new("redis")
+};
+
+impl ConnectorFactory for RedisFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        &DESCRIPTOR
+    }
+
+    fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(Arc::new(sink::RedisSink(Arc::new(options::RedisTable::new(
+            table,
+        )?))))
+    }
+}
