@@ -3,7 +3,7 @@
 
 use crate::command::{Command, Proposal, Rejection, Response};
 use crate::state::State;
-use crate::{checkpoints, damage, jobs, kv, sessions, workers, zookeeper};
+use crate::{checkpoints, damage, invariants, jobs, kv, sessions, workers, zookeeper};
 use holdfast_common::LeaderEpoch;
 use holdfast_tree::BatchOutcome;
 
@@ -24,6 +24,15 @@ impl State {
         index: u64,
         proposal: &Proposal,
     ) -> (Response, Option<BatchOutcome>) {
+        let before = invariants::is_due(self, index).then(|| self.clone());
+        let applied = self.apply_entry(index, proposal);
+        if let Some(before) = before {
+            invariants::assert_step(&before, self);
+        }
+        applied
+    }
+
+    fn apply_entry(&mut self, index: u64, proposal: &Proposal) -> (Response, Option<BatchOutcome>) {
         if index <= self.applied {
             let text = format!("entry {index} comes after entry {}", self.applied);
             return (Response::Rejected(Rejection::Conflict(text)), None);

@@ -1,6 +1,7 @@
 //! The registry of the state machine's invariants, each with a description. Unit tests, simulators and fault tests share it.
 //!
-//! [`check`] checks one state; [`check_step`] checks a state against a later one of the same log.
+//! [`check`] checks one state; [`check_step`] checks a state against a later one of the same log. With debug assertions,
+//! [`State::apply`] asserts both.
 
 use crate::state::{Job, JobStatus, State};
 use holdfast_common::limits::{
@@ -8,7 +9,11 @@ use holdfast_common::limits::{
     KV_BYTES_MAX, KV_ENTRIES_MAX, KV_VALUE_BYTES_MAX, OPERATIONS_PER_JOB, SESSION_WINDOW, SESSIONS_MAX,
     WORKERS_MAX,
 };
+use holdfast_common::{assert_invariant, inject};
 use std::fmt;
+
+/// How many jobs, workers, sessions and keys the assertions visit per entry, on average.
+const ITEMS_PER_ENTRY: usize = 64;
 
 /// An invariant of one state.
 #[derive(Debug, Clone, Copy)]
@@ -71,6 +76,24 @@ pub fn check_step(before: &State, after: &State) -> Vec<Violation> {
         })
     };
     STEP_INVARIANTS.iter().filter_map(violation).collect()
+}
+
+/// Whether the invariants are asserted at the entry `index`. A check visits the whole state, so a small state is checked at
+/// every entry, and a large one at intervals that grow with it.
+pub(crate) fn is_due(state: &State, index: u64) -> bool {
+    let items = state.jobs.len() + state.workers.len() + state.sessions.len() + state.kv.len();
+    inject::asserts_invariants()
+        && index.is_multiple_of((items / ITEMS_PER_ENTRY + 1).next_power_of_two() as u64)
+}
+
+/// Panics if the entry between two states has violated an invariant.
+pub(crate) fn assert_step(before: &State, after: &State) {
+    let violations = [check(after), check_step(before, after)].concat();
+    assert_invariant!(
+        violations.is_empty(),
+        "after entry {}: {violations:?}",
+        after.applied
+    );
 }
 
 fn find_job(state: &State, wrong: impl Fn(&Job) -> bool) -> Option<String> {
@@ -330,3 +353,26 @@ pub const STEP_INVARIANTS: &[StepInvariant] = &[
         },
     },
 ];
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use crate::{Command, Proposal, State};
+
+    #[test]
+    #[should_panic(expected = "everything-is-bounded")]
+    fn apply_stops_at_a_violation() {
+        let mut state = State {
+            kv_bytes: 1,
+            ..State::default()
+        };
+        let command = Command::KvDelete { key: "k".into() };
+        state.apply(
+            1,
+            &Proposal {
+                proposed_ms: 0,
+                session: None,
+                command,
+            },
+        );
+    }
+}

@@ -4,6 +4,7 @@
 //! every rule of the leader is tested without any.
 
 use super::input::{Effect, FromWorker, LeaderInput, LogLevel, Now, Registration, SessionId};
+use super::invariants::assert_effects;
 use super::registry::{LostWorker, RegistryChange, WorkerEntry, WorkerRegistry};
 use super::supervisor::{Ctx, JobSupervisor, Slots, Tickets};
 use crate::live::{LiveView, LiveWorker};
@@ -73,6 +74,7 @@ impl LeaderCore {
             core.carry_out(now, state, changes, &mut out);
         }
         core.reconcile_all(now, state, &mut out);
+        assert_effects(state, &out);
         (core, out)
     }
 
@@ -144,6 +146,7 @@ impl LeaderCore {
             }
         }
         self.release_leaving(now, state, &mut out);
+        assert_effects(state, &out);
         out
     }
 

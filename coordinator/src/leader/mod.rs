@@ -19,6 +19,7 @@ pub mod error;
 pub mod independent;
 pub mod input;
 pub mod inspect;
+mod invariants;
 pub mod inventory;
 pub mod io;
 pub mod lifecycle;

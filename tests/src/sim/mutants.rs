@@ -19,56 +19,68 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct Mutant {
     /// As in [`inject::bugs`].
     pub bug: &'static str,
+    /// A seed that has caught it. The search starts there, and goes on if the product has changed what the seed does.
+    pub seed: u64,
     /// As in [`super::core::INVARIANTS`], or in [`super::full::logs::INVARIANTS`], or [`KEYED_RESULTS`], or the name
     /// of a checker of the ZooKeeper workload.
     pub caught_by: &'static [&'static str],
 }
 
-const fn mutant(bug: &'static str, caught_by: &'static [&'static str]) -> Mutant {
-    Mutant { bug, caught_by }
+const fn mutant(bug: &'static str, seed: u64, caught_by: &'static [&'static str]) -> Mutant {
+    Mutant { bug, seed, caught_by }
 }
 
 /// The default number of seeds for the core simulator. The rarest bug is found within a tenth of them.
-const SEEDS: Range<u64> = 0..2000;
+const SEEDS: u64 = 2000;
 /// And of the full stack, where a seed takes a hundred times as long.
-const FULL_SEEDS: Range<u64> = 0..50;
+const FULL_SEEDS: u64 = 50;
 
 /// Every bug of the state machine, the leader, the worker's command fencing, the aligner and the sink operator. The others
 /// are in parts that the core simulator replaces: consensus, sources, windows, the exchange and the file sink.
 pub const MUTANTS: &[Mutant] = &[
-    mutant("no-dedup", &["request-is-applied-once"]),
+    mutant("no-dedup", 0, &["request-is-applied-once"]),
     mutant(
         "dedup-not-in-snapshot",
+        0,
         &["copies-are-equal", "request-is-applied-once"],
     ),
-    mutant("cas-ignores-version", &["kv-follows-the-log"]),
+    mutant("cas-ignores-version", 0, &["kv-follows-the-log"]),
     mutant(
         "complete-before-all-acks",
+        0,
         &["checkpoints-are-complete", "streams-have-no-gaps"],
     ),
-    mutant("commit-before-entry", &["commit-after-entry"]),
+    mutant("commit-before-entry", 0, &["commit-after-entry"]),
     mutant(
         "no-commit-replay",
+        0,
         &["commit-done-is-visible", "output-is-a-prefix"],
     ),
-    mutant("commit-after-start", &["deployed-after-recovery"]),
-    mutant("stale-abort", &["newest-is-never-lost"]),
-    mutant("collect-by-age", &["objects-are-kept"]),
-    mutant("delete-on-step-down", &["objects-are-kept"]),
-    mutant("restart-on-leader-change", &["leader-change-restarts-nothing"]),
+    mutant("commit-after-start", 0, &["deployed-after-recovery"]),
+    mutant("stale-abort", 0, &["newest-is-never-lost"]),
+    mutant("collect-by-age", 0, &["objects-are-kept"]),
+    mutant("delete-on-step-down", 0, &["objects-are-kept"]),
+    mutant("restart-on-leader-change", 0, &["leader-change-restarts-nothing"]),
     mutant(
         "two-attempts",
+        0,
         &["only-the-current-attempt-runs", "nothing-is-left-behind"],
     ),
-    mutant("resurrect-cancelled", &["machine", "cancelled-stays-cancelled"]),
-    mutant("submit-twice", &["machine", "submit-is-idempotent"]),
-    mutant("wrong-checkpoint", &["no-row-twice", "output-is-a-prefix"]),
+    mutant(
+        "resurrect-cancelled",
+        0,
+        &["machine", "cancelled-stays-cancelled"],
+    ),
+    mutant("submit-twice", 0, &["machine", "submit-is-idempotent"]),
+    mutant("wrong-checkpoint", 0, &["no-row-twice", "output-is-a-prefix"]),
     mutant(
         "skip-alignment",
+        0,
         &["streams-have-no-gaps", "no-row-twice", "output-is-a-prefix"],
     ),
     mutant(
         "stale-attempt-accepted",
+        0,
         &[
             "no-older-attempt-is-obeyed",
             "no-older-leader-is-obeyed",
@@ -77,6 +89,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "pending-dropped",
+        0,
         &["output-is-a-prefix", "commit-done-is-visible"],
     ),
 ];
@@ -85,19 +98,19 @@ pub const MUTANTS: &[Mutant] = &[
 /// observe it. And bugs of keyed state in runs, but for `rollback-keeps-changes` and `stale-local-copy`: `jepsen mutants`
 /// catches those, by a crash point that ends one worker within a checkpoint.
 pub const FULL_MUTANTS: &[Mutant] = &[
-    mutant("ack-before-fsync", &["committed-is-durable"]),
-    mutant("vote-not-saved", &["leaders-have-durable-votes"]),
-    mutant("fsync-error-ignored", &["committed-is-durable"]),
-    mutant("lazy-lookup-misses", &[KEYED_RESULTS]),
-    mutant("compaction-loses-key", &[KEYED_RESULTS]),
+    mutant("ack-before-fsync", 0, &["committed-is-durable"]),
+    mutant("vote-not-saved", 0, &["leaders-have-durable-votes"]),
+    mutant("fsync-error-ignored", 0, &["committed-is-durable"]),
+    mutant("lazy-lookup-misses", 0, &[KEYED_RESULTS]),
+    mutant("compaction-loses-key", 0, &[KEYED_RESULTS]),
 ];
 
 /// Bugs of ZooKeeper's protocol, one for each checker of its workload.
 pub const ZOOKEEPER_MUTANTS: &[Mutant] = &[
-    mutant("zookeeper-repeat-applied", &[LINEARIZABLE.name]),
-    mutant("zookeeper-write-overtakes-read", &[SESSION_ORDER.name]),
-    mutant("zookeeper-reply-before-event", &[WATCHES.name]),
-    mutant("zookeeper-ping-without-leader", &[LOCKS.name]),
+    mutant("zookeeper-repeat-applied", 0, &[LINEARIZABLE.name]),
+    mutant("zookeeper-write-overtakes-read", 0, &[SESSION_ORDER.name]),
+    mutant("zookeeper-reply-before-event", 0, &[WATCHES.name]),
+    mutant("zookeeper-ping-without-leader", 0, &[LOCKS.name]),
 ];
 
 /// What came of one bug.
@@ -142,11 +155,12 @@ pub fn run(
         );
         return ExitCode::from(2);
     }
-    let wanted: Vec<&Mutant> = mutants
+    let wanted: Vec<(&Mutant, Range<u64>)> = mutants
         .iter()
         .filter(|m| names.is_empty() || names.iter().any(|name| name == m.bug))
+        .map(|m| (m, seeds.clone().unwrap_or(m.seed..m.seed + usual)))
         .collect();
-    let rows = hunt_all(simulator, &wanted, &seeds.unwrap_or(usual), jobs);
+    let rows = hunt_all(simulator, &wanted, jobs);
     if json {
         match serde_json::to_string_pretty(&rows) {
             Ok(text) => println!("{text}"),
@@ -161,7 +175,7 @@ pub fn run(
     ExitCode::from(u8::from(rows.iter().any(|row| !row.caught)))
 }
 
-fn hunt_all(simulator: Simulator, wanted: &[&Mutant], seeds: &Range<u64>, jobs: usize) -> Vec<Row> {
+fn hunt_all(simulator: Simulator, wanted: &[(&Mutant, Range<u64>)], jobs: usize) -> Vec<Row> {
     let next = AtomicUsize::new(0);
     let rows: Mutex<Vec<(usize, Row)>> = Mutex::default();
     std::thread::scope(|scope| {
@@ -169,7 +183,9 @@ fn hunt_all(simulator: Simulator, wanted: &[&Mutant], seeds: &Range<u64>, jobs: 
             scope.spawn(|| {
                 loop {
                     let i = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(mutant) = wanted.get(i) else { return };
+                    let Some((mutant, seeds)) = wanted.get(i) else {
+                        return;
+                    };
                     let row = hunt(simulator, mutant, seeds).unwrap_or_else(|trouble| Row {
                         bug: mutant.bug,
                         reached: false,
@@ -278,7 +294,7 @@ mod tests {
             (ZOOKEEPER_MUTANTS, &guarantees[..]),
         ];
         for (mutants, invariants) in simulators {
-            for Mutant { bug, caught_by } in mutants {
+            for Mutant { bug, caught_by, .. } in mutants {
                 assert!(seen.insert(bug), "{bug}");
                 assert!(inject::bugs::BUGS.iter().any(|b| b.name == *bug), "{bug}");
                 assert!(!caught_by.is_empty(), "{bug}");

@@ -4,7 +4,7 @@
 //! after it. One tree holds everything, so that a batch is atomic.
 
 use super::kv::{KvBackend, KvEngine, KvWriteBatch};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,8 @@ impl KvBackend<SledEngine> {
             .path(dir)
             .flush_every_ms(None)
             .cache_capacity(CACHE_BYTES);
-        let db = open_unlocked(&config)?;
+        wait_unlocked(&dir.join("db"))?;
+        let db = config.open().map_err(failed)?;
         let file = File::open(dir.join("db"))?;
         // The file itself may be new.
         File::open(dir)?.sync_all()?;
@@ -56,20 +57,20 @@ impl KvBackend<SledEngine> {
     }
 }
 
-/// sled reports a held lock as an IO error of the kind `Other`, so only its text tells.
-fn is_locked(error: &io::Error) -> bool {
-    error.to_string().contains("could not acquire lock")
-}
-
-/// Opens the store, waiting for its lock: sled lets go of it on a thread of its own, a moment after the store was closed.
-fn open_unlocked(config: &sled::Config) -> io::Result<sled::Db> {
+/// Waits for the lock on sled's data file: sled releases it on a thread of its own, a moment after the store was closed.
+fn wait_unlocked(data: &Path) -> io::Result<()> {
+    let file = match File::open(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
     for _ in 0..UNLOCK_TRIES {
-        match config.open().map_err(failed) {
-            Err(error) if is_locked(&error) => std::thread::sleep(UNLOCK_PAUSE),
-            opened => return opened,
+        match file.try_lock() {
+            Ok(()) => return file.unlock(),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(UNLOCK_PAUSE),
+            Err(TryLockError::Error(error)) => return Err(error),
         }
     }
-    config.open().map_err(failed)
+    Ok(())
 }
 
 /// Removes what a crash left half written and sled would take for damage: a copy of its index that has not got its name
@@ -151,5 +152,24 @@ impl KvEngine for SledEngine {
         self.file.sync_data()?;
         // Large values are stored in separate files, which sled syncs. Their names are in this directory.
         File::open(&self.blobs)?.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_locked_store_is_refused_unless_it_is_closed_in_time() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let first = SledBackend::open_dir(dir.path())?;
+        assert!(SledBackend::open_dir(dir.path()).is_err());
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                std::thread::sleep(2 * UNLOCK_PAUSE);
+                drop(first);
+            });
+            SledBackend::open_dir(dir.path()).map(drop)
+        })
     }
 }

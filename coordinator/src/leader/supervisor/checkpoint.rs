@@ -9,7 +9,7 @@ use crate::leader::tracker::{CheckpointPhase, Decided, InFlight, TrackerStep};
 use holdfast_common::features::{DAMAGE_RECOVERY, OPERATIONS};
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{CHECKPOINT_ID_BLOCK, COMMITTABLES_JOB_BYTES_MAX};
-use holdfast_common::{CheckpointId, Incarnation, VertexId, keygroup, keys, layout};
+use holdfast_common::{CheckpointId, Incarnation, VertexId, assert_invariant, keygroup, keys, layout};
 use holdfast_machine::command::{CheckpointDetails, Command, Rejection};
 use holdfast_machine::state::{Attempt, Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
@@ -147,6 +147,11 @@ impl JobSupervisor {
         let Some((c, shape)) = self.tracker.in_flight().zip(self.plans.shape()) else {
             return;
         };
+        assert_invariant!(
+            c.acks.keys().eq(&c.expected),
+            "every task has acknowledged checkpoint {}",
+            c.id
+        );
         let sinks = merge_sinks(c);
         let bytes: usize = sinks.iter().map(Message::encoded_len).sum();
         if bytes > COMMITTABLES_JOB_BYTES_MAX {
@@ -237,6 +242,11 @@ impl JobSupervisor {
         let Some(c) = self.tracker.in_flight() else {
             return;
         };
+        assert_invariant!(
+            matches!(self.commits.committables, Some((id, _)) if id == c.id),
+            "the committables are those of checkpoint {}",
+            c.id
+        );
         let has_output = self
             .commits
             .committables

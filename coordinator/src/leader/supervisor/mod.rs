@@ -34,7 +34,7 @@ use commits::Commits;
 pub use context::{Ctx, Purpose, Tickets};
 use damage::Searches;
 use failures::PendingFailures;
-use holdfast_common::{Incarnation, JobId};
+use holdfast_common::{Incarnation, JobId, assert_invariant};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
 use local_recovery::LocalRecovery;
@@ -212,6 +212,10 @@ impl JobSupervisor {
     }
 
     fn propose(&mut self, ctx: &mut Ctx<'_>, purpose: Purpose, command: Command) {
+        assert_invariant!(
+            !(self.pending && purpose.is_lifecycle()),
+            "a job changes its phase by one proposal at a time: {command:?}"
+        );
         self.pending |= purpose.is_lifecycle();
         let ticket = ctx.tickets.issue(Some(self.job), purpose);
         ctx.out.push(Effect::Propose {

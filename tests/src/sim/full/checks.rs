@@ -10,6 +10,8 @@ use holdfast_raft::testing::{self, LogReader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// The invariant that a panic or a failed assertion violates.
+pub(super) const NO_PANIC: &str = "no-panic";
 /// Further violations are not recorded.
 const VIOLATIONS_MAX: usize = 20;
 /// The last entries whose digest is kept for comparison with those who come later.
@@ -247,5 +249,10 @@ impl Observer {
     #[must_use]
     pub fn violations(&self) -> &[Violation] {
         &self.violations
+    }
+
+    /// Whether the product has panicked. The run then stops, so that its last events lead to the cause.
+    pub(super) fn has_panic(&self) -> bool {
+        self.violations.iter().any(|found| found.invariant == NO_PANIC)
     }
 }

@@ -82,12 +82,14 @@ pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String>
         return zookeeper::live(seed, dir, faults_ms);
     }
     let mut life = SimulationRun::new(seed, dir, faults_ms)?;
-    while life.now_ms() < faults_ms {
+    while life.now_ms() < faults_ms && !life.observer.has_panic() {
         life.step()?;
     }
-    life.state_faults.heal();
-    life.cluster.heal();
-    life.stay_alive()?;
+    if !life.observer.has_panic() {
+        life.state_faults.heal();
+        life.cluster.heal();
+        life.stay_alive()?;
+    }
     let outcome = life.outcome(seed);
     // The process exits, so the hosts need no graceful shutdown.
     std::mem::forget(life);
@@ -140,7 +142,7 @@ fn tick(cluster: &mut Cluster, observer: &mut Observer) -> Result<(), String> {
     determinism::set_elapsed(cluster.elapsed());
     observer.check_now(&cluster.ids(), |id| cluster.may_fail(id));
     for panic in PANICS.with_borrow_mut(std::mem::take) {
-        observer.violate("no-panic", panic);
+        observer.violate(checks::NO_PANIC, panic);
     }
     Ok(())
 }
@@ -195,6 +197,9 @@ impl SimulationRun {
         let mut missing = String::new();
         while self.now_ms() < healed_ms + LIVENESS_MS {
             self.step()?;
+            if self.observer.has_panic() {
+                return Ok(());
+            }
             missing = self.missing(answered + ANSWERS_AFTER_HEAL);
             if missing.is_empty() {
                 break;

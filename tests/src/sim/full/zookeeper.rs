@@ -101,7 +101,7 @@ pub(super) fn live(seed: u64, dir: &Path, faults_ms: u64) -> Result<Outcome, Str
         cluster,
         host,
     };
-    while run.now_ms() < faults_ms {
+    while run.now_ms() < faults_ms && !run.observer.has_panic() {
         run.step()?;
     }
     run.finish()?;
@@ -205,6 +205,9 @@ impl ZooKeeperRun {
         self.host.is_stopping.set(true);
         let healed_ms = self.now_ms();
         while !self.host.running.borrow().is_empty() && self.now_ms() < healed_ms + LIVENESS_MS {
+            if self.observer.has_panic() {
+                return Ok(());
+            }
             self.step()?;
         }
         trace::count("virtual ms to health", self.now_ms() - healed_ms);

@@ -12,7 +12,7 @@ use crate::api::LogStoreKind;
 use harness::{ChildRun, LoopDisk, counted, hangs_on_errors, run};
 use openraft::LogIdOptionExt;
 use openraft::storage::RaftLogStorageExt;
-use script::{LogModel, reopen, script};
+use script::{LogModel, script};
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -107,7 +107,7 @@ async fn check(kind: LogStoreKind, dir: &Path, model: &LogModel, run: &ChildRun)
         .map_err(|error| format!("it takes no writes: {error}"))?;
     let expected = content(&mut store).await;
     drop(store);
-    let mut again = reopen(kind, dir).map_err(|error| format!("it opens once: {error}"))?;
+    let mut again = open(kind, dir).map_err(|error| format!("it opens once: {error}"))?;
     let found = content(&mut again).await;
     if found != expected {
         return Err(format!("opened again it holds {}", show(&found)));

@@ -2,14 +2,14 @@
 
 use super::super::tests::{Content, entry, id, vote};
 use super::super::{Flushed, LogBounds, LogStore, open};
-use crate::api::{LogStoreKind, StartError};
+use crate::api::LogStoreKind;
 use crate::types::{LogCommand, RaftEntry, RaftPayload};
 use openraft::LogIdOptionExt;
 use std::io::Write;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// One step.
 #[derive(Debug, Clone)]
@@ -201,7 +201,7 @@ pub(super) fn run(kind: LogStoreKind, dir: &Path, report_path: &Path) {
             LogOp::Reopen if failed => return,
             LogOp::Reopen => {
                 drop(store);
-                match reopen(kind, dir) {
+                match open(kind, dir) {
                     Ok(again) => store = again,
                     Err(error) => return say(format!("failed {step} {error}")),
                 }
@@ -233,19 +233,6 @@ pub(super) fn run(kind: LogStoreKind, dir: &Path, report_path: &Path) {
     }
     drop(store);
     say("finished".to_owned());
-}
-
-/// Opens a log that this process has just closed. sled's own threads let go of its lock a moment later.
-pub(super) fn reopen(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartError> {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        match open(kind, dir) {
-            Err(error) if error.to_string().contains("lock") && Instant::now() < deadline => {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            opened => return opened,
-        }
-    }
 }
 
 /// Whether an append waits for what is under way; `None` for everything else.

@@ -8,9 +8,9 @@ use crate::leader::standby::place_warm;
 use crate::leader::supervisor::isolation::separate;
 use crate::leader::supervisor::memory::limit_to_available_memory;
 use crate::leader::supervisor::plans::PlanStatus;
-use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, RETRY_MS, leaving_slot};
-use holdfast_common::AttemptId;
+use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, RETRY_MS, leaving_slot, workers_of};
 use holdfast_common::memory::format_bytes;
+use holdfast_common::{AttemptId, assert_invariant};
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::{CheckpointDamage, Job, SlotAssignment};
 
@@ -202,6 +202,10 @@ impl JobSupervisor {
                 });
             }
             Ok(assignment) => {
+                assert_invariant!(
+                    has_room(ctx, job, &assignment),
+                    "an attempt gets only free slots: {assignment:?}"
+                );
                 let replaces = job.attempt.as_ref().map(|a| a.id);
                 let command = Command::StartAttempt {
                     epoch: ctx.epoch,
@@ -300,6 +304,16 @@ fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c WorkerEn
     let mut workers: Vec<_> = entries.map(with_free_slots).collect();
     limit_to_available_memory(job, &mut workers);
     workers.into_iter()
+}
+
+fn has_room(ctx: &Ctx<'_>, job: &Job, assignment: &[SlotAssignment]) -> bool {
+    workers_of(assignment).into_iter().all(|worker| {
+        let own = assignment.iter().filter(|slot| slot.incarnation == worker);
+        let used = own.count() + ctx.slots.used_beside(job.id, worker) as usize;
+        ctx.registry
+            .get(worker)
+            .is_some_and(|entry| used <= entry.slots as usize)
+    })
 }
 
 pub(crate) fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
