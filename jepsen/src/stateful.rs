@@ -184,7 +184,7 @@ impl Sums {
         let print_line = |name: &str, cell: &dyn Fn(&String) -> String| {
             let cells: String = workloads
                 .iter()
-                .map(|workload| format!("{:>12}", cell(workload)))
+                .map(|workload| format!("{:>14}", cell(workload)))
                 .collect();
             println!("{name:32}{cells}");
         };
@@ -193,8 +193,8 @@ impl Sums {
             print_line(name, &|workload| counts.get(workload).unwrap_or(&0).to_string());
         }
         for (name, count) in &self.steps {
-            println!("{name:32}{count:12}");
+            println!("{name:32}{count:14}");
         }
-        println!("{:32}{:12}", "all faults", self.faults);
+        println!("{:32}{:14}", "all faults", self.faults);
     }
 }

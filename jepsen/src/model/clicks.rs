@@ -1,4 +1,4 @@
-//! The input of the workloads `sessions` and `windows`: clicks that arrive out of order, and never behind the watermark.
+//! The input of the workloads on event time: clicks that arrive out of order, and never behind the watermark.
 
 use crate::seed::Stream;
 use serde::{Deserialize, Serialize};

@@ -36,16 +36,31 @@ pub enum Query {
     Sessions,
     /// Hopping windows with many keys.
     Windows,
+    /// `OVER` aggregates in a range of event time.
+    Over,
+    /// A running total with `OVER` on a changelog.
+    UpdatingOver,
+    /// `MATCH_RECOGNIZE`: a visitor's clicks at odd times, up to one at an even time.
+    Patterns,
+    /// Each click with the next visitor's last click until then.
+    TemporalJoin,
+    /// `ORDER BY` event time.
+    Sort,
 }
 
 impl Query {
     /// All of them.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 10] = [
         Self::Join,
         Self::Aggregates,
         Self::TopN,
         Self::Sessions,
         Self::Windows,
+        Self::Over,
+        Self::UpdatingOver,
+        Self::Patterns,
+        Self::TemporalJoin,
+        Self::Sort,
     ];
 
     /// Its name.
@@ -57,13 +72,21 @@ impl Query {
             Self::TopN => "top-n",
             Self::Sessions => "sessions",
             Self::Windows => "windows",
+            Self::Over => "over",
+            Self::UpdatingOver => "updating-over",
+            Self::Patterns => "patterns",
+            Self::TemporalJoin => "temporal-join",
+            Self::Sort => "sort",
         }
     }
 
     /// Whether it reads `clicks`, and not the changelogs.
     #[must_use]
     pub fn reads_clicks(self) -> bool {
-        matches!(self, Self::Sessions | Self::Windows)
+        !matches!(
+            self,
+            Self::Join | Self::Aggregates | Self::TopN | Self::UpdatingOver
+        )
     }
 
     /// The query of a name.
@@ -81,7 +104,10 @@ impl Query {
                 "bucket BIGINT, sizes BIGINT, products BIGINT, total BIGINT, least_top BIGINT, buyers BIGINT"
             }
             Self::TopN => "customer BIGINT, id BIGINT, product STRING, amount BIGINT, n BIGINT",
-            Self::Sessions | Self::Windows => {
+            Self::UpdatingOver => "id BIGINT, product STRING, total BIGINT",
+            Self::TemporalJoin => "page STRING, version STRING",
+            Self::Sort => "visitor BIGINT, page STRING, ms BIGINT",
+            Self::Sessions | Self::Windows | Self::Over | Self::Patterns => {
                 "visitor BIGINT, first_ms BIGINT, last_ms BIGINT, clicks BIGINT, page STRING"
             }
         }
@@ -120,6 +146,28 @@ GROUP BY visitor, window_start, window_end",
                 SLIDE_MS / 1000,
                 SLIDES * SLIDE_MS / 1000
             ),
+            Self::Over => format!(
+                "SELECT visitor, MIN(ms) OVER w, ms, COUNT(*) OVER w, MAX(page) OVER w FROM clicks
+WINDOW w AS (PARTITION BY visitor ORDER BY ts RANGE INTERVAL '{}' SECOND PRECEDING)",
+                GAP_MS / 1000
+            ),
+            Self::UpdatingOver => {
+                "SELECT id, product, SUM(amount) OVER (PARTITION BY customer ORDER BY amount) FROM orders"
+                    .to_owned()
+            }
+            Self::Patterns => format!(
+                "SELECT * FROM clicks MATCH_RECOGNIZE (
+  PARTITION BY visitor ORDER BY ts, page
+  MEASURES FIRST(odd.ms) AS first_ms, even.ms AS last_ms, COUNT(*) AS n, MAX(page) AS top
+  AFTER MATCH SKIP PAST LAST ROW
+  PATTERN (odd+ even) WITHIN INTERVAL '{}' SECOND
+  DEFINE odd AS MOD(odd.ms, 2) = 1, even AS MOD(even.ms, 2) = 0)",
+                GAP_MS / 1000
+            ),
+            Self::TemporalJoin => "SELECT c.page, v.page
+FROM clicks AS c LEFT JOIN versions FOR SYSTEM_TIME AS OF c.ts AS v ON c.visitor + 1 = v.visitor"
+                .to_owned(),
+            Self::Sort => "SELECT visitor, page, ms FROM clicks ORDER BY ts, page".to_owned(),
         }
     }
 
@@ -132,6 +180,11 @@ GROUP BY visitor, window_start, window_end",
             Self::TopN => top_n(&tables.orders),
             Self::Sessions => sessions(&tables.clicks),
             Self::Windows => windows(&tables.clicks),
+            Self::Over => over(&due(&tables.clicks)),
+            Self::UpdatingOver => running_totals(&tables.orders),
+            Self::Patterns => patterns(&due(&tables.clicks)),
+            Self::TemporalJoin => temporal_join(&due(&tables.clicks)),
+            Self::Sort => due(&tables.clicks).iter().map(|click| json!(click)).collect(),
         })
     }
 }
@@ -255,6 +308,71 @@ fn windows(clicks: &[Click]) -> Vec<Value> {
         .collect()
 }
 
+/// The clicks that the last watermark has reached, in the order of their arrival.
+fn due(clicks: &[Click]) -> Vec<Click> {
+    let newest_ms = clicks.iter().map(|click| click.ms).max().unwrap_or(0);
+    let due = clicks.iter().filter(|click| click.ms + DELAY_MS <= newest_ms);
+    due.cloned().collect()
+}
+
+/// Those of `clicks` in the gap's length up to `last`.
+fn recent<'c>(clicks: &[&'c Click], last: &Click) -> Vec<&'c Click> {
+    let is_recent = |click: &&Click| (click.ms..click.ms + GAP_MS).contains(&last.ms);
+    clicks.iter().copied().filter(is_recent).collect()
+}
+
+fn over(clicks: &[Click]) -> Vec<Value> {
+    let visitors = group_by(clicks, |click| click.visitor);
+    let row = |click: &Click| summary(click.visitor, &recent(&visitors[&click.visitor], click));
+    clicks.iter().map(row).collect()
+}
+
+fn running_totals(orders: &[Order]) -> Vec<Value> {
+    let customers = group_by(orders, |order| order.customer);
+    let row = |order: &Order| {
+        let amounts = customers[&order.customer].iter().map(|other| other.amount);
+        let total: i64 = amounts.filter(|amount| *amount <= order.amount).sum();
+        json!({"id": order.id, "product": order.product, "total": total})
+    };
+    orders.iter().map(row).collect()
+}
+
+fn patterns(clicks: &[Click]) -> Vec<Value> {
+    let is_even = |click: &&Click| click.ms.is_multiple_of(2);
+    let mut rows = Vec::new();
+    for (visitor, mut clicks) in group_by(clicks, |click| click.visitor) {
+        clicks.sort_by_key(|click| (click.ms, &click.page));
+        let runs = clicks.split_inclusive(is_even);
+        let matches = runs.filter_map(|run| Some(recent(run, run.last().copied().filter(is_even)?)));
+        rows.extend(
+            matches
+                .filter(|run| run.len() > 1)
+                .map(|run| summary(visitor, &run)),
+        );
+    }
+    rows
+}
+
+/// Of two versions with the same time, the one that arrived later is valid.
+fn temporal_join(clicks: &[Click]) -> Vec<Value> {
+    let visitors = group_by(clicks, |click| click.visitor);
+    let row = |click: &Click| {
+        let versions = visitors.get(&(click.visitor + 1)).into_iter().flatten();
+        let valid = versions.filter(|v| v.ms <= click.ms).max_by_key(|v| v.ms);
+        json!({"page": click.page, "version": valid.map(|v| &v.page)})
+    };
+    clicks.iter().map(row).collect()
+}
+
+/// One row, which no result has, for each click in the changelog of [`Query::Sort`] that follows a greater one.
+#[must_use]
+pub fn out_of_order<'t>(lines: impl Iterator<Item = &'t str>) -> Multiset {
+    let click = |line| Click::deserialize(&serde_json::from_str::<Value>(line).ok()?["after"]).ok();
+    let keys: Vec<_> = lines.filter_map(click).map(|c| (c.ms, c.page)).collect();
+    let inversions = keys.windows(2).filter(|pair| pair[0] > pair[1]);
+    Multiset::of_objects(inversions.map(|pair| json!({"out of order": pair})))
+}
+
 fn summary(visitor: u64, clicks: &[&Click]) -> Value {
     json!({
         "visitor": visitor,
@@ -294,7 +412,7 @@ pub(crate) fn example() -> Tables {
     let clicks = [
         (1, "a", 0),
         (1, "c", 60_000),
-        (1, "b", 30_000),
+        (1, "b", 30_001),
         (1, "d", 110_000),
         (2, "e", 300_000),
     ];
@@ -308,6 +426,27 @@ pub(crate) fn example() -> Tables {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_click_meets_the_version_of_its_time() {
+        let mut clicks = example().clicks;
+        clicks[1].visitor = 0;
+        assert_eq!(
+            temporal_join(&clicks)[..2],
+            [
+                json!({"page": "a", "version": null}),
+                json!({"page": "c", "version": "b"})
+            ]
+        );
+    }
+
+    #[test]
+    fn a_click_after_a_later_one_is_out_of_order() {
+        let clicks = example().clicks;
+        let lines: Vec<String> = clicks.iter().map(|c| json!({"after": c}).to_string()).collect();
+        let expected = Multiset::of_objects([json!({"out of order": [[60_000, "c"], [30_001, "b"]]})]);
+        assert_eq!(out_of_order(lines.iter().map(String::as_str)), expected);
+    }
 
     #[test]
     fn each_query_gives_its_rows() {
@@ -332,14 +471,31 @@ mod tests {
             json!({"visitor": 1, "first_ms": 110_000, "last_ms": 110_000, "clicks": 1, "page": "d"}),
         ];
         // No two of them share a window, and each is in three.
-        let alone = [(0, "a"), (30_000, "b"), (60_000, "c"), (110_000, "d")].map(
+        let alone = [(0, "a"), (30_001, "b"), (60_000, "c"), (110_000, "d")].map(
             |(ms, page)| json!({"visitor": 1, "first_ms": ms, "last_ms": ms, "clicks": 1, "page": page}),
         );
         let windows = alone.iter().cycle().take(12).cloned().collect();
-        for (query, rows) in Query::ALL
-            .into_iter()
-            .zip([join, aggregates, top_n, sessions, windows])
-        {
+        let frame = |first_ms, last_ms, clicks, page| json!({"visitor": 1, "first_ms": first_ms, "last_ms": last_ms, "clicks": clicks, "page": page});
+        let over = vec![
+            frame(0, 0, 1, "a"),
+            frame(0, 30_001, 2, "b"),
+            frame(30_001, 60_000, 2, "c"),
+            frame(110_000, 110_000, 1, "d"),
+        ];
+        let totals = [(1, "tea", 10), (2, "tea", 19), (3, "jam", 10), (4, "oil", -2)]
+            .map(|(id, product, total)| json!({"id": id, "product": product, "total": total}));
+        let patterns = vec![frame(30_001, 60_000, 2, "c")];
+        let results = [
+            join,
+            aggregates,
+            top_n,
+            sessions,
+            windows,
+            over,
+            totals.to_vec(),
+            patterns,
+        ];
+        for (query, rows) in Query::ALL.into_iter().zip(results) {
             assert_eq!(
                 query.evaluate(&example()),
                 Multiset::of_objects(rows),

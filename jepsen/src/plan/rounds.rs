@@ -155,8 +155,8 @@ pub fn draw_stateful(
     let opening = [STATEFUL_OPENING, if standby { STANDBY_OPENING } else { &[] }].concat();
     let steps = draw_steps(seed, &opening, &following, brokers, density)?;
     let mut plan = plan(seed, brokers, workloads.to_vec(), steps, density);
-    // Two workers can run six jobs of three subtasks, so state is restored on other workers too.
-    plan.swarm.slots = 9;
+    // Two workers can run all jobs of three subtasks, so state is restored on other workers too.
+    plan.swarm.slots = u32::try_from(3 * workloads.len())?.div_ceil(2).max(9);
     if standby {
         plan.swarm.add_standbys();
     }

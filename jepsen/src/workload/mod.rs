@@ -56,7 +56,19 @@ pub trait Workload: Send {
 }
 
 /// The workloads of `jepsen stateful`. `debezium` comes first: its servers start before any job runs.
-pub const STATEFUL: [&str; 6] = ["debezium", "join", "aggregates", "top-n", "sessions", "windows"];
+pub const STATEFUL: [&str; 11] = [
+    "debezium",
+    "join",
+    "aggregates",
+    "top-n",
+    "sessions",
+    "windows",
+    "over",
+    "updating-over",
+    "patterns",
+    "temporal-join",
+    "sort",
+];
 
 /// All workloads but `kafka` and `debezium`, whose plans need brokers.
 ///
@@ -64,7 +76,7 @@ pub const STATEFUL: [&str; 6] = ["debezium", "join", "aggregates", "top-n", "ses
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at
 ///   their end or midway; `bank` runs jobs over transfers that cancel out.
 /// - `catalogue` watches the checkpoints of one endless job, `attempts` which attempt wrote a result.
-/// - `join`, `aggregates`, `top-n`, `sessions` and `windows` each run one endless job of a [`Query`].
+/// - Those from `join` to `sort` each run one endless job of a [`Query`].
 /// - `zookeeper` writes, reads and watches nodes, and takes locks, through ZooKeeper's protocol.
 /// - `control` has no faults, and so no failures.
 pub const NAMES: &[&str] = &[
@@ -80,6 +92,11 @@ pub const NAMES: &[&str] = &[
     "top-n",
     "sessions",
     "windows",
+    "over",
+    "updating-over",
+    "patterns",
+    "temporal-join",
+    "sort",
     "zookeeper",
     "control",
 ];

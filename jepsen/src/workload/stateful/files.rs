@@ -5,7 +5,7 @@ use crate::context::RunContext;
 use crate::history::Event;
 use crate::model::changelog::Multiset;
 use crate::model::clicks::{Click, Clicks, DELAY_MS};
-use crate::model::queries::{Query, Tables};
+use crate::model::queries::{Query, Tables, out_of_order};
 use crate::model::script::Edit;
 use crate::model::shop::{Change, Changes, Keyed, Shop};
 use crate::workload::output::{Output, Stamp};
@@ -40,14 +40,20 @@ pub(in crate::workload) struct FilePipeline {
     /// Has a directory for each source table.
     input: PathBuf,
     output: Option<Output>,
-    /// The net effect of each output file that was read.
-    files: BTreeMap<String, (Stamp, Multiset)>,
-    /// The sum of `files`.
+    /// The text of each output file that was read.
+    files: BTreeMap<String, (Stamp, String)>,
+    /// The net effect of `files`.
     rows: Multiset,
 }
 
 fn message<R: Keyed + Serialize>(change: Change<R>) -> Value {
     json!({"before": change.before, "after": change.after, "op": change.op()})
+}
+
+/// The numbers in `part-JOB-SINK-CHECKPOINT-ATTEMPT-SUBTASK-NUMBER.json`, which order the files of a subtask.
+fn position(name: &str) -> Vec<u64> {
+    let fields = name.split(['-', '.']).skip(3);
+    fields.map_while(|field| field.parse().ok()).collect()
 }
 
 impl FilePipeline {
@@ -111,6 +117,7 @@ CREATE TABLE all_clicks (
   visitor BIGINT, page STRING, ms BIGINT, ts AS TO_TIMESTAMP_LTZ(ms, 3),
   WATERMARK FOR ts AS ts - INTERVAL '{}' SECOND
 ) WITH ({clicks}, 'format' = 'json', 'scan.parallelism' = '1');
+CREATE TABLE versions (PRIMARY KEY (visitor) NOT ENFORCED) LIKE all_clicks;
 CREATE VIEW clicks AS SELECT * FROM all_clicks;
 CREATE TABLE results ({})
   WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'debezium-json');
@@ -128,18 +135,18 @@ INSERT INTO results
     fn read_files(&mut self) -> Result<()> {
         let output = self.output.as_ref().context("not set up")?;
         let listed = output.list().context("the sink's directory cannot be listed")?;
-        self.files.retain(|name, (stamp, rows)| {
+        self.files.retain(|name, (stamp, text)| {
             let stays = listed.get(name) == Some(stamp);
             if !stays {
-                self.rows.add_all(rows, -1);
+                self.rows.add_all(&Multiset::of_changelog(text), -1);
             }
             stays
         });
         for (name, stamp) in listed {
             if !self.files.contains_key(&name) {
-                let rows = Multiset::of_changelog(&output.read(&name)?);
-                self.rows.add_all(&rows, 1);
-                self.files.insert(name, (stamp, rows));
+                let text = output.read(&name)?;
+                self.rows.add_all(&Multiset::of_changelog(&text), 1);
+                self.files.insert(name, (stamp, text));
             }
         }
         Ok(())
@@ -196,7 +203,16 @@ impl Pipeline for FilePipeline {
 
     async fn read(&mut self) -> Result<Multiset> {
         tokio::task::block_in_place(|| self.read_files())?;
-        Ok(self.rows.clone())
+        let mut rows = self.rows.clone();
+        if self.query == Query::Sort {
+            let mut files: Vec<_> = self.files.iter().collect();
+            files.sort_by_cached_key(|(name, _)| position(name));
+            rows.add_all(
+                &out_of_order(files.iter().flat_map(|(_, (_, text))| text.lines())),
+                1,
+            );
+        }
+        Ok(rows)
     }
 
     fn describe_input(&self, result: Event) -> Result<Event> {
