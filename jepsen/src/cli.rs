@@ -7,7 +7,7 @@ use crate::kafka::campaign::Campaign;
 use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
-use crate::{judge, mutants, nightly, objd, report, stateful, sweep, workload};
+use crate::{judge, mutants, objd, report, stateful, sweep, workload};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ enum Command {
         #[command(flatten)]
         location: RunLocation,
     },
-    /// Runs joins, aggregates, top-N, sessions and Debezium → PostgreSQL side by side under dense faults.
+    /// Runs stateful queries and Debezium → PostgreSQL side by side under dense faults.
     Stateful {
         #[command(flatten)]
         campaign: stateful::Campaign,
@@ -56,8 +56,6 @@ enum Command {
     Sweep(SweepArgs),
     /// Shows that the checkers notice: each seeded bug must be caught.
     Mutants(MutantsArgs),
-    /// Runs for hours and appends to a page of results.
-    Nightly(NightlyArgs),
     /// Tells what this machine can do.
     Preflight,
     /// Removes what runs left behind that were killed.
@@ -106,7 +104,7 @@ struct RunArgs {
     /// Workloads.
     #[arg(long, value_delimiter = ',', default_value = "register,jobs,eos,catalogue")]
     workloads: Vec<String>,
-    /// The state backend of join, aggregates, top-n and sessions.
+    /// The state backend of the stateful queries.
     #[arg(long, default_value = "hashmap")]
     backend: StateBackend,
     /// Voters, if not by the seed.
@@ -154,12 +152,6 @@ struct SweepArgs {
     /// Actions: abort, power, delay, error.
     #[arg(long, value_delimiter = ',', default_value = "abort,power,delay,error")]
     actions: Vec<String>,
-    /// Every so manyeth combination only, beginning with the one that --offset says.
-    #[arg(long, default_value_t = 1)]
-    every: usize,
-    /// See --every.
-    #[arg(long, default_value_t = 0)]
-    offset: usize,
     /// Length of each run's fault phase.
     #[arg(long, default_value_t = 8)]
     seconds: u64,
@@ -171,30 +163,9 @@ struct SweepArgs {
 struct MutantsArgs {
     /// Bugs by name; all without any.
     names: Vec<String>,
-    /// Where the page goes.
+    /// Does not run the plan again without its bug.
     #[arg(long)]
-    page: Option<PathBuf>,
-    /// The binary `sim` with seeded bugs (`--features holdfast-common/inject`): what it notices is on the same page.
-    #[arg(long)]
-    sim: Option<PathBuf>,
-    /// Every so manyeth bug only, beginning with the one that --offset says.
-    #[arg(long, default_value_t = 1)]
-    every: usize,
-    /// See --every.
-    #[arg(long, default_value_t = 0)]
-    offset: usize,
-    #[command(flatten)]
-    location: RunLocation,
-}
-
-#[derive(Args)]
-struct NightlyArgs {
-    /// How long.
-    #[arg(long, default_value_t = 8.0)]
-    hours: f64,
-    /// The page of results that is appended to.
-    #[arg(long)]
-    page: Option<PathBuf>,
+    no_control: bool,
     #[command(flatten)]
     location: RunLocation,
 }
@@ -243,19 +214,12 @@ fn dispatch(command: Command) -> Result<Verdict> {
         Command::Shrink(args) => shrink_plan(&args),
         Command::Sweep(args) => {
             let runner = Runner::new(&args.location.dir)?;
-            let chosen = sweep::choose(&args.points, &args.actions, args.every, args.offset)?;
+            let chosen = sweep::choose(&args.points, &args.actions)?;
             sweep::sweep(&runner, &chosen, Duration::from_secs(args.seconds))
         }
         Command::Mutants(args) => {
             let runner = Runner::new(&args.location.dir)?;
-            let page = args.page.unwrap_or_else(|| args.location.dir.join("mutants.md"));
-            let part = (args.every, args.offset);
-            mutants::mutants(&runner, &args.names, part, args.sim.as_deref(), &page)
-        }
-        Command::Nightly(args) => {
-            let runner = Runner::new(&args.location.dir)?;
-            let page = args.page.unwrap_or_else(|| args.location.dir.join("results.md"));
-            nightly::nightly(&runner, Duration::from_secs_f64(args.hours * 3600.0), &page)
+            mutants::mutants(&runner, &args.names, !args.no_control)
         }
         Command::Preflight => {
             let preflight = Preflight::look();

@@ -346,10 +346,6 @@ pub const RECIPES: &[(&str, Recipe)] = &[
     ),
 ];
 
-/// Bugs that the core simulator alone catches (`sim --core --mutants`), since nothing that a checker sees of real processes
-/// shows them. There are none: those that change no result show in what workers accept.
-pub const SIMULATED: &[&str] = &[];
-
 /// The recipe of a seeded bug.
 #[must_use]
 pub fn recipe(name: &str) -> Option<Recipe> {
@@ -368,12 +364,12 @@ mod tests {
 
     #[test]
     fn every_bug_has_a_recipe_of_things_that_exist() {
-        assert_eq!(RECIPES.len() + SIMULATED.len(), BUGS.len());
+        assert_eq!(RECIPES.len(), BUGS.len());
         let faults: Vec<&str> = plan::FAULTS
             .iter()
             .flat_map(|(_, members)| members.iter().copied())
             .collect();
-        for bug in BUGS.iter().filter(|bug| !SIMULATED.contains(&bug.name)) {
+        for bug in BUGS {
             let recipe = recipe(bug.name).unwrap_or_else(|| panic!("no recipe for {}", bug.name));
             assert!(
                 recipe.workloads.iter().all(|w| workload::NAMES.contains(w)),
@@ -386,6 +382,7 @@ mod tests {
                 bug.name,
                 recipe.faults
             );
+            assert!(recipe.runs > 0 && recipe.seconds > 0, "{}", bug.name);
             // The checker is one that a workload of the recipe brings along, or one that judges every run.
             let mut checkers: Vec<&str> = check::general().iter().map(|c| c.name()).collect();
             for name in recipe.workloads {

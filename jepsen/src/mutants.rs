@@ -1,89 +1,47 @@
 //! Proof of the proof: with each seeded bug switched on, a named checker must say invalid within a bounded number of runs;
 //! with the bug off, the same plan must be valid.
 
-use crate::cli::print_outcome;
+use crate::cli::{print_outcome, word};
 use crate::history::Verdict;
-use crate::mutant_page;
-use crate::mutant_recipes::{Recipe, SIMULATED, recipe};
+use crate::mutant_recipes::{Recipe, recipe};
 use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Fault, Plan, Shape, Target};
 use crate::runner::{Outcome, Runner};
-use anyhow::{Context, Result, ensure};
-use holdfast_common::inject::bugs::{BUGS, Bug};
+use anyhow::{Context, Result};
+use holdfast_common::inject::bugs::BUGS;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// What came of one bug.
-pub(crate) struct Row {
-    pub(crate) bug: &'static Bug,
-    pub(crate) checker: String,
-    /// Runs until it was caught; `None`: it was not.
-    pub(crate) caught_after: Option<u32>,
-    /// Runs in which the wrong code was reached.
-    reached: u32,
-    pub(crate) runs: u32,
-    /// Whether the plan that caught it is valid without it.
-    pub(crate) control: Option<Verdict>,
-    pub(crate) seed: u64,
-    pub(crate) others: Vec<String>,
-}
-
-/// Runs the recipes of the named bugs (all without a name) and writes the page. `simulators`: the binary `sim` with seeded bugs,
-/// whose findings stand beside those on real processes.
+/// Runs the recipes of the named bugs, or of all. With `has_control`, a plan that has caught its bug also runs without it.
 ///
 /// # Errors
-/// For a name that there is not, a bug without a recipe, simulators that do not answer, or a run that cannot be written.
-pub fn mutants(
-    runner: &Runner,
-    names: &[String],
-    (every, offset): (usize, usize),
-    simulators: Option<&Path>,
-    page: &Path,
-) -> Result<Verdict> {
-    for name in names {
-        ensure!(
-            BUGS.iter().any(|bug| bug.name == name),
-            "unknown seeded bug '{name}'"
-        );
-    }
-    let wanted = BUGS.iter().filter(|bug| match names.is_empty() {
-        true => !SIMULATED.contains(&bug.name),
-        false => names.iter().any(|name| name == bug.name),
-    });
-    let simulated = simulators.map(mutant_page::simulated).transpose()?;
-    let mut rows = Vec::new();
-    for bug in wanted.skip(offset).step_by(every.max(1)) {
-        if runner.interrupted.load(Ordering::SeqCst) {
-            break;
-        }
-        let recipe = recipe(bug.name)
-            .with_context(|| format!("{} has no recipe here: see `sim --core --mutants {0}`", bug.name))?;
-        let row = hunt(runner, bug, &recipe)?;
-        println!("{}", line(&row));
-        rows.push(row);
-        let text = mutant_page::markdown(&rows, simulated.as_ref());
-        std::fs::write(page, text).with_context(|| page.display().to_string())?;
-    }
-    let caught = rows.iter().filter(|row| row.caught_after.is_some()).count();
-    let sound = rows
-        .iter()
-        .filter(|row| row.control == Some(Verdict::Valid))
-        .count();
-    let accused = rows
-        .iter()
-        .filter(|row| row.control == Some(Verdict::Invalid))
-        .count();
-    let verdict = match (caught == rows.len() && !rows.is_empty(), accused) {
-        (_, 1..) => Verdict::Invalid,
-        (false, _) => Verdict::Invalid,
-        (true, _) if sound == rows.len() => Verdict::Valid,
-        _ => Verdict::Unknown,
+/// For an unknown name, or a run that cannot be written.
+pub fn mutants(runner: &Runner, names: &[String], has_control: bool) -> Result<Verdict> {
+    let names: Vec<&str> = match names {
+        [] => BUGS.iter().map(|bug| bug.name).collect(),
+        _ => names.iter().map(String::as_str).collect(),
     };
+    let recipes = names
+        .iter()
+        .map(|name| recipe(name).with_context(|| format!("unknown seeded bug '{name}'")));
+    let recipes: Vec<Recipe> = recipes.collect::<Result<_>>()?;
+    let mut results = Vec::new();
+    for (name, recipe) in names.iter().zip(&recipes) {
+        results.push(hunt(runner, name, recipe, has_control)?);
+    }
+    for (name, (_, text)) in names.iter().zip(&results) {
+        println!("{name}: {text}");
+    }
+    let verdicts = results.iter().map(|(verdict, _)| *verdict);
+    let passed = verdicts
+        .clone()
+        .filter(|verdict| *verdict == Verdict::Valid)
+        .count();
+    let verdict = verdicts.max().unwrap_or(Verdict::Unknown);
     println!(
-        "{}: {caught} of {} seeded bugs caught by their checkers, {sound} plans valid without the bug, {accused} invalid",
-        crate::cli::word(verdict),
-        rows.len()
+        "{}: {passed} of {} seeded bugs passed",
+        word(verdict),
+        names.len()
     );
     Ok(verdict)
 }
@@ -141,52 +99,38 @@ fn keep_workers(plan: &mut Plan) {
     }
 }
 
-fn hunt(runner: &Runner, bug: &'static Bug, recipe: &Recipe) -> Result<Row> {
-    let mut row = Row {
-        bug,
-        checker: recipe.checker.to_owned(),
-        caught_after: None,
-        reached: 0,
-        runs: 0,
-        control: None,
-        seed: 0,
-        others: Vec::new(),
+/// The verdict on one bug, and its line in the summary.
+fn hunt(runner: &Runner, bug: &str, recipe: &Recipe, has_control: bool) -> Result<(Verdict, String)> {
+    let run = |plan: &Plan, how: &str| {
+        println!("{bug}, {how} the bug:");
+        runner.run(plan).inspect(print_outcome)
     };
-    let first = xxhash_rust::xxh3::xxh3_64(bug.name.as_bytes()) % 1_000_000;
+    let first = xxhash_rust::xxh3::xxh3_64(bug.as_bytes()) % 1_000_000;
+    let mut runs_reached = 0;
     for n in 0..recipe.runs {
         if runner.interrupted.load(Ordering::SeqCst) {
-            break;
+            return Ok((Verdict::Unknown, "interrupted".to_owned()));
         }
-        row.seed = first + u64::from(n);
-        let healthy = draw(runner, recipe, row.seed)?;
+        let healthy = draw(runner, recipe, first + u64::from(n))?;
         let mut mutant = healthy.clone();
-        mutant.environment.insert("HOLDFAST_BUG".into(), bug.name.into());
-        let outcome = runner.run(&mutant)?;
-        println!("{} with the bug:", bug.name);
-        print_outcome(&outcome);
-        row.runs += 1;
-        row.reached += u32::from(reached(&outcome, bug.name));
-        if caught(&outcome, recipe.checker) {
-            row.caught_after = Some(row.runs);
-            row.others = outcome
-                .findings
-                .iter()
-                .filter(|f| f.verdict == Verdict::Invalid && f.checker != recipe.checker)
-                .map(|f| f.checker.clone())
-                .collect();
-            let outcome = runner.run(&healthy)?;
-            println!("{} without the bug:", bug.name);
-            print_outcome(&outcome);
-            row.control = Some(outcome.info.verdict);
-            break;
+        mutant.environment.insert("HOLDFAST_BUG".into(), bug.into());
+        let outcome = run(&mutant, "with")?;
+        runs_reached += u32::from(reached(&outcome, bug));
+        // A finding counts even if the harness could not end the run: some bugs leave nothing to end in order.
+        if outcome.invalid_by(Some(recipe.checker)) {
+            let caught = format!("caught by {} in run {}", recipe.checker, n + 1);
+            if !has_control {
+                return Ok((Verdict::Valid, caught));
+            }
+            let mut control = run(&healthy, "without")?.info.verdict;
+            if control == Verdict::Unknown {
+                control = run(&healthy, "again without")?.info.verdict;
+            }
+            return Ok((control, format!("{caught}, {} without the bug", word(control))));
         }
     }
-    Ok(row)
-}
-
-/// A checker's finding counts even if the harness could not end the run: some bugs leave nothing to end in order.
-fn caught(outcome: &Outcome, checker: &str) -> bool {
-    outcome.invalid_by(Some(checker))
+    let missed = format!("not caught in {} runs, reached in {runs_reached}", recipe.runs);
+    Ok((Verdict::Invalid, missed))
 }
 
 fn reached(outcome: &Outcome, name: &str) -> bool {
@@ -204,21 +148,8 @@ fn reached(outcome: &Outcome, name: &str) -> bool {
     })
 }
 
-fn line(row: &Row) -> String {
-    let caught = row.caught_after.map_or_else(
-        || format!("not caught in {} runs", row.runs),
-        |n| format!("caught in run {n}"),
-    );
-    let control = row.control.map_or("-", crate::cli::word);
-    format!(
-        "{}: {caught} by {}, reached in {}, without the bug {control}",
-        row.bug.name, row.checker, row.reached
-    )
-}
-
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
@@ -236,22 +167,5 @@ mod tests {
         let among = Shape::AmongCoordinators(Target::Leader);
         let is_among = |fault: &Fault| matches!(fault, Fault::Partition { shape, .. } if *shape == among);
         assert!(!plan.steps.is_empty() && plan.steps.iter().all(|step| is_among(&step.fault)));
-    }
-
-    #[test]
-    fn every_seeded_bug_has_a_recipe_that_can_be_carried_out() {
-        for bug in BUGS.iter().filter(|bug| !SIMULATED.contains(&bug.name)) {
-            let recipe = recipe(bug.name).unwrap_or_else(|| panic!("{} has no recipe", bug.name));
-            let faults: Vec<String> = recipe.faults.iter().map(|name| (*name).to_owned()).collect();
-            plan::expand(&faults).unwrap();
-            for workload in recipe.workloads {
-                assert!(
-                    crate::workload::NAMES.contains(workload),
-                    "{}: {workload}",
-                    bug.name
-                );
-            }
-            assert!(recipe.runs > 0 && recipe.seconds > 0, "{}", bug.name);
-        }
     }
 }

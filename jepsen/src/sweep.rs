@@ -81,12 +81,7 @@ pub struct Combination {
 ///
 /// # Errors
 /// For a name that there is not.
-pub fn choose(
-    points: &[String],
-    actions: &[String],
-    every: usize,
-    offset: usize,
-) -> Result<Vec<Combination>> {
+pub fn choose(points: &[String], actions: &[String]) -> Result<Vec<Combination>> {
     for name in points {
         ensure!(
             POINTS.iter().any(|point| point.name == name),
@@ -115,8 +110,7 @@ pub fn choose(
             }
         }
     }
-    let kept = chosen.into_iter().skip(offset).step_by(every.max(1));
-    Ok(kept.collect())
+    Ok(chosen)
 }
 
 /// The plan of one combination: the point is armed on every node of its role from its first start, and faults see to it
@@ -321,7 +315,7 @@ mod tests {
 
     #[test]
     fn every_point_is_there_and_errors_only_where_they_can_be_answered() {
-        let chosen = choose(&[], &all(), 1, 0).unwrap();
+        let chosen = choose(&[], &all()).unwrap();
         assert!(
             POINTS
                 .iter()
@@ -329,11 +323,7 @@ mod tests {
         );
         let errors: Vec<&Combination> = chosen.iter().filter(|c| c.action == "error").collect();
         assert!(errors.len() >= 40 && errors.iter().all(|c| c.point.can_fail()));
-        let parts: usize = (0..7)
-            .map(|offset| choose(&[], &all(), 7, offset).unwrap().len())
-            .sum();
-        assert_eq!(parts, chosen.len());
-        assert!(choose(&["nowhere".into()], &all(), 1, 0).is_err());
-        assert!(choose(&[], &["melt".into()], 1, 0).is_err());
+        assert!(choose(&["nowhere".into()], &all()).is_err());
+        assert!(choose(&[], &["melt".into()]).is_err());
     }
 }

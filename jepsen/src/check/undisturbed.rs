@@ -19,7 +19,7 @@ use std::ops::Range;
 pub struct Undisturbed;
 
 /// Faults that meet coordinators only and leave every worker a coordinator to talk to.
-pub(crate) const HARMLESS: [&str; 11] = [
+const HARMLESS: [&str; 11] = [
     "kill-leader",
     "kill-follower",
     "kill-majority",

@@ -2,6 +2,7 @@
 
 use super::process::Node;
 use super::{Shared, Start, Status, fences};
+use crate::check::crash::is_alarming;
 use crate::check::events::note;
 use crate::env::{Role, netns};
 use crate::http::{HttpRequest, send_blocking};
@@ -25,7 +26,7 @@ const ASK: Duration = Duration::from_millis(50);
 const ANSWER: Duration = Duration::from_millis(300);
 /// After how long a process that ended by itself is started again, as a service manager does.
 const AGAIN: Duration = Duration::from_millis(300);
-/// Log lines that are recorded of one node at a time at most; what workers accept is never left out.
+/// Log lines that are recorded of one node at a time at most; panics and what workers accept are never left out.
 const LINES_MAX: usize = 2_000;
 
 pub(super) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>> {
@@ -112,9 +113,9 @@ fn new_lines(log: &Path, from: u64) -> (u64, Vec<String>) {
     let text = String::from_utf8_lossy(&bytes);
     let mut recorded = 0;
     let lines = text.lines().filter(|line| {
-        let accepts = fences::read(line).is_some();
-        recorded += usize::from(!accepts && is_worth_recording(line));
-        accepts || (is_worth_recording(line) && recorded <= LINES_MAX)
+        let is_evidence = fences::read(line).is_some() || is_alarming(line);
+        recorded += usize::from(!is_evidence && is_worth_recording(line));
+        is_evidence || (is_worth_recording(line) && recorded <= LINES_MAX)
     });
     (
         whole as u64,
@@ -124,7 +125,7 @@ fn new_lines(log: &Path, from: u64) -> (u64, Vec<String>) {
 
 fn is_worth_recording(line: &str) -> bool {
     const WORDS: [&str; 7] = ["ERROR", "reject", "digest", "fenc", "stale", "refus", "snapshot"];
-    crate::check::crash::is_alarming(line) || WORDS.iter().any(|word| line.contains(word))
+    WORDS.iter().any(|word| line.contains(word))
 }
 
 fn ask(shared: &Shared, name: &str, rest: SocketAddr) {
@@ -173,6 +174,14 @@ pub(super) fn read_status(body: &str, at: u64) -> Option<Status> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_failed_assertion_is_recorded_after_any_number_of_errors() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let panic = "thread 'x' panicked at y\ninvariant violated: z\n";
+        std::fs::write(&log, "ERROR\n".repeat(LINES_MAX + 1) + panic).unwrap();
+        assert!(new_lines(log.path(), 0).1[LINES_MAX..].iter().eq(panic.lines()));
+    }
 
     #[test]
     fn only_whole_lines_are_read_and_each_once() {

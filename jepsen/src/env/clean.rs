@@ -56,8 +56,7 @@ fn is_tag(name: &str) -> bool {
 
 /// Whether the harness that made a run still lives.
 fn owned(tag: &str) -> bool {
-    let owner = std::fs::read_to_string(std::env::temp_dir().join(tag).join("owner")).unwrap_or_default();
-    let Ok(pid) = owner.trim().parse::<i32>() else {
+    let Ok(pid) = u32::from_str_radix(&tag[PREFIX.len()..tag.len() - 3], 16) else {
         return false;
     };
     let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
@@ -111,6 +110,12 @@ fn netns_processes(namespace: &str) -> Vec<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tag_has_its_owner_before_it_has_a_directory() {
+        assert!(owned(&crate::env::new_tag()));
+        assert!(!owned("jxnfffffff000"));
+    }
 
     #[test]
     fn only_tags_are_ours() {

@@ -325,20 +325,24 @@ impl Drop for Env {
     }
 }
 
-/// A new tag and its directory, which tells [`clean`] that this process owns both.
-pub(crate) fn new_work_dir() -> Result<(String, PathBuf)> {
-    let tag = format!(
+/// A new tag. It contains the id of this process, by which [`clean`] knows its owner.
+fn new_tag() -> String {
+    format!(
         "{PREFIX}{:x}{:03x}",
         std::process::id(),
         crate::context::monotonic_ns() % 0xfff
-    );
+    )
+}
+
+/// A new tag and its directory.
+pub(crate) fn new_work_dir() -> Result<(String, PathBuf)> {
+    let tag = new_tag();
     let work_dir = std::env::temp_dir().join(&tag);
     // Brokers that outlive runs have a tag of this process too.
     if work_dir.exists() {
         return new_work_dir();
     }
     std::fs::create_dir_all(&work_dir).with_context(|| work_dir.display().to_string())?;
-    std::fs::write(work_dir.join("owner"), std::process::id().to_string())?;
     Ok((tag, work_dir))
 }
 

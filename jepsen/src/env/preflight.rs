@@ -102,7 +102,7 @@ fn capability(name: &'static str, without: &'static str, tried: anyhow::Result<(
 }
 
 fn try_network() -> anyhow::Result<()> {
-    let namespace = format!("{}{:06x}-try", super::PREFIX, std::process::id());
+    let namespace = format!("{}-try", super::new_tag());
     let port = netns::Port {
         node: "try".into(),
         namespace: namespace.clone(),

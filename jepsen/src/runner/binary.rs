@@ -1,99 +1,34 @@
-//! The binary under test: with crash points and seeded bugs, which no release has, hence never in a release's place.
+//! Finds the binary under test and the shim. The harness builds neither.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 /// Environment variable that names the binary.
 pub const BINARY: &str = "HOLDFAST_BIN";
 /// Environment variable that names the library with faults of disk and clock.
 pub const SHIM: &str = "HOLDFAST_SHIM";
-const FEATURES: &str = "inject";
 
-/// Finds the binary, or builds it beside this program: `<target>/jepsen/holdfast`.
+/// The binary that [`BINARY`] names, or else the one beside this program.
 ///
 /// # Errors
-/// If there is none and it cannot be built.
+/// If there is none.
 pub fn find() -> Result<PathBuf> {
-    if let Some(path) = std::env::var_os(BINARY) {
-        let path = PathBuf::from(path);
-        ensure!(path.is_file(), "{BINARY}: there is no {}", path.display());
-        return Ok(path.canonicalize()?);
-    }
-    let (target, profile) = target_dir()?;
-    let kept = target.join("jepsen").join("holdfast");
-    eprintln!("building holdfast with --features {FEATURES} (name one with {BINARY} to skip this)");
-    build(&target, &profile, &kept)?;
-    Ok(kept)
+    locate(BINARY, "holdfast")
 }
 
-/// The build leaves its result where the plain binary is; that one is put back, so that the two are not confused.
-fn build(target: &Path, profile: &str, kept: &Path) -> Result<()> {
-    let built = target.join(profile).join("holdfast");
-    let aside = target.join(profile).join("holdfast.plain");
-    let had = built.exists();
-    if had {
-        std::fs::rename(&built, &aside)?;
-    }
-    let done = cargo(target, profile, &["-p", "holdfast", "--features", FEATURES]).and_then(|()| {
-        std::fs::create_dir_all(kept.parent().context("no directory")?)?;
-        std::fs::copy(&built, kept).context("the binary that was built")?;
-        Ok(std::fs::remove_file(&built)?)
-    });
-    if had {
-        std::fs::rename(&aside, &built)?;
-    }
-    done
-}
-
-fn cargo(target: &Path, profile: &str, args: &[&str]) -> Result<()> {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command
-        .args(["build", "--locked", "--target-dir"])
-        .arg(target)
-        .args(args);
-    if profile == "release" {
-        command.arg("--release");
-    }
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .context("no workspace")?;
-    let status = command
-        .current_dir(workspace)
-        .stdin(Stdio::null())
-        .status()
-        .context("cargo")?;
-    ensure!(status.success(), "cargo build {}: {status}", args.join(" "));
-    Ok(())
-}
-
-/// The library: named, or beside this program, or built.
+/// The library that [`SHIM`] names, or else the one beside this program.
 #[must_use]
 pub fn find_shim() -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os(SHIM) {
-        return Some(PathBuf::from(path)).filter(|path| path.is_file());
-    }
-    let (target, profile) = target_dir().ok()?;
-    let library = target.join(&profile).join("libholdfast_shim.so");
-    if std::env::var_os(BINARY).is_none() {
-        cargo(&target, &profile, &["-p", "holdfast-shim"]).ok()?;
-    }
-    library.is_file().then_some(library)
+    locate(SHIM, "libholdfast_shim.so").ok()
 }
 
-/// The target directory and the profile of this very program.
-fn target_dir() -> Result<(PathBuf, String)> {
-    let me = std::env::current_exe().context("failed to find the path of this program")?;
-    let mut dir = me.parent().context("no directory")?;
-    if dir.ends_with("deps") {
-        dir = dir.parent().context("no directory")?;
-    }
-    let profile = dir
-        .file_name()
-        .context("no profile")?
-        .to_string_lossy()
-        .into_owned();
-    Ok((dir.parent().context("no target directory")?.to_owned(), profile))
+fn locate(variable: &str, name: &str) -> Result<PathBuf> {
+    let path = match std::env::var_os(variable) {
+        Some(path) => PathBuf::from(path),
+        None => std::env::current_exe()?.with_file_name(name),
+    };
+    path.canonicalize()
+        .with_context(|| format!("{} is missing; build it, or set {variable}", path.display()))
 }
 
 /// For reports: path, size, time of change.
