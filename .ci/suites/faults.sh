@@ -1,22 +1,39 @@
-# shellcheck shell=bash
-# Real processes under real faults: as root in network namespaces, otherwise what loopback allows.
-# seconds: 850
-# covers: coordinator/src coordinator/machine coordinator/raft worker/src storage/src runtime/src connectors/src/filesystem jepsen
-# covers: coordinator/tree coordinator/zookeeper
+# shellcheck shell=bash disable=SC2154
+# Real processes under real faults, with the state backend `hashmap`.
+. .ci/faults.sh
 
-suite() {
-    step "faults: harness" prepare_faults || return
-    step "faults: control" faults "$holdfast" run --seed 1 --seconds 10 --faults none --workloads register,jobs,eos,catalogue,control
-    step "faults: runs" faults "$holdfast" run --seed 100 --runs 4 --seconds 20
-    step "faults: without root" faults "$holdfast" run --seed 400 --seconds 15 --loopback
-    step "faults: bank" faults "$holdfast" run --seed 200 --seconds 20 --workloads bank,files
-    # The loss of coordinators alone must restart no task.
-    step "faults: coordinators only" faults "$holdfast" run --seed 500 --seconds 15 --workloads register,eos,files \
-        --faults kill-leader,kill-next-leader,kill-double,term-leader,pause-leader,transfer-leader
-    step "faults: corrupt checkpoints" faults "$holdfast" run --seed 302 --seconds 25 --faults flip-checkpoint --workloads eos,catalogue
-    step "faults: ZooKeeper's clients" faults "$holdfast" run --seed 600 --seconds 15 --workloads zookeeper \
-        --faults kill-leader,pause-leader,partition-leader,partition-control,transfer-leader
-    local stateful=(stateful --runs 1 --backends hashmap --workloads join,aggregates,top-n,sessions,windows)
-    step "faults: stateful queries" faults "$holdfast" "${stateful[@]}" --seconds 30
-    step "faults: savepoints, restores, updates and rescales" faults "$holdfast" "${stateful[@]}" --seconds 30 --operations
+# The loss of coordinators alone must restart no task.
+of_coordinators=kill-leader,kill-next-leader,kill-double,term-leader,pause-leader,transfer-leader
+of_zookeeper=kill-leader,pause-leader,partition-leader,partition-control,transfer-leader
+
+prepare() {
+    step "faults: tools" prepare_faults && step "faults: servers" prepare_fault_servers
+}
+
+slice() {
+    step "faults: control" faults run --seed 1 --seconds 5 --faults none --workloads register,jobs,eos,catalogue,control
+    step "faults: keys, jobs and rows" faults run --seed 100 --seconds 20
+    step "faults: bank, files and attempts" faults run --seed 200 --seconds 15 --workloads bank,files,attempts
+    step "faults: coordinators only, without root" faults run --seed 500 --seconds 10 --loopback --workloads register,eos \
+        --faults "$of_coordinators"
+    step "faults: ZooKeeper's clients" faults run --seed 600 --seconds 10 --workloads zookeeper --faults "$of_zookeeper"
+    step "faults: ordered queries" stateful hashmap "$ordered_queries" --seconds 20
+    step "faults: queries and Debezium with operations" stateful hashmap "debezium,$queries" --seconds 25 --operations
+    step "faults: Kafka" faults kafka --seed 3 --brokers 1 --seconds 25
+}
+
+soak() {
+    local seed=$((turn * 100)) workloads
+    step "faults: control" faults run --seed "$seed" --faults none --workloads register,jobs,eos,catalogue,attempts,control
+    for workloads in register,jobs,eos,catalogue register,bank,catalogue,attempts register,jobs,files,zookeeper; do
+        step "faults: $workloads" faults run --seed "$((seed += 10))" --runs 4 --workloads "$workloads"
+    done
+    step "faults: without root" faults run --seed "$seed" --loopback
+    step "faults: coordinators only" faults run --seed "$seed" --workloads register,jobs,eos,files \
+        --faults "$of_coordinators,kill-follower,kill-majority,pause-follower,freeze-leader"
+    step "faults: corrupt checkpoints" faults run --seed 302 --seconds 25 --faults flip-checkpoint --workloads eos,catalogue
+    step "faults: ZooKeeper's clients" faults run --seed "$seed" --workloads zookeeper --faults "$of_zookeeper"
+    step "faults: Kafka" faults kafka --seed "$seed" --seconds 150 --burst 9
+    step "faults: Kafka with operations" faults kafka --seed "$seed" --brokers 1 --seconds 60 --operations
+    soak_stateful hashmap
 }

@@ -1,34 +1,38 @@
-# shellcheck shell=bash
-# Crash points, and seeded bugs that the simulators and the fault harness must detect. It builds the feature `inject`.
-# seconds: 2800
-# covers: common/src/inject common/src/markers.rs jepsen/src/check jepsen/src/mutant* jepsen/zookeeper tests/src/sim
+# shellcheck shell=bash disable=SC2154
+# Seeded bugs that the simulators and the fault harness must catch, and crash points.
+. .ci/faults.sh
 
-inject="$CARGO_TARGET_DIR/inject"
-
-build_with_inject() {
-    mkdir -p "$inject" &&
-        cargo build --locked --release -p holdfast -p tests --bin holdfast --bin sim --features holdfast/inject &&
-        cp "$holdfast" "$sim" "$inject" &&
-        # Puts the binary without the feature back.
-        cargo build --locked --release
+prepare() {
+    step "seeded bugs: tools" prepare_faults
 }
 
-suite() {
-    step "seeded bugs: build" build_with_inject || return
-    step "seeded bugs: core simulation" "$inject/sim" --core --mutants
-    step "seeded bugs: full-stack simulation" "$inject/sim" --mutants
-    step "seeded bugs: ZooKeeper's clients in simulation" "$inject/sim" --zookeeper --mutants
-    step "seeded bugs: harness" prepare_faults || return
-    local binary="$inject/holdfast" stateful=(stateful --runs 1 --backends hashmap --workloads join,aggregates,top-n,sessions,windows)
-    step "seeded bugs: faults" faults "$binary" mutants ack-before-fsync stale-read no-dedup collect-by-age source-offset-behind
-    step "seeded bugs: stateful queries" faults "$binary" "${stateful[@]}" --seconds 15 --bug state-lost-on-restore
-    step "seeded bugs: state and operations" faults "$binary" mutants \
-        rollback-keeps-changes stale-local-copy savepoint-of-older update-loses-state rescale-loses-key-group
-    step "seeded bugs: ZooKeeper's clients" faults "$binary" mutants \
-        zookeeper-repeat-applied zookeeper-write-overtakes-read zookeeper-reply-before-event zookeeper-ping-without-leader
-    step "crash points: a sample" faults "$binary" sweep --every 50 --offset 3
-    step "crash points: loads, compactions and standbys" faults "$binary" "${stateful[@]}" --seconds 25 --standby --burst 1 \
-        --faults kill-loading,kill-compacting,damage-loading,lag-standby
-    step "crash points: state and operations" faults "$binary" sweep --actions abort \
-        state.rollback.after state.load.between leader.savepoint.metadata leader.import leader.switch
+simulators() {
+    step "seeded bugs: core simulation" "$sim" --jobs 1 --core --mutants
+    step "seeded bugs: full-stack simulation" "$sim" --jobs 1 --mutants
+    step "seeded bugs: ZooKeeper's clients in simulation" "$sim" --jobs 1 --zookeeper --mutants
+}
+
+# The cases in turn need no luck with the timing of a fault.
+slice() {
+    simulators
+    step "seeded bugs: fault harness" faults mutants --no-control \
+        "$(in_turn no-dedup ack-before-fsync stale-read zookeeper-write-overtakes-read)" \
+        "$(in_turn source-offset-behind update-loses-state rescale-loses-key-group)"
+    step "crash points" faults sweep --actions abort \
+        "$(in_turn raft.append.flushed leader.completed leader.switch)" \
+        "$(in_turn worker.upload.after worker.prepare.after state.delta)"
+}
+
+soak() {
+    simulators
+    step "seeded bugs: fault harness" faults mutants
+    local workloads action
+    for workloads in "$queries" "$ordered_queries"; do
+        step "seeded bugs: $workloads" stateful hashmap "$workloads" --seconds 15 --bug state-lost-on-restore
+        step "crash points: $workloads" stateful hashmap "$workloads" --seconds 25 --standby --burst 1 \
+            --faults kill-loading,kill-compacting,damage-loading,lag-standby
+    done
+    for action in abort power delay error; do
+        step "crash points: $action" faults sweep --actions "$action"
+    done
 }

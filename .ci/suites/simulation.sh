@@ -1,16 +1,21 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 # Whole clusters in deterministic simulation. Each seed can be replayed, and gives the same trace twice.
-# seconds: 1700
-# covers: coordinator/src coordinator/machine coordinator/raft worker/src/agent tests/src/sim
-# covers: coordinator/tree coordinator/zookeeper jepsen/zookeeper
 
-suite() {
-    # Optimised: with the test command's settings a seed takes several times as long.
-    step "simulation: build" cargo build --locked --release --workspace --bin sim || return
-    step "simulation: core" "$sim" --core --seeds 0..5000
-    step "simulation: core, determinism" "$sim" --core --seeds 0..50 --check-determinism
-    step "simulation: full stack" "$sim" --seeds 0..500
-    step "simulation: full stack, determinism" "$sim" --seeds 0..10 --check-determinism
-    step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seeds 0..40
-    step "simulation: ZooKeeper's clients, determinism" "$sim" --zookeeper --seeds 0..2 --check-determinism
+# simulate NAME SEEDS REPEATED OPTION... : runs so many seeds, the first REPEATED of them twice.
+simulate() {
+    step "simulation: $1, determinism" "$sim" --seeds "0..$3" --check-determinism "${@:4}"
+    step "simulation: $1" "$sim" --seeds "$3..$2" "${@:4}"
+}
+
+# One thread, because another suite runs beside it.
+slice() {
+    simulate core 200 10 --core --jobs 1
+    simulate "full stack" 3 1 --jobs 1
+    step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seed 1
+}
+
+soak() {
+    simulate core 5000 50 --core
+    simulate "full stack" 500 10
+    simulate "ZooKeeper's clients" 40 2 --zookeeper
 }
