@@ -11,6 +11,8 @@ mod stalls;
 pub use info::{NodeInfo, RunInfo};
 
 use crate::check::events::note;
+use crate::check::kafka::RECOVERED;
+use crate::check::steps::StateSteps;
 use crate::cluster::{Cluster, Setup, config};
 use crate::context::{NodeAddr, ObjectServer, RunContext, RunContextSpec, Sinks};
 use crate::env::preflight::Preflight;
@@ -19,6 +21,7 @@ use crate::fault::Nemesis;
 use crate::history::{Checker, Event, Finding, Verdict};
 use crate::judge;
 use crate::kafka::Brokers;
+use crate::plan::rounds::ROUND_MS;
 use crate::plan::{Plan, Storage};
 use crate::report;
 use crate::workload::{self, Workload};
@@ -37,6 +40,10 @@ pub const OTHER_BINARY: &str = "HOLDFAST_OTHER_BIN";
 const READY: Duration = Duration::from_secs(20);
 /// Longest until a workload is set up, which may start a database and several JVMs.
 const SET_UP: Duration = Duration::from_secs(150);
+/// Longest that a fault phase in rounds goes on after its planned end.
+const OVERTIME: Duration = Duration::from_secs(90);
+/// The rounds from which the jobs recover before such a phase ends.
+const ROUNDS_MIN: usize = 3;
 /// Longest until clients have stopped.
 const STOPPED: Duration = Duration::from_secs(30);
 /// Longest until a workload has read what it wants to know in the end.
@@ -374,7 +381,31 @@ impl Stage<'_> {
             self.check_interrupted()?;
             std::thread::sleep(Duration::from_millis(20));
         }
+        while Instant::now() < end + OVERTIME && self.needs_more_rounds()? {
+            self.check_interrupted()?;
+            std::thread::sleep(Duration::from_secs(1));
+        }
         Ok(())
+    }
+
+    /// Whether the plan has rounds left, and those so far are too few for a verdict, as on a slow machine.
+    fn needs_more_rounds(&self) -> Result<bool> {
+        if !self.plan.in_rounds {
+            return Ok(false);
+        }
+        let history = self.context.history()?;
+        let recovered = history.iter().filter(|e| e.f == RECOVERED).count();
+        let rounds = self
+            .plan
+            .steps
+            .chunk_by(|a, b| a.at_ms / ROUND_MS == b.at_ms / ROUND_MS);
+        let is_stateful = self
+            .plan
+            .workloads
+            .iter()
+            .any(|name| workload::STATEFUL.contains(&name.as_str()));
+        let misses_step = is_stateful && StateSteps.check(&history).verdict != Verdict::Valid;
+        Ok(recovered < rounds.count() && (recovered < ROUNDS_MIN || misses_step))
     }
 
     fn check_interrupted(&self) -> Result<()> {
