@@ -26,12 +26,9 @@ prepare() {
 # browse SCRIPT ARGUMENT...
 browse() { .ci/isolated "$python" -B "tests/browser/$1" "$holdfast" "$results" "${@:2}"; }
 
-slice() {
-    local others=(lifecycle large locked)
-    step "browser: the page" browse page.py failovers "${others[turn % ${#others[@]}]}"
-}
+slice() { step "browser: the page" browse page.py; }
 
 soak() {
-    step "browser: the page" browse page.py
+    slice
     step "browser: Flink's clients" browse flink.py "$flink/lib" tests/browser/dashboard.py
 }
