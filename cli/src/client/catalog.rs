@@ -46,7 +46,7 @@ pub async fn change(client: &RestClient, script: &SqlScript, change: &CatalogScr
 
 /// Has the leader execute all changes of a script.
 pub async fn change_all(client: &RestClient, script: &SqlScript) -> Result<(), CliError> {
-    for one in script.agenda.catalog_scripts() {
+    for one in script.analyzed.catalog_scripts() {
         change(client, script, one).await?;
     }
     Ok(())

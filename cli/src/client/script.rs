@@ -18,7 +18,7 @@ const QUOTED_CHARS: usize = 36;
 #[derive(Debug, Clone, Default)]
 pub struct SqlScript {
     /// What it asks for.
-    pub agenda: AnalyzedScript,
+    pub analyzed: AnalyzedScript,
     /// Its definitions, and those before it.
     pub session: SqlSession,
     /// Each text that the session's lines come from, with the number of its first line.
@@ -92,7 +92,7 @@ impl SqlScript {
     }
 
     fn with_purpose(self) -> Result<Self, CliError> {
-        self.agenda
+        self.analyzed
             .require_job()
             .map_err(|error| self.locate(error.into()))?;
         Ok(self)
@@ -127,7 +127,7 @@ impl SqlScript {
                     start.has_catalog = true;
                     return start.then(text, origin);
                 }
-                Err(failure) if outcome.is_ok() && !next.agenda.uses_persistent_catalog => {
+                Err(failure) if outcome.is_ok() && !next.analyzed.uses_persistent_catalog => {
                     notify!(
                         "warning: failed to read the persistent catalogs: {}",
                         failure.message
@@ -153,7 +153,7 @@ impl SqlScript {
     fn attempt(&self, text: &str, origin: ScriptOrigin) -> (Self, Result<(), CliError>) {
         let first_line = self.session.next_line();
         let mut next = SqlScript {
-            agenda: AnalyzedScript::default(),
+            analyzed: AnalyzedScript::default(),
             session: self.session.clone(),
             origins: self.origins.clone(),
             has_catalog: self.has_catalog,
@@ -164,15 +164,15 @@ impl SqlScript {
             .session
             .read(text, crate::setup::connectors(&Default::default()).as_ref());
         let read = read.map_err(|error| next.locate(error.into()));
-        let outcome = read.map(|agenda| next.agenda = agenda);
+        let outcome = read.map(|analyzed| next.analyzed = analyzed);
         (next, outcome)
     }
 
     /// Prints its warnings.
     fn reported(self) -> Self {
-        if !self.agenda.without_effect.is_empty() {
+        if !self.analyzed.without_effect.is_empty() {
             let names: Vec<String> = self
-                .agenda
+                .analyzed
                 .without_effect
                 .iter()
                 .map(|name| printable(name))
@@ -182,7 +182,7 @@ impl SqlScript {
                 self.named(&format!("no effect in Holdfast: {}", names.join(", ")))
             );
         }
-        for warning in self.agenda.warnings.iter().map(ToString::to_string) {
+        for warning in self.analyzed.warnings.iter().map(ToString::to_string) {
             let located = self.with_position(&printable(&warning));
             notify!(
                 "warning: {}",

@@ -112,11 +112,11 @@ pub fn check_restore(script: &SqlScript, path: &str) -> Result<(), CliError> {
     let refusal = if path.trim().is_empty() {
         // As from a shell variable that is not set. The empty setting would mean a start without state.
         "the savepoint's path is empty".to_owned()
-    } else if script.agenda.scripts().count() > 1 {
+    } else if script.analyzed.scripts().count() > 1 {
         format!(
             "the script has several jobs, but a savepoint belongs to one job: SET '{key}' before each job instead"
         )
-    } else if script.agenda.jobs().any(|job| job.settings.contains_key(key)) {
+    } else if script.analyzed.jobs().any(|job| job.settings.contains_key(key)) {
         format!("the script sets '{key}', which overrides the command's savepoint: remove one of them")
     } else {
         return Ok(());

@@ -17,7 +17,7 @@ use std::fmt::Write;
 pub async fn explain(args: &ExplainArgs) -> Result<Exit, CliError> {
     let script = SqlScript::with_jobs(&args.file, &args.target, None).await?;
     let mut jobs = Vec::new();
-    for sql in script.agenda.scripts() {
+    for sql in script.analyzed.scripts() {
         jobs.push(match &args.from {
             Some(path) => plan_from_savepoint(&args.target, &script, sql, path).await?,
             None => planned(&args.target, &script, sql, "").await?,

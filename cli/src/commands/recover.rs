@@ -93,7 +93,7 @@ impl<'a> RecoveryInputs<'a> {
             };
             let cut =
                 cut.map_err(|failure| CliError::usage(format!("{}: {}", file.display(), failure.message)))?;
-            scripts.extend(cut.agenda.scripts().map(ToString::to_string));
+            scripts.extend(cut.analyzed.scripts().map(ToString::to_string));
             scripts.push(text);
         }
         let survivor = args

@@ -15,7 +15,7 @@ pub async fn sql(args: &SqlArgs) -> Result<Exit, CliError> {
     let mut init = SqlScript::default();
     if let Some(file) = &args.init {
         init = init.then_file(file, &args.target).await?;
-        if let Some(job) = init.agenda.jobs().next() {
+        if let Some(job) = init.analyzed.jobs().next() {
             let text = format!(
                 "line {}: an init file may only contain DDL and SET statements; pass jobs with -f",
                 job.pos.line

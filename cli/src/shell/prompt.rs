@@ -58,7 +58,7 @@ pub async fn run_prompt(mut script: SqlScript, mut runner: ScriptRunner) -> Resu
         let mut statements = statements(&entered).unwrap_or_else(|| vec![&entered]).into_iter();
         for statement in statements.by_ref() {
             match execute(&mut script, &mut runner, statement).await {
-                Ok(Exit::Ok) if script.agenda.steps.contains(&ScriptStep::Quit) => return Ok(Exit::Ok),
+                Ok(Exit::Ok) if script.analyzed.steps.contains(&ScriptStep::Quit) => return Ok(Exit::Ok),
                 Ok(Exit::Ok) => continue,
                 Ok(_) => {}
                 Err(failure) => notify!("error: {}", failure.message),
@@ -79,8 +79,8 @@ async fn execute(
 ) -> Result<Exit, CliError> {
     let next = script.then_typed(statement, &runner.target).await?;
     let exit = runner.run_until_interrupted(&next).await?;
-    if next.agenda.steps.len() == next.agenda.catalog_scripts().count()
-        && next.agenda.without_effect.is_empty()
+    if next.analyzed.steps.len() == next.analyzed.catalog_scripts().count()
+        && next.analyzed.without_effect.is_empty()
     {
         notify!("OK");
     }

@@ -171,7 +171,7 @@ impl ScriptRunner {
     /// Has the cluster plan every job, so that a mistake in the last keeps the first from being submitted. Returns the
     /// queries that no step waits for: those over a source without an end, and one that is the last step.
     async fn plan<'s>(&self, script: &'s SqlScript) -> Result<Vec<&'s JobScript>, CliError> {
-        let (steps, mut deferred) = (&script.agenda.steps, Vec::new());
+        let (steps, mut deferred) = (&script.analyzed.steps, Vec::new());
         for (index, step) in steps.iter().enumerate() {
             // A single step is planned when it is carried out.
             let bounded = match step {
@@ -198,7 +198,7 @@ impl ScriptRunner {
 
     async fn steps(&mut self, script: &SqlScript, deferred: &[&JobScript]) -> Result<Exit, CliError> {
         let key = self.key.clone().unwrap_or_else(submit::new_idempotency_key);
-        let (steps, mut number) = (&script.agenda.steps, 0);
+        let (steps, mut number) = (&script.analyzed.steps, 0);
         for (index, step) in steps.iter().enumerate() {
             let ScriptStep::Run(job) = step else {
                 self.execute_step(script, step).await?;

@@ -167,35 +167,35 @@ pub(super) async fn planned_with(
 }
 
 /// Takes a script apart into its jobs.
-pub(super) async fn agenda(api: &Api, sql: String) -> Result<AnalyzedScript, ApiError> {
-    agenda_of_submission(api, &sql, None).await
+pub(super) async fn analyze(api: &Api, sql: String) -> Result<AnalyzedScript, ApiError> {
+    analyze_submission(api, &sql, None).await
 }
 
-/// As [`agenda`], for a request that may be a repetition.
-pub(super) async fn agenda_of_submission(
+/// As [`analyze`], for a request that may be a repetition.
+pub(super) async fn analyze_submission(
     api: &Api,
     sql: &str,
     key: Option<&str>,
 ) -> Result<AnalyzedScript, ApiError> {
     let mut session = SqlSession::default();
     session.idempotency_key = key.map(str::to_owned);
-    let (_, agenda) = read_statements(api, &session, sql).await?;
-    agenda.require_job()?;
-    Ok(agenda)
+    let (_, analyzed) = read_statements(api, &session, sql).await?;
+    analyzed.require_job()?;
+    Ok(analyzed)
 }
 
 /// Refuses what one request cannot do.
-fn check_submission(agenda: &AnalyzedScript, key: Option<&str>) -> Result<(), ApiError> {
-    let jobs = agenda.jobs().count();
-    let refusal = if jobs == 0 && agenda.scripts().next().is_some() {
+fn check_submission(analyzed: &AnalyzedScript, key: Option<&str>) -> Result<(), ApiError> {
+    let jobs = analyzed.jobs().count();
+    let refusal = if jobs == 0 && analyzed.scripts().next().is_some() {
         "the script only explains its jobs: send it to /v1/sql/explain"
-    } else if agenda
+    } else if analyzed
         .steps
         .iter()
         .any(|step| matches!(step, ScriptStep::StopJob(_)))
     {
         "STOP JOB needs a client: run the script with `holdfast sql`, or send PATCH /v1/jobs/ID"
-    } else if agenda
+    } else if analyzed
         .jobs()
         .take(jobs.saturating_sub(1))
         .any(|job| job.kind == JobKind::Insert { waits: true })
@@ -225,23 +225,23 @@ fn job_json(job: JobId, existing: bool) -> Value {
 }
 
 /// The first job's fields, and all jobs.
-fn accepted(jobs: Vec<Value>, agenda: &AnalyzedScript, catalog_changes: &[String]) -> Response {
+fn accepted(jobs: Vec<Value>, analyzed: &AnalyzedScript, catalog_changes: &[String]) -> Response {
     let mut body = jobs.first().cloned().unwrap_or_default();
     body["jobs"] = jobs.into();
-    if agenda.uses_persistent_catalog {
+    if analyzed.uses_persistent_catalog {
         body["catalog_changes"] = json!(catalog_changes);
-        let results = agenda.steps.iter().filter_map(|step| match step {
+        let results = analyzed.steps.iter().filter_map(|step| match step {
             ScriptStep::Rows { columns, rows } => Some(json!({ "columns": columns, "rows": rows })),
             ScriptStep::Text(text) => Some(json!({ "text": text })),
             _ => None,
         });
         body["results"] = results.collect();
     }
-    if !agenda.without_effect.is_empty() {
-        body["without_effect"] = json!(agenda.without_effect);
+    if !analyzed.without_effect.is_empty() {
+        body["without_effect"] = json!(analyzed.without_effect);
     }
-    if !agenda.warnings.is_empty() {
-        body["warnings"] = agenda.warnings.iter().map(ToString::to_string).collect();
+    if !analyzed.warnings.is_empty() {
+        body["warnings"] = analyzed.warnings.iter().map(ToString::to_string).collect();
     }
     (StatusCode::ACCEPTED, Json(body)).into_response()
 }
@@ -266,11 +266,11 @@ pub(crate) async fn submit(
     let key = idempotency_key(&headers)?;
     let key = key.as_deref();
     let read = async {
-        let agenda = agenda_of_submission(&api, &sql_text(&headers, &body)?, key).await?;
-        check_submission(&agenda, key).map(|()| agenda)
+        let analyzed = analyze_submission(&api, &sql_text(&headers, &body)?, key).await?;
+        check_submission(&analyzed, key).map(|()| analyzed)
     };
-    let agenda = match read.await {
-        Ok(agenda) => agenda,
+    let analyzed = match read.await {
+        Ok(analyzed) => analyzed,
         // A retry may come without its script.
         Err(error) => {
             // Its first try may have dropped what its jobs read, and need not have submitted all of them.
@@ -288,7 +288,7 @@ pub(crate) async fn submit(
         }
     };
     let mut prepared = Vec::new();
-    for (script, number) in agenda.jobs().zip(1..).collect::<Vec<_>>() {
+    for (script, number) in analyzed.jobs().zip(1..).collect::<Vec<_>>() {
         let key = key.map(|key| job_idempotency_key(key, number));
         // A retry is answered from the log without planning: what the script reads may be gone by now.
         if let Some(job) = submitted_before(&api, key.as_deref(), script.sql.as_bytes())? {
@@ -325,7 +325,7 @@ pub(crate) async fn submit(
     let mut is_repeated = !prepared.is_empty();
     let mut prepared = prepared.into_iter();
     let mut catalog_changes = Vec::new();
-    for step in &agenda.steps {
+    for step in &analyzed.steps {
         if let ScriptStep::ChangePersistentCatalog(script) = step {
             let changed = persistent_catalog::change(&api, script, access::user(&headers).as_deref()).await;
             catalog_changes.extend(changed.map_err(|error| error.after_jobs(&ids))?);
@@ -361,14 +361,14 @@ pub(crate) async fn submit(
         ids.push(id);
         jobs.push(job);
     }
-    for step in agenda.steps.iter().filter(|_| !is_repeated).collect::<Vec<_>>() {
+    for step in analyzed.steps.iter().filter(|_| !is_repeated).collect::<Vec<_>>() {
         if let ScriptStep::ChangeCatalogs(changes) = step {
             change_catalogs(&api, key, changes)
                 .await
                 .map_err(|error| error.after_jobs(&ids))?;
         }
     }
-    Ok(accepted(jobs, &agenda, &catalog_changes))
+    Ok(accepted(jobs, &analyzed, &catalog_changes))
 }
 
 /// Logs a job. Returns its id, and whether the log had it before.
@@ -424,9 +424,9 @@ pub(crate) async fn explain(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<ExplainResponse>, ApiError> {
-    let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
+    let analyzed = analyze(&api, sql_text(&headers, &body)?).await?;
     let mut jobs = Vec::new();
-    for sql in agenda.scripts().collect::<Vec<_>>() {
+    for sql in analyzed.scripts().collect::<Vec<_>>() {
         let (PlannedJob { graph, .. }, restore) = planned(&api, sql, &settings).await?;
         let mut job = explain_job(&graph, api.deps.registry.as_ref(), holdfast_sql::explain(&graph));
         if let Some(restore) = restore {

@@ -47,19 +47,19 @@ fn columns(table: &TableSpec) -> String {
 fn steps(prelude: &str, sql: &str) -> Result<String, PlanError> {
     let mut session = SqlSession::default();
     session.read(prelude, &FakeRegistry)?;
-    let agenda = session.read(sql, &FakeRegistry)?;
-    let mut lines: Vec<String> = agenda
+    let analyzed = session.read(sql, &FakeRegistry)?;
+    let mut lines: Vec<String> = analyzed
         .without_effect
         .iter()
         .map(|what| format!("no effect: {what}"))
         .collect();
     lines.extend(
-        agenda
+        analyzed
             .warnings
             .iter()
             .map(|warning| format!("warning: {warning}")),
     );
-    for step in agenda.steps {
+    for step in analyzed.steps {
         match step {
             ScriptStep::Run(job) => {
                 let graph = planned(&job.sql)?;

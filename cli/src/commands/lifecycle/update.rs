@@ -121,20 +121,20 @@ impl JobUpdate {
 pub(super) fn inserts(script: &SqlScript) -> Result<Vec<&JobScript>, CliError> {
     let refuse = |message: String| Err(script.locate(CliError::usage(message)));
     if script
-        .agenda
+        .analyzed
         .steps
         .iter()
         .any(|step| matches!(step, ScriptStep::StopJob(_)))
     {
         return refuse("STOP JOB is not supported in this command: run it with `holdfast sql`".to_owned());
     }
-    let jobs: Vec<&JobScript> = script.agenda.jobs().collect();
+    let jobs: Vec<&JobScript> = script.analyzed.jobs().collect();
     match jobs.iter().find(|job| matches!(job.kind, JobKind::Query { .. })) {
         Some(query) => refuse(format!(
             "the SELECT in line {} has no INSERT INTO: only jobs that write to tables are updated",
             query.pos.line
         )),
-        None if jobs.is_empty() && script.agenda.scripts().next().is_some() => {
+        None if jobs.is_empty() && script.analyzed.scripts().next().is_some() => {
             refuse("the script only explains its jobs: remove EXPLAIN".to_owned())
         }
         None => Ok(jobs),
@@ -196,7 +196,7 @@ pub(super) async fn execute(
 /// `update`.
 pub async fn update(args: &UpdateArgs) -> Result<Exit, CliError> {
     let script = SqlScript::with_jobs(&args.file, &args.job.target, None).await?;
-    if script.agenda.scripts().next().is_none() {
+    if script.analyzed.scripts().next().is_none() {
         return Err(script.locate(CliError::usage(
             "the script has no INSERT INTO, and an update takes one",
         )));

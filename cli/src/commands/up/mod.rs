@@ -173,7 +173,7 @@ fn scripts(files: &[PathBuf]) -> Result<Vec<ScriptFile>, CliError> {
     for file in files {
         let file = ScriptFile::read(file)?;
         if let Some(script) = &file.script {
-            for sql in script.agenda.scripts() {
+            for sql in script.analyzed.scripts() {
                 plan_locally(script, sql)?;
             }
         }

@@ -3,7 +3,7 @@
 use super::rescales::require_slots;
 use super::restore::{allows_loss, require_key_groups};
 use super::{ApiState, conflict, job_of, report_for_log, request, request_id, require_level};
-use crate::api::submit::{FixedPlanSettings, agenda_of_submission, idempotency_key, planned_with, sql_text};
+use crate::api::submit::{FixedPlanSettings, analyze_submission, idempotency_key, planned_with, sql_text};
 use crate::api::view::operations as views;
 use crate::api::{Api, ApiError, access, persistent_catalog};
 use crate::leader::cleaner::stored;
@@ -33,13 +33,13 @@ struct UpdateDraft {
     planned: PlannedJob,
     report: StateReport,
     is_unchanged: bool,
-    agenda: AnalyzedScript,
+    analyzed: AnalyzedScript,
 }
 
 impl UpdateDraft {
     /// Executes the script's DDL in persistent catalogs.
     async fn change_catalog(&self, api: &Api, headers: &HeaderMap) -> Result<(), ApiError> {
-        for script in self.agenda.catalog_scripts().collect::<Vec<_>>() {
+        for script in self.analyzed.catalog_scripts().collect::<Vec<_>>() {
             persistent_catalog::change(api, script, access::user(headers).as_deref()).await?;
         }
         Ok(())
@@ -97,8 +97,8 @@ async fn draft(
     key: Option<&str>,
 ) -> Result<UpdateDraft, ApiError> {
     require_level(api)?;
-    let agenda = agenda_of_submission(api, &script, key).await?;
-    let sql = match agenda.jobs().collect::<Vec<_>>()[..] {
+    let analyzed = analyze_submission(api, &script, key).await?;
+    let sql = match analyzed.jobs().collect::<Vec<_>>()[..] {
         [only] if matches!(only.kind, JobKind::Insert { .. }) => only.sql.clone(),
         _ => {
             return Err(ApiError::bad_request(
@@ -139,7 +139,7 @@ async fn draft(
         sql,
         planned,
         report,
-        agenda,
+        analyzed,
     })
 }
 
@@ -201,7 +201,7 @@ pub(super) async fn update(
     }
     let draft = draft(&api, &job, &settings, sql_text(&headers, &body)?, Some(&id)).await?;
     draft
-        .agenda
+        .analyzed
         .jobs()
         .try_for_each(persistent_catalog::require_secrets)?;
     if draft.is_unchanged {
