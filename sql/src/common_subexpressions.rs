@@ -5,60 +5,18 @@
 //! and decides whether and how the job fails.
 
 use crate::error::Pos;
-use crate::functions::BoundFunction;
-use crate::functions::nondeterministic::NonDeterministic;
-use crate::functions::operators::logic;
-use crate::physical::{Compiler, fallible};
-use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use crate::physical::Compiler;
+use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError, Result};
 use datafusion_expr::{Expr, Operator};
-use datafusion_physical_expr::PhysicalExpr;
-use holdfast_dataflow::expr::CommonValues;
+use holdfast_functions::BoundFunction;
+use holdfast_functions::evaluate::{ExprInput, FactoredExpr};
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::operators::logic;
+use holdfast_functions::typing::fallible;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-
-/// An expression over columns and common subexpressions.
-#[derive(Debug)]
-pub(crate) struct FactoredExpr {
-    inputs: Vec<ExprInput>,
-    /// One column for each input.
-    schema: SchemaRef,
-    over_inputs: Arc<dyn PhysicalExpr>,
-    result: DataType,
-}
-
-#[derive(Debug)]
-enum ExprInput {
-    Column(usize),
-    Common(Arc<FactoredExpr>),
-}
-
-impl FactoredExpr {
-    /// Takes from `common` what other expressions have computed for this batch, and adds what it computes.
-    pub(crate) fn evaluate(&self, batch: &RecordBatch, common: &mut CommonValues) -> Result<ArrayRef> {
-        let mut columns = Vec::with_capacity(self.inputs.len());
-        for input in &self.inputs {
-            columns.push(match input {
-                ExprInput::Column(index) => Arc::clone(batch.column(*index)),
-                ExprInput::Common(expr) => {
-                    let id = Arc::as_ptr(expr).addr();
-                    match common.get(id) {
-                        Some(values) => values,
-                        None => {
-                            let values = expr.evaluate(batch, common)?;
-                            common.insert(id, Arc::clone(&values));
-                            values
-                        }
-                    }
-                }
-            });
-        }
-        let inputs = RecordBatch::try_new(Arc::clone(&self.schema), columns)?;
-        self.over_inputs.evaluate(&inputs)?.into_array(batch.num_rows())
-    }
-}
 
 /// Finds the common subexpressions of some expressions, and compiles each once.
 pub(crate) struct Factoring<'a> {

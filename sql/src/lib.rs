@@ -1,9 +1,11 @@
 //! Flink SQL: from a script's text to a [`JobGraph`].
 //!
 //! The stages are `parse` (statements with positions), `catalog` and `bind` (names and types resolved), `plan` (logical nodes
-//! and their streaming properties) and `lower` (optimizer, operators, vertices). `physical` evaluates the graph's expressions.
+//! and their streaming properties) and `lower` (optimizer, operators, vertices). `physical` compiles the graph's expressions.
 //! `session` drives a script through these stages, and splits it into one script for each job.
 //! Planning is a pure function of its arguments: the same script gives the same graph in every process.
+//!
+//! The quick profile does not optimise this crate, so whatever runs for a row or a batch belongs in [`holdfast_functions`].
 //!
 //! The binder is our own rather than `datafusion-sql`'s: every error has a position, constants and decimals have Flink's types,
 //! and functions have Flink's names and results. Logical plans use DataFusion's expressions, optimizer rules and evaluation.
@@ -16,23 +18,16 @@ mod catalog;
 mod columns;
 mod common_subexpressions;
 mod completion;
-mod error;
 mod explain;
-mod functions;
-mod invisible;
-mod level;
 mod lower;
-mod members;
 mod parse;
 mod physical;
 mod plan;
 mod session;
 mod settings;
-mod sqltext;
 mod stack;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
-mod types;
 mod warning;
 
 #[cfg(test)]
@@ -57,6 +52,8 @@ use holdfast_common::config::Configuration;
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_functions::{error, invisible, level, members, sqltext, types};
+use level::PlanLevel;
 use session::script::ScriptAnalyzer;
 
 /// Plans the one job of a script. `SET` statements override `base`; the graph's settings are all explicit job settings
@@ -70,7 +67,7 @@ pub fn plan(
     registry: &dyn ConnectorRegistry,
 ) -> std::result::Result<JobGraph, PlanError> {
     with_script(sql, registry, |script| {
-        level::set(base)?;
+        script.catalog = catalog::Catalog::at(PlanLevel::of(base)?);
         script.read(sql)?;
         script.finish(base, registry)
     })

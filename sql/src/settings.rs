@@ -2,7 +2,7 @@
 //! `holdfast_common::config`; a few keys steer only how a script is read, and live here.
 
 use crate::error::{PlanError, PlanErrorKind, Pos, Result};
-use crate::level;
+use crate::level::PlanLevel;
 use crate::warning::PlanWarning;
 use holdfast_common::config::backends;
 use holdfast_common::config::{
@@ -58,7 +58,7 @@ impl SessionSettings {
     }
 
     /// Applies one SET. `false` if it has no effect.
-    pub(crate) fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<bool> {
+    pub(crate) fn set(&mut self, key: &str, value: &str, pos: Pos, level: PlanLevel) -> Result<bool> {
         let name = canonical_name(key);
         let value = value.trim();
         let is = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
@@ -74,7 +74,7 @@ impl SessionSettings {
             DML_SYNC => require(is(&["true", "false"]), "true or false")?,
             NOT_NULL => require(is(&["error", "drop"]), "ERROR or DROP")?,
             // Builds of the level before reject all but IGNORE.
-            TYPE_LENGTH if level::has_exact_expressions() => {
+            TYPE_LENGTH if level.has_exact_expressions() => {
                 require(is(&["ignore", "trim_pad", "error"]), "IGNORE, TRIM_PAD or ERROR")?
             }
             _ if name == options::PLAN_LEVEL.info.key => {
@@ -100,7 +100,7 @@ impl SessionSettings {
                 }
                 // A SET does not change a running cluster of Flink's either.
                 Ok(Resolution::NoEffect) | Err(ConfigError::ProcessOnly { .. }) => false,
-                Err(ConfigError::UnknownKey { .. }) if level::reached(features::UNKNOWN_KEYS) => false,
+                Err(ConfigError::UnknownKey { .. }) if level.reached(features::UNKNOWN_KEYS) => false,
                 Err(error) => return Err(PlanError::config_at(pos, error)),
             },
         };
@@ -109,9 +109,9 @@ impl SessionSettings {
     }
 
     /// Undoes the SET of a key.
-    pub(crate) fn reset(&mut self, key: &str, pos: Pos) -> Result<()> {
+    pub(crate) fn reset(&mut self, key: &str, pos: Pos, level: PlanLevel) -> Result<()> {
         if let Err(error @ ConfigError::UnknownKey { .. }) = resolve_for_job(key, "")
-            && !level::reached(features::UNKNOWN_KEYS)
+            && !level.reached(features::UNKNOWN_KEYS)
         {
             return Err(PlanError::config_at(pos, error));
         }
@@ -182,17 +182,17 @@ impl SessionSettings {
 /// # Errors
 /// If a script may not set the key to this value.
 pub fn setting_has_effect(key: &str, value: &str) -> Result<bool> {
-    SessionSettings::default().set(key, value, Pos::default())
+    SessionSettings::default().set(key, value, Pos::default(), PlanLevel::default())
 }
 
 /// Every explicit setting of a job: the graph's `settings`.
-pub(crate) fn job_settings(config: &Configuration) -> BTreeMap<String, String> {
+pub(crate) fn job_settings(config: &Configuration, level: PlanLevel) -> BTreeMap<String, String> {
     config
         .iter()
         .filter(|(key, _)| options::lookup(key).is_some_and(|info| info.scope == Scope::Job))
         // Builds of the level before do not know the key.
-        .filter(|(key, _)| *key != options::PLAN_LEVEL.info.key || level::reached(features::PLAN_LEVELS))
-        .filter(|(key, _)| !key.starts_with(options::EMIT_PREFIX) || level::reached(features::EVENT_TIME_SQL))
+        .filter(|(key, _)| *key != options::PLAN_LEVEL.info.key || level.reached(features::PLAN_LEVELS))
+        .filter(|(key, _)| !key.starts_with(options::EMIT_PREFIX) || level.reached(features::EVENT_TIME_SQL))
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect()
 }
@@ -218,7 +218,9 @@ mod tests {
             ),
             ("table.local-time-zone", "Oslo", "did you mean 'Europe/Oslo'?"),
         ] {
-            let error = SessionSettings::default().set(key, value, pos).expect_err(key);
+            let error = SessionSettings::default()
+                .set(key, value, pos, Default::default())
+                .expect_err(key);
             assert_eq!((error.line, error.column), (4, 7), "{error}");
             assert!(error.message.contains(text), "{error}");
         }
@@ -226,7 +228,8 @@ mod tests {
 
     #[test]
     fn rocksdb_has_no_effect_in_a_build_without_it() {
-        let has_effect = SessionSettings::default().set("state.backend", "rocksdb", Pos::default());
+        let has_effect =
+            SessionSettings::default().set("state.backend", "rocksdb", Pos::default(), Default::default());
         assert_eq!(has_effect, Ok(false));
     }
 
@@ -239,7 +242,7 @@ mod tests {
             ("execution.checkpointing.incremental", "false"),
         ] {
             assert_eq!(
-                SessionSettings::default().set(key, value, Pos::default()),
+                SessionSettings::default().set(key, value, Pos::default(), Default::default()),
                 Ok(true),
                 "{key}"
             );

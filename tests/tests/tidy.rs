@@ -409,6 +409,11 @@ fn cargo_enforces_the_layers() {
             "SQL is a function from text to graph",
         ),
         (
+            "holdfast-functions",
+            &["holdfast-sql", "sqlparser", "datafusion-optimizer"],
+            "what runs for each row knows neither syntax nor the planner",
+        ),
+        (
             "holdfast-rest",
             &["holdfast-coordinator", "holdfast-machine", "holdfast-worker"],
             "a client needs none of the servers' code",

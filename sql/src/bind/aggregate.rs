@@ -2,7 +2,7 @@
 
 use super::{Typed, query};
 use crate::error::{self, DataFusionResult, PlanError, Pos, Result};
-use crate::functions::aggregate::AggregateInput;
+use crate::level::PlanLevel;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::{self, ExtensionNode, WindowBound};
 use crate::{columns, sqltext};
@@ -12,6 +12,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_expr::logical_plan::{Aggregate, Projection};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use holdfast_dataflow::operator::AggregateFunction;
+use holdfast_functions::aggregate::AggregateInput;
 use sqlparser::ast;
 use std::sync::Arc;
 
@@ -31,9 +32,9 @@ pub(crate) fn has_aggregate(expr: &Expr) -> bool {
 }
 
 /// The distinct rows of a plan.
-pub(super) fn distinct(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn distinct(plan: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
     let keys = Typed::columns(&plan, pos);
-    aggregate(plan, keys, Vec::new(), None, pos)
+    aggregate(plan, keys, Vec::new(), None, pos, level)
 }
 
 /// Puts an aggregation over `input` and rewrites `outputs` (SELECT list, HAVING and so on) to refer to it. It is a window
@@ -44,6 +45,7 @@ pub(super) fn aggregate(
     outputs: Vec<&mut Typed>,
     ttl_ms: Option<i64>,
     pos: Pos,
+    level: PlanLevel,
 ) -> Result<LogicalPlan> {
     // Generated SQL may name a key twice. The aggregation has it once, and what follows goes by position.
     let mut keys: Vec<Typed> = Vec::with_capacity(named.len());
@@ -68,7 +70,7 @@ pub(super) fn aggregate(
     // A global aggregation without calls still needs one column.
     if keys.is_empty() && calls.is_empty() {
         calls.push(
-            AggregateInput::all(pos)
+            AggregateInput::all(pos, level)
                 .aggregate(AggregateFunction::Count, None)?
                 .expr,
         );
@@ -89,6 +91,7 @@ pub(super) fn aggregate(
                 aggregates,
                 ttl_ms,
                 first_expr.map_or(pos, |first| first.pos),
+                level,
             )
         }
     };
@@ -117,6 +120,7 @@ fn group_aggregate(
     calls: Vec<Expr>,
     ttl_ms: Option<i64>,
     pos: Pos,
+    level: PlanLevel,
 ) -> DataFusionResult<LogicalPlan> {
     let taken = input.schema().fields().iter().map(|field| field.name().clone());
     let names = columns::distinct(taken.chain(calls.iter().map(sqltext::text)), 1, |name, n| {
@@ -139,6 +143,7 @@ fn group_aggregate(
         results,
         ttl_ms,
         pos,
+        level,
     }
     .into_plan()
 }

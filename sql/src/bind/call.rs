@@ -1,12 +1,17 @@
 //! Binds function calls: looks the name up in the registry, and passes the call to the declaration's body.
 
 use super::expr::ExprScope;
-use super::{Typed, group_window, match_recognize, over, user_function};
-use crate::catalog::UserFunctions;
+use super::{
+    Typed, aggregate_call, current_watermark, group_window, introspection, match_recognize, over,
+    user_function,
+};
 use crate::error::{PlanError, Result};
-use crate::functions::aggregate;
-use crate::functions::registry::{self, FunctionBody, FunctionCall};
 use crate::parse::name::{self, QualifiedName};
+use crate::parse::position::Locate;
+use holdfast_functions::registry::{self, FunctionBody, FunctionCall, SyntaxFunction};
+use holdfast_functions::scalar::temporal::arithmetic::step;
+use holdfast_functions::scalar::temporal::field::TimeField;
+use holdfast_functions::typing::interval;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 /// Binds a call.
@@ -19,13 +24,18 @@ pub(crate) fn function(scope: &ExprScope<'_>, syntax: &ast::Function) -> Result<
     // A script's own function hides a built-in one, so that a release which adds that name changes no job.
     if let FunctionArguments::List(_) = syntax.args
         && let Ok(written) = QualifiedName::of(&name::parts(&syntax.name), pos)
-        && let Some(function) = UserFunctions::find(&written)?
+        && let Some(function) = scope.catalog.functions.find(&written, &scope.catalog.databases)?
     {
         if syntax.over.is_some() || syntax.filter.is_some() || !syntax.within_group.is_empty() {
             let text = format!("{written} is a scalar function, which takes no OVER, FILTER or WITHIN GROUP");
             return Err(PlanError::new(pos, text));
         }
-        return user_function::call(&function, arguments(scope, &name, &syntax.args)?, pos);
+        return user_function::call(
+            &function,
+            arguments(scope, &name, &syntax.args)?,
+            pos,
+            scope.level(),
+        );
     }
     if let Some(over) = &syntax.over {
         return over::call(scope, &name, syntax, over);
@@ -36,17 +46,27 @@ pub(crate) fn function(scope: &ExprScope<'_>, syntax: &ast::Function) -> Result<
     if group_window::is_function(&name) {
         return group_window::bound(scope, &name, syntax);
     }
-    if let Some(call) = FunctionCall::lookup(&name, scope) {
+    if let Some(call) = lookup(&name, scope) {
         match (call.definition.body, &syntax.args) {
-            (FunctionBody::Aggregate(bind), _) => return aggregate::bind(scope, &call, syntax, bind),
+            (FunctionBody::Aggregate(bind), _) => return aggregate_call::bind(scope, &call, syntax, bind),
             (FunctionBody::Ranking, _) => {
                 return Err(PlanError::new(
                     pos,
                     format!("{name}() requires OVER (PARTITION BY ... ORDER BY ...)"),
                 ));
             }
-            (FunctionBody::Syntax(bind), FunctionArguments::List(list)) if syntax.filter.is_none() => {
-                return bind(scope, &call, &list.args);
+            (FunctionBody::Syntax(function), FunctionArguments::List(list)) if syntax.filter.is_none() => {
+                return match function {
+                    SyntaxFunction::WithUnit(bind) => {
+                        let (unit, args) = unit_and_arguments(scope, &call, &list.args)?;
+                        bind(&call, unit, args)
+                    }
+                    SyntaxFunction::CurrentWatermark => current_watermark::bind(scope, &call, &list.args),
+                    SyntaxFunction::CurrentDatabase => {
+                        introspection::current_database(scope, &call, &list.args)
+                    }
+                    SyntaxFunction::TypeOf => introspection::type_of(scope, &call, &list.args),
+                };
             }
             _ => {}
         }
@@ -62,8 +82,8 @@ pub(crate) fn function(scope: &ExprScope<'_>, syntax: &ast::Function) -> Result<
 
 /// Binds a call of a scalar function whose arguments are bound.
 pub(crate) fn by_name(scope: &ExprScope<'_>, name: &str, args: Vec<Typed>) -> Result<Typed> {
-    let call = FunctionCall::lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
-    let args = args.into_iter().map(super::interval::valued).collect();
+    let call = lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
+    let args = args.into_iter().map(interval::valued).collect();
     let call = FunctionCall { args, ..call };
     match call.definition.body {
         FunctionBody::Kernel(function) => function.bind(&call),
@@ -104,4 +124,33 @@ pub(super) fn arguments(scope: &ExprScope<'_>, name: &str, args: &FunctionArgume
             )),
         })
         .collect()
+}
+
+/// Binds `(unit, first, second)`.
+fn unit_and_arguments(
+    scope: &ExprScope<'_>,
+    call: &FunctionCall,
+    args: &[FunctionArg],
+) -> Result<(TimeField, [Typed; 2])> {
+    let [
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(ast::Expr::Identifier(name))),
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(first)),
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(second)),
+    ] = args
+    else {
+        return Err(call.invalid(call.pos, "invalid arguments"));
+    };
+    let Some(unit) = TimeField::parse(&name.value).filter(|unit| step(*unit, 1).is_some()) else {
+        let message = format!(
+            "invalid time unit '{}'; expected YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND or MILLISECOND",
+            name.value
+        );
+        return Err(PlanError::new(call.pos.ident(name), message));
+    };
+    Ok((unit, [scope.bind(first)?, scope.bind(second)?]))
+}
+
+/// Looks up a built-in function by its name in upper case.
+pub(super) fn lookup(name: &str, scope: &ExprScope<'_>) -> Option<FunctionCall> {
+    FunctionCall::lookup(name, scope.pos, scope.clause.allows_aggregates(), scope.level())
 }

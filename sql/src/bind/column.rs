@@ -2,14 +2,16 @@
 
 use super::expr::{Clause, ExprScope};
 use super::query::UNNAMED;
-use super::{Typed, from, match_recognize, nested};
+use super::{Typed, from, match_recognize};
 use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
+use crate::parse::position::Locate;
 use arrow::datatypes::DataType;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::Expr;
-use sqlparser::ast::{self, Ident};
+use holdfast_functions::typing::nested;
+use sqlparser::ast::{self, AccessExpr, Ident, Subscript};
 
 impl ExprScope<'_> {
     /// A name by itself. ORDER BY looks among the selected columns first, QUALIFY last.
@@ -94,7 +96,7 @@ impl ExprScope<'_> {
             [name, fields @ ..] => (self.column(None, name)?, fields),
             [] => return Err(PlanError::syntax(self.pos, "syntax error: expected a name")),
         };
-        fields.iter().try_fold(column, nested::field)
+        fields.iter().try_fold(column, field)
     }
 
     /// The fields to which `name.*` expands, unless the name is a table's.
@@ -182,4 +184,40 @@ impl ExprScope<'_> {
         let columns = hint(&name.value, "columns", names);
         PlanError::new(pos, format!("unknown column '{}'{columns}", name.value))
     }
+}
+
+/// `t.items[1].price`
+pub(super) fn access(scope: &ExprScope<'_>, root: &ast::Expr, mut chain: &[AccessExpr]) -> Result<Typed> {
+    let mut value = match root {
+        ast::Expr::Identifier(first) => {
+            let mut parts = vec![first.clone()];
+            while let [AccessExpr::Dot(ast::Expr::Identifier(name)), rest @ ..] = chain {
+                parts.push(name.clone());
+                chain = rest;
+            }
+            scope.compound(&parts)?
+        }
+        other => scope.bind(other)?,
+    };
+    for step in chain {
+        value = match step {
+            AccessExpr::Dot(ast::Expr::Identifier(name)) => field(value, name)?,
+            AccessExpr::Subscript(Subscript::Index { index }) => {
+                nested::item(value, scope.bind(index)?, scope.level())?
+            }
+            other => {
+                return Err(PlanError::syntax(
+                    scope.pos.at(other),
+                    format!("syntax error: expected .field or [index], found {other}"),
+                ));
+            }
+        };
+    }
+    Ok(value)
+}
+
+/// `row.name`
+fn field(row: Typed, name: &Ident) -> Result<Typed> {
+    let name_pos = row.pos.ident(name);
+    nested::field(row, &name.value, name_pos)
 }

@@ -5,9 +5,9 @@
 //! columns. It then computes its rows for each of them, and only equalities are left.
 
 use super::query::Binder;
-use super::{Typed, aggregate, from, operator};
+use super::{Typed, aggregate, from};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::aggregate::function_of;
+use crate::level::PlanLevel;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::predicates::{Equality, conjuncts};
@@ -16,6 +16,8 @@ use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan, Operator};
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
+use holdfast_functions::aggregate::function_of;
+use holdfast_functions::typing;
 
 /// A subquery that can be joined.
 pub(super) struct Decorrelated {
@@ -274,7 +276,9 @@ impl Decorrelator<'_> {
             let column = Expr::Column(Column::new_unqualified(field.name()));
             match function_of(call) {
                 Some(AggregateFunction::Count) => {
-                    Ok(zero_for_null(column, self.pos)?.expr.alias(field.name()))
+                    Ok(zero_for_null(column, self.pos, self.binder.catalog.level())?
+                        .expr
+                        .alias(field.name()))
                 }
                 _ => Ok(column),
             }
@@ -296,7 +300,7 @@ impl Decorrelator<'_> {
         let values: Vec<(Expr, String)> = values.map(|value| (value, self.binder.fresh_name())).collect();
         let named = values.iter().map(|(value, name)| value.clone().alias(name));
         let domain = plan::projection(named.collect(), self.outer.clone()).map_err(error::at(self.pos))?;
-        let domain = aggregate::distinct(domain, self.pos)?;
+        let domain = aggregate::distinct(domain, self.pos, self.binder.catalog.level())?;
         let in_domain = |expr: Expr| {
             replaced(expr, |column| {
                 let name = values
@@ -313,7 +317,14 @@ impl Decorrelator<'_> {
             .map(|(outer, field)| {
                 let typed = |expr| Typed::new(expr, field.data_type().clone(), self.pos);
                 let inner = typed(in_domain(outer.clone()));
-                Ok(operator::compare(inner, Operator::IsNotDistinctFrom, typed(outer), self.pos)?.expr)
+                Ok(typing::compare(
+                    inner,
+                    Operator::IsNotDistinctFrom,
+                    typed(outer),
+                    self.pos,
+                    self.binder.catalog.level(),
+                )?
+                .expr)
             });
         let conditions = same.collect::<Result<_>>()?;
         let plan = from::join(JoinOptions::of(kind), [domain, input.plan], on, self.pos)?;
@@ -322,17 +333,18 @@ impl Decorrelator<'_> {
 }
 
 /// A count that a join has padded.
-pub(super) fn zero_for_null(count: Expr, pos: Pos) -> Result<Typed> {
+pub(super) fn zero_for_null(count: Expr, pos: Pos, level: PlanLevel) -> Result<Typed> {
     let zero = Typed::literal(ScalarValue::Int64(Some(0)), pos);
     let is_there = Typed::new(
         count.clone().is_not_null(),
         arrow::datatypes::DataType::Boolean,
         pos,
     );
-    operator::case(
+    typing::case(
         vec![is_there],
         vec![Typed::new(count, zero.ty.clone(), pos)],
         Some(zero),
         pos,
+        level,
     )
 }

@@ -3,20 +3,20 @@
 use super::Typed;
 use super::expr::ExprScope;
 use crate::error::{PlanError, Result};
-use crate::functions::nondeterministic::NonDeterministic;
-use crate::functions::registry::FunctionCall;
+use crate::plan;
 use crate::plan::nodes::join::LogicalJoin;
 use crate::plan::nodes::window_tvf::LogicalWindowTvf;
-use crate::{level, plan};
 use arrow::datatypes::DataType;
 use datafusion_common::Column;
 use datafusion_expr::LogicalPlan;
 use holdfast_common::features::EVENT_TIME_SQL;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::registry::FunctionCall;
 use sqlparser::ast::{FunctionArg, FunctionArgExpr};
 
 /// Binds a call.
 pub(crate) fn bind(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> Result<Typed> {
-    level::require(EVENT_TIME_SQL, call.name, call.pos)?;
+    call.level.require(EVENT_TIME_SQL, call.name, call.pos)?;
     let [FunctionArg::Unnamed(FunctionArgExpr::Expr(time))] = args else {
         return Err(call.wrong_count());
     };

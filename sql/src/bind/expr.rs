@@ -1,21 +1,25 @@
 //! Binds expressions: dispatches names, operators, literals and calls to their files.
 
 use super::subquery::{self, SelectContext};
-use super::{Typed, call, interval, literal, nested, operator, period, size};
+use super::{Typed, call, column, literal, operator, size};
+use crate::catalog::Catalog;
 use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::operators::decimal::ArithmeticOp;
-use crate::functions::operators::like;
-use crate::functions::scalar::math::{self, Rounding};
-use crate::functions::scalar::temporal::field::{TimeField, bind_extract, bind_round_to};
-use crate::functions::{BoundFunction, cast};
-use crate::level;
+use crate::level::PlanLevel;
 use crate::members;
+use crate::parse::position::Locate;
+use crate::parse::sql_type;
 use crate::plan::precision;
 use crate::types::{self, Length};
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::{Expr, Operator};
+use holdfast_functions::operators::decimal::ArithmeticOp;
+use holdfast_functions::operators::like;
+use holdfast_functions::scalar::math::{self, Rounding};
+use holdfast_functions::scalar::temporal::field::{TimeField, bind_extract, bind_round_to};
+use holdfast_functions::typing::{self, interval, nested};
+use holdfast_functions::{BoundFunction, cast};
 use sqlparser::ast::{
     self, BinaryOperator, CaseWhen, CastKind, CeilFloorKind, TrimWhereField, UnaryOperator, Value,
 };
@@ -88,6 +92,8 @@ impl Clause {
 /// Binds expressions over one set of columns.
 #[derive(Clone, Copy)]
 pub(crate) struct ExprScope<'a> {
+    /// It has the script's functions and its level.
+    pub catalog: &'a Catalog,
     /// The columns.
     pub columns: &'a ColumnResolver<'a>,
     /// What the expressions are part of.
@@ -98,7 +104,34 @@ pub(crate) struct ExprScope<'a> {
     pub pending: Option<&'a SelectContext<'a>>,
 }
 
-impl ExprScope<'_> {
+impl<'a> ExprScope<'a> {
+    /// A scope that belongs to no SELECT.
+    pub(super) fn new(
+        catalog: &'a Catalog,
+        columns: &'a ColumnResolver<'a>,
+        clause: Clause,
+        pos: Pos,
+    ) -> Self {
+        ExprScope {
+            catalog,
+            columns,
+            clause,
+            pos,
+            pending: None,
+        }
+    }
+
+    /// The same as a part of a SELECT.
+    pub(super) fn within(mut self, select: &'a SelectContext<'a>) -> Self {
+        self.pending = Some(select);
+        self
+    }
+
+    /// The level at which the script is planned.
+    pub(super) fn level(&self) -> PlanLevel {
+        self.catalog.level()
+    }
+
     /// The same columns in another clause.
     pub(crate) fn at(self, clause: Clause) -> Self {
         ExprScope { clause, ..self }
@@ -128,7 +161,7 @@ impl ExprScope<'_> {
             ast::Expr::Identifier(name) => scope.name(name),
             ast::Expr::CompoundIdentifier(parts) => scope.compound(parts),
             ast::Expr::CompoundFieldAccess { root, access_chain } => {
-                nested::access(scope, root, access_chain)
+                column::access(scope, root, access_chain)
             }
             ast::Expr::Tuple(items) => {
                 nested::row(items.iter().map(|e| scope.bind(e)).collect::<Result<_>>()?, pos)
@@ -136,7 +169,7 @@ impl ExprScope<'_> {
             ast::Expr::Nested(inner) => scope.bind(inner),
             ast::Expr::Value(value) => literal::value(&value.value, pos.or_span(value.span)),
             ast::Expr::TypedString(typed) => literal::typed_string(typed, pos),
-            ast::Expr::Interval(syntax) => interval::bind(scope, syntax),
+            ast::Expr::Interval(syntax) => literal::interval_expression(scope, syntax),
             ast::Expr::UnaryOp { op, expr } => scope.unary(op, expr),
             ast::Expr::BinaryOp {
                 op: op @ (BinaryOperator::And | BinaryOperator::Or),
@@ -146,17 +179,25 @@ impl ExprScope<'_> {
                 left,
                 op: BinaryOperator::Overlaps,
                 right,
-            } => period::overlaps(scope, left, right),
+            } => operator::overlaps(scope, left, right),
             ast::Expr::BinaryOp { left, op, right } => scope.binary(left, op, right),
-            ast::Expr::IsDistinctFrom(a, b) => {
-                operator::compare(scope.bind(a)?, Operator::IsDistinctFrom, scope.bind(b)?, pos)
-            }
-            ast::Expr::IsNotDistinctFrom(a, b) => {
-                operator::compare(scope.bind(a)?, Operator::IsNotDistinctFrom, scope.bind(b)?, pos)
-            }
+            ast::Expr::IsDistinctFrom(a, b) => typing::compare(
+                scope.bind(a)?,
+                Operator::IsDistinctFrom,
+                scope.bind(b)?,
+                pos,
+                self.level(),
+            ),
+            ast::Expr::IsNotDistinctFrom(a, b) => typing::compare(
+                scope.bind(a)?,
+                Operator::IsNotDistinctFrom,
+                scope.bind(b)?,
+                pos,
+                self.level(),
+            ),
             ast::Expr::InList { expr, list, negated } => {
                 let list = list.iter().map(|e| scope.bind(e)).collect::<Result<Vec<_>>>()?;
-                operator::in_list(scope.bind(expr)?, list, *negated, pos)
+                operator::in_list(scope.bind(expr)?, list, *negated, pos, self.level())
             }
             ast::Expr::Between {
                 expr,
@@ -169,6 +210,7 @@ impl ExprScope<'_> {
                 scope.bind(low)?,
                 scope.bind(high)?,
                 pos,
+                self.level(),
             ),
             ast::Expr::Case {
                 operand,
@@ -198,7 +240,7 @@ impl ExprScope<'_> {
     fn function_syntax(&self, expr: &ast::Expr) -> Result<Typed> {
         let pos = self.pos;
         let truth = |e: &ast::Expr, f: fn(Box<Expr>) -> Expr| {
-            let value = operator::boolean(self.bind(e)?, "IS TRUE, IS FALSE and IS UNKNOWN")?;
+            let value = typing::boolean(self.bind(e)?, "IS TRUE, IS FALSE and IS UNKNOWN")?;
             Ok(Typed::new(f(Box::new(value.expr)), DataType::Boolean, pos))
         };
         match expr {
@@ -278,7 +320,7 @@ impl ExprScope<'_> {
         let value = self.bind(expr)?;
         match op {
             UnaryOperator::Not => {
-                let value = operator::boolean(value, "NOT")?;
+                let value = typing::boolean(value, "NOT")?;
                 Ok(Typed::new(
                     Expr::Not(Box::new(value.expr)),
                     DataType::Boolean,
@@ -306,13 +348,13 @@ impl ExprScope<'_> {
                 // As 0 - x, which wraps for the least integer as in Java.
                 let mut zero = ScalarValue::new_zero(&value.ty).map_err(crate::error::at(pos))?;
                 // Only -0.0 - x has the other sign for both zeros.
-                if types::is_float(&value.ty) && level::has_exact_expressions() {
+                if types::is_float(&value.ty) && self.level().has_exact_expressions() {
                     zero = zero.arithmetic_negate().map_err(crate::error::at(pos))?;
                 }
                 let zero = Typed::literal(zero, pos);
                 let ty = value.ty.clone();
-                let negative = operator::arithmetic(zero, ArithmeticOp::Subtract, value, pos)?;
-                operator::coerce(negative, &ty)
+                let negative = typing::arithmetic(zero, ArithmeticOp::Subtract, value, pos, self.level())?;
+                typing::coerce(negative, &ty, self.level())
             }
             other => Err(PlanError::unsupported(pos, &format!("the operator {other}"), "")),
         }
@@ -338,17 +380,17 @@ impl ExprScope<'_> {
         let pos = self.pos;
         let (a, b) = (self.bind(left)?, self.bind(right)?);
         match op {
-            BinaryOperator::Eq => operator::compare(a, Operator::Eq, b, pos),
-            BinaryOperator::NotEq => operator::compare(a, Operator::NotEq, b, pos),
-            BinaryOperator::Lt => operator::compare(a, Operator::Lt, b, pos),
-            BinaryOperator::LtEq => operator::compare(a, Operator::LtEq, b, pos),
-            BinaryOperator::Gt => operator::compare(a, Operator::Gt, b, pos),
-            BinaryOperator::GtEq => operator::compare(a, Operator::GtEq, b, pos),
-            BinaryOperator::Plus => operator::arithmetic(a, ArithmeticOp::Add, b, pos),
-            BinaryOperator::Minus => operator::arithmetic(a, ArithmeticOp::Subtract, b, pos),
-            BinaryOperator::Multiply => operator::arithmetic(a, ArithmeticOp::Multiply, b, pos),
-            BinaryOperator::Divide => operator::arithmetic(a, ArithmeticOp::Divide, b, pos),
-            BinaryOperator::Modulo => operator::arithmetic(a, ArithmeticOp::Modulo, b, pos),
+            BinaryOperator::Eq => typing::compare(a, Operator::Eq, b, pos, self.level()),
+            BinaryOperator::NotEq => typing::compare(a, Operator::NotEq, b, pos, self.level()),
+            BinaryOperator::Lt => typing::compare(a, Operator::Lt, b, pos, self.level()),
+            BinaryOperator::LtEq => typing::compare(a, Operator::LtEq, b, pos, self.level()),
+            BinaryOperator::Gt => typing::compare(a, Operator::Gt, b, pos, self.level()),
+            BinaryOperator::GtEq => typing::compare(a, Operator::GtEq, b, pos, self.level()),
+            BinaryOperator::Plus => typing::arithmetic(a, ArithmeticOp::Add, b, pos, self.level()),
+            BinaryOperator::Minus => typing::arithmetic(a, ArithmeticOp::Subtract, b, pos, self.level()),
+            BinaryOperator::Multiply => typing::arithmetic(a, ArithmeticOp::Multiply, b, pos, self.level()),
+            BinaryOperator::Divide => typing::arithmetic(a, ArithmeticOp::Divide, b, pos, self.level()),
+            BinaryOperator::Modulo => typing::arithmetic(a, ArithmeticOp::Modulo, b, pos, self.level()),
             BinaryOperator::StringConcat => operator::concat(a, b, pos),
             other => Err(PlanError::unsupported(pos, &format!("the operator {other}"), "")),
         }
@@ -370,7 +412,7 @@ impl ExprScope<'_> {
             let equal = |operand: &Typed, value| {
                 let value = self.bind(value)?;
                 let pos = value.pos;
-                operator::compare(operand.clone(), Operator::Eq, value, pos)
+                typing::compare(operand.clone(), Operator::Eq, value, pos, self.level())
             };
             whens.push(match (&operand, &branch.condition) {
                 // `WHEN 1, 2`; see `parse::short_forms`.
@@ -385,7 +427,7 @@ impl ExprScope<'_> {
             results.push(self.bind(&branch.result)?);
         }
         let otherwise = otherwise.map(|e| self.bind(e)).transpose()?;
-        operator::case(whens, results, otherwise, self.pos)
+        typing::case(whens, results, otherwise, self.pos, self.level())
     }
 
     /// The character of an ESCAPE clause.
@@ -442,8 +484,8 @@ impl ExprScope<'_> {
             like::like_regex(text, escape).map_err(|error| error.at(pattern.pos))?;
         }
         let args = vec![
-            operator::coerce(value, &DataType::Utf8)?.expr,
-            operator::coerce(pattern, &DataType::Utf8)?.expr,
+            typing::coerce_atomic(value, &DataType::Utf8)?.expr,
+            typing::coerce_atomic(pattern, &DataType::Utf8)?.expr,
         ];
         let like = like::function(escape).call(args);
         let expr = if negated { Expr::Not(Box::new(like)) } else { like };
@@ -466,7 +508,7 @@ impl ExprScope<'_> {
             }
         };
         let value = interval::valued(self.bind(expr)?);
-        let target = types::from_ast(ty, pos)?;
+        let target = sql_type::from_ast(ty, pos, self.level())?;
         if !types::castable(&value.ty, &target.data) {
             let advice = match (&value.ty, &target.data) {
                 (from, DataType::Timestamp(..)) if types::is_numeric(from) => ": use TO_TIMESTAMP_LTZ",
@@ -483,19 +525,19 @@ impl ExprScope<'_> {
             ));
         }
         if value.ty == DataType::Null {
-            return operator::coerce(value, &target.data);
+            return typing::coerce(value, &target.data, self.level());
         }
         if value.ty == target.data && target.length.is_none() {
             let input = self.pending.map(|pending| pending.plan);
             let may_be_declared = value.ty.is_nested() || types::holds_timestamps(&value.ty);
-            let is_widened = may_be_declared && precision::is_declared(&value.expr, input);
+            let is_widened = may_be_declared && precision::is_declared(&value.expr, input, self.level());
             return Ok(match is_widened {
                 true => Typed::new(cast::widened(value.expr, &value.ty), value.ty, pos),
                 false => Typed { pos, ..value },
             });
         }
-        let digits = literal_digits(expr).filter(|_| level::has_exact_expressions());
-        let mut cast = operator::cast_to(value, &target, is_try);
+        let digits = literal_digits(expr).filter(|_| self.level().has_exact_expressions());
+        let mut cast = typing::cast_to(value, &target, is_try);
         if let Some(digits) = digits {
             cast.expr = cast::with_source_digits(cast.expr, &digits);
         }
@@ -507,7 +549,7 @@ impl ExprScope<'_> {
         let value = self.bind(expr)?;
         let part = TimeField::parse(part)
             .ok_or_else(|| PlanError::unsupported(self.pos, &format!("EXTRACT({part} FROM ...)"), ""))?;
-        bind_extract(part, value, self.pos)
+        bind_extract(part, value, self.pos, self.level())
     }
 
     fn floor_ceil(&self, rounding: Rounding, expr: &ast::Expr, field: &CeilFloorKind) -> Result<Typed> {
@@ -522,7 +564,7 @@ impl ExprScope<'_> {
                 let part = part.ok_or_else(|| {
                     PlanError::unsupported(self.pos, &format!("{name}(... TO {field})"), "")
                 })?;
-                bind_round_to(rounding, part, value, self.pos)
+                bind_round_to(rounding, part, value, self.pos, self.level())
             }
             CeilFloorKind::Scale(_) => Err(PlanError::new(
                 self.pos,

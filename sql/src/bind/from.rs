@@ -2,13 +2,13 @@
 
 use super::expr::{Clause, ExprScope};
 use super::query::{Binder, UNNAMED, aliased};
-use super::{Typed, correlation, operator, size, temporal_join, window};
+use super::{Typed, correlation, size, temporal_join, window};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result, hint};
-use crate::functions::internal;
-use crate::functions::nondeterministic::NonDeterministic;
+use crate::level::PlanLevel;
 use crate::parse::hints::StateTtl;
 use crate::parse::name;
+use crate::parse::position::Locate;
 use crate::plan::nodes::join::{JoinOptions, LogicalJoin};
 use crate::plan::nodes::lookup_join::LogicalLookupJoin;
 use crate::plan::nodes::temporal_join::LogicalTemporalJoin;
@@ -20,6 +20,9 @@ use datafusion_common::TableReference;
 use datafusion_expr::{Expr, LogicalPlan, Operator};
 use holdfast_dataflow::nested;
 use holdfast_dataflow::operator::JoinKind;
+use holdfast_functions::internal;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::typing;
 use sqlparser::ast::{
     self, FunctionArg, FunctionArgExpr, Ident, JoinConstraint, JoinOperator, TableAlias, TableFactor,
     TableVersion, TableWithJoins,
@@ -210,7 +213,13 @@ impl Binder<'_> {
                 let right = aliased(self.named(&name::parts(name), pos)?, alias.as_ref(), pos)?;
                 options.is_lookup = is_processing_time(&left, &as_of.expr);
                 if !options.is_lookup {
-                    options.as_of = Some(temporal_join::times(&left, &as_of, &right, pos)?);
+                    options.as_of = Some(temporal_join::times(
+                        &left,
+                        &as_of,
+                        &right,
+                        pos,
+                        self.catalog.level(),
+                    )?);
                 }
                 right
             }
@@ -242,7 +251,7 @@ impl Binder<'_> {
             JoinConstraint::On(on) => self.outer_join(options, inputs, on, pos),
             JoinConstraint::Using(names) => {
                 let names: Vec<Ident> = names.iter().flat_map(name::parts).collect();
-                using(options, inputs, &names, pos)
+                using(options, inputs, &names, pos, self.catalog.level())
             }
             JoinConstraint::Natural => {
                 let [left, right] = inputs
@@ -250,7 +259,7 @@ impl Binder<'_> {
                     .map(|plan| visible(plan).map(|(_, name)| name).collect::<Vec<_>>());
                 let common = left.into_iter().filter(|name| right.contains(name));
                 let names: Vec<Ident> = common.map(Ident::new).collect();
-                using(options, inputs, &names, pos)
+                using(options, inputs, &names, pos, self.catalog.level())
             }
         }
     }
@@ -307,7 +316,7 @@ impl Binder<'_> {
             JoinConstraint::None => {}
             JoinConstraint::On(on) => {
                 let pairs = join(options, inputs.clone(), Vec::new(), pos)?;
-                conditions.push(operator::boolean(self.over(&pairs, on, Clause::On, pos)?, "ON")?.expr);
+                conditions.push(typing::boolean(self.over(&pairs, on, Clause::On, pos)?, "ON")?.expr);
             }
             _ => {
                 return Err(PlanError::unsupported(
@@ -397,12 +406,8 @@ impl Binder<'_> {
     /// Binds an expression without subqueries over the columns of a plan.
     fn over(&self, plan: &LogicalPlan, expr: &ast::Expr, clause: Clause, pos: Pos) -> Result<Typed> {
         let pending = super::subquery::SelectContext::without_subqueries(self, plan);
-        let scope = ExprScope {
-            columns: &ColumnResolver::new(plan.schema()),
-            clause,
-            pos,
-            pending: Some(&pending),
-        };
+        let resolver = ColumnResolver::new(plan.schema());
+        let scope = ExprScope::new(self.catalog, &resolver, clause, pos).within(&pending);
         scope.bind(expr)
     }
 }
@@ -451,7 +456,13 @@ fn visible(plan: &LogicalPlan) -> impl Iterator<Item = (usize, &str)> + Clone {
 }
 
 /// A join by columns of equal names. Each pair is merged into one column, and these come first.
-fn using(options: JoinOptions, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) -> Result<LogicalPlan> {
+fn using(
+    options: JoinOptions,
+    inputs: [LogicalPlan; 2],
+    names: &[Ident],
+    pos: Pos,
+    level: PlanLevel,
+) -> Result<LogicalPlan> {
     let table = unnamed(&[&inputs[0], &inputs[1]]);
     let mut conditions = Vec::new();
     let mut columns = Vec::new();
@@ -483,16 +494,16 @@ fn using(options: JoinOptions, inputs: [LogicalPlan; 2], names: &[Ident], pos: P
         });
         let left = left?;
         let right = right?;
-        conditions.push(operator::compare(left.clone(), Operator::Eq, right.clone(), pos)?.expr);
+        conditions.push(typing::compare(left.clone(), Operator::Eq, right.clone(), pos, level)?.expr);
         merged.extend([left.expr.clone(), right.expr.clone()]);
-        let ty = types::common(&left.ty, &right.ty).unwrap_or_else(|| left.ty.clone());
+        let ty = types::common(&left.ty, &right.ty, level).unwrap_or_else(|| left.ty.clone());
         let value = match options.kind {
             JoinKind::Full => {
                 let has_left = Typed::new(left.expr.clone().is_not_null(), DataType::Boolean, pos);
-                operator::case(vec![has_left], vec![left], Some(right), pos)?
+                typing::case(vec![has_left], vec![left], Some(right), pos, level)?
             }
-            JoinKind::Right => operator::coerce(right, &ty)?,
-            _ => operator::coerce(left, &ty)?,
+            JoinKind::Right => typing::coerce(right, &ty, level)?,
+            _ => typing::coerce(left, &ty, level)?,
         };
         columns.push(value.expr.alias_qualified(Some(table.clone()), &name.value));
     }

@@ -5,15 +5,15 @@
 use super::expr::{Clause, ExprScope};
 use super::{Typed, aggregate, correlation, window};
 use crate::error::{self, PlanError, Result};
-use crate::functions::internal;
-use crate::functions::nondeterministic::NonDeterministic;
-use crate::level;
+use crate::parse::position::Locate;
 use crate::plan::nodes::window_tvf::LogicalWindowTvf;
 use crate::plan::{ExtensionNode, LogicalWindow, WindowLayout};
 use datafusion_common::Column;
 use datafusion_expr::logical_plan::Filter;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::features::EVENT_TIME_SQL;
+use holdfast_functions::internal;
+use holdfast_functions::nondeterministic::NonDeterministic;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident};
 use std::sync::Arc;
 
@@ -77,8 +77,15 @@ impl<'a> GroupWindow<'a> {
         Ok(GroupWindow {
             kind,
             time,
-            size_ms: window::length(size, name, if kind == "SESSION" { "GAP" } else { "SIZE" }, pos)?.0,
-            slide_ms: window::length(slide, name, "SLIDE", pos)?.0,
+            size_ms: window::length(
+                size,
+                name,
+                if kind == "SESSION" { "GAP" } else { "SIZE" },
+                pos,
+                scope.level(),
+            )?
+            .0,
+            slide_ms: window::length(slide, name, "SLIDE", pos, scope.level())?.0,
         })
     }
 
@@ -152,7 +159,9 @@ pub(crate) fn assign(
     let (input, time_column, time_pos) = match group.time {
         Some((time, column)) => (input, column, pos.ident(time)),
         None => {
-            level::require(EVENT_TIME_SQL, &format!("{name}(PROCTIME(), ...)"), pos)?;
+            scope
+                .level()
+                .require(EVENT_TIME_SQL, &format!("{name}(PROCTIME(), ...)"), pos)?;
             let width = input.schema().fields().len();
             let proctime = NonDeterministic::Proctime.at(pos).call(Vec::new());
             (

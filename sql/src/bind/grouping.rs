@@ -2,16 +2,19 @@
 //! number as a further key and NULL for the keys that the set lacks.
 
 use super::expr::{Clause, ExprScope};
-use super::{Typed, aggregate, correlation, group_window, nested, operator};
+use super::{Typed, aggregate, correlation, group_window};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::BoundFunction;
-use crate::functions::aggregate::grouping::{self, UNRESOLVED};
+use crate::level::PlanLevel;
+use crate::parse::position::Locate;
 use crate::plan::ExtensionNode;
 use crate::plan::nodes::unnest::LogicalUnnest;
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan, lit};
+use holdfast_functions::BoundFunction;
+use holdfast_functions::aggregate::grouping::{self, UNRESOLVED};
+use holdfast_functions::typing::{self, nested};
 use sqlparser::ast::{self, GroupByExpr};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -113,6 +116,7 @@ impl Grouping {
         mut outputs: Vec<&mut Typed>,
         ttl_ms: Option<i64>,
         pos: Pos,
+        level: PlanLevel,
     ) -> Result<LogicalPlan> {
         let aggregates = self.is_written
             || outputs
@@ -126,13 +130,13 @@ impl Grouping {
         }
         let mut keys = self.keys.clone();
         if self.sets.len() > 1 {
-            input = self.repeated(input, pos)?;
+            input = self.repeated(input, pos, level)?;
             for (index, key) in keys.iter_mut().enumerate() {
                 let having = (0..).zip(&self.sets).filter(|(_, set)| set.contains(&index));
                 let having: Vec<Expr> = having.map(|(number, _): (i32, _)| lit(number)).collect();
                 if having.len() < self.sets.len() {
                     let is_key = Typed::new(set_number().in_list(having, false), DataType::Boolean, pos);
-                    *key = operator::case(vec![is_key], vec![key.clone()], None, key.pos)?;
+                    *key = typing::case(vec![is_key], vec![key.clone()], None, key.pos, level)?;
                 }
             }
             keys.push(Typed::new(set_number(), DataType::Int32, pos));
@@ -140,15 +144,15 @@ impl Grouping {
         for output in &mut outputs {
             output.expr = self.of_set(output, &keys)?;
         }
-        aggregate::aggregate(input, keys, outputs, ttl_ms, pos)
+        aggregate::aggregate(input, keys, outputs, ttl_ms, pos, level)
     }
 
     /// Each row once for each set.
-    fn repeated(&self, input: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+    fn repeated(&self, input: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
         let numbers = (0..)
             .zip(&self.sets)
             .map(|(number, _)| Typed::literal(ScalarValue::Int32(Some(number)), pos));
-        let numbers = nested::array(numbers.collect(), pos)?.expr.alias(SETS);
+        let numbers = nested::array(numbers.collect(), pos, level)?.expr.alias(SETS);
         let input = correlation::with_columns(input, vec![numbers], pos)?;
 
         let number = (None, Arc::new(Field::new(SET, DataType::Int32, true)));

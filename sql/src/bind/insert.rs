@@ -6,8 +6,8 @@ use super::{Typed, operator};
 use crate::catalog::{Catalog, CatalogTable};
 use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result, hint};
-use crate::functions::{internal, length};
-use crate::level;
+use crate::level::PlanLevel;
+use crate::parse::position::Locate;
 use crate::parse::statement::{Insert, OnConflict};
 use crate::plan;
 use crate::settings::{LengthEnforcer, SessionSettings};
@@ -15,6 +15,8 @@ use crate::types::{self, Length, SqlType};
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::{Expr, Filter, LogicalPlan};
+use holdfast_functions::typing;
+use holdfast_functions::{internal, length};
 use sqlparser::ast::{SelectItem, SetExpr};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -36,7 +38,7 @@ pub(crate) struct BoundInsert {
 pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSettings) -> Result<BoundInsert> {
     let pos = insert.pos;
     let table = catalog.sink(&insert.table)?;
-    let mut constants = partition(&table, insert)?;
+    let mut constants = partition(catalog, &table, insert)?;
     let targets = targets(&table, insert, &constants)?;
     let mut plan = Binder::new(catalog).query(&insert.query, pos)?;
     let given = plan.schema().fields().len();
@@ -87,7 +89,9 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSetting
                 true,
             ),
         };
-        outputs.push(assign(&table, field, value, settings.length_enforcer())?.alias(field.name()));
+        outputs.push(
+            assign(&table, field, value, settings.length_enforcer(), catalog.level())?.alias(field.name()),
+        );
     }
     if !required.is_empty() {
         let filter = Filter::try_new(operator::logic(required, true, pos)?.expr, Arc::new(plan));
@@ -113,7 +117,7 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSetting
 }
 
 /// The values of `PARTITION (column = constant, …)` by their columns' indexes.
-fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
+fn partition(catalog: &Catalog, table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
     let mut constants = BTreeMap::new();
     let no_columns = DFSchema::empty();
     for (column, value) in &insert.partition {
@@ -132,12 +136,8 @@ fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Ty
                 table.name
             ));
         };
-        let scope = ExprScope {
-            columns: &ColumnResolver::new(&no_columns),
-            clause: Clause::Table,
-            pending: None,
-            pos,
-        };
+        let resolver = ColumnResolver::new(&no_columns);
+        let scope = ExprScope::new(catalog, &resolver, Clause::Table, pos);
         let value = scope.bind(value)?;
         let ty = table.physical.field(index).data_type();
         if !types::castable(&value.ty, ty) {
@@ -147,7 +147,10 @@ fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Ty
                 types::name(&value.ty)
             ));
         }
-        if constants.insert(index, operator::coerce(value, ty)?).is_some() {
+        if constants
+            .insert(index, typing::coerce(value, ty, catalog.level())?)
+            .is_some()
+        {
             return reject("is named twice".to_owned());
         }
     }
@@ -220,6 +223,7 @@ fn assign(
     field: &arrow::datatypes::Field,
     value: (Typed, bool),
     enforcer: LengthEnforcer,
+    level: PlanLevel,
 ) -> Result<Expr> {
     let (value, nullable) = value;
     let pos = value.pos;
@@ -246,7 +250,7 @@ fn assign(
         length: table.lengths.get(field.name()).cloned(),
         ..SqlType::plain(field.data_type().clone())
     };
-    let value = fitted(value, &declared, enforcer, &column)?;
+    let value = fitted(value, &declared, enforcer, &column, level)?;
     if nullable && !field.is_nullable() {
         return Ok(internal::not_null(value.ty, &column).call(vec![value.expr]));
     }
@@ -254,27 +258,31 @@ fn assign(
 }
 
 /// A value in the declared type of its column, with that type's precision or length.
-fn fitted(value: Typed, declared: &SqlType, enforcer: LengthEnforcer, column: &str) -> Result<Typed> {
+fn fitted(
+    value: Typed,
+    declared: &SqlType,
+    enforcer: LengthEnforcer,
+    column: &str,
+    level: PlanLevel,
+) -> Result<Typed> {
     let is_timestamp = types::holds_timestamps(&value.ty);
     match (declared.length.clone(), enforcer) {
-        (Some(Length::Members(_)), _) if value.ty.is_nested() => {
-            Ok(operator::cast_to(value, declared, false))
-        }
-        (Some(Length::Digits(_)), _) if is_timestamp && level::has_exact_expressions() => {
-            Ok(operator::cast_to(value, declared, false))
+        (Some(Length::Members(_)), _) if value.ty.is_nested() => Ok(typing::cast_to(value, declared, false)),
+        (Some(Length::Digits(_)), _) if is_timestamp && level.has_exact_expressions() => {
+            Ok(typing::cast_to(value, declared, false))
         }
         (Some(Length::Fixed(_) | Length::Max(_)), LengthEnforcer::TrimPad) => {
-            Ok(operator::cast_to(value, declared, false))
+            Ok(typing::cast_to(value, declared, false))
         }
         (Some(wanted @ (Length::Fixed(_) | Length::Max(_))), LengthEnforcer::Error) => {
             let pos = value.pos;
-            let value = operator::coerce(value, &declared.data)?;
+            let value = typing::coerce(value, &declared.data, level)?;
             Ok(Typed::call(
                 length::check(&declared.data, wanted, column),
                 vec![value],
                 pos,
             ))
         }
-        _ => operator::coerce(value, &declared.data),
+        _ => typing::coerce(value, &declared.data, level),
     }
 }

@@ -1,32 +1,23 @@
 //! Functions whose value the planner knows: `TYPEOF` and `CURRENT_DATABASE`.
 
+use super::Typed;
 use super::expr::ExprScope;
-use super::{Typed, interval};
 use crate::error::{PlanError, Result};
-use crate::functions::registry::{Category, FunctionBody, FunctionCall, declare};
-use crate::functions::{BoundFunction, cast};
 use crate::plan::precision;
 use crate::types::{self, Length, SqlType};
 use arrow::datatypes::DataType;
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
+use holdfast_functions::registry::FunctionCall;
+use holdfast_functions::typing::interval;
+use holdfast_functions::{BoundFunction, cast};
 use sqlparser::ast::{FunctionArg, FunctionArgExpr};
 
-#[rustfmt::skip]
-pub(crate) const CATEGORY: Category = Category {
-    title: "System functions",
-    functions: &[
-        declare("TYPEOF", "TYPEOF(value [, force_serializable BOOLEAN])", FunctionBody::Syntax(type_of))
-            .doc("Returns the name of the value's type. Only literals and casts have a length, and the result of a function is \
-                  never `NOT NULL`.")
-            .example("TYPEOF(1.5)", "DECIMAL(2, 1) NOT NULL"),
-        declare("CURRENT_DATABASE", "CURRENT_DATABASE()", FunctionBody::Syntax(current_database))
-            .doc("Returns the name of the current database.")
-            .example("CURRENT_DATABASE()", "default_database"),
-    ],
-};
-
-fn current_database(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> Result<Typed> {
+pub(super) fn current_database(
+    scope: &ExprScope<'_>,
+    call: &FunctionCall,
+    args: &[FunctionArg],
+) -> Result<Typed> {
     if !args.is_empty() {
         return Err(call.wrong_count());
     }
@@ -43,7 +34,7 @@ fn current_database(scope: &ExprScope<'_>, call: &FunctionCall, args: &[Function
     Ok(Typed::literal(name.into(), call.pos))
 }
 
-fn type_of(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> Result<Typed> {
+pub(super) fn type_of(scope: &ExprScope<'_>, call: &FunctionCall, args: &[FunctionArg]) -> Result<Typed> {
     let args = args.iter().map(|arg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => scope.bind(value).map(interval::valued),
         other => Err(call.invalid(call.pos, &format!("invalid argument {other}"))),

@@ -1,12 +1,17 @@
 //! Literals: numbers, strings, dates, times and intervals.
 
 use super::Typed;
+use super::expr::ExprScope;
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::{java_time, time};
-use crate::{level, types};
+use crate::level::PlanLevel;
+use crate::parse::position::Locate;
+use crate::types;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::ScalarValue;
-use sqlparser::ast::{DateTimeField, Expr as AstExpr, Interval, TypedString, Value};
+use holdfast_functions::operators::decimal::ArithmeticOp;
+use holdfast_functions::operators::interval_value;
+use holdfast_functions::typing::{self, interval};
+use sqlparser::ast::{self, BinaryOperator, DateTimeField, Interval, TypedString, Value};
 
 /// An untyped literal.
 pub(crate) fn value(value: &Value, pos: Pos) -> Result<Typed> {
@@ -100,7 +105,7 @@ pub(crate) fn negate(value: &ScalarValue) -> Option<ScalarValue> {
         },
         ScalarValue::IntervalYearMonth(Some(v)) => ScalarValue::IntervalYearMonth(Some(v.checked_neg()?)),
         ScalarValue::IntervalMonthDayNano(Some(v)) => {
-            let (months, millis) = interval_parts(v);
+            let (months, millis) = interval::parts(v);
             interval_scalar(-months, -millis)
         }
         _ => return None,
@@ -118,11 +123,9 @@ pub(crate) fn typed_string(typed: &TypedString, pos: Pos) -> Result<Typed> {
     let pos = pos.or_span(typed.value.span);
     let digits = text.rsplit_once('.').map_or(0, |(_, fraction)| fraction.len());
     let (ty, form) = match &typed.data_type {
-        sqlparser::ast::DataType::Date => (DataType::Date32, "DATE 'yyyy-MM-dd'"),
-        sqlparser::ast::DataType::Time(..) => {
-            (DataType::Time32(TimeUnit::Millisecond), "TIME 'HH:mm:ss[.SSS]'")
-        }
-        sqlparser::ast::DataType::Timestamp(..) => {
+        ast::DataType::Date => (DataType::Date32, "DATE 'yyyy-MM-dd'"),
+        ast::DataType::Time(..) => (DataType::Time32(TimeUnit::Millisecond), "TIME 'HH:mm:ss[.SSS]'"),
+        ast::DataType::Timestamp(..) => {
             let unit = match digits {
                 0 => TimeUnit::Second,
                 1..=3 => TimeUnit::Millisecond,
@@ -142,7 +145,7 @@ pub(crate) fn typed_string(typed: &TypedString, pos: Pos) -> Result<Typed> {
             ));
         }
     };
-    let value = temporal(text, &ty).filter(|_| date_exists(text, &ty));
+    let value = typing::temporal_literal(text, &ty).filter(|_| date_exists(text, &ty));
     let value = value.ok_or_else(|| {
         PlanError::new(
             pos,
@@ -162,27 +165,6 @@ fn date_exists(text: &str, ty: &DataType) -> bool {
     chrono::NaiveDate::parse_from_str(date, "%Y-%m-%d").is_ok()
 }
 
-/// A text as a constant date, time or timestamp.
-pub(crate) fn temporal(text: &str, ty: &DataType) -> Option<ScalarValue> {
-    let at = match ty {
-        DataType::Date32 => java_time::parse_date(text)?.and_time(chrono::NaiveTime::MIN),
-        DataType::Time32(_) => {
-            chrono::NaiveDate::from_ymd_opt(1970, 1, 1)?.and_time(java_time::parse_time(text)?)
-        }
-        _ => java_time::parse_timestamp(text)?,
-    };
-    let array = time::from_instants(std::iter::once(Some(at)), ty).ok()?;
-    ScalarValue::try_from_array(&array, 0).ok()
-}
-
-/// Months and milliseconds of an interval constant.
-pub(crate) fn interval_parts(value: &arrow::datatypes::IntervalMonthDayNano) -> (i64, i64) {
-    (
-        i64::from(value.months),
-        i64::from(value.days) * 86_400_000 + value.nanoseconds / 1_000_000,
-    )
-}
-
 fn interval_scalar(months: i64, millis: i64) -> ScalarValue {
     let months = i32::try_from(months).unwrap_or(i32::MAX);
     let days = i32::try_from(millis / 86_400_000).unwrap_or(i32::MAX);
@@ -191,9 +173,9 @@ fn interval_scalar(months: i64, millis: i64) -> ScalarValue {
 }
 
 /// `INTERVAL '...' unit [TO unit]`
-pub(crate) fn interval(interval: &Interval, pos: Pos) -> Result<Typed> {
+pub(crate) fn interval(interval: &Interval, pos: Pos, level: PlanLevel) -> Result<Typed> {
     let text = match interval.value.as_ref() {
-        AstExpr::Value(v) => match &v.value {
+        ast::Expr::Value(v) => match &v.value {
             Value::SingleQuotedString(text) | Value::Number(text, _) => text.as_str(),
             _ => return Err(interval_form(pos)),
         },
@@ -222,7 +204,7 @@ pub(crate) fn interval(interval: &Interval, pos: Pos) -> Result<Typed> {
         return Err(PlanError::new(pos, format!("INTERVAL '{text}' is out of range")));
     }
     // The literal's own type cannot tell zero months from zero seconds.
-    if months == 0 && unit(leading).is_some_and(|(months, _)| months > 0) && level::has_exact_expressions() {
+    if months == 0 && unit(leading).is_some_and(|(months, _)| months > 0) && level.has_exact_expressions() {
         return Ok(Typed::literal(ScalarValue::IntervalYearMonth(Some(0)), pos));
     }
     Ok(Typed::literal(interval_scalar(sign * months, sign * millis), pos))
@@ -298,6 +280,68 @@ fn range(text: &str, leading: &DateTimeField, last: &DateTimeField) -> Option<(i
         })?;
     }
     Some((0, millis))
+}
+
+/// An interval literal, or `(later - earlier) unit` as `parse::time_difference` has rewritten it.
+pub(super) fn interval_expression(scope: &ExprScope<'_>, syntax: &ast::Interval) -> Result<Typed> {
+    let (value, may_be_alias) = match syntax.value.as_ref() {
+        ast::Expr::Array(marked) if let [value] = &marked.elem[..] => (value, true),
+        value => (value, false),
+    };
+    if let ast::Expr::Nested(inner) = value
+        && let ast::Expr::BinaryOp {
+            left,
+            op: BinaryOperator::Minus,
+            right,
+        } = inner.as_ref()
+    {
+        let (later, earlier) = (scope.bind(left)?, scope.bind(right)?);
+        if types::is_temporal(&later.ty) && types::is_temporal(&earlier.ty) {
+            let has_months = matches!(
+                syntax.leading_field,
+                Some(DateTimeField::Year | DateTimeField::Month)
+            );
+            let ty = if has_months {
+                types::YEAR_MONTH
+            } else {
+                types::DAY_TIME
+            };
+            let count = Typed::call(
+                interval_value::between(has_months),
+                vec![earlier, later],
+                scope.pos,
+            );
+            return Ok(interval::from_count(count, ty));
+        }
+        if may_be_alias {
+            return typing::arithmetic(later, ArithmeticOp::Subtract, earlier, scope.pos, scope.level());
+        }
+    }
+    match may_be_alias {
+        true => scope.bind(value),
+        false if matches!(value, ast::Expr::Value(_)) || syntax.last_field.is_some() => {
+            interval(syntax, scope.pos, scope.level())
+        }
+        false => of_count(scope.bind(value)?, syntax, scope.pos, scope.level()),
+    }
+}
+
+/// `INTERVAL n DAY`, which is `n * INTERVAL '1' DAY`.
+fn of_count(count: Typed, syntax: &ast::Interval, pos: Pos, level: PlanLevel) -> Result<Typed> {
+    if !types::is_numeric(&count.ty) || !level.has_exact_expressions() {
+        return interval(syntax, pos, level);
+    }
+    let unit = ast::Interval {
+        value: Box::new(ast::Expr::value(ast::Value::SingleQuotedString("1".into()))),
+        ..syntax.clone()
+    };
+    typing::arithmetic(
+        count,
+        ArithmeticOp::Multiply,
+        interval(&unit, pos, level)?,
+        pos,
+        level,
+    )
 }
 
 #[cfg(test)]

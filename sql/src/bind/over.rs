@@ -1,13 +1,15 @@
 //! Calls with OVER. A call is bound to a fresh column, and adds the node that computes this column once the SELECT is grouped.
 
+use super::Typed;
 use super::aggregate::InputProjection;
 use super::expr::{Clause, ExprScope};
 use super::subquery::SelectContext;
-use super::{Typed, nested};
 use crate::error::{PlanError, Result};
-use crate::functions::registry::{self, FunctionCall};
+use crate::parse::position::Locate;
 use crate::plan::nodes::rank::RankOrder;
 use datafusion_expr::LogicalPlan;
+use holdfast_functions::registry;
+use holdfast_functions::typing::nested;
 use sqlparser::ast::{self, NamedWindowExpr, OrderByExpr, WindowType};
 use std::any::Any;
 
@@ -36,7 +38,7 @@ pub(super) fn call(
     if let Some(bound) = BINDERS.iter().find_map(|bind| bind(scope, name, call, over)) {
         return bound;
     }
-    FunctionCall::lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
+    super::call::lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
     Err(PlanError::new(
         scope.pos,
         format!("OVER is allowed only with aggregate and ranking functions, not with {name}"),

@@ -5,10 +5,8 @@ use super::aggregate::InputProjection;
 use super::expr::{Clause, ExprScope};
 use super::over::{self, OverCall, OverWindow};
 use super::subquery::SelectContext;
-use super::{Typed, call, from, operator, over_frame, size};
+use super::{Typed, aggregate_call, call, from, over_frame, size};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::aggregate::{self, FlinkAggregate};
-use crate::functions::registry::{FunctionBody, FunctionCall};
 use crate::plan::ExtensionNode;
 use crate::plan::nodes::over::LogicalOver;
 use crate::types;
@@ -17,6 +15,9 @@ use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::{AggregateSpec, OverFrame, OverFunction};
+use holdfast_functions::aggregate::FlinkAggregate;
+use holdfast_functions::registry::{FunctionBody, FunctionCall};
+use holdfast_functions::typing;
 use sqlparser::ast::{self, NullTreatment, WindowType};
 use std::any::Any;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(super) fn bind(
     syntax: &ast::Function,
     over: &WindowType,
 ) -> Option<Result<Typed>> {
-    let call = FunctionCall::lookup(name, scope)?;
+    let call = call::lookup(name, scope)?;
     match call.definition.body {
         FunctionBody::Aggregate(_) | FunctionBody::Ranking => Some(bind_call(scope, call, syntax, over)),
         _ => None,
@@ -57,8 +58,8 @@ fn bind_call(
     let inner = scope.at(Clause::Over);
     let window = OverWindow::bind(&inner, pending, over)?;
     if let FunctionBody::Aggregate(binder) = call.definition.body {
-        let frame = over_frame::bind(&window, pos)?;
-        let bound = aggregate::bind(scope, &call, syntax, binder)?;
+        let frame = over_frame::bind(&window, pos, call.level)?;
+        let bound = aggregate_call::bind(scope, &call, syntax, binder)?;
         return with_window(pending, window, frame, pos, |calls| {
             calls.aggregates(pending, bound)
         });
@@ -219,7 +220,13 @@ impl WindowCalls {
         };
         // The default stands for a missing row, not for a NULL in a row.
         let has_row = shifted(&Typed::literal(ScalarValue::Boolean(Some(true)), call.pos));
-        operator::case(vec![has_row], vec![found], Some(default.clone()), call.pos)
+        typing::case(
+            vec![has_row],
+            vec![found],
+            Some(default.clone()),
+            call.pos,
+            call.level,
+        )
     }
 }
 

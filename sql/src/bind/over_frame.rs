@@ -3,12 +3,14 @@
 use super::over::OverWindow;
 use super::window;
 use crate::error::{PlanError, Pos, Result};
+use crate::level::PlanLevel;
+use crate::parse::position::Locate;
 use crate::types;
 use holdfast_dataflow::operator::{FrameUnit, OverFrame};
 use sqlparser::ast::{self, WindowFrameBound, WindowFrameUnits};
 
 /// The frame that a window names, or its default.
-pub(super) fn bind(window: &OverWindow, pos: Pos) -> Result<OverFrame> {
+pub(super) fn bind(window: &OverWindow, pos: Pos, level: PlanLevel) -> Result<OverFrame> {
     let Some(frame) = &window.frame else {
         return Ok(OverFrame::DEFAULT);
     };
@@ -26,9 +28,9 @@ pub(super) fn bind(window: &OverWindow, pos: Pos) -> Result<OverFrame> {
         WindowFrameBound::CurrentRow => Ok(Some(0)),
         WindowFrameBound::Preceding(None) | WindowFrameBound::Following(None) => Ok(None),
         WindowFrameBound::Preceding(Some(length)) => {
-            length_of(length, unit, window, pos).map(|length| Some(-length))
+            length_of(length, unit, window, pos, level).map(|length| Some(-length))
         }
-        WindowFrameBound::Following(Some(length)) => length_of(length, unit, window, pos).map(Some),
+        WindowFrameBound::Following(Some(length)) => length_of(length, unit, window, pos, level).map(Some),
     };
     let last = frame.end_bound.as_ref().unwrap_or(&WindowFrameBound::CurrentRow);
     let (start, end) = (distance(&frame.start_bound)?, distance(last)?);
@@ -45,7 +47,13 @@ pub(super) fn bind(window: &OverWindow, pos: Pos) -> Result<OverFrame> {
 }
 
 /// The length before `PRECEDING` or `FOLLOWING`.
-fn length_of(length: &ast::Expr, unit: FrameUnit, window: &OverWindow, pos: Pos) -> Result<i64> {
+fn length_of(
+    length: &ast::Expr,
+    unit: FrameUnit,
+    window: &OverWindow,
+    pos: Pos,
+    level: PlanLevel,
+) -> Result<i64> {
     let pos = pos.at(length);
     let invalid =
         |expected: &str| PlanError::new(pos, format!("invalid frame bound {length}; expected {expected}"));
@@ -59,7 +67,7 @@ fn length_of(length: &ast::Expr, unit: FrameUnit, window: &OverWindow, pos: Pos)
     match (unit, window.order.as_slice()) {
         (FrameUnit::Rows, _) => number().ok_or_else(|| invalid("a number of rows")),
         (FrameUnit::Range, [order]) if types::is_temporal(&order.value.ty) => {
-            let (millis, _) = window::millis(length, "RANGE", "bound", pos)?;
+            let (millis, _) = window::millis(length, "RANGE", "bound", pos, level)?;
             Some(millis)
                 .filter(|millis| *millis >= 0)
                 .ok_or_else(|| invalid("an interval that is not negative"))

@@ -4,16 +4,18 @@ use super::expr::{Clause, ExprScope};
 use super::grouping::{self, Grouping};
 use super::rank::Limit;
 use super::subquery::{self, SelectContext};
-use super::{Typed, aggregate, from, group_window, operator, sets, size, values, window};
+use super::{Typed, aggregate, from, group_window, sets, size, values, window};
 use crate::catalog::{Catalog, Relation, ScanSource};
 use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::parse::hints::StateTtl;
 use crate::parse::name::{self, QualifiedName};
+use crate::parse::position::{Locate, pos_of};
 use crate::plan;
 use datafusion_common::{Column, TableReference};
 use datafusion_expr::logical_plan::{Filter, SubqueryAlias};
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use holdfast_functions::typing::{self, interval};
 use sqlparser::ast::{
     self, GroupByExpr, Ident, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
     SetOperator, SetQuantifier, TableAlias, TableFactor,
@@ -86,7 +88,7 @@ impl<'a> Binder<'a> {
         }
         let plan = match (query.body.as_ref(), Limit::of(query, pos)?) {
             (SetExpr::Select(select), limit) => inner.select(select, limit, pos.at(select.as_ref()))?,
-            (body, Some(limit)) => limited(inner.set_expr(body, pos)?, limit, pos)?,
+            (body, Some(limit)) => limited(self.catalog, inner.set_expr(body, pos)?, limit, pos)?,
             (body, None) => inner.set_expr(body, pos)?,
         };
         size::check_query(&plan, pos)?;
@@ -144,24 +146,30 @@ impl<'a> Binder<'a> {
                     size::check_levels(&left, at)?;
                 }
                 if *op == SetOperator::Union {
-                    let all = sets::union(left, right, &name, at)?;
+                    let all = sets::union(left, right, &name, at, self.catalog.level())?;
                     return if is_all {
                         Ok(all)
                     } else {
-                        aggregate::distinct(all, at)
+                        aggregate::distinct(all, at, self.catalog.level())
                     };
                 }
-                let (names, common) = sets::common_columns(&left, &right, &name, at)?;
-                let [left, right] =
-                    [left, right].map(|side| sets::cast_columns(side, &common, names.clone(), at));
+                let (names, common) = sets::common_columns(&left, &right, &name, at, self.catalog.level())?;
+                let [left, right] = [left, right]
+                    .map(|side| sets::cast_columns(side, &common, names.clone(), at, self.catalog.level()));
                 let combine = if is_all { sets::all } else { sets::distinct };
-                combine(left?, right?, *op == SetOperator::Intersect, at)
+                combine(
+                    left?,
+                    right?,
+                    *op == SetOperator::Intersect,
+                    at,
+                    self.catalog.level(),
+                )
             }
             SetExpr::Table(table) => {
                 let parts = table.schema_name.iter().chain(&table.table_name);
                 self.named(&parts.map(Ident::new).collect::<Vec<_>>(), pos)
             }
-            SetExpr::Values(rows) => values::bind(rows, pos),
+            SetExpr::Values(rows) => values::bind(self.catalog, rows, pos),
             _ => Err(PlanError::syntax(pos, "syntax error: expected SELECT")),
         }
     }
@@ -197,27 +205,19 @@ impl<'a> Binder<'a> {
         let ttl = self
             .catalog
             .hints
-            .state_ttl(select.select_token.0.span.end.into());
+            .state_ttl(pos_of(select.select_token.0.span.end));
         let mut from = self.from(select, &ttl, pos)?;
         if let Some(condition) = &select.selection {
             from = self.restricted(from, condition, Clause::Where, pos)?;
         }
         let schema = Arc::clone(from.schema());
-        let scope = ExprScope {
-            columns: &ColumnResolver::new(&schema),
-            clause: Clause::Where,
-            pos,
-            pending: None,
-        };
+        let resolver = ColumnResolver::new(&schema);
+        let scope = ExprScope::new(self.catalog, &resolver, Clause::Where, pos);
         let from = group_window::assign(&scope, from, &select.group_by)?;
 
         let pending = SelectContext::new(self, &from, &select.named_window);
-        let scope = ExprScope {
-            columns: &ColumnResolver::new(from.schema()),
-            clause: Clause::Select,
-            pos,
-            pending: Some(&pending),
-        };
+        let resolver = ColumnResolver::new(from.schema());
+        let scope = ExprScope::new(self.catalog, &resolver, Clause::Select, pos).within(&pending);
         let grouping = Grouping::bind(&scope, &select.group_by)?;
         let (names, mut outputs) = select_list(&scope, &select.projection)?;
         pending
@@ -226,7 +226,7 @@ impl<'a> Binder<'a> {
         let condition = |clause: &Option<ast::Expr>, place: Clause| {
             let bound = clause
                 .as_ref()
-                .map(|clause| operator::boolean(scope.at(place).bind(clause)?, place.name()));
+                .map(|clause| typing::boolean(scope.at(place).bind(clause)?, place.name()));
             bound.transpose()
         };
         let mut having = condition(&select.having, Clause::Having)?;
@@ -252,7 +252,13 @@ impl<'a> Binder<'a> {
             .iter()
             .any(|value| aggregate::has_aggregate(&value.expr) || grouping::is_called(&value.expr));
         if aggregates || grouping.is_written || select.having.is_some() {
-            plan = grouping.apply(plan, later, ttl.of(&from::tables(&from))?, pos)?;
+            plan = grouping.apply(
+                plan,
+                later,
+                ttl.of(&from::tables(&from))?,
+                pos,
+                self.catalog.level(),
+            )?;
         }
         plan = having
             .into_iter()
@@ -266,7 +272,14 @@ impl<'a> Binder<'a> {
             let later = outputs
                 .iter_mut()
                 .chain(order.iter_mut().map(|sorted| &mut sorted.value));
-            plan = aggregate::aggregate(plan, keys, later.collect(), ttl.of(&from::tables(&from))?, pos)?;
+            plan = aggregate::aggregate(
+                plan,
+                keys,
+                later.collect(),
+                ttl.of(&from::tables(&from))?,
+                pos,
+                self.catalog.level(),
+            )?;
         }
         if let Some(limit) = limit {
             plan = limit.apply(plan, order)?;
@@ -435,7 +448,7 @@ fn select_list(scope: &ExprScope<'_>, items: &[SelectItem]) -> Result<(Vec<Strin
             _ => return Err(PlanError::syntax(pos, "syntax error in the SELECT list")),
         }
     }
-    let outputs = outputs.into_iter().map(super::interval::valued).collect();
+    let outputs = outputs.into_iter().map(interval::valued).collect();
     // As Flink does: `a`, `a0`, `a1`.
     let names = columns::distinct(names.into_iter(), 0, |name, n| format!("{name}{n}"));
     Ok((names, outputs))
@@ -468,17 +481,9 @@ fn expand(
 }
 
 /// ORDER BY and LIMIT after a query that is not a plain SELECT: they read its columns.
-fn limited(plan: LogicalPlan, limit: Limit<'_>, pos: Pos) -> Result<LogicalPlan> {
+fn limited(catalog: &Catalog, plan: LogicalPlan, limit: Limit<'_>, pos: Pos) -> Result<LogicalPlan> {
     let (columns, outputs) = (ColumnResolver::new(plan.schema()), Typed::columns(&plan, pos));
-    let order = limit.order(
-        &ExprScope {
-            columns: &columns,
-            clause: Clause::Where,
-            pos,
-            pending: None,
-        },
-        &outputs,
-    )?;
+    let order = limit.order(&ExprScope::new(catalog, &columns, Clause::Where, pos), &outputs)?;
     if let Some(sorted) = order
         .iter()
         .find(|sorted| aggregate::has_aggregate(&sorted.value.expr))

@@ -6,6 +6,7 @@ use super::expr::{Clause, ExprScope};
 use super::over::{self, OrderKey, OverCall, OverWindow};
 use super::{Typed, from, size};
 use crate::error::{self, PlanError, Pos, Result};
+use crate::parse::position::Locate;
 use crate::plan::nodes::rank::LogicalRank;
 use crate::plan::nodes::sort::LogicalSort;
 use crate::plan::{ExtensionNode, pushdown};

@@ -2,10 +2,9 @@
 
 use super::aggregate;
 use super::query::{alias, project};
-use super::{Typed, correlation, from, operator};
+use super::{Typed, correlation, from};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::aggregate::AggregateInput;
-use crate::functions::internal;
+use crate::level::PlanLevel;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::nodes::unnest::LogicalUnnest;
 use crate::plan::{self, ExtensionNode};
@@ -15,6 +14,9 @@ use datafusion_common::{Column, TableReference};
 use datafusion_expr::{Expr, LogicalPlan, Operator, Union, lit};
 use holdfast_common::limits::SQL_DEPTH_MAX;
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
+use holdfast_functions::aggregate::AggregateInput;
+use holdfast_functions::internal;
+use holdfast_functions::typing;
 use std::sync::Arc;
 
 /// The column that distinguishes the two sides, and the one with an element for each copy of a row.
@@ -27,9 +29,10 @@ pub(super) fn distinct(
     right: LogicalPlan,
     intersects: bool,
     pos: Pos,
+    level: PlanLevel,
 ) -> Result<LogicalPlan> {
     let left = alias(
-        aggregate::distinct(left, pos)?,
+        aggregate::distinct(left, pos, level)?,
         TableReference::bare("__left"),
         pos,
     )?;
@@ -37,7 +40,7 @@ pub(super) fn distinct(
     let pairs = Typed::columns(&left, pos)
         .into_iter()
         .zip(Typed::columns(&right, pos));
-    let same = pairs.map(|(a, b)| Ok(operator::compare(a, Operator::IsNotDistinctFrom, b, pos)?.expr));
+    let same = pairs.map(|(a, b)| Ok(typing::compare(a, Operator::IsNotDistinctFrom, b, pos, level)?.expr));
     let conditions = same.collect::<Result<_>>()?;
     let kind = if intersects {
         JoinKind::Semi
@@ -53,16 +56,28 @@ pub(super) fn distinct(
 }
 
 /// The same with ALL: each row is counted on both sides, and comes as often as the two numbers say.
-pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn all(
+    left: LogicalPlan,
+    right: LogicalPlan,
+    intersects: bool,
+    pos: Pos,
+    level: PlanLevel,
+) -> Result<LogicalPlan> {
     let shown = plan::columns(&left);
     let marked =
         |plan, is_left: bool| correlation::with_columns(plan, vec![lit(is_left).alias(IS_LEFT)], pos);
-    let both = union(marked(left, true)?, marked(right, false)?, "UNION ALL", pos)?;
+    let both = union(
+        marked(left, true)?,
+        marked(right, false)?,
+        "UNION ALL",
+        pos,
+        level,
+    )?;
     let mut keys = Typed::columns(&both, pos);
     let is_left = keys.pop().map(|mark| mark.expr);
     let counts = [is_left.clone(), is_left.map(|is_left| !is_left)];
     let counts = counts.map(|filter| {
-        AggregateInput::all(pos)
+        AggregateInput::all(pos, level)
             .only(filter)
             .aggregate(AggregateFunction::Count, None)
     });
@@ -71,7 +86,7 @@ pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: 
         false => internal::except_all_copies(),
     };
     let mut copies = Typed::call(function, counts.into_iter().collect::<Result<_>>()?, pos);
-    let counted = aggregate::aggregate(both, keys, vec![&mut copies], None, pos)?;
+    let counted = aggregate::aggregate(both, keys, vec![&mut copies], None, pos, level)?;
     let input = correlation::with_columns(counted, vec![copies.expr.alias(COPIES)], pos)?;
     let copy = (None, Arc::new(Field::new("$copy", DataType::Boolean, true)));
     LogicalUnnest::new(input, COPIES, vec![copy], pos)
@@ -86,6 +101,7 @@ pub(super) fn common_columns(
     right: &LogicalPlan,
     what: &str,
     pos: Pos,
+    level: PlanLevel,
 ) -> Result<(Vec<String>, Vec<DataType>)> {
     let width = left.schema().fields().len();
     let other = right.schema().fields().len();
@@ -104,7 +120,7 @@ pub(super) fn common_columns(
         .zip(right.schema().fields())
         .enumerate()
     {
-        let ty = types::common(a.data_type(), b.data_type()).ok_or_else(|| {
+        let ty = types::common(a.data_type(), b.data_type(), level).ok_or_else(|| {
             PlanError::new(
                 pos,
                 format!(
@@ -121,9 +137,15 @@ pub(super) fn common_columns(
 }
 
 /// Two queries under each other.
-pub(super) fn union(left: LogicalPlan, right: LogicalPlan, what: &str, pos: Pos) -> Result<LogicalPlan> {
-    let (names, common) = common_columns(&left, &right, what, pos)?;
-    let side = |plan: LogicalPlan| cast_columns(plan, &common, names.clone(), pos).map(Arc::new);
+pub(super) fn union(
+    left: LogicalPlan,
+    right: LogicalPlan,
+    what: &str,
+    pos: Pos,
+    level: PlanLevel,
+) -> Result<LogicalPlan> {
+    let (names, common) = common_columns(&left, &right, what, pos, level)?;
+    let side = |plan: LogicalPlan| cast_columns(plan, &common, names.clone(), pos, level).map(Arc::new);
     let fits = left
         .schema()
         .fields()
@@ -152,6 +174,7 @@ pub(super) fn cast_columns(
     wanted: &[DataType],
     names: Vec<String>,
     pos: Pos,
+    level: PlanLevel,
 ) -> Result<LogicalPlan> {
     let outputs = plan
         .schema()
@@ -159,7 +182,7 @@ pub(super) fn cast_columns(
         .zip(wanted)
         .map(|((relation, field), ty)| {
             let column = Expr::Column(Column::new(relation.cloned(), field.name()));
-            operator::coerce(Typed::new(column, field.data_type().clone(), pos), ty)
+            typing::coerce(Typed::new(column, field.data_type().clone(), pos), ty, level)
         })
         .collect::<Result<Vec<_>>>()?;
     project(plan, names, outputs, pos)

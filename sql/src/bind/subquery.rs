@@ -12,9 +12,8 @@ use super::row_membership::{self, ComparedColumn};
 use super::{Typed, from, operator};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::aggregate::{AggregateInput, function_of};
-use crate::functions::internal;
-use crate::functions::nondeterministic::NonDeterministic;
+use crate::level::PlanLevel;
+use crate::parse::position::Locate;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::predicates::{self, conjuncts};
@@ -24,6 +23,10 @@ use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit};
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
+use holdfast_functions::aggregate::{AggregateInput, function_of};
+use holdfast_functions::internal;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::typing;
 use sqlparser::ast::{self, BinaryOperator, NamedWindowDefinition, UnaryOperator};
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -226,11 +229,11 @@ impl<'a> SubqueryPredicate<'a> {
         Ok((values, plan))
     }
 
-    fn compare(&self, values: &[Typed], columns: &[Typed], pos: Pos) -> Result<Vec<Expr>> {
+    fn compare(&self, values: &[Typed], columns: &[Typed], pos: Pos, level: PlanLevel) -> Result<Vec<Expr>> {
         let op = self.comparison.map_or(Operator::Eq, |(_, op)| op);
         let pairs = values.iter().zip(columns);
         pairs
-            .map(|(value, column)| Ok(operator::compare(value.clone(), op, column.clone(), pos)?.expr))
+            .map(|(value, column)| Ok(typing::compare(value.clone(), op, column.clone(), pos, level)?.expr))
             .collect()
     }
 
@@ -249,7 +252,7 @@ impl<'a> SubqueryPredicate<'a> {
             outputs,
             mut conditions,
         } = pending.decorrelate(rows, false, pos)?;
-        let comparisons = self.compare(&values, &outputs, pos)?;
+        let comparisons = self.compare(&values, &outputs, pos, scope.level())?;
         if !self.negated {
             conditions.extend(comparisons);
             return from::join(JoinOptions::of(JoinKind::Semi), [plan, rows], conditions, pos);
@@ -275,7 +278,7 @@ impl<'a> SubqueryPredicate<'a> {
                     .fold(value.expr.clone().is_null(), Expr::or);
                 from::join(
                     anti,
-                    [plan, aggregate::distinct(nulls, pos)?],
+                    [plan, aggregate::distinct(nulls, pos, scope.level())?],
                     vec![is_unknown],
                     pos,
                 )
@@ -298,7 +301,7 @@ impl<'a> SubqueryPredicate<'a> {
                 .chain(exprs)
                 .map(|expr| expr.alias(pending.binder.fresh_name()));
             let plan = plan::projection(named.collect(), rows.clone()).map_err(error::at(pos))?;
-            pending.decorrelate(aggregate::distinct(plan, pos)?, false, pos)
+            pending.decorrelate(aggregate::distinct(plan, pos, scope.level())?, false, pos)
         };
         // Whether a row is equal in the columns with these indexes, and meets the condition.
         let exists = |indexes: &[usize], condition: Option<Expr>| -> Result<Expr> {
@@ -308,16 +311,16 @@ impl<'a> SubqueryPredicate<'a> {
                 let common =
                     crate::types::compared(&value.ty, &column.ty).unwrap_or_else(|| column.ty.clone());
                 // Nor can two that may be too large for that type, which would make them NULL.
-                match operator::saturates(column, &common) {
+                match typing::saturates(column, &common, scope.level()) {
                     true => Ok(column.expr.clone()),
-                    false => Ok(operator::coerce(column.clone(), &common)?.expr),
+                    false => Ok(typing::coerce(column.clone(), &common, scope.level())?.expr),
                 }
             };
             let keys: Vec<Expr> = indexes.iter().map(key).collect::<Result<_>>()?;
             let mut equal = distinct(keys.into_iter().chain(condition).collect())?;
             let compared: Vec<Typed> = indexes.iter().map(|index| values[*index].clone()).collect();
             let (keys, condition) = equal.outputs[1..].split_at(indexes.len());
-            let mut conditions = self.compare(&compared, keys, pos)?;
+            let mut conditions = self.compare(&compared, keys, pos, scope.level())?;
             conditions.extend(condition.iter().map(|condition| condition.expr.clone()));
             equal.conditions.extend(conditions);
             Ok(pending.join(scope, equal)?.remove(0).expr.is_not_null())
@@ -327,7 +330,7 @@ impl<'a> SubqueryPredicate<'a> {
                 .map(|answer| Typed::literal(ScalarValue::Boolean(answer), pos));
             let [yes, unknown, no] = answers;
             let cases = conditions.map(|condition| truth(condition, pos)).into();
-            Ok(operator::case(cases, vec![yes, unknown], Some(no), pos)?.negated(self.negated))
+            Ok(typing::case(cases, vec![yes, unknown], Some(no), pos, scope.level())?.negated(self.negated))
         };
         let (value, column) = match (values.as_slice(), columns.as_slice(), self.comparison) {
             ([], ..) => {
@@ -357,7 +360,8 @@ impl<'a> SubqueryPredicate<'a> {
         };
         let is_found = exists(&[0], None)?;
         let is_null = truth(column.expr.clone().is_null(), pos);
-        let mut has_null = [AggregateInput::all(pos).aggregate(AggregateFunction::Max, Some(is_null))?];
+        let mut has_null =
+            [AggregateInput::all(pos, scope.level()).aggregate(AggregateFunction::Max, Some(is_null))?];
         let summary = selected(rows, &mut has_null, pending, pos)?;
         let has_null = pending
             .join(scope, pending.decorrelate(summary, true, pos)?)?
@@ -378,7 +382,14 @@ fn selected(
     pending: &SelectContext<'_>,
     pos: Pos,
 ) -> Result<LogicalPlan> {
-    let plan = aggregate::aggregate(rows, Vec::new(), value.iter_mut().collect(), None, pos)?;
+    let plan = aggregate::aggregate(
+        rows,
+        Vec::new(),
+        value.iter_mut().collect(),
+        None,
+        pos,
+        pending.binder.catalog.level(),
+    )?;
     let value = value[0].expr.clone().alias(pending.binder.fresh_name());
     plan::projection(vec![value], plan).map_err(error::at(pos))
 }
@@ -420,8 +431,9 @@ fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query
     };
     let mut value_for_empty_input = value_for_empty_input(&plan);
     if !plan::has_at_most_one_row(&plan) {
-        let value = AggregateInput::all(pos).aggregate(AggregateFunction::Last, Some(column.clone()))?;
-        let rows = AggregateInput::all(pos).aggregate(AggregateFunction::Count, None)?;
+        let value = AggregateInput::all(pos, scope.level())
+            .aggregate(AggregateFunction::Last, Some(column.clone()))?;
+        let rows = AggregateInput::all(pos, scope.level()).aggregate(AggregateFunction::Count, None)?;
         let single = internal::single_value(column.ty.clone());
         plan = selected(
             plan,
@@ -436,7 +448,9 @@ fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query
     let is_correlated = !decorrelated.conditions.is_empty();
     let value = pending.join(scope, decorrelated)?.remove(0);
     match value_for_empty_input {
-        Some(ScalarValue::Int64(_)) if is_correlated => correlation::zero_for_null(value.expr, pos),
+        Some(ScalarValue::Int64(_)) if is_correlated => {
+            correlation::zero_for_null(value.expr, pos, scope.level())
+        }
         _ => Ok(value),
     }
 }
@@ -490,13 +504,8 @@ impl Binder<'_> {
         let pairs = from::join(options, inputs.clone(), Vec::new(), pos)?;
         let columns = ColumnResolver::new(pairs.schema());
         let pending = SelectContext::new(self, &pairs, &[]);
-        let scope = ExprScope {
-            columns: &columns,
-            clause: Clause::On,
-            pos,
-            pending: Some(&pending),
-        };
-        let on = operator::boolean(scope.bind(on)?, "ON")?;
+        let scope = ExprScope::new(self.catalog, &columns, Clause::On, pos).within(&pending);
+        let on = typing::boolean(scope.bind(on)?, "ON")?;
         let joins = pending.joins.take();
         if joins.is_empty() {
             return from::join(options, inputs, vec![on.expr], pos);
@@ -535,13 +544,8 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let columns = ColumnResolver::new(plan.schema());
         let pending = SelectContext::new(self, &plan, &[]);
-        let scope = ExprScope {
-            columns: &columns,
-            clause,
-            pos,
-            pending: Some(&pending),
-        };
-        let bind = |condition| operator::boolean(scope.bind(condition)?, clause.name());
+        let scope = ExprScope::new(self.catalog, &columns, clause, pos).within(&pending);
+        let bind = |condition| typing::boolean(scope.bind(condition)?, clause.name());
         let (tests, others): (Vec<_>, Vec<_>) = conditions_of(condition)
             .into_iter()
             .partition(|c| SubqueryPredicate::of(c).is_some());

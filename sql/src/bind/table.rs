@@ -1,11 +1,12 @@
 //! Binds the definition of a table: its columns, computed columns, keys and watermark.
 
+use super::Typed;
 use super::expr::{Clause, ExprScope};
-use super::{Typed, operator};
-use crate::catalog::CatalogTable;
+use crate::catalog::{Catalog, CatalogTable};
 use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
 use crate::parse::ddl::{ColumnKind, CreateTable, WatermarkDef};
+use crate::parse::position::Locate;
 use crate::plan::precision;
 use crate::types;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -13,6 +14,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, TableReference};
 use datafusion_expr::Expr;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_functions::typing::{self, interval};
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use std::sync::Arc;
 const INSTANTS: [&str; 2] = ["timestamp", "file.modification-time"];
 
 /// Binds a definition. `name` is what plans and errors call the table.
-pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogTable> {
+pub(crate) fn bind(catalog: &Catalog, def: &CreateTable, name: String, pos: Pos) -> Result<CatalogTable> {
     check_names(def, pos)?;
     let key = def.primary_key.as_ref().map_or(&[][..], |(_, key)| key);
     let key = physical_names(def, "PRIMARY KEY", key, pos)?;
@@ -49,9 +51,9 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
         ));
     }
     let physical = Arc::new(Schema::new(physical));
-    let (schema, computed) = all_columns(def, &def.name.last.value, &physical, pos)?;
+    let (schema, computed) = all_columns(catalog, def, &def.name.last.value, &physical, pos)?;
     let watermark = match &def.watermark {
-        Some(watermark) => Some(bind_watermark(watermark, &def.name.last.value, &schema)?),
+        Some(watermark) => Some(bind_watermark(catalog, watermark, &def.name.last.value, &schema)?),
         None => None,
     };
     let declared = || {
@@ -85,12 +87,12 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
         read_only,
         ..CatalogTable::plain(spec, pos)
     };
-    table.set_options(&def.options);
+    table.set_options(&def.options, catalog.level());
     cast_instants(&mut table, pos)?;
     if let Some(exprs) = table.computed.take() {
         let exprs = exprs
             .into_iter()
-            .map(|expr| precision::computed(expr, &table, pos));
+            .map(|expr| precision::computed(expr, &table, pos, catalog.level()));
         table.computed = Some(exprs.collect::<Result<_>>()?);
     }
     Ok(table)
@@ -109,7 +111,8 @@ fn cast_instants(table: &mut CatalogTable, pos: Pos) -> Result<()> {
         {
             let instant = DataType::Timestamp(*unit, Some(types::UTC.into()));
             fields[*index] = Arc::new(declared.clone().with_data_type(instant.clone()));
-            let cast = operator::coerce(Typed::new(column(declared), instant, pos), declared.data_type())?;
+            let cast =
+                typing::coerce_atomic(Typed::new(column(declared), instant, pos), declared.data_type())?;
             casts.insert(declared.name().clone(), cast.expr);
         }
     }
@@ -187,6 +190,7 @@ fn scope_schema(table: &str, schema: &Schema) -> Result<DFSchema> {
 
 /// All columns in order, and their expressions over the physical ones if any is computed.
 fn all_columns(
+    catalog: &Catalog,
     def: &CreateTable,
     name: &str,
     physical: &SchemaRef,
@@ -209,13 +213,8 @@ fn all_columns(
                 exprs.push(Expr::Column(Column::new_unqualified(&column.name.value)));
             }
             ColumnKind::Computed { expression, .. } => {
-                let scope = ExprScope {
-                    columns: &over,
-                    clause: Clause::Table,
-                    pending: None,
-                    pos: pos.ident(&column.name),
-                };
-                let bound = super::interval::valued(scope.bind(expression)?);
+                let scope = ExprScope::new(catalog, &over, Clause::Table, pos.ident(&column.name));
+                let bound = interval::valued(scope.bind(expression)?);
                 if bound.ty == DataType::Null {
                     return Err(PlanError::new(
                         bound.pos,
@@ -245,7 +244,12 @@ fn unqualified(expr: Expr) -> Result<Expr> {
     .map_err(error::at(Pos::default()))
 }
 
-fn bind_watermark(def: &WatermarkDef, table: &str, schema: &SchemaRef) -> Result<(usize, Expr)> {
+fn bind_watermark(
+    catalog: &Catalog,
+    def: &WatermarkDef,
+    table: &str,
+    schema: &SchemaRef,
+) -> Result<(usize, Expr)> {
     let pos = def.pos.ident(&def.column);
     let Ok(index) = schema.index_of(&def.column.value) else {
         let names = schema.fields().iter().map(|f| f.name().as_str());
@@ -270,12 +274,8 @@ fn bind_watermark(def: &WatermarkDef, table: &str, schema: &SchemaRef) -> Result
         ));
     }
     let over = scope_schema(table, schema)?;
-    let scope = ExprScope {
-        columns: &ColumnResolver::new(&over),
-        clause: Clause::Table,
-        pending: None,
-        pos: def.pos,
-    };
+    let resolver = ColumnResolver::new(&over);
+    let scope = ExprScope::new(catalog, &resolver, Clause::Table, def.pos);
     let bound = scope.bind(&def.expression)?;
     let fits = matches!((&bound.ty, ty), (DataType::Timestamp(_, a), DataType::Timestamp(_, b)) if a == b);
     if !fits {
@@ -289,6 +289,6 @@ fn bind_watermark(def: &WatermarkDef, table: &str, schema: &SchemaRef) -> Result
             ),
         ));
     }
-    let bound = operator::coerce(bound, ty)?;
+    let bound = typing::coerce_atomic(bound, ty)?;
     Ok((index, unqualified(bound.expr)?))
 }

@@ -3,16 +3,19 @@
 
 use super::expr::{Clause, ExprScope};
 use super::{Typed, operator, size};
-use crate::catalog::UserFunction;
+use crate::catalog::{Catalog, UserFunction};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::nondeterministic::NonDeterministic;
+use crate::level::PlanLevel;
 use crate::parse::function::{CreateFunction, positional_name};
+use crate::parse::position::Locate;
 use crate::types::{self, SqlType};
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, ScalarValue, TableReference};
 use datafusion_expr::Expr;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::typing::{self, interval};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -20,7 +23,7 @@ use std::sync::Arc;
 const COLUMN_BITS: u32 = 20;
 
 /// Binds a definition.
-pub(crate) fn define(definition: &CreateFunction) -> Result<UserFunction> {
+pub(crate) fn define(catalog: &Catalog, definition: &CreateFunction) -> Result<UserFunction> {
     let pos = definition.name.pos;
     let parameters = &definition.parameters;
     // Each parameter is a column under its position, and another under its name.
@@ -44,25 +47,23 @@ pub(crate) fn define(definition: &CreateFunction) -> Result<UserFunction> {
         }
     }
     let schema = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(error::at(pos))?;
-    let scope = ExprScope {
-        columns: &ColumnResolver::new(&schema),
-        clause: Clause::Function,
-        pos,
-        pending: None,
-    };
+    let resolver = ColumnResolver::new(&schema);
+    let scope = ExprScope::new(catalog, &resolver, Clause::Function, pos);
     let mut body = returned(
-        super::interval::valued(scope.bind(&definition.body)?),
+        interval::valued(scope.bind(&definition.body)?),
         definition.returns.as_ref(),
+        catalog.level(),
     )?;
     if definition.is_strict && !parameters.is_empty() {
         let is_null = |index| Expr::Column(Column::new_unqualified(positional_name(index))).is_null();
         let tests = (0..parameters.len()).map(|index| Typed::new(is_null(index), DataType::Boolean, pos));
         let any_null = operator::logic(tests.collect(), false, pos)?;
-        body = operator::case(
+        body = typing::case(
             vec![any_null],
             vec![Typed::literal(ScalarValue::Null, pos)],
             Some(body),
             pos,
+            catalog.level(),
         )?;
     }
     let mut parts = 0;
@@ -87,7 +88,7 @@ pub(crate) fn define(definition: &CreateFunction) -> Result<UserFunction> {
 }
 
 /// A body as a value of the declared type.
-fn returned(body: Typed, returns: Option<&SqlType>) -> Result<Typed> {
+fn returned(body: Typed, returns: Option<&SqlType>, level: PlanLevel) -> Result<Typed> {
     match returns {
         None => Ok(body),
         Some(ty) if !types::castable(&body.ty, &ty.data) => Err(PlanError::new(
@@ -98,19 +99,19 @@ fn returned(body: Typed, returns: Option<&SqlType>) -> Result<Typed> {
                 types::name(&body.ty)
             ),
         )),
-        Some(ty) if ty.length.is_none() || body.ty == DataType::Null => operator::coerce(body, &ty.data),
-        Some(ty) => Ok(operator::cast_to(body, ty, false)),
+        Some(ty) if ty.length.is_none() || body.ty == DataType::Null => typing::coerce(body, &ty.data, level),
+        Some(ty) => Ok(typing::cast_to(body, ty, false)),
     }
 }
 
 /// An argument as a value of its parameter's type. It is cast as for an INSERT; a constant also where it fits.
-fn argument(function: &UserFunction, value: Typed, ty: &DataType) -> Result<Typed> {
+fn argument(function: &UserFunction, value: Typed, ty: &DataType, level: PlanLevel) -> Result<Typed> {
     let fits = value.as_literal().is_some_and(|constant| match &value.ty {
         DataType::Utf8 => types::is_temporal(ty),
         own => types::is_integer(own) && types::is_integer(ty) && constant.cast_to(ty).is_ok(),
     });
     if fits || types::implicit(&value.ty, ty) {
-        return operator::coerce(value, ty);
+        return typing::coerce(value, ty, level);
     }
     let text = format!(
         "invalid argument type {} for {}; add a CAST",
@@ -121,7 +122,7 @@ fn argument(function: &UserFunction, value: Typed, ty: &DataType) -> Result<Type
 }
 
 /// The body with the arguments of a call in it.
-pub(super) fn call(function: &UserFunction, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+pub(super) fn call(function: &UserFunction, args: Vec<Typed>, pos: Pos, level: PlanLevel) -> Result<Typed> {
     if args.len() != function.parameters.len() {
         return Err(PlanError::new(
             pos,
@@ -139,7 +140,7 @@ pub(super) fn call(function: &UserFunction, args: Vec<Typed>, pos: Pos) -> Resul
     let mut values = HashMap::new();
     for (index, (value, ty)) in args.into_iter().zip(&function.parameters).enumerate() {
         let name = positional_name(index);
-        let value = argument(function, super::interval::valued(value), ty)?;
+        let value = argument(function, interval::valued(value), ty, level)?;
         size::check(&value, uses.get(name.as_str()).copied().unwrap_or(0))?;
         values.insert(name, value.expr);
     }

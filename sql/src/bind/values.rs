@@ -1,22 +1,19 @@
 //! `VALUES`, and SELECT without FROM. A sequence generator counts the rows, and each column picks its value by that number:
 //! so the rows have positions in checkpoints like those of any source.
 
+use super::Typed;
 use super::expr::{Clause, ExprScope};
-use super::{Typed, operator};
-use crate::catalog::{CatalogTable, ScanSource};
+use crate::catalog::{Catalog, CatalogTable, ScanSource};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::any_arguments;
+use crate::parse::position::Locate;
 use crate::plan;
-use arrow::array::{Array, AsArray, new_empty_array};
-use arrow::compute::interleave;
-use arrow::datatypes::{DataType, Field, Int64Type, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::{Column, DFSchema};
-use datafusion_expr::{
-    ColumnarValue, Expr, LogicalPlan, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
-    Signature,
-};
+use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_functions::internal;
+use holdfast_functions::typing;
 use sqlparser::ast;
 use std::sync::Arc;
 
@@ -47,14 +44,10 @@ pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
 }
 
 /// Binds `VALUES (…), (…)`. Each column has the common type of its values.
-pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn bind(catalog: &Catalog, values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     let nothing = DFSchema::empty();
-    let scope = ExprScope {
-        columns: &ColumnResolver::new(&nothing),
-        clause: Clause::Values,
-        pending: None,
-        pos,
-    };
+    let resolver = ColumnResolver::new(&nothing);
+    let scope = ExprScope::new(catalog, &resolver, Clause::Values, pos);
     let width = values.rows.first().map_or(0, |row| row.len());
     if width == 0 {
         return Err(PlanError::new(pos, "VALUES needs a row with a value"));
@@ -78,53 +71,9 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     let input = numbers(values.rows.len(), pos)?;
     let number = Expr::Column(Column::from(input.schema().qualified_field(0)));
     let picks = columns.into_iter().enumerate().map(|(index, column)| {
-        let (column, result) = operator::unify(column, "VALUES")?;
+        let (column, result) = typing::unify(column, "VALUES", catalog.level())?;
         let args = std::iter::once(number.clone()).chain(column.into_iter().map(|value| value.expr));
-        let pick = ScalarUDF::new_from_impl(Pick {
-            result,
-            signature: any_arguments(),
-        });
-        Ok(pick.call(args.collect()).alias(format!("EXPR${index}")))
+        Ok(internal::values_column(result, args.collect()).alias(format!("EXPR${index}")))
     });
     plan::projection(picks.collect::<Result<_>>()?, input).map_err(error::at(pos))
-}
-
-/// `VALUES(number, value 0, value 1, …)`. It is not a `BoundFunction`, which would expand each constant to a column.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct Pick {
-    result: DataType,
-    signature: Signature,
-}
-
-impl ScalarUDFImpl for Pick {
-    fn name(&self) -> &str {
-        "VALUES"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.signature
-    }
-
-    fn return_type(&self, _args: &[DataType]) -> datafusion_common::Result<DataType> {
-        Ok(self.result.clone())
-    }
-
-    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> datafusion_common::Result<ColumnarValue> {
-        let numbers = call.args[0].to_array(call.number_rows)?;
-        if numbers.is_empty() {
-            return Ok(ColumnarValue::Array(new_empty_array(&self.result)));
-        }
-        let mut arrays = Vec::new();
-        let mut indexes = Vec::new();
-        for (row, number) in numbers.as_primitive::<Int64Type>().values().iter().enumerate() {
-            let (array, index) = match &call.args[1 + *number as usize] {
-                ColumnarValue::Scalar(value) => (value.to_array()?, 0),
-                ColumnarValue::Array(values) => (Arc::clone(values), row),
-            };
-            arrays.push(array);
-            indexes.push((row, index));
-        }
-        let arrays: Vec<&dyn Array> = arrays.iter().map(AsRef::as_ref).collect();
-        Ok(ColumnarValue::Array(interleave(&arrays, &indexes)?))
-    }
 }

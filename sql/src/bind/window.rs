@@ -4,12 +4,15 @@
 use super::literal;
 use super::query::Binder;
 use crate::error::{self, PlanError, Pos, Result, did_you_mean, hint};
+use crate::level::PlanLevel;
 use crate::parse::dialect::{PARTITIONED_ARGUMENT, TABLE_ARGUMENT};
+use crate::parse::position::Locate;
 use crate::plan::nodes::window_tvf::{self, LogicalWindowTvf};
 use crate::plan::{self, ExtensionNode, LogicalWindow, WINDOW_COLUMNS, WindowLayout, pushdown};
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan};
+use holdfast_functions::typing::interval;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, Ident};
 
 /// The functions with their arguments.
@@ -178,7 +181,7 @@ fn bind(
         table => binder.named(&data(table, name, pos)?, pos)?,
     };
     let time = descriptor(argument("TIMECOL").ok_or_else(missing)?, name, pos)?;
-    let windows = windows((name, layout), &argument, pos)?;
+    let windows = windows((name, layout), &argument, pos, binder.catalog.level())?;
     let (column, windows) = over(
         windows,
         &input,
@@ -260,8 +263,13 @@ fn windows<'a>(
     (name, layout): (&str, WindowLayout),
     argument: &dyn Fn(&str) -> Option<&'a ast::Expr>,
     pos: Pos,
+    level: PlanLevel,
 ) -> Result<LogicalWindow> {
-    let length = |key: &str| argument(key).map(|e| length(e, name, key, pos)).transpose();
+    let length = |key: &str| {
+        argument(key)
+            .map(|e| length(e, name, key, pos, level))
+            .transpose()
+    };
     if let Some((gap_ms, _)) = length("GAP")? {
         return Ok(LogicalWindow::new(layout, 1, gap_ms, 0));
     }
@@ -274,7 +282,7 @@ fn windows<'a>(
     let (size_ms, size_pos) = length("SIZE")?.ok_or_else(missing)?;
     let slide_ms = length(slide)?.map_or(size_ms, |(slide, _)| slide);
     let offset_ms = match argument("OFFSET") {
-        Some(expr) => millis(expr, name, "OFFSET", pos)?.0,
+        Some(expr) => millis(expr, name, "OFFSET", pos, level)?.0,
         None => 0,
     };
     if size_ms % slide_ms != 0 {
@@ -287,8 +295,14 @@ fn windows<'a>(
 }
 
 /// A size or a slide in milliseconds, and its position.
-pub(super) fn length(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Result<(i64, Pos)> {
-    match millis(expr, name, key, pos)? {
+pub(super) fn length(
+    expr: &ast::Expr,
+    name: &str,
+    key: &str,
+    pos: Pos,
+    level: PlanLevel,
+) -> Result<(i64, Pos)> {
+    match millis(expr, name, key, pos, level)? {
         (..=0, at) => Err(PlanError::new(
             at,
             format!("the {key} of {name} must be positive"),
@@ -298,7 +312,13 @@ pub(super) fn length(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Resul
 }
 
 /// An interval literal in milliseconds, and its position.
-pub(super) fn millis(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Result<(i64, Pos)> {
+pub(super) fn millis(
+    expr: &ast::Expr,
+    name: &str,
+    key: &str,
+    pos: Pos,
+    level: PlanLevel,
+) -> Result<(i64, Pos)> {
     let at = pos.at(expr);
     let (interval, sign) = match expr {
         ast::Expr::Interval(interval) => (interval, 1),
@@ -311,9 +331,9 @@ pub(super) fn millis(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Resul
         },
         _ => return Err(not_an_interval(name, key, at)),
     };
-    let bound = literal::interval(interval, at)?;
+    let bound = literal::interval(interval, at, level)?;
     match bound.as_literal() {
-        Some(ScalarValue::IntervalMonthDayNano(Some(value))) => match literal::interval_parts(value) {
+        Some(ScalarValue::IntervalMonthDayNano(Some(value))) => match interval::parts(value) {
             (0, millis) => Ok((sign * millis, at)),
             _ => Err(PlanError::new(
                 at,

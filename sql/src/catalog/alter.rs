@@ -4,6 +4,7 @@
 use crate::error::{PlanError, Pos, Result, hint};
 use crate::parse::alter::{ColumnPosition, SchemaChange, SchemaElements};
 use crate::parse::ddl::CreateTable;
+use crate::parse::position::Locate;
 use sqlparser::ast::Ident;
 
 impl CreateTable {

@@ -5,6 +5,7 @@
 
 use super::{BindTable, Catalog, CatalogTable, DatabaseName, FullName, Relation, RelationKey};
 use crate::error::{PlanError, Pos, Result, hint};
+use crate::level::PlanLevel;
 use crate::parse::ddl::{CreateTable, TableOption};
 use crate::parse::name::QualifiedName;
 use crate::parse::script::parse;
@@ -87,7 +88,7 @@ pub(crate) struct ExternalCatalogs {
 
 impl ExternalCatalog {
     /// The catalog of these options; `None` if it is not an external one.
-    fn new(name: &str, options: &[TableOption], pos: Pos) -> Result<Option<Self>> {
+    fn new(name: &str, options: &[TableOption], pos: Pos, level: PlanLevel) -> Result<Option<Self>> {
         let option = |key: &str| options.iter().rfind(|option| option.key == key);
         let kind = match option("type")
             .map(|option| option.value.to_lowercase())
@@ -97,7 +98,7 @@ impl ExternalCatalog {
             Some("jdbc") => ExternalKind::Jdbc,
             _ => return Ok(None),
         };
-        if !crate::level::reached(EXTERNAL_CATALOGS) {
+        if !level.reached(EXTERNAL_CATALOGS) {
             let text = format!(
                 "the catalog '{name}' needs feature level {EXTERNAL_CATALOGS}: run `holdfast features enable`, and submit a \
                  new job"
@@ -422,7 +423,7 @@ impl Catalog {
         bind: BindTable,
         pos: Pos,
     ) -> Result<()> {
-        let Some(catalog) = ExternalCatalog::new(name, options, pos)? else {
+        let Some(catalog) = ExternalCatalog::new(name, options, pos, self.level())? else {
             return self
                 .databases
                 .create_catalog(name, if_not_exists, comment, options, pos);
@@ -451,7 +452,7 @@ impl Catalog {
                 );
                 PlanError::new(pos, text)
             };
-            let mut definition = parse_definition(text).map_err(invalid)?;
+            let mut definition = parse_definition(text, self.level()).map_err(invalid)?;
             let full_name = self.databases.full_name(&definition.name).map_err(invalid)?;
             if full_name.database.catalog != name {
                 continue;
@@ -464,7 +465,7 @@ impl Catalog {
                 column: u32::MAX - index,
                 ..pos
             };
-            let table = Arc::new(bind(&definition, full_name.short(), declared).map_err(invalid)?);
+            let table = Arc::new(bind(self, &definition, full_name.short(), declared).map_err(invalid)?);
             self.external.stored.insert(full_name.clone());
             let key = RelationKey {
                 name: full_name,
@@ -548,8 +549,8 @@ impl Catalog {
     }
 }
 
-fn parse_definition(text: &str) -> Result<CreateTable> {
-    let (mut statements, end) = parse(text);
+fn parse_definition(text: &str, level: PlanLevel) -> Result<CreateTable> {
+    let (mut statements, end) = parse(text, level);
     end?;
     if let Some(StatementKind::Define(definition)) = statements.pop().map(|statement| statement.kind)
         && let Definition::CreateTable(table) = *definition

@@ -1,17 +1,12 @@
 //! The functions that a script has defined in SQL, by their names.
-//!
-//! Any expression may call one, and most places that bind expressions have no catalog. Like the [feature level](crate::level),
-//! the functions in scope are therefore a value of the thread that plans the script.
 
 use super::databases::{DatabaseName, Databases, FullName};
-use super::persistent::PersistentCatalogs;
 use crate::error::{PlanError, Result};
 use crate::parse::function::FunctionLifetime;
 use crate::parse::name::QualifiedName;
 use arrow::datatypes::DataType;
 use datafusion_expr::Expr;
 use holdfast_common::limits::SQL_PARTS_MAX;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -59,70 +54,39 @@ impl FunctionKey {
     }
 }
 
-type SharedFunctions = Rc<RefCell<BTreeMap<FunctionKey, Rc<UserFunction>>>>;
-
-/// What a call can name.
-#[derive(Clone)]
-struct FunctionScope {
-    declared: SharedFunctions,
-    current: DatabaseName,
-    persistent: Rc<PersistentCatalogs>,
-}
-
-thread_local! {
-    static IN_SCOPE: RefCell<Option<FunctionScope>> = const { RefCell::new(None) };
-}
-
 /// The functions of one script.
 #[derive(Debug, Default)]
 pub(crate) struct UserFunctions {
-    all: SharedFunctions,
+    all: BTreeMap<FunctionKey, Rc<UserFunction>>,
     /// Of all bodies so far: a few words that call other functions can make many.
     parts: usize,
 }
 
 impl UserFunctions {
-    /// Lets the expressions that this thread binds from now on call these functions and the stored ones.
-    pub(crate) fn enter(&self, databases: &Databases) {
-        IN_SCOPE.set(Some(FunctionScope {
-            declared: Rc::clone(&self.all),
-            current: databases.current.clone(),
-            persistent: Rc::clone(&databases.persistent),
-        }));
-    }
-
-    /// As [`Self::enter`], for the time of `work`.
-    pub(super) fn within<T>(&self, databases: &Databases, work: impl FnOnce() -> T) -> T {
-        let outer = IN_SCOPE.take();
-        self.enter(databases);
-        let done = work();
-        IN_SCOPE.set(outer);
-        done
-    }
-
-    /// The function in scope that a call names. It fails for a stored one that can no longer be bound.
-    pub(crate) fn find(name: &QualifiedName) -> Result<Option<Rc<UserFunction>>> {
+    /// The function that a call names. It fails for a stored one that can no longer be bound.
+    pub(crate) fn find(
+        &self,
+        name: &QualifiedName,
+        databases: &Databases,
+    ) -> Result<Option<Rc<UserFunction>>> {
         use FunctionLifetime::{Permanent, Temporary, TemporarySystem};
-        let Some(scope) = IN_SCOPE.with_borrow(Clone::clone) else {
-            return Ok(None);
-        };
-        let key = |lifetime| FunctionKey::of(name, lifetime, &scope.current);
-        let find = |lifetime| scope.declared.borrow().get(&key(lifetime)?).cloned();
+        let key = |lifetime| FunctionKey::of(name, lifetime, &databases.current);
+        let find = |lifetime| self.all.get(&key(lifetime)?).cloned();
         let declared = [TemporarySystem, Temporary, Permanent].into_iter().find_map(find);
         match key(Permanent).filter(|_| declared.is_none()) {
             Some(FunctionKey {
                 database: Some(database),
                 name,
                 ..
-            }) => scope.persistent.function(&FullName { database, name }),
+            }) => databases.persistent.function(&FullName { database, name }),
             _ => Ok(declared),
         }
     }
 
     /// The names that need no qualifier in a database.
     pub(crate) fn names(&self, database: &DatabaseName) -> Vec<String> {
-        let all = self.all.borrow();
-        let visible = all
+        let visible = self
+            .all
             .keys()
             .filter(|key| key.database.as_ref().is_none_or(|own| own == database));
         visible.map(|key| key.name.clone()).collect()
@@ -144,10 +108,7 @@ impl UserFunctions {
         lifetime: FunctionLifetime,
         databases: &Databases,
     ) -> Result<bool> {
-        Ok(self
-            .all
-            .borrow()
-            .contains_key(&Self::key(name, lifetime, databases)?))
+        Ok(self.all.contains_key(&Self::key(name, lifetime, databases)?))
     }
 
     /// Adds or replaces a function.
@@ -174,7 +135,7 @@ impl UserFunctions {
             );
             return Err(PlanError::new(name.pos, text));
         }
-        self.all.borrow_mut().insert(key, Rc::new(function));
+        self.all.insert(key, Rc::new(function));
         Ok(())
     }
 
@@ -188,7 +149,7 @@ impl UserFunctions {
         use FunctionLifetime::{Permanent, Temporary, TemporarySystem};
         let keys = [lifetime, TemporarySystem, Temporary, Permanent].into_iter();
         let mut keys = keys.filter_map(|lifetime| FunctionKey::of(name, lifetime, &databases.current));
-        keys.any(|key| self.all.borrow_mut().remove(&key).is_some())
+        keys.any(|key| self.all.remove(&key).is_some())
     }
 
     /// Forgets the permanent functions of databases that have been dropped.
@@ -199,6 +160,6 @@ impl UserFunctions {
         let is_kept = |key: &FunctionKey| {
             key.lifetime != FunctionLifetime::Permanent || key.database.iter().all(exists)
         };
-        self.all.borrow_mut().retain(|key, _| is_kept(key));
+        self.all.retain(|key, _| is_kept(key));
     }
 }

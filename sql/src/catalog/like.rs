@@ -2,6 +2,7 @@
 
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable, LikeClause, MergingStrategy};
+use crate::parse::position::Locate;
 use std::collections::{HashMap, HashSet};
 
 /// The definition `own` with what it takes over from `base`.

@@ -18,6 +18,7 @@ pub(crate) use persistent::{FIRST_STORED_LINE, PERSISTENT_TYPE, PersistentCatalo
 pub(crate) use table::{CatalogTable, ScanSource, scanned_table};
 
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
+use crate::level::PlanLevel;
 use crate::parse::ddl::CreateTable;
 use crate::parse::hints::Hints;
 use crate::parse::name::QualifiedName;
@@ -35,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Binds the definition of a table under a name. The caller passes it in, because the binder depends on the catalog.
-pub(crate) type BindTable = fn(&CreateTable, String, Pos) -> Result<CatalogTable>;
+pub(crate) type BindTable = fn(&Catalog, &CreateTable, String, Pos) -> Result<CatalogTable>;
 
 /// What a name refers to.
 #[derive(Debug, Clone)]
@@ -78,6 +79,18 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
+    /// An empty catalog for a script of this level.
+    pub(crate) fn at(level: PlanLevel) -> Self {
+        let mut catalog = Self::default();
+        catalog.databases.persistent = PersistentCatalogs::at(level).into();
+        catalog
+    }
+
+    /// The level at which the script is planned.
+    pub(crate) fn level(&self) -> PlanLevel {
+        self.databases.persistent.level
+    }
+
     /// The relation of a name; of two, the one that is `temporary` or not.
     fn find(&self, name: &QualifiedName, temporary: bool) -> Result<Option<(&RelationKey, &Relation)>> {
         let name = self.databases.full_name(name)?;
@@ -168,7 +181,7 @@ impl Catalog {
         let table = match self.hints.take(&name.last) {
             Some(options) => {
                 self.completed.borrow_mut().insert(table.declared);
-                Arc::new(table.hinted(options))
+                Arc::new(table.hinted(options, self.level()))
             }
             None => Arc::clone(table),
         };
@@ -244,7 +257,7 @@ impl Catalog {
         };
         definition = self.without_like(definition, pos)?;
         let properties = self.external.adopt(&key, &mut definition)?;
-        let table = Arc::new(bind(&definition, key.name.short(), pos)?);
+        let table = Arc::new(bind(self, &definition, key.name.short(), pos)?);
         self.built_on
             .insert(key.clone(), self.databases.persistent.dependencies());
         if let Some(properties) = properties {
@@ -407,10 +420,11 @@ impl Catalog {
         let mut definition = CreateTable::clone(&definition);
         change(&mut definition);
         self.count_copy(&definition, name.pos)?;
-        let table = Arc::new(bind(&definition, key.name.short(), declared)?);
+        let table = Arc::new(bind(self, &definition, key.name.short(), declared)?);
+        let level = self.level();
         for relation in self.relations.values_mut() {
             if let Relation::View { plan, .. } = relation {
-                *plan = Arc::new(reading(plan, &table, name.pos)?);
+                *plan = Arc::new(reading(plan, &table, name.pos, level)?);
             }
         }
         let definition = Arc::new(definition);
@@ -455,12 +469,12 @@ fn taken_already(name: &QualifiedName) -> PlanError {
 }
 
 /// A view's plan that reads `table` where it read the table's earlier definition.
-fn reading(plan: &LogicalPlan, table: &CatalogTable, pos: Pos) -> Result<LogicalPlan> {
+fn reading(plan: &LogicalPlan, table: &CatalogTable, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
     let replaced = plan.clone().transform(|mut node| {
         if let LogicalPlan::TableScan(scan) = &mut node
             && let Some(old) = scanned_table(&scan.source).filter(|old| old.declared == table.declared)
         {
-            scan.source = Arc::new(ScanSource(Arc::new(table.hinted(&old.hint))));
+            scan.source = Arc::new(ScanSource(Arc::new(table.hinted(&old.hint, level))));
             return Ok(Transformed::yes(node));
         }
         Ok(Transformed::no(node))

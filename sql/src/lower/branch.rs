@@ -6,7 +6,7 @@ use super::dag::{DagNode, Exchange};
 use super::retractions::OperatorLineage;
 use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::physical::{self, Compiler};
+use crate::physical::Compiler;
 use crate::plan::{self, LogicalWindow, WINDOW_COLUMNS};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -14,6 +14,7 @@ use datafusion_common::{Column, DFSchema};
 use datafusion_expr::utils::conjunction;
 use datafusion_expr::{Expr, ExprSchemable};
 use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAssignSpec};
+use holdfast_functions::typing;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -313,6 +314,6 @@ pub(super) fn ordered_conjunction(filters: Vec<Expr>) -> Option<Expr> {
     let (fallible, safe): (Vec<Expr>, Vec<Expr>) = filters
         .into_iter()
         .filter(|f| !always(f))
-        .partition(physical::fallible);
+        .partition(typing::fallible);
     conjunction(safe.into_iter().chain(fallible))
 }

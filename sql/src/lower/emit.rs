@@ -7,7 +7,7 @@ use super::Lowering;
 use super::nodes::session_window;
 use crate::bind::insert::BoundInsert;
 use crate::error::{PlanError, Pos, Result};
-use crate::level;
+use crate::level::PlanLevel;
 use crate::plan::nodes::window_aggregate::can_fire;
 use crate::warning::PlanWarning;
 use datafusion_expr::Aggregate;
@@ -30,9 +30,9 @@ pub(super) struct EmitStrategy {
 
 impl EmitStrategy {
     /// `pos` is that of the job.
-    pub(super) fn of(config: &Configuration, pos: Pos) -> Result<Self> {
+    pub(super) fn of(config: &Configuration, pos: Pos, level: PlanLevel) -> Result<Self> {
         let mut strategy = Self::default();
-        if !level::reached(EVENT_TIME_SQL) {
+        if !level.reached(EVENT_TIME_SQL) {
             return Ok(strategy);
         }
         let millis = |option: &ConfigOption<Duration>| -> Result<Option<i64>> {

@@ -6,12 +6,13 @@
 use super::dag::{Dag, Exchange};
 use super::retractions::OperatorLineage;
 use crate::columns::ColumnResolver;
-use crate::functions::BoundFunction;
+use crate::level::PlanLevel;
 use crate::plan::is_injective;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::operator::{ForwardedDeletes, OperatorSpec};
+use holdfast_functions::BoundFunction;
 use std::sync::Arc;
 
 /// A side of a join that the sink's key passes.
@@ -22,7 +23,7 @@ struct ForwardingSide {
 }
 
 /// Sets `forwards_deletes` in the joins before all sinks for which `takes_upserts` is true.
-pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool) {
+pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool, level: PlanLevel) {
     for id in 0..dag.nodes.len() {
         let OperatorSpec::Sink(table) = &dag.nodes[id].spec else {
             continue;
@@ -30,7 +31,7 @@ pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool) {
         if table.primary_key.is_empty() || !takes_upserts(table) {
             continue;
         }
-        for side_of_join in trace(dag, id, table.primary_key.clone()).unwrap_or_default() {
+        for side_of_join in trace(dag, id, table.primary_key.clone(), level).unwrap_or_default() {
             if let OperatorSpec::Join(join) = &mut dag.nodes[side_of_join.join].spec {
                 join.sides[side_of_join.side].forwards_deletes = Some(side_of_join.deletes);
             }
@@ -39,7 +40,7 @@ pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool) {
 }
 
 /// Follows a sink's key upstream to an operator in whose rows it is unique; `None` if there is none.
-fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<ForwardingSide>> {
+fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>, level: PlanLevel) -> Option<Vec<ForwardingSide>> {
     let mut sides = Vec::new();
     let mut inputs = &dag.nodes[sink].inputs[..];
     let mut is_only_reader = true;
@@ -59,7 +60,9 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<ForwardingSi
                 pads &= !rejects_nulls(columns, &key);
                 let schema = DFSchema::try_from(Arc::clone(input_schema()?)).ok()?;
                 let input = ColumnResolver::new(&schema);
-                let copied = key.iter().map(|column| copied_column(&columns[*column], &input));
+                let copied = key
+                    .iter()
+                    .map(|column| copied_column(&columns[*column], &input, level));
                 key = copied.collect::<Option<_>>()?;
             }
             OperatorSpec::Join(join) if join.time.is_none() => {
@@ -107,11 +110,11 @@ fn rejects_nulls(columns: &[Expr], key: &[usize]) -> bool {
 }
 
 /// The input's column that an expression copies. A check for NULL or a cast without loss is still a copy.
-fn copied_column(expr: &Expr, input: &ColumnResolver<'_>) -> Option<usize> {
+fn copied_column(expr: &Expr, input: &ColumnResolver<'_>, level: PlanLevel) -> Option<usize> {
     match expr {
         Expr::Column(column) => input.index_of(column),
-        Expr::ScalarFunction(call) if is_injective(expr, &call.args, input) => {
-            copied_column(&call.args[0], input)
+        Expr::ScalarFunction(call) if is_injective(expr, &call.args, input, level) => {
+            copied_column(&call.args[0], input, level)
         }
         _ => None,
     }

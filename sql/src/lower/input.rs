@@ -5,6 +5,7 @@ use super::branch::{Branch, Upstream, distinct_names, substitute};
 use super::dag::{DagNode, Exchange};
 use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
+use crate::level::PlanLevel;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, lit};
 use holdfast_dataflow::operator::OperatorSpec;
@@ -92,9 +93,14 @@ impl Lowering<'_> {
 }
 
 /// A value over `plan` in the form that `as_key` gives to its type.
-pub(super) fn key(value: &Expr, plan: &LogicalPlan, as_key: fn(Expr, &DataType) -> Expr) -> Expr {
+pub(super) fn key(
+    value: &Expr,
+    plan: &LogicalPlan,
+    as_key: fn(Expr, &DataType, PlanLevel) -> Expr,
+    level: PlanLevel,
+) -> Expr {
     match value.get_type(plan.schema()) {
-        Ok(ty) => as_key(value.clone(), &ty),
+        Ok(ty) => as_key(value.clone(), &ty, level),
         Err(_) => value.clone(),
     }
 }

@@ -17,6 +17,7 @@ mod sink;
 
 use crate::bind::insert::BoundInsert;
 use crate::error::{PlanError, PlanErrorKind, Pos, Result};
+use crate::level::PlanLevel;
 use crate::settings;
 use crate::warning::PlanWarning;
 use dag::Dag;
@@ -33,6 +34,7 @@ use sink::SinkPath;
 
 /// Builds the operators of a job.
 struct Lowering<'a> {
+    level: PlanLevel,
     registry: &'a dyn ConnectorRegistry,
     dag: Dag,
     read: ReadColumns,
@@ -56,6 +58,7 @@ pub(crate) fn lower(
     config: &Configuration,
     registry: &dyn ConnectorRegistry,
     warnings: &mut Vec<PlanWarning>,
+    level: PlanLevel,
 ) -> Result<JobGraph> {
     let parallelism = match config
         .get_optional(&options::PARALLELISM_OVERRIDE)
@@ -90,7 +93,7 @@ pub(crate) fn lower(
     let zone = Zone::of(config).map_err(|reason| {
         PlanError::of_kind(PlanErrorKind::Configuration, Pos::default(), reason.to_string()).caused_by(reason)
     })?;
-    let is_batch = batch::is_batch(&inserts, config, registry)?;
+    let is_batch = batch::is_batch(&inserts, config, registry, level)?;
     if !is_batch {
         inserts.iter().try_for_each(batch::check_streaming)?;
     }
@@ -98,11 +101,12 @@ pub(crate) fn lower(
     let mut plans = Vec::new();
     let mut read = ReadColumns::new();
     for insert in inserts {
-        let plan = rewrite::rewrite(insert.plan, zone, &mut known_calls, insert.pos)?;
+        let plan = rewrite::rewrite(insert.plan, zone, &mut known_calls, insert.pos, level)?;
         reads::collect_reads(&mut read, &plan, insert.pos)?;
         plans.push(BoundInsert { plan, ..insert });
     }
     let mut lowering = Lowering {
+        level,
         registry,
         dag: Dag::default(),
         read,
@@ -112,7 +116,7 @@ pub(crate) fn lower(
             false => ExecOptions::of(config)?,
         },
         emit: match plans.first().filter(|_| !is_batch) {
-            Some(first) => EmitStrategy::of(config, first.pos)?,
+            Some(first) => EmitStrategy::of(config, first.pos, level)?,
             None => EmitStrategy::default(),
         },
         path: SinkPath::ByValue,
@@ -121,7 +125,7 @@ pub(crate) fn lower(
         emits_final_rows: false,
     };
     for insert in &plans {
-        check_connector_level(registry, &insert.table)?;
+        check_connector_level(registry, &insert.table, level)?;
         lowering.insert_with_firing(insert)?;
     }
     warnings.append(&mut lowering.emit.warnings);
@@ -132,10 +136,10 @@ pub(crate) fn lower(
             .sink(table)
             .is_ok_and(|sink| sink.changelog() == Changelog::Upsert)
     };
-    forwarded_deletes::mark(&mut dag, takes_upserts);
-    retractions::choose_rules(&mut dag)?;
+    forwarded_deletes::mark(&mut dag, takes_upserts, level);
+    retractions::choose_rules(&mut dag, level)?;
     nodes::session_window::check_append_only(&dag)?;
-    let settings = settings::job_settings(config);
+    let settings = settings::job_settings(config, level);
     let mut graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
     graph.attach_descriptors(registry);
     check_dead_letter_tables(&graph, registry)?;
@@ -146,15 +150,11 @@ pub(crate) fn lower(
 fn check_connector_level(
     registry: &dyn ConnectorRegistry,
     table: &crate::catalog::CatalogTable,
+    level: PlanLevel,
 ) -> Result<()> {
-    let level = holdfast_dataflow::descriptor::descriptor_of(registry, &table.spec).feature_level;
-    if crate::level::reached(level) {
-        return Ok(());
-    }
-    let connector = &table.spec.connector;
-    let advice = "upgrade all processes, then run `holdfast features enable`";
-    let text = format!("the connector '{connector}' needs feature level {level}: {advice}");
-    Err(PlanError::new(table.with_pos, text))
+    let needed = holdfast_dataflow::descriptor::descriptor_of(registry, &table.spec).feature_level;
+    let connector = format!("the connector '{}'", table.spec.connector);
+    level.require(needed, &connector, table.with_pos)
 }
 
 /// Their connectors accept them as sinks.

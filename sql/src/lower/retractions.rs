@@ -8,6 +8,7 @@ use super::branch::ordered_conjunction;
 use super::dag::{Dag, DagNode};
 use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
+use crate::level::PlanLevel;
 use crate::physical::Compiler;
 use crate::plan::UpsertKey;
 use datafusion_common::DFSchema;
@@ -75,10 +76,10 @@ struct RetractionNeeds {
 }
 
 /// The rule of each operator of the graph.
-pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
+pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
     let mut changes: Vec<ChangelogTraits> = Vec::with_capacity(dag.nodes.len());
     for id in 0..dag.nodes.len() {
-        changes.push(changes_of(dag, id, &changes)?);
+        changes.push(changes_of(dag, id, &changes, level)?);
     }
     let mut needs = vec![RetractionNeeds::default(); dag.nodes.len()];
     for id in (0..dag.nodes.len()).rev() {
@@ -205,7 +206,12 @@ fn input_schema(dag: &Dag, id: usize, pos: Pos) -> Result<DFSchema> {
     DFSchema::try_from(Arc::clone(&input.schema)).map_err(error::at(pos))
 }
 
-fn changes_of(dag: &Dag, id: usize, changes: &[ChangelogTraits]) -> Result<ChangelogTraits> {
+fn changes_of(
+    dag: &Dag,
+    id: usize,
+    changes: &[ChangelogTraits],
+    level: PlanLevel,
+) -> Result<ChangelogTraits> {
     let node = &dag.nodes[id];
     let width = node.schema.fields().len();
     let input = ChangelogTraits {
@@ -243,7 +249,7 @@ fn changes_of(dag: &Dag, id: usize, changes: &[ChangelogTraits]) -> Result<Chang
                 .iter()
                 .all(|filter| key.determines(filter, &input_columns));
             ChangelogTraits {
-                key: Some(key.projected(columns, &input_columns)),
+                key: Some(key.projected(columns, &input_columns, level)),
                 only_updates: input.only_updates && !filters_values,
                 filters_values,
                 ..input

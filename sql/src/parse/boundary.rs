@@ -2,7 +2,9 @@
 
 use super::characters;
 use super::dialect::FlinkDialect;
+use super::position::pos_of;
 use super::script::ByteOffsets;
+use crate::level::PlanLevel;
 use sqlparser::tokenizer::{Token, Tokenizer};
 
 /// How far a text has come.
@@ -19,7 +21,7 @@ pub enum Boundary {
 /// Finds the end of the first statement: its semicolon, or for a statement set the one after END.
 #[must_use]
 pub fn boundary(text: &str) -> Boundary {
-    let Ok(plain) = characters::read(text) else {
+    let Ok(plain) = characters::read(text, PlanLevel::default()) else {
         // The parser names the character, once the user has finished.
         return match text.trim_end().ends_with(';') {
             true => Boundary::After(text.len()),
@@ -40,7 +42,7 @@ pub fn boundary(text: &str) -> Boundary {
         in_set |= is(at, "STATEMENT") && is(at + 1, "SET");
         let ends_set = || at >= 2 && is(at - 1, "END") && (is(at - 2, ";") || is(at - 2, "BEGIN"));
         if token.token == Token::SemiColon && (!in_set || ends_set()) {
-            let characters = ByteOffsets::of(&plain).character(token.span.end.into());
+            let characters = ByteOffsets::of(&plain).character(pos_of(token.span.end));
             return Boundary::After(text.chars().take(characters).map(char::len_utf8).sum());
         }
     }

@@ -268,7 +268,8 @@ impl ScriptParser<'_> {
         let if_exists = self.if_exists();
         let name = self.name()?;
         if is_view && !if_exists && self.take_words(&["AS"]) {
-            crate::level::require_patterns_and_functions("ALTER VIEW ... AS", pos)?;
+            self.level
+                .require_patterns_and_functions("ALTER VIEW ... AS", pos)?;
             return Ok(StatementKind::AlterView(Box::new(self.view_query(name)?)));
         }
         let change = if self.take_words(&["RENAME", "TO"]) {
@@ -278,7 +279,8 @@ impl ScriptParser<'_> {
         } else if self.take_words(&["RESET"]) {
             Alteration::Reset(self.list(|script| script.string("an option's name in single quotes"))?)
         } else if let Some(change) = super::alter::schema_change(self, &name)? {
-            crate::level::require_patterns_and_functions("changing a table's schema", pos)?;
+            self.level
+                .require_patterns_and_functions("changing a table's schema", pos)?;
             Alteration::Schema(change)
         } else {
             return Err(self.rejection(self.pos(), "ALTER ...", "ADD, MODIFY, DROP, RENAME, SET or RESET"));

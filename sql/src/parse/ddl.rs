@@ -3,8 +3,9 @@
 use super::distribution::{self, TableDistribution};
 use super::name::QualifiedName;
 use super::script::ScriptParser;
+use super::sql_type;
 use crate::error::{PlanError, Pos, Result};
-use crate::types::{self, SqlType};
+use crate::types::SqlType;
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::tokenizer::Token;
 use std::collections::{BTreeMap, HashSet};
@@ -342,7 +343,7 @@ fn column(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> 
 pub(super) fn data_type(script: &mut ScriptParser<'_>) -> Result<SqlType> {
     let pos = script.pos();
     let ty = super::data_type::read(&mut script.parser);
-    types::from_ast(&script.lift(ty)?, pos)
+    sql_type::from_ast(&script.lift(ty)?, pos, script.level)
 }
 
 /// `WITH (options)`, if it is there.

@@ -4,6 +4,7 @@ use super::dialect::FlinkDialect;
 use super::name::QualifiedName;
 use super::script::ScriptParser;
 use crate::error::{PlanError, Pos, Result};
+use crate::parse::position::pos_of;
 use crate::types::SqlType;
 use sqlparser::ast::{Expr, Ident, SelectItem, SetExpr};
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer};
@@ -211,7 +212,7 @@ fn body_tokens(string: &TokenWithSpan) -> Result<Vec<TokenWithSpan>> {
     };
     let tokens = Tokenizer::new(&FlinkDialect::default(), text).tokenize_with_location();
     let mut tokens = tokens
-        .map_err(|e| PlanError::syntax(moved(e.location).into(), format!("syntax error: {}", e.message)))?;
+        .map_err(|e| PlanError::syntax(pos_of(moved(e.location)), format!("syntax error: {}", e.message)))?;
     while tokens
         .pop_if(|last| matches!(last.token, Token::Whitespace(_) | Token::SemiColon))
         .is_some()

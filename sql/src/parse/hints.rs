@@ -3,6 +3,7 @@
 
 use super::ddl::TableOption;
 use super::dialect::FlinkDialect;
+use super::position::pos_of;
 use crate::error::{PlanError, Pos, Result, hint};
 use holdfast_common::config::ConfigValue;
 use sqlparser::ast::Ident;
@@ -35,7 +36,7 @@ impl Hints {
         for token in tokens {
             match &token.token {
                 Token::Whitespace(Whitespace::MultiLineComment(text)) if text.starts_with('+') => {
-                    let pos = token.span.start.into();
+                    let pos = pos_of(token.span.start);
                     hints.read(&text[1..], behind, pos).ok_or_else(|| {
                         PlanError::syntax(
                             pos,
@@ -44,7 +45,7 @@ impl Hints {
                     })?;
                 }
                 Token::Whitespace(_) => {}
-                _ => behind = token.span.end.into(),
+                _ => behind = pos_of(token.span.end),
             }
         }
         Ok(hints)
@@ -89,7 +90,7 @@ impl Hints {
 
     /// The options that follow a table's name.
     pub(crate) fn take(&self, name: &Ident) -> Option<&[TableOption]> {
-        let hint = self.options.get(&name.span.end.into())?;
+        let hint = self.options.get(&pos_of(name.span.end))?;
         hint.taken.set(true);
         Some(&hint.options)
     }

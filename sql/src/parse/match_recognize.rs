@@ -7,6 +7,7 @@
 //! | `SKIP TO variable` | `SKIP TO LAST variable` |
 //! | `FINAL f(…)`, `RUNNING f(…)` | `f(…)`: with one row per match they are the same |
 
+use super::position::pos_of;
 use crate::error::{PlanError, Result};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -74,7 +75,7 @@ impl PatternRewrite<'_> {
         let follows_bracket = *self.token(at - 1) == Token::RParen;
         if follows_bracket && self.is(at, "SUBSET") && *self.token(at + 2) == Token::Eq {
             return Err(PlanError::unsupported(
-                self.tokens[at].1.span.start.into(),
+                pos_of(self.tokens[at].1.span.start),
                 "SUBSET in MATCH_RECOGNIZE",
                 "name each pattern variable, or leave the variable out to read all rows of the match",
             ));

@@ -1,5 +1,6 @@
 //! Names with their qualifiers: `catalog.database.table`.
 
+use super::position::Locate;
 use crate::error::{PlanError, Pos, Result};
 use sqlparser::ast::{Ident, ObjectName};
 use std::fmt;

@@ -2,7 +2,8 @@
 //! chain of operators into a tree as deep as the chain is long; walking or dropping that tree recurses too. This check does
 //! not, so it is safe even if the whole script is one chain.
 
-use crate::error::{PlanError, Pos, Result};
+use super::position::{parser_error, pos_of};
+use crate::error::{PlanError, Result};
 use holdfast_common::limits::{SQL_CHAIN_MAX, SQL_NESTING_MAX};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::ParserError;
@@ -143,10 +144,10 @@ pub(super) fn check(tokens: &[TokenWithSpan]) -> Result<()> {
     reject_uncounted(&tokens)?;
     let mut depth = Depth::default();
     for token in tokens {
-        let pos = Pos::from(token.span.start);
+        let pos = pos_of(token.span.start);
         depth.add(&token.token);
         if depth.nesting() > SQL_NESTING_MAX {
-            return Err(PlanError::parser(ParserError::RecursionLimitExceeded, pos));
+            return Err(parser_error(ParserError::RecursionLimitExceeded, pos));
         }
         if depth.tree() > SQL_CHAIN_MAX {
             return Err(PlanError::syntax(
@@ -170,7 +171,7 @@ fn reject_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
         };
         if is(&first.token, Keyword::INTERVAL) && is(&second.token, Keyword::INTERVAL) {
             return Err(PlanError::syntax(
-                second.span.start.into(),
+                pos_of(second.span.start),
                 "syntax error: expected a value after INTERVAL, found INTERVAL",
             ));
         }
@@ -182,9 +183,9 @@ fn reject_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
             };
         }
         if arrays > SQL_NESTING_MAX {
-            return Err(PlanError::parser(
+            return Err(parser_error(
                 ParserError::RecursionLimitExceeded,
-                first.span.start.into(),
+                pos_of(first.span.start),
             ));
         }
     }

@@ -3,9 +3,11 @@
 use super::dialect::FlinkDialect;
 use super::hints::Hints;
 use super::name::{self, QualifiedName};
+use super::position::{Locate, parser_error, pos_of};
 use super::statement::{Insert, OnConflict, Statement, StatementKind};
 use super::{characters, nesting, timestamp_ltz, unsupported};
 use crate::error::{PlanError, Pos, Result};
+use crate::level::PlanLevel;
 use holdfast_common::limits::SQL_RETRIES_MAX;
 use sqlparser::ast::{Expr, Ident, Query};
 use sqlparser::parser::{Parser, ParserError};
@@ -17,28 +19,29 @@ pub(crate) struct ScriptParser<'a> {
     offsets: ByteOffsets,
     end: Pos,
     dialect: &'a FlinkDialect,
+    pub(super) level: PlanLevel,
     pub(crate) parser: Parser<'a>,
 }
 
 /// All statements of a script up to the first that cannot be read, and why that one cannot.
-pub(crate) fn parse(text: &str) -> (Vec<Statement>, Result<()>) {
+pub(crate) fn parse(text: &str, level: PlanLevel) -> (Vec<Statement>, Result<()>) {
     let mut statements = Vec::new();
-    let end = read(text, 0, &mut statements);
+    let end = read(text, 0, &mut statements, level);
     (statements, end)
 }
 
 /// All statements of a text, with the positions that they would have after so many empty lines.
-pub(crate) fn parse_after(lines_before: u32, text: &str) -> Result<Vec<Statement>> {
+pub(crate) fn parse_after(lines_before: u32, text: &str, level: PlanLevel) -> Result<Vec<Statement>> {
     let mut statements = Vec::new();
-    read(text, lines_before, &mut statements).map(|()| statements)
+    read(text, lines_before, &mut statements, level).map(|()| statements)
 }
 
-fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>) -> Result<()> {
+fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>, level: PlanLevel) -> Result<()> {
     let dialect = FlinkDialect::default();
-    let text = &*characters::read(text)?;
+    let text = &*characters::read(text, level)?;
     let mut tokens = Tokenizer::new(&dialect, text)
         .tokenize_with_location()
-        .map_err(|e| PlanError::syntax(e.location.into(), format!("syntax error: {}", e.message)))?;
+        .map_err(|e| PlanError::syntax(pos_of(e.location), format!("syntax error: {}", e.message)))?;
     for token in &mut tokens {
         token.span.start.line += u64::from(lines_before);
         token.span.end.line += u64::from(lines_before);
@@ -58,7 +61,7 @@ fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>) -> Resul
         .iter()
         .rev()
         .find(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF))
-        .map_or(Pos::default(), |t| t.span.end.into());
+        .map_or(Pos::default(), |t| pos_of(t.span.end));
     let parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut script = ScriptParser {
         text,
@@ -68,6 +71,7 @@ fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>) -> Resul
         },
         end,
         dialect: &dialect,
+        level,
         parser,
     };
     loop {
@@ -88,7 +92,7 @@ fn read(text: &str, lines_before: u32, statements: &mut Vec<Statement>) -> Resul
 
 fn reject_foreign_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
     for token in tokens {
-        let pos = token.span.start.into();
+        let pos = pos_of(token.span.start);
         match &token.token {
             Token::DoubleQuotedString(text) => {
                 return Err(PlanError::syntax(
@@ -121,7 +125,7 @@ impl<'a> ScriptParser<'a> {
                 self.pos(),
                 "syntax error: this expression has an error in a deeply nested part; rewrite it with less nesting",
             ),
-            e => PlanError::parser(e, self.pos()),
+            e => parser_error(e, self.pos()),
         })
     }
 
@@ -219,7 +223,7 @@ impl<'a> ScriptParser<'a> {
     pub(super) fn text_since(&self, start: Pos) -> &'a str {
         let mut read = (0..self.parser.index()).rev().map(|at| self.parser.token_at(at));
         let last = read.find(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF));
-        let end = last.map_or(start, |token| token.span.end.into());
+        let end = last.map_or(start, |token| pos_of(token.span.end));
         self.text
             .get(self.offsets.byte(start)..self.offsets.byte(end))
             .unwrap_or_default()
@@ -237,7 +241,7 @@ impl<'a> ScriptParser<'a> {
             .last();
         hint.and_then(|hint| {
             self.text
-                .get(self.offsets.byte(start)..self.offsets.byte(hint.span.end.into()))
+                .get(self.offsets.byte(start)..self.offsets.byte(pos_of(hint.span.end)))
         })
         .unwrap_or_else(|| self.text_since(start))
     }

@@ -1,6 +1,7 @@
 //! Recognises Flink syntax that the parser lacks, so that the error names the unsupported feature instead of a later token.
 
 use super::dialect::FlinkDialect;
+use super::position::pos_of;
 use crate::error::{PlanError, Pos};
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
@@ -24,7 +25,7 @@ pub(super) fn before(text: &str, start: Pos, error: PlanError) -> PlanError {
         line: error.line,
         column: error.column,
     };
-    let pos = |token: &TokenWithSpan| Pos::from(token.span.start);
+    let pos = |token: &TokenWithSpan| pos_of(token.span.start);
     let tokens: Vec<&TokenWithSpan> = tokens
         .iter()
         .filter(|token| !matches!(token.token, Token::Whitespace(_)) && pos(token) >= start)

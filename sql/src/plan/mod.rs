@@ -116,7 +116,7 @@ pub(crate) fn plain_column(expr: &Expr) -> Option<&Column> {
     match expr {
         Expr::Column(column) => Some(column),
         Expr::Alias(alias) => plain_column(&alias.expr),
-        _ => plain_column(crate::functions::cast::widened_value(expr)?),
+        _ => plain_column(holdfast_functions::cast::widened_value(expr)?),
     }
 }
 

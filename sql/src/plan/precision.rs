@@ -4,24 +4,24 @@
 
 use super::ColumnLineage;
 use super::nodes::match_recognize::MatchReference;
-use crate::bind::nested::MapLookup;
 use crate::catalog::CatalogTable;
 use crate::error::{self, Pos, Result};
-use crate::functions::scalar::temporal::arithmetic::AddedToDate;
-use crate::functions::{BoundFunction, cast, time_text};
-use crate::level;
+use crate::level::PlanLevel;
 use crate::members::{self, greatest};
 use crate::types::{self, Length};
 use arrow::datatypes::DataType;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::{Expr, LogicalPlan};
+use holdfast_functions::scalar::temporal::arithmetic::AddedToDate;
+use holdfast_functions::typing::nested::MapLookup;
+use holdfast_functions::{BoundFunction, cast, time_text};
 use std::cell::RefCell;
 use std::collections::HashMap;
 
 /// A plan as it was bound, before constants are folded.
-pub(crate) fn plan(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
-    if !level::has_exact_expressions() {
+pub(crate) fn plan(plan: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
+    if !level.has_exact_expressions() {
         return Ok(plan);
     }
     let annotated = plan.transform_up(|node| {
@@ -32,8 +32,8 @@ pub(crate) fn plan(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
 }
 
 /// A computed column of a table.
-pub(crate) fn computed(expr: Expr, table: &CatalogTable, pos: Pos) -> Result<Expr> {
-    if !level::has_exact_expressions() {
+pub(crate) fn computed(expr: Expr, table: &CatalogTable, pos: Pos, level: PlanLevel) -> Result<Expr> {
+    if !level.has_exact_expressions() {
         return Ok(expr);
     }
     let annotated = annotate_casts(expr, &|column| declared(table, &column.name));
@@ -42,10 +42,10 @@ pub(crate) fn computed(expr: Expr, table: &CatalogTable, pos: Pos) -> Result<Exp
 
 /// Whether a value over the columns of `input` may be declared with another precision than its Arrow type has. Without a
 /// plan, any column may be.
-pub(crate) fn is_declared(value: &Expr, input: Option<&LogicalPlan>) -> bool {
+pub(crate) fn is_declared(value: &Expr, input: Option<&LogicalPlan>, level: PlanLevel) -> bool {
     let of_column =
         |column: &Column| input.map_or(Some(Length::Digits(0)), |input| in_inputs([input], column));
-    level::has_exact_expressions() && digits(value, &of_column).is_some()
+    level.has_exact_expressions() && digits(value, &of_column).is_some()
 }
 
 /// The declared precision of a value over the columns of `input`; `None` if it is that of its Arrow type.

@@ -1,10 +1,10 @@
 //! Analysis of conditions: their conjuncts, their equalities, and whether they reject NULL.
 
-use crate::functions::BoundFunction;
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::BinaryExpr;
 use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, Operator};
+use holdfast_functions::BoundFunction;
 
 /// The conditions that AND joins. BETWEEN is two of them, and TRUE is none.
 pub(crate) fn conjuncts(condition: Expr) -> Vec<Expr> {

@@ -2,8 +2,8 @@
 
 use super::{ExtensionNode, LogicalNode, LogicalWindow, WindowBound, node, plain_column};
 use crate::columns::ColumnResolver;
-use crate::functions::nondeterministic::NonDeterministic;
 use datafusion_expr::{Expr, LogicalPlan};
+use holdfast_functions::nondeterministic::NonDeterministic;
 
 /// The event-time attributes and window bounds among a plan's columns.
 #[derive(Debug, Clone, Default)]

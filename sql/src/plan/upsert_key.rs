@@ -2,14 +2,15 @@
 //! `-U` is followed by a `+U` or a `-D` of the same values. A consumer with that key can skip `-U`.
 
 use crate::columns::ColumnResolver;
-use crate::functions::BoundFunction;
-use crate::functions::nondeterministic::NonDeterministic;
+use crate::level::PlanLevel;
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::operator::WindowOutput;
+use holdfast_functions::BoundFunction;
+use holdfast_functions::nondeterministic::NonDeterministic;
 
 /// What deriving an upsert key needs beside the plan.
 #[derive(Clone, Copy)]
@@ -20,6 +21,8 @@ pub(crate) struct KeyContext<'a> {
     pub allows_filters: bool,
     /// Whether group windows fire early or late, and so update their results.
     pub fires_windows: bool,
+    /// It decides which casts keep a key.
+    pub level: PlanLevel,
 }
 
 /// The upsert key of an updating plan, if it is certain to have one.
@@ -100,14 +103,20 @@ impl UpsertKey {
 
     /// Whether an expression depends on the key alone.
     pub(crate) fn determines(&self, expr: &Expr, input: &ColumnResolver<'_>) -> bool {
-        self.role(expr, input) != KeyRole::Free
+        let is_fixed = |column| {
+            input
+                .index_of(column)
+                .is_some_and(|index| self.roles[index] != KeyRole::Free)
+        };
+        let is_random = expr.exists(|part| Ok(NonDeterministic::of(part).is_some()));
+        expr.column_refs().into_iter().all(is_fixed) && !is_random.unwrap_or(true)
     }
 
     /// The key after a projection.
-    pub(crate) fn projected(&self, exprs: &[Expr], input: &ColumnResolver<'_>) -> Self {
+    pub(crate) fn projected(&self, exprs: &[Expr], input: &ColumnResolver<'_>, level: PlanLevel) -> Self {
         UpsertKey {
             parts: self.parts,
-            roles: exprs.iter().map(|expr| self.role(expr, input)).collect(),
+            roles: exprs.iter().map(|expr| self.role(expr, input, level)).collect(),
         }
     }
 
@@ -125,7 +134,7 @@ impl UpsertKey {
         self
     }
 
-    fn role(&self, expr: &Expr, input: &ColumnResolver<'_>) -> KeyRole {
+    fn role(&self, expr: &Expr, input: &ColumnResolver<'_>, level: PlanLevel) -> KeyRole {
         let of = |column| {
             input
                 .index_of(column)
@@ -133,30 +142,18 @@ impl UpsertKey {
         };
         match expr {
             Expr::Column(column) => of(column),
-            Expr::Alias(alias) => self.role(&alias.expr, input),
-            Expr::ScalarFunction(call) if is_injective(expr, &call.args, input) => {
-                self.role(&call.args[0], input)
+            Expr::Alias(alias) => self.role(&alias.expr, input, level),
+            Expr::ScalarFunction(call) if is_injective(expr, &call.args, input, level) => {
+                self.role(&call.args[0], input, level)
             }
-            _ if expr
-                .column_refs()
-                .into_iter()
-                .any(|column| of(column) == KeyRole::Free) =>
-            {
-                KeyRole::Free
-            }
-            _ if expr
-                .exists(|part| Ok(NonDeterministic::of(part).is_some()))
-                .unwrap_or(true) =>
-            {
-                KeyRole::Free
-            }
-            _ => KeyRole::Fixed,
+            _ if self.determines(expr, input) => KeyRole::Fixed,
+            _ => KeyRole::Free,
         }
     }
 }
 
 /// Whether a call has different results for different arguments.
-pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_>) -> bool {
+pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_>, level: PlanLevel) -> bool {
     let (Some(function), [value]) = (BoundFunction::of(call), args) else {
         return false;
     };
@@ -167,7 +164,7 @@ pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_
             function.text == "STRING" && (is_exact(&from) || from == DataType::Date32)
         }
         ("CAST", Ok(from), to) => {
-            is_exact(&from) && is_exact(to) && types::common(&from, to).as_ref() == Some(to)
+            is_exact(&from) && is_exact(to) && types::common(&from, to, level).as_ref() == Some(to)
         }
         _ => false,
     }

@@ -2,38 +2,44 @@
 //! session's time zone, nor what is declared inside a nested type.
 
 use crate::bind::insert::BoundInsert;
-use crate::bind::{Typed, operator};
 use crate::catalog::CatalogTable;
 use crate::error::{self, Pos, Result};
+use crate::level::PlanLevel;
+use crate::members;
 use crate::plan::{self, precision};
 use crate::types::Length;
-use crate::{level, members};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema};
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::connector::COLLECT;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::text::member::{SHOWN_DIGITS, SHOWN_NAME, SHOWN_ZONE};
 use holdfast_dataflow::zone::Zone;
+use holdfast_functions::typing::{self, Typed};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Sends a query's rows to the client. Every TIMESTAMP_LTZ column becomes a TIMESTAMP.
-pub(super) fn to_client(plan: LogicalPlan, pos: Pos) -> Result<BoundInsert> {
-    collect(plan, pos, |column| match &column.ty {
-        DataType::Timestamp(unit, _) => DataType::Timestamp(*unit, None),
-        other => other.clone(),
-    })
+pub(super) fn to_client(plan: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<BoundInsert> {
+    collect(
+        plan,
+        pos,
+        |column| match &column.ty {
+            DataType::Timestamp(unit, _) => DataType::Timestamp(*unit, None),
+            other => other.clone(),
+        },
+        level,
+    )
 }
 
 /// Marks the members of nested columns with how they are shown.
-pub(super) fn mark_members(query: &mut BoundInsert, zone: Zone) -> Result<()> {
+pub(super) fn mark_members(query: &mut BoundInsert, zone: Zone, level: PlanLevel) -> Result<()> {
     let has_members = query
         .table
         .physical
         .fields()
         .iter()
         .any(|field| field.data_type().is_nested());
-    if has_members && level::has_exact_expressions() {
+    if has_members && level.has_exact_expressions() {
         let shown = |column: &Typed| {
             shown_type(
                 &column.ty,
@@ -41,7 +47,7 @@ pub(super) fn mark_members(query: &mut BoundInsert, zone: Zone) -> Result<()> {
                 zone,
             )
         };
-        let marked = collect(query.plan.clone(), query.pos, shown)?;
+        let marked = collect(query.plan.clone(), query.pos, shown, level)?;
         if marked.table.physical != query.table.physical {
             *query = marked;
         }
@@ -49,13 +55,18 @@ pub(super) fn mark_members(query: &mut BoundInsert, zone: Zone) -> Result<()> {
     Ok(())
 }
 
-fn collect(plan: LogicalPlan, pos: Pos, type_of: impl Fn(&Typed) -> DataType) -> Result<BoundInsert> {
+fn collect(
+    plan: LogicalPlan,
+    pos: Pos,
+    type_of: impl Fn(&Typed) -> DataType,
+    level: PlanLevel,
+) -> Result<BoundInsert> {
     let mut outputs = Vec::new();
     let mut fields = Vec::new();
     for (relation, field) in plan.schema().iter() {
         let column = Typed::new(Expr::from((relation, field)), field.data_type().clone(), pos);
         let shown = type_of(&column);
-        outputs.push(operator::coerce(column, &shown)?.expr.alias(field.name()));
+        outputs.push(typing::coerce(column, &shown, level)?.expr.alias(field.name()));
         fields.push(Field::new(field.name(), shown, true));
     }
     let spec = TableSpec {

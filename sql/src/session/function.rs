@@ -3,14 +3,15 @@
 use crate::bind::user_function;
 use crate::catalog::Catalog;
 use crate::error::{PlanError, Pos, Result};
-use crate::level;
 use crate::parse::function::{CreateFunction, FunctionLifetime};
 use crate::parse::name::QualifiedName;
 
 pub(super) fn create(catalog: &mut Catalog, definition: &CreateFunction, pos: Pos) -> Result<()> {
-    level::require_patterns_and_functions("CREATE FUNCTION", pos)?;
+    catalog
+        .level()
+        .require_patterns_and_functions("CREATE FUNCTION", pos)?;
     let CreateFunction { name, lifetime, .. } = definition;
-    let function = user_function::define(definition)?;
+    let function = user_function::define(catalog, definition)?;
     match catalog.functions.contains(name, *lifetime, &catalog.databases)? {
         true if definition.if_not_exists => Ok(()),
         true if !catalog.replaces => Err(PlanError::new(

@@ -6,12 +6,14 @@ use crate::bind::query::Binder;
 use crate::bind::size;
 use crate::catalog::{Catalog, scanned_table};
 use crate::error::{PlanError, Pos, Result};
+use crate::level::PlanLevel;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
+use crate::parse::position::Locate;
 use crate::parse::statement::{Insert, OnConflict};
 use crate::settings::SessionSettings;
 use crate::types::SqlType;
 use crate::warning::PlanWarning;
-use crate::{level, lower, plan};
+use crate::{lower, plan};
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::LogicalPlan;
@@ -26,6 +28,7 @@ use sqlparser::ast::{Ident, LimitClause, Query};
 /// A job with its names and types resolved.
 #[derive(Clone)]
 pub(super) struct BoundJob {
+    level: PlanLevel,
     inserts: Vec<BoundInsert>,
     pub settings: SessionSettings,
     pub kind: JobKind,
@@ -46,6 +49,7 @@ impl BoundJob {
             all.push(bound);
         }
         Ok(BoundJob {
+            level: catalog.level(),
             inserts: all,
             settings: settings.clone(),
             kind: JobKind::Insert {
@@ -69,7 +73,8 @@ impl BoundJob {
         }
         let column_width = settings.column_width();
         Ok(BoundJob {
-            inserts: vec![display::to_client(plan, pos)?],
+            level: catalog.level(),
+            inserts: vec![display::to_client(plan, pos, catalog.level())?],
             settings: settings.clone(),
             kind: JobKind::Query {
                 limit,
@@ -102,7 +107,7 @@ impl BoundJob {
         if self.settings.has_emit_strategy()
             && let Ok(config) = self.settings.over(&Configuration::new())
         {
-            let _ = lower::lower(self.inserts, &config, registry, &mut warnings);
+            let _ = lower::lower(self.inserts, &config, registry, &mut warnings, self.level);
         }
         warnings
     }
@@ -112,10 +117,11 @@ impl BoundJob {
         base: &Configuration,
         registry: &dyn ConnectorRegistry,
     ) -> Result<JobGraph> {
-        if !level::reached(UNKNOWN_KEYS)
+        if !self.level.reached(UNKNOWN_KEYS)
             && let Some(unknown) = self.unknown_options(registry).first()
         {
-            level::require(UNKNOWN_KEYS, "an unknown format option", unknown.pos)?;
+            self.level
+                .require(UNKNOWN_KEYS, "an unknown format option", unknown.pos)?;
         }
         let mut config = self.settings.over(base)?;
         if matches!(self.kind, JobKind::Query { .. }) {
@@ -123,11 +129,11 @@ impl BoundJob {
             // Lowering reports an invalid zone.
             let zone = Zone::of(&config).unwrap_or_default();
             for insert in &mut self.inserts {
-                display::mark_members(insert, zone)?;
+                display::mark_members(insert, zone, self.level)?;
             }
         }
         let pos = self.inserts.first().map(|insert| insert.pos).unwrap_or_default();
-        let mut graph = lower::lower(self.inserts, &config, registry, &mut Vec::new())?;
+        let mut graph = lower::lower(self.inserts, &config, registry, &mut Vec::new(), self.level)?;
         apply_runtime_mode(
             &mut graph,
             &config.get(&options::RUNTIME_MODE).map_err(PlanError::config)?,

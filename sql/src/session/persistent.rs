@@ -9,6 +9,7 @@ use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::{CreateTable, TableOption};
 use crate::parse::function::FunctionLifetime;
 use crate::parse::name::QualifiedName;
+use crate::parse::position::Locate;
 use crate::parse::script::parse;
 use crate::parse::statement::{Alteration, CreateView, Definition};
 use DefinitionKind::{Database, Function, Table, View};
@@ -71,7 +72,7 @@ pub(super) fn apply(catalog: &mut Catalog, definition: Definition, text: &str, p
                 return Ok(());
             };
             let definition = catalog.without_like(*definition, pos)?;
-            table::bind(&definition, name.short(), pos)?;
+            table::bind(catalog, &definition, name.short(), pos)?;
             store(
                 catalog,
                 &name,
@@ -103,7 +104,7 @@ pub(super) fn apply(catalog: &mut Catalog, definition: Definition, text: &str, p
             let Some(name) = free(catalog, &function.name, Function, function.if_not_exists)? else {
                 return Ok(());
             };
-            user_function::define(&function)?;
+            user_function::define(catalog, &function)?;
             store(catalog, &name, Function, &current, text, pos)
         }
         Definition::Drop {
@@ -265,7 +266,7 @@ fn write(catalog: &Catalog, key: &DefinitionKey, sql: &str, pos: Pos) -> Result<
             "the definition of the {key} has {} bytes, the limit is {CATALOG_DEFINITION_BYTES_MAX}",
             sql.len()
         )
-    } else if parse(&hide_script(sql)).1.is_err() && parse(sql).1.is_ok() {
+    } else if parse(&hide_script(sql), catalog.level()).1.is_err() && parse(sql, catalog.level()).1.is_ok() {
         // Clients bind the masked text.
         format!(
             "a part of the {key} looks like a secret, and cannot be masked: write constants to the right of '='"

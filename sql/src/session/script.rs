@@ -11,6 +11,7 @@ use crate::catalog::{Catalog, PersistentCatalogs};
 use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use crate::parse::ddl::CreateTable;
 use crate::parse::hints::Hints;
+use crate::parse::position::Locate;
 use crate::parse::script::parse;
 use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
 use crate::settings::SessionSettings;
@@ -83,7 +84,9 @@ impl ScriptAnalyzer {
     pub(crate) fn read(&mut self, sql: &str) -> Result<()> {
         let (sql, pins) = pins::split(sql);
         if let Some(pos) = pins.keys().next() {
-            crate::level::require(PERSISTENT_CATALOGS, "a persistent catalog", *pos)?;
+            self.catalog
+                .level()
+                .require(PERSISTENT_CATALOGS, "a persistent catalog", *pos)?;
         }
         self.pinned.extend(pins);
         self.catalog
@@ -92,7 +95,7 @@ impl ScriptAnalyzer {
             .definitions
             .extend(resolve::definitions_in(sql));
         self.changes_taken = self.changes_taken.max(resolve::applied_in(sql));
-        let (statements, end) = parse(sql);
+        let (statements, end) = parse(sql, self.catalog.level());
         statements.into_iter().try_for_each(|s| self.statement(s))?;
         self.close_change();
         end
@@ -248,7 +251,6 @@ impl ScriptAnalyzer {
         } = statement;
         let pinned = self.pinned.remove(&pos).unwrap_or_default();
         self.persistent().begin(pos, pinned, pos.line < self.first_line);
-        self.catalog.functions.enter(&self.catalog.databases);
         let kind = self.without_or_replace(kind, pos)?;
         for name in &hints.others {
             self.no_effect(format!("the hint {name}"), pos);
@@ -418,7 +420,9 @@ impl ScriptAnalyzer {
         let StatementKind::OrReplace(kind) = kind else {
             return Ok(kind);
         };
-        crate::level::require_patterns_and_functions("CREATE OR REPLACE", pos)?;
+        self.catalog
+            .level()
+            .require_patterns_and_functions("CREATE OR REPLACE", pos)?;
         let (name, temporary, is_view) = match &*kind {
             StatementKind::CreateTableAs(table, _) => (&table.name, table.temporary, false),
             StatementKind::Define(definition) => match &**definition {
@@ -443,7 +447,7 @@ impl ScriptAnalyzer {
         match definition {
             Definition::Set { key, key_pos, value } => self.set(&key, &value, key_pos)?,
             Definition::Reset(Some((key, key_pos))) => {
-                self.settings.reset(&key, key_pos)?;
+                self.settings.reset(&key, key_pos, self.catalog.level())?;
                 if let Some(warning) = SessionSettings::unknown_key(&key, key_pos) {
                     self.warn(warning);
                 }
@@ -538,7 +542,7 @@ impl ScriptAnalyzer {
     }
 
     fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<()> {
-        let has_effect = self.settings.set(key, value, pos)?;
+        let has_effect = self.settings.set(key, value, pos, self.catalog.level())?;
         if !has_effect && let Some(warning) = SessionSettings::unknown_key(key, pos) {
             self.warn(warning);
         } else if !has_effect {
@@ -551,7 +555,7 @@ impl ScriptAnalyzer {
         }
         // Logs hold scripts whose only job counts on a SET after it. The script of one job among several ends with the job.
         if let Some(job) = &mut self.first_job {
-            job.settings.set(key, value, pos)?;
+            job.settings.set(key, value, pos, self.catalog.level())?;
         }
         Ok(())
     }

@@ -3,8 +3,8 @@
 use super::ScriptStep;
 use crate::catalog::{Catalog, CatalogDescription, CatalogTable, FullName, Relation};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::registry;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
+use crate::parse::position::Locate;
 use crate::parse::statement::{ShowListing, ShowPattern, ShowStatement};
 use crate::settings::SessionSettings;
 use crate::types::{self, Length, SqlType};
@@ -13,6 +13,7 @@ use arrow::compute::kernels::comparison::{ilike, like};
 use arrow::datatypes::{Field, Fields};
 use holdfast_common::catalog::DefinitionKind::{Function, Table, View};
 use holdfast_common::secrets;
+use holdfast_functions::registry;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,6 @@
 
 use crate::bind::query::Binder;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::registry::{self, FunctionBody};
 use crate::parse::{script, statement::StatementKind};
 use crate::physical::Compiler;
 use crate::session::script::ScriptAnalyzer;
@@ -11,6 +10,7 @@ use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::{Expr, LogicalPlan, col};
 use holdfast_dataflow::expr::ExprRef;
+use holdfast_functions::registry::{self, FunctionBody};
 
 /// The example of a function, in which the first constant is replaced by a column.
 pub struct FunctionExample {
@@ -75,7 +75,7 @@ fn bind(columns: &str, text: &str) -> Result<Expr> {
     job.read(&format!(
         "CREATE TABLE t ({columns}) WITH ('connector' = 'datagen')"
     ))?;
-    let (statements, end) = script::parse(&format!("INSERT INTO t SELECT {text} FROM t"));
+    let (statements, end) = script::parse(&format!("INSERT INTO t SELECT {text} FROM t"), Default::default());
     end?;
     if let [statement] = &statements[..]
         && let StatementKind::Inserts(inserts) = &statement.kind

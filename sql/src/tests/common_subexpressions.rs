@@ -3,12 +3,12 @@
 use super::evaluate::{calc, evaluate};
 use super::non_deterministic::runtime_context;
 use crate::error::Pos;
-use crate::functions::BoundFunction;
 use crate::physical::Compiler;
 use arrow::array::{Int32Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_expr::{Expr, col, lit, when};
 use holdfast_dataflow::operator::CalcSpec;
+use holdfast_functions::BoundFunction;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

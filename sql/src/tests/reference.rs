@@ -3,8 +3,8 @@
 use super::evaluate::evaluate;
 use super::golden::UPDATE;
 use super::plan_after;
-use crate::functions::registry::{self, CATEGORIES, FunctionBody, FunctionDef};
 use crate::types;
+use holdfast_functions::registry::{self, CATEGORIES, FunctionBody, FunctionDef};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
@@ -17,7 +17,7 @@ const VIEW: &str = "CREATE VIEW t AS SELECT * FROM (VALUES (1, 'a'), (4, 'b'), (
 const INTRODUCTION: &str = "\
 # Functions
 
-<!-- Generated from sql/src/functions/. To update it: HOLDFAST_UPDATE_GOLDEN=1 cargo test -p holdfast-sql reference -->
+<!-- Generated from sql/functions/src/. To update it: HOLDFAST_UPDATE_GOLDEN=1 cargo test -p holdfast-sql reference -->
 
 This page lists every built-in function. Names, types and results are those of Flink SQL. [SQL](sql.md) describes the
 operators, `CAST`, JSON paths and time zones. `SHOW FUNCTIONS` lists the names.

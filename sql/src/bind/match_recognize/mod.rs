@@ -9,18 +9,20 @@ use super::expr::{Clause, ExprScope};
 use super::over::OrderKey;
 use super::query::{Binder, UNNAMED, alias, aliased, project};
 use super::subquery::SelectContext;
-use super::{Typed, from, literal, operator};
+use super::{Typed, from};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::parse::hints::StateTtl;
 use crate::parse::match_recognize::{MATCH_INPUT, WITHIN};
+use crate::parse::position::Locate;
 use crate::plan::nodes::match_recognize::{LogicalMatch, LogicalVariable, MatchOrder, MatchReference};
 use crate::plan::{self, ExtensionNode};
-use crate::{level, types};
+use crate::types;
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue, TableReference};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
+use holdfast_functions::typing::{self, interval};
 use sqlparser::ast::{
     self, FunctionArg, FunctionArgExpr, Measure, OrderByExpr, RowsPerMatch, SymbolDefinition, TableFactor,
 };
@@ -48,7 +50,9 @@ impl Binder<'_> {
         else {
             return self.table_factor(factor, ttl, pos);
         };
-        level::require_patterns_and_functions("MATCH_RECOGNIZE", pos)?;
+        self.catalog
+            .level()
+            .require_patterns_and_functions("MATCH_RECOGNIZE", pos)?;
         if let Some(RowsPerMatch::AllRows(_)) = rows_per_match {
             return Err(PlanError::unsupported(
                 pos,
@@ -58,12 +62,7 @@ impl Binder<'_> {
         }
         let input = self.match_input(table, ttl, pos)?;
         let columns = ColumnResolver::new(input.schema());
-        let plain = ExprScope {
-            columns: &columns,
-            clause: Clause::Pattern,
-            pos,
-            pending: None,
-        };
+        let plain = ExprScope::new(self.catalog, &columns, Clause::Pattern, pos);
         let keys = partition_keys(&plain, partition_by)?;
         let (time, order) = sort_keys(&plain, &input, order_by)?;
         let mut variables = pattern::variables(pattern, pos)?;
@@ -186,7 +185,7 @@ fn sort_keys(
     let time = match &first.value.ty {
         _ if from::is_processing_time(input, &first.value.expr) => None,
         DataType::Timestamp(..) => Some(first.value),
-        DataType::Date32 => Some(operator::coerce(
+        DataType::Date32 => Some(typing::coerce_atomic(
             first.value,
             &DataType::Timestamp(TimeUnit::Millisecond, None),
         )?),
@@ -239,7 +238,7 @@ fn define(
             return Err(PlanError::new(scope.pos.ident(symbol), text));
         }
         let condition = names.defining(variable, || navigation::bind(scope, definition))?;
-        variables[variable].condition = operator::boolean(condition, "DEFINE")?.expr;
+        variables[variable].condition = typing::boolean(condition, "DEFINE")?.expr;
     }
     Ok(within_ms)
 }
@@ -248,7 +247,7 @@ fn define(
 fn within(interval: &Typed) -> Result<Option<i64>> {
     match interval.as_literal() {
         Some(ScalarValue::IntervalMonthDayNano(Some(value)))
-            if let (0, ms @ 0..) = literal::interval_parts(value) =>
+            if let (0, ms @ 0..) = interval::parts(value) =>
         {
             Ok(Some(ms).filter(|ms| *ms > 0))
         }
@@ -274,7 +273,7 @@ fn outputs(scope: &ExprScope<'_>, keys: &[Typed], measures: &[Measure]) -> Resul
             );
             return Err(PlanError::new(pos, text));
         }
-        let measure = super::interval::valued(navigation::bind(scope, expr)?);
+        let measure = interval::valued(navigation::bind(scope, expr)?);
         names.push(alias.value.clone());
         outputs.push(measure);
     }

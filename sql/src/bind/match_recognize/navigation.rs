@@ -4,13 +4,14 @@ use crate::bind::aggregate::has_aggregate;
 use crate::bind::expr::{Clause, ExprScope};
 use crate::bind::{Typed, call};
 use crate::error::{self, DataFusionResult, PlanError, Pos, Result};
-use crate::functions::aggregate::AggregateInput;
+use crate::parse::position::Locate;
 use crate::plan::nodes::match_recognize::{LogicalVariable, MatchReference};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, ExprSchemable, lit};
 use holdfast_dataflow::operator::{AggregateFunction, MatchPosition};
+use holdfast_functions::aggregate::AggregateInput;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, Ident};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -194,7 +195,7 @@ pub(crate) fn call(scope: &ExprScope<'_>, name: &str, syntax: &ast::Function) ->
                 ..MatchPosition::default()
             };
             let row = MatchReference::Row(position).call(lit(true), DataType::Boolean);
-            AggregateInput::all(pos).aggregate(
+            AggregateInput::all(pos, scope.level()).aggregate(
                 AggregateFunction::Count,
                 Some(Typed::new(row, DataType::Boolean, pos)),
             )

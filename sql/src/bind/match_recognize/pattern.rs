@@ -1,6 +1,7 @@
 //! `PATTERN` and `AFTER MATCH SKIP`. As in Flink, a pattern is a sequence of distinct variables with quantifiers.
 
 use crate::error::{PlanError, Pos, Result, hint};
+use crate::parse::position::Locate;
 use crate::plan::nodes::match_recognize::LogicalVariable;
 use datafusion_expr::lit;
 use holdfast_dataflow::operator::{MatchSkip, PATTERN_VARIABLES_MAX, PatternQuantifier};

@@ -7,7 +7,7 @@ use super::PersistentCatalogs;
 use crate::bind::query::{Binder, rename};
 use crate::bind::{table, user_function};
 use crate::catalog::CatalogDescription;
-use crate::catalog::{Catalog, DatabaseName, FullName, Relation, UserFunction};
+use crate::catalog::{Catalog, FullName, Relation, UserFunction};
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::CreateTable;
 use crate::parse::script::{parse, parse_after};
@@ -67,7 +67,8 @@ impl PersistentCatalogs {
 
     pub(crate) fn description(&self, catalog: &str) -> Option<CatalogDescription> {
         let sql = self.get(&DefinitionKey::new(DefinitionKind::Catalog, &[catalog]))?;
-        let Definition::CreateCatalog { comment, options, .. } = definition_of(parse(&sql).0.pop()?.kind)?
+        let Definition::CreateCatalog { comment, options, .. } =
+            definition_of(parse(&sql, self.level).0.pop()?.kind)?
         else {
             return None;
         };
@@ -99,7 +100,7 @@ impl PersistentCatalogs {
         let mut scope = Catalog::default();
         scope.databases.persistent = Rc::clone(self);
         scope.databases.current = name.database.clone();
-        for statement in parse_after(lines_before, sql)? {
+        for statement in parse_after(lines_before, sql, self.level)? {
             let pos = statement.pos;
             match definition_of(statement.kind).ok_or_else(|| other_statement(pos))? {
                 Definition::UseDatabase(name) => scope.databases.current = scope.databases.database(&name)?,
@@ -136,9 +137,7 @@ impl PersistentCatalogs {
             return Err(PlanError::new(pos, text));
         }
         self.statement.borrow_mut().loading.push(key.clone());
-        let bound = scope
-            .functions
-            .within(&scope.databases, || bind(&scope, definition, pos));
+        let bound = bind(&scope, definition, pos);
         self.statement.borrow_mut().loading.pop();
         bound
     }
@@ -152,9 +151,7 @@ impl PersistentCatalogs {
             return Ok(Some(bound.clone()));
         }
         let bound = self.load(name, &key, &sql, |scope, definition, pos| match definition {
-            Definition::CreateTable(definition) => {
-                bind_table(name, *definition, &scope.databases.current, pos)
-            }
+            Definition::CreateTable(definition) => bind_table(name, *definition, scope, pos),
             Definition::CreateView(view) => {
                 let plan = Binder::new(scope).table(&view.query, pos)?;
                 scope.hints.check_taken()?;
@@ -184,8 +181,8 @@ impl PersistentCatalogs {
         if let Some(bound) = self.statement.borrow().functions.get(&key) {
             return Ok(Some(Rc::clone(bound)));
         }
-        let bound = self.load(name, &key, &sql, |_, definition, pos| match definition {
-            Definition::CreateFunction(function) => user_function::define(&function).map(Rc::new),
+        let bound = self.load(name, &key, &sql, |scope, definition, pos| match definition {
+            Definition::CreateFunction(function) => user_function::define(scope, &function).map(Rc::new),
             _ => Err(other_statement(pos)),
         })?;
         self.loaded.borrow_mut().function_parts += bound.parts;
@@ -228,12 +225,8 @@ impl PersistentCatalogs {
     }
 }
 
-fn bind_table(
-    name: &FullName,
-    mut definition: CreateTable,
-    written_in: &DatabaseName,
-    pos: Pos,
-) -> Result<Relation> {
+fn bind_table(name: &FullName, mut definition: CreateTable, scope: &Catalog, pos: Pos) -> Result<Relation> {
+    let written_in = &scope.databases.current;
     // The statement that uses the table resolves this name, and may have another current database.
     for option in definition
         .options
@@ -247,7 +240,7 @@ fn bind_table(
         }
     }
     Ok(Relation::Table {
-        table: Arc::new(table::bind(&definition, name.short(), pos)?),
+        table: Arc::new(table::bind(scope, &definition, name.short(), pos)?),
         definition: Arc::new(definition),
     })
 }

@@ -10,6 +10,7 @@ pub(crate) use load::FIRST_STORED_LINE;
 use super::databases::DEFAULT_CATALOG;
 use super::{DatabaseName, FullName, Relation, UserFunction};
 use crate::error::Pos;
+use crate::level::PlanLevel;
 use holdfast_common::catalog::{CatalogStore, DefinitionKey, DefinitionKind, StoredDefinitions};
 use holdfast_common::secrets::{hide_script, is_masked};
 use std::cell::{Cell, RefCell};
@@ -26,6 +27,8 @@ pub(crate) type DefinitionVersions = BTreeSet<(DefinitionKey, Arc<str>)>;
 /// The persistent catalogs as one script sees them. Binders share it, and load what a name refers to when they meet it.
 #[derive(Debug, Default)]
 pub(crate) struct PersistentCatalogs {
+    /// The level of the script, at which the stored definitions that it uses are bound too.
+    pub(super) level: PlanLevel,
     /// With the script's changes so far.
     pub store: RefCell<CatalogStore>,
     /// Whether the script might mean something else with another store.
@@ -70,6 +73,13 @@ impl FullName {
 }
 
 impl PersistentCatalogs {
+    pub(super) fn at(level: PlanLevel) -> Self {
+        Self {
+            level,
+            ..Self::default()
+        }
+    }
+
     /// Begins the lookups of a statement.
     pub(crate) fn begin(&self, pos: Pos, pinned: StoredDefinitions, is_replayed: bool) {
         self.statement.replace(StatementLookups {

@@ -2,8 +2,6 @@
 
 use super::Lower;
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::aggregate::function_of;
-use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, plain_schema};
 use crate::lower::dag::{DagNode, Exchange};
@@ -13,6 +11,8 @@ use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::operator::{AggregateSpec, GroupAggregateSpec, OperatorSpec};
+use holdfast_functions::aggregate::function_of;
+use holdfast_functions::floats;
 
 impl Lower for LogicalGroupAggregate {
     fn lower(&self, lowering: &mut Lowering<'_>, output: &DFSchema, _pos: Pos) -> Result<Branches> {
@@ -26,7 +26,7 @@ impl Lowering<'_> {
     fn group_aggregate(&mut self, group: &LogicalGroupAggregate, output: &DFSchema) -> Result<Branch> {
         let pos = group.pos;
         let keys = &group.keys;
-        let as_key = |value| key(value, &group.input, floats::as_key);
+        let as_key = |value| key(value, &group.input, floats::as_key, self.level);
         let mut values: Vec<Expr> = keys.iter().map(as_key).collect();
         let mut aggregates = Vec::new();
         for (call, (_, result)) in group.calls.iter().zip(&group.results) {

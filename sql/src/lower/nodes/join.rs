@@ -3,21 +3,21 @@
 use super::Lower;
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, column, ordered_conjunction, substitute};
 use crate::lower::dag::{DagNode, Exchange};
 use crate::lower::input::{concat_fields, key};
 use crate::lower::sink::SinkPath;
 use crate::physical::Compiler;
+use crate::plan;
 use crate::plan::nodes::join::{JoinInfo, JoinTimeBound, LogicalJoin};
-use crate::{level, plan};
 use arrow::datatypes::Schema;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_common::features::NULL_JOIN_KEYS;
 use holdfast_dataflow::expr::ExprRef;
 use holdfast_dataflow::operator::{JoinKind, JoinSide, JoinSpec, JoinTime, OperatorSpec};
+use holdfast_functions::floats;
 
 impl Lower for LogicalJoin {
     fn lower(&self, lowering: &mut Lowering<'_>, _output: &DFSchema, _pos: Pos) -> Result<Branches> {
@@ -35,7 +35,14 @@ impl Lowering<'_> {
         let mut side = |side: usize| {
             let values: Vec<Expr> = keys
                 .iter()
-                .map(|of_pair| key(&of_pair.values[side], &join.inputs[side], floats::as_nested_key))
+                .map(|of_pair| {
+                    key(
+                        &of_pair.values[side],
+                        &join.inputs[side],
+                        floats::as_nested_key,
+                        self.level,
+                    )
+                })
                 .collect();
             self.input(
                 &join.inputs[side],
@@ -68,7 +75,7 @@ impl Lowering<'_> {
         let side = |keys: &[usize], inputs: &[usize], hinted_ms| JoinSide {
             keys: keys.to_vec(),
             ttl_ms: self.exec_options.ttl_ms(hinted_ms).filter(|_| bound.is_none()),
-            checks_null_keys: level::reached(NULL_JOIN_KEYS) && self.dag.update_cause(inputs).is_some(),
+            checks_null_keys: self.level.reached(NULL_JOIN_KEYS) && self.dag.update_cause(inputs).is_some(),
             forwards_deletes: None,
         };
         let spec = JoinSpec {

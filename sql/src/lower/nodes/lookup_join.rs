@@ -2,11 +2,9 @@
 
 use super::Lower;
 use super::join::{compiled, over_pair};
-use crate::bind::{Typed, operator};
 use crate::catalog::{CatalogTable, scanned_table};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::BoundFunction;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, column, substitute};
 use crate::lower::dag::{DagNode, Exchange};
@@ -24,6 +22,8 @@ use datafusion_common::DFSchema;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::features::EXACT_RETRACTIONS;
 use holdfast_dataflow::operator::{LookupJoinSpec, OperatorSpec, RecallSpec};
+use holdfast_functions::BoundFunction;
+use holdfast_functions::typing::{self, Typed};
 use std::sync::Arc;
 
 impl Lower for LogicalLookupJoin {
@@ -128,7 +128,7 @@ impl Lowering<'_> {
         let primary_key = &table.spec.primary_key;
         let finds_one_row =
             !primary_key.is_empty() && primary_key.iter().all(|column| table_keys.contains(column));
-        let recalls = crate::level::reached(EXACT_RETRACTIONS)
+        let recalls = self.level.reached(EXACT_RETRACTIONS)
             && retracts_by_value
             && finds_one_row
             && self.dag.update_cause(&left.upstream.inputs).is_some();
@@ -268,7 +268,7 @@ fn key(value: Expr, of_table: &Expr, physical: &Schema, pos: Pos) -> Option<(Exp
     let value = Typed::new(value, cast.result.clone(), pos);
     is_widened.then(|| {
         (
-            operator::cast_to(value, &SqlType::plain(ty.clone()), true).expr,
+            typing::cast_to(value, &SqlType::plain(ty.clone()), true).expr,
             index,
         )
     })

@@ -81,6 +81,7 @@ impl Lowering<'_> {
         plan::upsert_key(
             plan,
             KeyContext {
+                level: self.level,
                 registry: self.registry,
                 allows_filters: false,
                 fires_windows: self.emit.firing.is_some(),
@@ -93,6 +94,7 @@ impl Lowering<'_> {
         plan::upsert_key(
             plan,
             KeyContext {
+                level: self.level,
                 registry: self.registry,
                 allows_filters: true,
                 fires_windows: self.emit.firing.is_some(),

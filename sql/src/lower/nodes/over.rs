@@ -3,7 +3,6 @@
 use super::Lower;
 use super::sort::{check_level, sort_keys};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches};
 use crate::lower::dag::{DagNode, Exchange};
@@ -19,6 +18,7 @@ use holdfast_dataflow::operator::{
     BatchSortSpec, FrameUnit, OperatorSpec, OverAggregateSpec, OverFrame, OverFunction, OverWindowSpec,
     SortOutput, UpdatingOverSpec,
 };
+use holdfast_functions::floats;
 use std::sync::Arc;
 
 impl Lower for LogicalOver {
@@ -65,10 +65,14 @@ impl Lowering<'_> {
 
     fn over(&mut self, over: &LogicalOver) -> Result<Branch> {
         let (plan, pos) = (&over.input, over.pos);
-        check_level("OVER, apart from ROW_NUMBER() with a rank bound,", pos)?;
+        check_level(
+            "OVER, apart from ROW_NUMBER() with a rank bound,",
+            pos,
+            self.level,
+        )?;
         let mut values: Vec<Expr> = over.expressions();
         for value in &mut values[..over.keys.len()] {
-            *value = key(value, plan, floats::as_nested_key);
+            *value = key(value, plan, floats::as_nested_key, self.level);
         }
         let input = self.input(plan, plan::columns(plan), &values, pos)?;
         let (keys, rest) = input.indexes.split_at(over.keys.len());

@@ -3,7 +3,6 @@
 use super::Lower;
 use super::sort::sort_keys;
 use crate::error::{Pos, Result};
-use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches};
 use crate::lower::dag::{DagNode, Exchange};
@@ -15,6 +14,7 @@ use arrow::datatypes::DataType;
 use datafusion_common::DFSchema;
 use datafusion_expr::lit;
 use holdfast_dataflow::operator::{OperatorSpec, RankEmit, RankSpec, SortKey};
+use holdfast_functions::floats;
 
 impl Lower for LogicalRank {
     fn lower(&self, lowering: &mut Lowering<'_>, _output: &DFSchema, _pos: Pos) -> Result<Branches> {
@@ -37,7 +37,9 @@ impl Lowering<'_> {
         let plan = &rank.input;
         let attributes = plan::time_attributes(plan);
         let exprs = rank.expressions();
-        let values = exprs.iter().map(|value| key(value, plan, floats::as_nested_key));
+        let values = exprs
+            .iter()
+            .map(|value| key(value, plan, floats::as_nested_key, self.level));
         let input = self.input(plan, plan::columns(plan), &values.collect::<Vec<_>>(), pos)?;
         let retracts = self.dag.update_cause(&input.upstream.inputs).is_some();
         let (keys, sorted) = input.indexes.split_at(rank.keys.len());

@@ -3,7 +3,6 @@
 use super::Lower;
 use crate::catalog::{CatalogTable, scanned_table};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::nondeterministic::NonDeterministic;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, Upstream, column};
 use crate::lower::dag::{DagNode, Exchange};
@@ -21,6 +20,7 @@ use holdfast_dataflow::connector::{Changelog, Source};
 use holdfast_dataflow::operator::{
     CalcSpec, NormalizeSpec, OperatorSpec, RecallSpec, SourceSpec, WatermarkSpec,
 };
+use holdfast_functions::nondeterministic::NonDeterministic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Lower for TableScan {
 impl Lowering<'_> {
     /// The connector's view of a table that is read.
     pub(super) fn connector_of(&self, table: &CatalogTable) -> Result<Arc<dyn Source>> {
-        crate::lower::check_connector_level(self.registry, table)?;
+        crate::lower::check_connector_level(self.registry, table, self.level)?;
         self.registry
             .source(&table.spec)
             .map_err(|error| table.invalid_source(error))
@@ -61,7 +61,7 @@ impl Lowering<'_> {
             Changelog::Retract if self.exec_options.has_duplicate_changes => true,
             Changelog::Retract => {
                 let is_needed = !matches!(self.path, SinkPath::ByKey | SinkPath::ByValue);
-                let normalizes = is_needed && crate::level::reached(EXACT_RETRACTIONS) && !key.is_empty();
+                let normalizes = is_needed && self.level.reached(EXACT_RETRACTIONS) && !key.is_empty();
                 self.has_added_normalize |= normalizes;
                 normalizes
             }

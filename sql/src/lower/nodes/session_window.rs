@@ -2,7 +2,6 @@
 //! operator, and keeps aggregates instead.
 
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, PendingWindow, Upstream, column, with_window};
 use crate::lower::dag::{Dag, DagNode, Exchange};
@@ -12,6 +11,7 @@ use crate::plan::nodes::window_tvf::LogicalWindowTvf;
 use crate::plan::{LogicalWindow, WindowLayout};
 use datafusion_expr::Expr;
 use holdfast_dataflow::operator::{OperatorSpec, SessionAssignSpec};
+use holdfast_functions::floats;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Lowering<'_> {
         let mut keys = keys.to_vec();
         for key in &mut keys {
             let field = Arc::clone(&fields[*key]);
-            let canonical = floats::as_nested_key(input.columns[*key].clone(), field.data_type());
+            let canonical = floats::as_nested_key(input.columns[*key].clone(), field.data_type(), self.level);
             if canonical != input.columns[*key] {
                 *key = fields.len();
                 fields.push(field);

@@ -2,7 +2,7 @@
 
 use super::Lower;
 use crate::error::{PlanError, Pos, Result};
-use crate::level;
+use crate::level::PlanLevel;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches};
 use crate::lower::dag::{DagNode, Exchange};
@@ -25,8 +25,8 @@ pub(super) fn sort_keys(columns: &[usize], order: &[RankOrder]) -> Vec<SortKey> 
 }
 
 /// Rejects a feature that some workers of the cluster may lack.
-pub(super) fn check_level(feature: &str, pos: Pos) -> Result<()> {
-    if level::reached(OVER_AND_SORT) {
+pub(super) fn check_level(feature: &str, pos: Pos, level: PlanLevel) -> Result<()> {
+    if level.reached(OVER_AND_SORT) {
         return Ok(());
     }
     let text = format!(
@@ -37,7 +37,7 @@ pub(super) fn check_level(feature: &str, pos: Pos) -> Result<()> {
 
 impl Lower for LogicalSort {
     fn lower(&self, lowering: &mut Lowering<'_>, _output: &DFSchema, _pos: Pos) -> Result<Branches> {
-        check_level("ORDER BY or OFFSET without LIMIT", self.pos)?;
+        check_level("ORDER BY or OFFSET without LIMIT", self.pos, lowering.level)?;
         lowering.path = SinkPath::ThroughState;
         let branch = lowering.sort(self, None)?;
         Ok(lowering.with_lines(branch, &self.expressions()))

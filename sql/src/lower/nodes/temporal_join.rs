@@ -5,7 +5,7 @@ use super::Lower;
 use super::join::{compiled, over_pair};
 use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::floats;
+use crate::level::PlanLevel;
 use crate::lower::Lowering;
 use crate::lower::branch::{
     Branch, Branches, Upstream, column, distinct_names, ordered_conjunction, plain_index, substitute,
@@ -14,7 +14,6 @@ use crate::lower::branch::{
 use crate::lower::dag::{DagNode, Exchange};
 use crate::lower::input::{concat_fields, key};
 use crate::lower::sink::SinkPath;
-use crate::physical;
 use crate::plan::nodes::join::{EquiJoinKey, JoinInfo};
 use crate::plan::nodes::temporal_join::{LogicalTemporalJoin, version_key};
 use crate::plan::{self, ExtensionNode};
@@ -24,6 +23,8 @@ use datafusion_expr::expr::Case;
 use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::{OperatorSpec, RecallSpec, TemporalJoinSpec};
+use holdfast_functions::floats;
+use holdfast_functions::typing;
 use std::sync::Arc;
 
 impl Lower for LogicalTemporalJoin {
@@ -50,10 +51,17 @@ struct VersionedInput {
 impl Lowering<'_> {
     fn temporal_join(&mut self, node: &LogicalTemporalJoin) -> Result<Branch> {
         let (join, pos) = (&node.join, node.join.pos);
-        let (keys, rest) = primary_key_equalities(node)?;
+        let (keys, rest) = primary_key_equalities(node, self.level)?;
+        let level = self.level;
         let values = |side: usize| -> Vec<Expr> {
-            let value =
-                |pair: &EquiJoinKey| key(&pair.values[side], &join.inputs[side], floats::as_nested_key);
+            let value = |pair: &EquiJoinKey| {
+                key(
+                    &pair.values[side],
+                    &join.inputs[side],
+                    floats::as_nested_key,
+                    level,
+                )
+            };
             keys.iter().map(value).collect()
         };
         let time = |side: usize| {
@@ -153,7 +161,7 @@ impl Lowering<'_> {
             && let Some(selected) = ordered_conjunction(std::mem::take(&mut branch.filters))
         {
             for (index, value) in branch.columns.iter_mut().enumerate() {
-                if physical::fallible(value) && !indexes.contains(&index) {
+                if typing::fallible(value) && !indexes.contains(&index) {
                     let when_then = vec![(Box::new(selected.clone()), Box::new(value.clone()))];
                     *value = Expr::Case(Case::new(None, when_then, None));
                 }
@@ -205,9 +213,12 @@ impl Lowering<'_> {
 }
 
 /// The equalities with the versioned table's key, and all other conditions.
-fn primary_key_equalities(node: &LogicalTemporalJoin) -> Result<(Vec<EquiJoinKey>, Vec<Expr>)> {
+fn primary_key_equalities(
+    node: &LogicalTemporalJoin,
+    level: PlanLevel,
+) -> Result<(Vec<EquiJoinKey>, Vec<Expr>)> {
     let (join, versions) = (&node.join, &node.join.inputs[1]);
-    let Some(primary_key) = version_key(versions) else {
+    let Some(primary_key) = version_key(versions, level) else {
         return Err(PlanError::new(
             join.pos,
             "the right table of an event-time temporal join has no primary key: declare a PRIMARY KEY, or join a view that \
@@ -217,7 +228,7 @@ fn primary_key_equalities(node: &LogicalTemporalJoin) -> Result<(Vec<EquiJoinKey
     let JoinInfo { keys, mut rest, .. } = JoinInfo::without_bound(join);
     let values: Vec<Expr> = keys.iter().map(|key| key.values[1].clone()).collect();
     let Some(used) = primary_key
-        .projected(&values, &ColumnResolver::new(versions.schema()))
+        .projected(&values, &ColumnResolver::new(versions.schema()), level)
         .columns()
     else {
         return Err(PlanError::new(

@@ -4,9 +4,6 @@
 use super::Lower;
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::floats;
-use crate::functions::operators::interval::{self, ConstantInterval};
-use crate::level;
 use crate::lower::Lowering;
 use crate::lower::branch::{
     Branch, Branches, Upstream, column, distinct_names, plain_index, plain_schema, typed_fields,
@@ -25,6 +22,8 @@ use holdfast_common::features::EVENT_TIME_SQL;
 use holdfast_dataflow::operator::{
     AggregateSpec, FiringSchedule, FiringWindowSpec, OperatorSpec, WindowAggregateSpec, WindowOutput,
 };
+use holdfast_functions::floats;
+use holdfast_functions::operators::interval::{self, ConstantInterval};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -168,6 +167,7 @@ impl Lowering<'_> {
             results: results.map(|field| (None, Arc::clone(field))).collect(),
             ttl_ms: None,
             pos,
+            level: self.level,
         };
         let plan = group.into_plan().map_err(error::at(pos))?;
         let branches = self.lower_plan(&plan, pos)?;
@@ -200,7 +200,9 @@ impl Lowering<'_> {
             .iter()
             .zip(output.fields())
             .filter(|(key, _)| key.bound.is_none())
-            .map(|(key, field)| floats::as_nested_key(branch.columns[key.column].clone(), field.data_type()))
+            .map(|(key, field)| {
+                floats::as_nested_key(branch.columns[key.column].clone(), field.data_type(), self.level)
+            })
             .map(|key| send(&key, "key"))
             .collect();
         let aggregates = build.call.specs(|index| send(&branch.columns[index], "argument"));
@@ -225,7 +227,7 @@ impl Lowering<'_> {
         let below = self.flush_as(vec![below], &Arc::new(Schema::new(fields)), pos)?;
         let cause = self.dag.update_cause(&below.inputs);
         if cause.is_some() && build.windows.processing_time {
-            level::require(
+            self.level.require(
                 EVENT_TIME_SQL,
                 "a processing-time window over updates or deletes",
                 pos,
@@ -342,7 +344,7 @@ struct WindowAggregateCalls {
 
 impl WindowAggregateCalls {
     fn new(aggregate: &Aggregate, input: &ColumnResolver<'_>, pos: Pos) -> Result<Self> {
-        use crate::functions::aggregate::FlinkAggregate;
+        use holdfast_functions::aggregate::FlinkAggregate;
         let mut functions = Vec::with_capacity(aggregate.aggr_expr.len());
         let mut columns = Vec::new();
         for expr in &aggregate.aggr_expr {

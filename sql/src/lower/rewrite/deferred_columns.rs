@@ -7,15 +7,17 @@
 use crate::catalog::{CatalogTable, ScanSource, scanned_table};
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
-use crate::functions::BoundFunction;
-use crate::functions::nondeterministic::NonDeterministic;
-use crate::functions::operators::logic;
+use crate::level::PlanLevel;
 use crate::lower::branch::Branch;
-use crate::{level, physical, plan};
+use crate::plan;
 use arrow::datatypes::Schema;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Operator, TableScan};
+use holdfast_functions::BoundFunction;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::operators::logic;
+use holdfast_functions::typing;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,8 +25,8 @@ use std::sync::Arc;
 const INLINED_PARTS_MAX: usize = 2000;
 
 /// A plan as it was bound, with the computed columns that can fail above their scans.
-pub(super) fn computed_columns(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
-    if !level::has_exact_expressions() {
+pub(super) fn computed_columns(plan: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
+    if !level.has_exact_expressions() {
         return Ok(plan);
     }
     defer(plan).map(|plan| plan.data).map_err(error::at(pos))
@@ -85,7 +87,7 @@ fn above_scan(scan: &TableScan) -> DataFusionResult<Option<LogicalPlan>> {
 /// Whether a column can fail, and the source needs it neither for the watermark nor to fix a non-deterministic value.
 fn is_deferred(table: &CatalogTable, exprs: &[Expr], index: usize) -> bool {
     let expr = &exprs[index];
-    if !physical::fallible(expr)
+    if !typing::fallible(expr)
         || expr
             .exists(|part| Ok(NonDeterministic::of(part).is_some()))
             .unwrap_or(true)
@@ -122,8 +124,13 @@ fn without(table: &CatalogTable, exprs: &[Expr], removed: &BTreeSet<usize>) -> C
 
 /// Whether a projection reads a column of `branch` that can fail only under a condition. Evaluating the branch's columns first,
 /// to save work, would then fail for rows that the condition leaves out.
-pub(crate) fn guards_a_column(exprs: &[Expr], input: &ColumnResolver<'_>, branch: &Branch) -> bool {
-    if !level::has_exact_expressions() {
+pub(crate) fn guards_a_column(
+    exprs: &[Expr],
+    input: &ColumnResolver<'_>,
+    branch: &Branch,
+    level: PlanLevel,
+) -> bool {
+    if !level.has_exact_expressions() {
         return false;
     }
     let mut unguarded = BTreeSet::new();
@@ -136,7 +143,7 @@ pub(crate) fn guards_a_column(exprs: &[Expr], input: &ColumnResolver<'_>, branch
         let _ = expr.apply(|part| {
             if let Some(index) = part.try_as_col().and_then(|column| input.index_of(column)) {
                 let column = &branch.columns[index];
-                is_guarded |= !unguarded.contains(&index) && physical::fallible(column);
+                is_guarded |= !unguarded.contains(&index) && typing::fallible(column);
                 parts += part_count(column) - 1;
             }
             Ok(TreeNodeRecursion::Continue)

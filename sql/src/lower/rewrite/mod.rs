@@ -7,6 +7,7 @@ mod simplify;
 pub(super) mod time_zone;
 
 use crate::error::{Pos, Result};
+use crate::level::PlanLevel;
 use crate::plan::precision;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::zone::Zone;
@@ -17,11 +18,12 @@ pub(super) fn rewrite(
     zone: Zone,
     known_calls: &mut Vec<Expr>,
     pos: Pos,
+    level: PlanLevel,
 ) -> Result<LogicalPlan> {
     // The optimizer comes last: it folds constants, whose values depend on the steps before it.
-    let plan = precision::plan(plan, pos)?;
-    let plan = deferred_columns::computed_columns(plan, pos)?;
+    let plan = precision::plan(plan, pos, level)?;
+    let plan = deferred_columns::computed_columns(plan, pos, level)?;
     let plan = time_zone::plan(plan, zone, pos)?;
     let plan = non_deterministic::separate(plan, known_calls, pos)?;
-    optimize::optimize(plan, pos)
+    optimize::optimize(plan, pos, level)
 }

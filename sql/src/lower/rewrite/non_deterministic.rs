@@ -1,7 +1,6 @@
 //! Moves non-deterministic calls out of projections and filters, into a [`LogicalNonDeterministic`] node below them.
 
 use crate::error::{self, DataFusionResult, Pos, Result};
-use crate::functions::nondeterministic::{self, NonDeterministic};
 use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
 use crate::plan::{ExtensionNode, pushdown};
 use datafusion_common::Column;
@@ -9,6 +8,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::logical_plan::{Filter, Projection};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{Expr, LogicalPlan, lit};
+use holdfast_functions::nondeterministic::{self, NonDeterministic};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Re
                 let mut exprs = Vec::new();
                 for expr in p.expr {
                     let name = expr.schema_name().to_string();
-                    exprs.push(nondeterministic::as_columns(expr, known)?.alias_if_changed(name)?);
+                    exprs.push(crate::physical::calls_as_columns(expr, known)?.alias_if_changed(name)?);
                 }
                 let read: HashSet<&Column> = exprs.iter().flat_map(Expr::column_refs).collect();
                 let columns = p
@@ -51,7 +51,7 @@ pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Re
                         pushdown::filter_above(input, others)?,
                     );
                 }
-                let predicate = nondeterministic::as_columns(predicate, known)?;
+                let predicate = crate::physical::calls_as_columns(predicate, known)?;
                 let input = append_calls(input, &predicate.column_refs(), known)?;
                 Projection::new_from_schema(
                     Arc::new(LogicalPlan::Filter(Filter::try_new(predicate, input)?)),

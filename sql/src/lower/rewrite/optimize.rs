@@ -3,6 +3,7 @@
 use super::simplify::{Simplify, normalize_comparisons};
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
+use crate::level::PlanLevel;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::{self, ExtensionNode};
@@ -19,14 +20,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Folds constants, pushes filters towards the sources, and drops unused columns.
-pub(super) fn optimize(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn optimize(plan: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<LogicalPlan> {
     if let Some((scan, picked)) = picked(&plan) {
         return pick(&plan, scan, &picked).map_err(error::at(pos));
     }
     let rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
-        Arc::new(Simplify),
+        Arc::new(Simplify { level }),
         Arc::new(OptimizeUnions::new()),
-        Arc::new(PushDown),
+        Arc::new(PushDown { level }),
         Arc::new(OptimizeProjections::new()),
     ];
     let context = OptimizerContext::new()
@@ -39,7 +40,9 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
 
 /// DataFusion's rule for filters, together with the pushdown rules of extension nodes.
 #[derive(Debug)]
-struct PushDown;
+struct PushDown {
+    level: PlanLevel,
+}
 
 impl OptimizerRule for PushDown {
     fn name(&self) -> &str {
@@ -55,7 +58,7 @@ impl OptimizerRule for PushDown {
         plan: LogicalPlan,
         config: &dyn OptimizerConfig,
     ) -> DataFusionResult<Transformed<LogicalPlan>> {
-        normalize_comparisons(plan)?
+        normalize_comparisons(plan, self.level)?
             .transform_data(|plan| match &plan {
                 // DataFusion pushes a constant condition through any node.
                 LogicalPlan::Filter(filter) if has_row_without_input(&filter.input) => {

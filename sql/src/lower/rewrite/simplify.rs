@@ -7,9 +7,7 @@
 //!   side and not NULL, which [`normalize_comparisons`] ensures.
 
 use crate::error::DataFusionResult;
-use crate::functions::BoundFunction;
-use crate::level;
-use arrow::datatypes::DataType;
+use crate::level::PlanLevel;
 use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -18,6 +16,7 @@ use datafusion_expr::utils::merge_schema;
 use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 use datafusion_optimizer::simplify_expressions::{ExprSimplifier, SimplifyExpressions};
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use holdfast_functions::{BoundFunction, internal};
 use std::sync::Arc;
 
 /// The identity function after which the simplifier does not see a list.
@@ -27,7 +26,9 @@ const TRIES_MAX: usize = 16;
 
 /// DataFusion's `SimplifyExpressions`, restricted to the merges of IN lists that preserve NULL.
 #[derive(Debug)]
-pub(super) struct Simplify;
+pub(super) struct Simplify {
+    pub level: PlanLevel,
+}
 
 impl OptimizerRule for Simplify {
     fn name(&self) -> &str {
@@ -48,7 +49,7 @@ impl OptimizerRule for Simplify {
             has_lists |= may_have_two_lists(expr);
             Ok(TreeNodeRecursion::Continue)
         })?;
-        if !has_lists || !level::has_exact_expressions() {
+        if !has_lists || !self.level.has_exact_expressions() {
             return SimplifyExpressions::new().rewrite(plan, config);
         }
         let schema = Arc::new(merge_schema(&plan.inputs()));
@@ -203,7 +204,7 @@ fn keeps_null(expr: &Expr, value: &Expr, simplifier: &ExprSimplifier) -> DataFus
 
 fn hide(expr: &Expr, values: &[&Expr], simplifier: &ExprSimplifier) -> DataFusionResult<Expr> {
     replace_tests(expr, values, simplifier, |test| {
-        BoundFunction::new(OPAQUE, DataType::Boolean, |call| Ok(Arc::clone(&call.args[0]))).call(vec![test])
+        internal::opaque(OPAQUE).call(vec![test])
     })
 }
 
@@ -229,8 +230,11 @@ fn replace_tests(
 
 /// Gives the comparisons in a filter the form that simplification gives them: a constant on the right side, and NULL for a
 /// comparison with NULL. A filter that has just been pushed through a projection of constants has not been simplified yet.
-pub(super) fn normalize_comparisons(plan: LogicalPlan) -> DataFusionResult<Transformed<LogicalPlan>> {
-    if !matches!(plan, LogicalPlan::Filter(_)) || !level::has_exact_expressions() {
+pub(super) fn normalize_comparisons(
+    plan: LogicalPlan,
+    level: PlanLevel,
+) -> DataFusionResult<Transformed<LogicalPlan>> {
+    if !matches!(plan, LogicalPlan::Filter(_)) || !level.has_exact_expressions() {
         return Ok(Transformed::no(plan));
     }
     plan.map_expressions(|predicate| predicate.transform_up(|part| Ok(normalized(part))))

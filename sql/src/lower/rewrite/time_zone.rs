@@ -2,12 +2,12 @@
 //! job that reads them, also if it is set after them.
 
 use crate::error::{self, Pos, Result};
-use crate::functions::{BoundFunction, time};
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::zone::Zone;
+use holdfast_functions::{BoundFunction, time};
 
 /// A plan as it was bound, before constants are folded.
 pub(super) fn plan(plan: LogicalPlan, zone: Zone, pos: Pos) -> Result<LogicalPlan> {

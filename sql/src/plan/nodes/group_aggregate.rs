@@ -1,7 +1,7 @@
 //! GROUP BY without a window, and DISTINCT. The output is the keys, then the results of the aggregate calls.
 
 use crate::error::{DataFusionResult, Pos};
-use crate::level;
+use crate::level::PlanLevel;
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::{
@@ -25,12 +25,14 @@ pub(crate) struct LogicalGroupAggregate {
     /// From the hint `STATE_TTL`.
     pub ttl_ms: Option<i64>,
     pub pos: Pos,
+    /// See [`Self::may_have_row_without_input`].
+    pub level: PlanLevel,
 }
 
 impl LogicalGroupAggregate {
     /// In batch mode an aggregation without keys has a row even over no rows, so not even a constant condition may go below it.
     pub(crate) fn may_have_row_without_input(&self) -> bool {
-        self.keys.is_empty() && level::reached(OVER_AND_SORT)
+        self.keys.is_empty() && self.level.reached(OVER_AND_SORT)
     }
 }
 

@@ -1,7 +1,6 @@
 //! `MATCH_RECOGNIZE`. The output is the keys, then the values that the measures read of each match, then perhaps its time.
 
 use crate::error::{DataFusionResult, Pos};
-use crate::functions::{BoundFunction, FunctionError};
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::FilterPushdown;
 use crate::plan::{
@@ -11,6 +10,7 @@ use crate::plan::{
 use arrow::datatypes::DataType;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::{MatchPosition, MatchSkip, PatternQuantifier};
+use holdfast_functions::{BoundFunction, FunctionError};
 use std::sync::Arc;
 
 /// One row for each match of a pattern.

@@ -42,7 +42,11 @@ impl LogicalNode for Projection {
 
     fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
         let key = plan::upsert_key(&self.input, context)?;
-        Some(key.projected(&self.expr, &ColumnResolver::new(self.input.schema())))
+        Some(key.projected(
+            &self.expr,
+            &ColumnResolver::new(self.input.schema()),
+            context.level,
+        ))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

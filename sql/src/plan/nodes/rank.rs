@@ -3,7 +3,6 @@
 //! `ROW_NUMBER()` gets its rank bound when a condition on the number is pushed into the node.
 
 use crate::error::{DataFusionResult, Pos};
-use crate::functions::BoundFunction;
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
@@ -14,6 +13,7 @@ use crate::plan::{
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use holdfast_functions::BoundFunction;
 use std::sync::Arc;
 
 /// The rows of each partition whose rank numbers are in a range.

@@ -6,6 +6,7 @@ use super::rank::LogicalRank;
 use crate::catalog::scanned_table;
 use crate::columns::ColumnResolver;
 use crate::error::DataFusionResult;
+use crate::level::PlanLevel;
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
@@ -33,7 +34,7 @@ impl LogicalTemporalJoin {
 }
 
 /// The key whose rows are versions of each other: a table's PRIMARY KEY, or the PARTITION BY of a deduplication.
-pub(crate) fn version_key(versions: &LogicalPlan) -> Option<UpsertKey> {
+pub(crate) fn version_key(versions: &LogicalPlan, level: PlanLevel) -> Option<UpsertKey> {
     match versions {
         LogicalPlan::TableScan(scan) => {
             let table = scanned_table(&scan.source)?;
@@ -45,14 +46,14 @@ pub(crate) fn version_key(versions: &LogicalPlan) -> Option<UpsertKey> {
                     .map_or_else(|| key.clone(), |read| key.selected(read)),
             )
         }
-        LogicalPlan::SubqueryAlias(alias) => version_key(&alias.input),
-        LogicalPlan::Filter(filter) => version_key(&filter.input),
+        LogicalPlan::SubqueryAlias(alias) => version_key(&alias.input, level),
+        LogicalPlan::Filter(filter) => version_key(&filter.input, level),
         LogicalPlan::Projection(projection) => {
             let input = ColumnResolver::new(projection.input.schema());
-            Some(version_key(&projection.input)?.projected(&projection.expr, &input))
+            Some(version_key(&projection.input, level)?.projected(&projection.expr, &input, level))
         }
         _ if let Some(node) = plan::downcast::<LogicalNonDeterministic>(versions) => {
-            Some(version_key(&node.input)?.widened(node.width()))
+            Some(version_key(&node.input, level)?.widened(node.width()))
         }
         _ => {
             let rank =

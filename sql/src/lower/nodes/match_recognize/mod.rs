@@ -5,14 +5,12 @@ mod scalar;
 use super::Lower;
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::aggregate::function_of;
-use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, column, plain_schema, substitute};
 use crate::lower::dag::{DagNode, Exchange};
 use crate::lower::input::{key, schema_of};
 use crate::lower::sink::SinkPath;
-use crate::physical::{self, Compiler};
+use crate::physical::Compiler;
 use crate::plan::nodes::match_recognize::{LogicalMatch, LogicalVariable, MatchReference};
 use crate::plan::predicates::conjuncts;
 use crate::plan::{self, ExtensionNode};
@@ -25,6 +23,9 @@ use holdfast_dataflow::operator::{
     AggregateSpec, BatchedCondition, MatchAggregate, MatchPosition, MatchSpec, MatchTerm, OperatorSpec,
     PatternVariable, SortKey,
 };
+use holdfast_functions::aggregate::function_of;
+use holdfast_functions::floats;
+use holdfast_functions::typing;
 use scalar::ScalarTranslator;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,11 +42,14 @@ impl Lowering<'_> {
     fn match_recognize(&mut self, node: &LogicalMatch, output: &DFSchema) -> Result<Branch> {
         let (plan, pos) = (&node.input, node.pos);
         self.check_match_time(node)?;
-        let keys = node.keys.iter().map(|value| key(value, plan, floats::as_key));
+        let keys = node
+            .keys
+            .iter()
+            .map(|value| key(value, plan, floats::as_key, self.level));
         let sorted = node
             .order
             .iter()
-            .map(|order| key(&order.value, plan, floats::as_key));
+            .map(|order| key(&order.value, plan, floats::as_key, self.level));
         let values: Vec<Expr> = keys.chain(sorted).chain(node.time.clone()).collect();
         let input = self.input(plan, plan::columns(plan), &values, pos)?;
         if let Some(cause) = self.dag.update_cause(&input.upstream.inputs) {
@@ -147,7 +151,7 @@ impl TermCompiler<'_> {
         let mut batched = Vec::new();
         for part in parts {
             // A part that can fail stays behind those that guard it.
-            let may_go_first = batched.is_empty() || !physical::fallible(&part);
+            let may_go_first = batched.is_empty() || !typing::fallible(&part);
             match may_go_first.then(|| translator.condition(index, &part)).flatten() {
                 Some(term) => scalar.push(term),
                 None => batched.push(part),

@@ -3,10 +3,6 @@
 //! Every largest part that reads only one row becomes a row value, whatever functions it calls: Arrow evaluates it once for each
 //! row. What is left between those parts is mostly a comparison or some arithmetic.
 
-use crate::functions::BoundFunction;
-use crate::functions::aggregate::function_of;
-use crate::functions::nondeterministic::NonDeterministic;
-use crate::functions::scalar::temporal::field::TimeField;
 use crate::plan::nodes::match_recognize::MatchReference;
 use crate::types;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -16,6 +12,10 @@ use datafusion_expr::{Expr, ExprSchemable, lit};
 use holdfast_dataflow::operator::{
     AggregateFunction, MatchPosition, RunningAggregate, ScalarArithmetic, ScalarComparison, ScalarTerm,
 };
+use holdfast_functions::BoundFunction;
+use holdfast_functions::aggregate::function_of;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::scalar::temporal::field::TimeField;
 
 /// Collects what the terms of one pattern refer to.
 pub(super) struct ScalarTranslator<'a> {

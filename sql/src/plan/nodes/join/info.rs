@@ -2,15 +2,15 @@
 
 use super::LogicalJoin;
 use crate::columns::ColumnResolver;
-use crate::functions::BoundFunction;
-use crate::functions::operators::decimal::saturated_as_cast;
-use crate::functions::operators::interval::ConstantInterval;
 use crate::plan::predicates::{Equality, conjuncts};
 use crate::plan::{self, InputColumn, LogicalWindow, TimeAttributes, WindowBound, is_proctime};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::BinaryExpr;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator};
+use holdfast_functions::BoundFunction;
+use holdfast_functions::operators::decimal::saturated_as_cast;
+use holdfast_functions::operators::interval::ConstantInterval;
 
 /// The columns of a join's two inputs.
 pub(crate) struct JoinColumns<'a>([ColumnResolver<'a>; 2]);

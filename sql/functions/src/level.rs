@@ -1,0 +1,54 @@
+//! The feature level at which a script is planned.
+//!
+//! Every build plans a running job again from its script, and the job's state must still fit. A fix that changes types, keys or
+//! conditions therefore applies only to jobs that were submitted at its level or later (`pipeline.plan-level`).
+
+use crate::error::{PlanError, Pos, Result};
+use holdfast_common::config::{Configuration, options};
+use holdfast_common::features::{EXACT_EXPRESSIONS, FEATURE_LEVEL, FIRST_LEVEL, PATTERNS_AND_FUNCTIONS};
+
+/// The feature level whose rules a plan follows. The default is the level of this build.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PlanLevel(u32);
+
+impl Default for PlanLevel {
+    fn default() -> Self {
+        Self(FEATURE_LEVEL)
+    }
+}
+
+impl PlanLevel {
+    /// The level that a job's settings name, or the default.
+    pub fn of(settings: &Configuration) -> Result<Self> {
+        let level = settings
+            .get_optional(&options::PLAN_LEVEL)
+            .map_err(PlanError::config)?;
+        // A cluster of the first release may have stored no level, which reads as 0.
+        Ok(Self(level.unwrap_or(FEATURE_LEVEL).max(FIRST_LEVEL)))
+    }
+
+    /// Whether this is `level` or a later one.
+    pub fn reached(self, level: u32) -> bool {
+        self.0 >= level
+    }
+
+    /// Whether the plan has the fixes of [`EXACT_EXPRESSIONS`].
+    pub fn has_exact_expressions(self) -> bool {
+        self.reached(EXACT_EXPRESSIONS)
+    }
+
+    /// Rejects a feature while the cluster is at an earlier level: its older builds could not plan the job.
+    pub fn require(self, level: u32, feature: &str, pos: Pos) -> Result<()> {
+        if self.reached(level) {
+            return Ok(());
+        }
+        let advice = "upgrade all processes, then run `holdfast features enable`";
+        let text = format!("{feature} needs feature level {level}: {advice}");
+        Err(PlanError::new(pos, text))
+    }
+
+    /// Rejects syntax of [`PATTERNS_AND_FUNCTIONS`] in the same way.
+    pub fn require_patterns_and_functions(self, feature: &str, pos: Pos) -> Result<()> {
+        self.require(PATTERNS_AND_FUNCTIONS, feature, pos)
+    }
+}
