@@ -13,7 +13,7 @@ prepare_faults() {
 # The servers of the workloads `kafka` and `debezium`.
 prepare_fault_servers() {
     install_java && install_packages postgresql &&
-        .ci/jars "$tools/kafka" org.apache.kafka:kafka_2.13:4.4.0 org.apache.kafka:kafka-tools:4.4.0
+        install_kafka
 }
 
 # isolated COMMAND... : as root, runs it with its own ports and mounts. A mount namespace of another suite would otherwise keep

@@ -92,3 +92,17 @@ with_deployment_tools() {
 install_java() {
     command -v javac >/dev/null && command -v mvn >/dev/null || install_packages default-jdk-headless maven
 }
+
+# Kafka's broker and tools, in $tools/kafka/libs.
+install_kafka() {
+    install_java && .ci/jars "$tools/kafka" org.apache.kafka:kafka{_2.13,-tools}:4.4.0
+}
+
+# ignored_e2e PATTERN... : the ignored end-to-end tests that match, side by side. Fails if a pattern matches none.
+ignored_e2e() {
+    local pattern
+    for pattern in "$@"; do
+        [[ $("$bin/tests/e2e" --ignored --list "$pattern") == *": test"* ]] || { echo "no test matches: $pattern"; return 1; }
+    done
+    run_tests e2e --ignored "$@"
+}

@@ -2,7 +2,7 @@
 //! have had an effect.
 
 use bytes::Bytes;
-use reqwest::{Client, Method, StatusCode};
+use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -109,13 +109,7 @@ async fn exchange(
     request: &HttpRequest<'_>,
     timeout: Duration,
 ) -> reqwest::Result<HttpResponse> {
-    // reqwest needs a TLS provider even for plain HTTP. An error means that one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = Client::builder()
-        .no_proxy()
-        .tls_certs_only([])
-        .redirect(reqwest::redirect::Policy::none())
-        .retry(reqwest::retry::never())
+    let client = test_kit::rest::plain_client()
         .connect_timeout(timeout.mul_f32(CONNECT_SHARE))
         .timeout(timeout)
         .build()?;

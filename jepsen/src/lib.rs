@@ -16,7 +16,6 @@ pub mod mutant_recipes;
 pub mod mutants;
 pub mod objd;
 pub mod plan;
-mod postgres;
 pub mod report;
 pub mod runner;
 pub mod seed;

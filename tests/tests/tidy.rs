@@ -14,7 +14,7 @@ const LONG_FILES: &[(&str, &str)] = &[];
 
 /// A call that only some files may make.
 struct Forbidden {
-    call: &'static str,
+    calls: &'static [&'static str],
     /// Files, or folders ending with `/`, where it is allowed.
     allowed_in: &'static [&'static str],
     instead: &'static str,
@@ -22,33 +22,37 @@ struct Forbidden {
 
 const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
-        call: "SystemTime::now",
+        calls: &["SystemTime::now"],
         allowed_in: &["common/src/clock.rs"],
         instead: "take a `holdfast_common::clock::SharedClock`, so that the code runs under a simulator",
     },
     Forbidden {
-        call: "Utc::now",
+        calls: &["Utc::now"],
         allowed_in: &[],
         instead: "take a `holdfast_common::clock::SharedClock`, so that the code runs under a simulator",
     },
     Forbidden {
-        call: "thread::spawn",
+        calls: &["thread::spawn", "thread::Builder"],
         allowed_in: &[
             "local/src/probe.rs",
             "worker/src/engine/",
             "worker/src/exchange/",
-            "worker/src/state/rocksdb.rs",
+            "worker/src/state/",
+            "worker/src/inspect/",
+            "runtime/src/blocking.rs",
+            "sql/src/stack.rs",
+            "coordinator/zookeeper/src/shared.rs",
             "coordinator/raft/src/",
         ],
-        instead: "use a task of the process's runtime; only slot threads, RocksDB and the log stores have threads of their own",
+        instead: "use a task of the process's runtime; a simulator cannot schedule a thread",
     },
     Forbidden {
-        call: "rand::random",
+        calls: &["rand::random"],
         allowed_in: &["local/src/random.rs"],
         instead: "take a `holdfast_common::clock::SharedRandom`, so that a seed replays a run",
     },
     Forbidden {
-        call: "process::exit",
+        calls: &["process::exit"],
         // A wrong arming must end a process under test before its run is mistaken for one with faults.
         allowed_in: &["cli/src/", "common/src/inject/"],
         instead: "return an error; only the entry point decides the exit code",
@@ -218,13 +222,16 @@ fn restricted_calls_are_only_where_they_are_allowed() {
             continue;
         }
         for (number, line) in product_code(&text) {
-            for rule in FORBIDDEN.iter().filter(|rule| line.contains(rule.call)) {
+            for rule in FORBIDDEN {
+                let Some(call) = rule.calls.iter().find(|call| line.contains(**call)) else {
+                    continue;
+                };
                 let is_allowed = rule
                     .allowed_in
                     .iter()
                     .any(|allowed| path == *allowed || (allowed.ends_with('/') && path.starts_with(allowed)));
                 if !is_allowed {
-                    findings.push(format!("{path}:{number}: {}: {}", rule.call, rule.instead));
+                    findings.push(format!("{path}:{number}: {call}: {}", rule.instead));
                 }
             }
             if line.contains(".unwrap()") {
@@ -438,6 +445,16 @@ fn cargo_enforces_the_layers() {
             "holdfast-common",
             &["tokio", "tonic", "prost"],
             "vocabulary without IO",
+        ),
+        (
+            "test-kit",
+            &[
+                "holdfast-coordinator",
+                "holdfast-worker",
+                "holdfast-sql",
+                "holdfast-connectors",
+            ],
+            "the kit knows the servers only as processes",
         ),
         (
             "jepsen",

@@ -1,4 +1,4 @@
-//! What needs no server: options, stored positions, and the visibility of transactions. `tests/tests/cdc/` has the rest.
+//! What needs no server: options, stored positions, and the visibility of transactions. `tests/tests/e2e/cdc/` has the rest.
 #![allow(clippy::unwrap_used)]
 
 use super::database::{LoggedTransaction, SnapshotView};

@@ -2,42 +2,36 @@
 //! interfaces into its switch, and between runs a switch without rules connects them.
 
 use super::Toolbox;
-use super::java::{self, Java};
+use super::java::Java;
 use crate::env::frame::KAFKA_PORT;
 use crate::env::netns::{self, Port};
 use crate::env::switch::Switch;
 use crate::env::{self, NodeAddresses, Role};
 use anyhow::{Context, Result, ensure};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use test_kit::daemon::Daemon;
+use test_kit::kafka::{Broker, kraft_settings};
 
 /// Longest until all brokers serve.
 const READY: Duration = Duration::from_secs(180);
 const CONTROLLER_PORT: u16 = 9093;
 /// The node where Kafka's tools run, and the database of the workload `debezium`.
 pub(crate) const TOOLS: &str = "tools";
-/// Any 16 bytes in base 64.
-const CLUSTER_ID: &str = "aG9sZGZhc3QtamVwc2VuIQ";
 /// The file in which the first broker lists the classes that it loads.
 const CLASS_LIST: &str = "classes.list";
 
 /// What all brokers share. The timeouts are short, so that a fault of a few seconds moves leaders and coordinators.
-const SETTINGS: &str = "process.roles=broker,controller
-controller.listener.names=CONTROLLER
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+const SETTINGS: &str = "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
 auto.create.topics.enable=false
 num.partitions=3
 offsets.topic.num.partitions=3
 transaction.state.log.num.partitions=3
-group.initial.rebalance.delay.ms=0
 broker.heartbeat.interval.ms=300
 broker.session.timeout.ms=1500
 controller.quorum.fetch.timeout.ms=1200
@@ -50,7 +44,6 @@ request.timeout.ms=3000
 socket.connection.setup.timeout.ms=1000
 socket.connection.setup.timeout.max.ms=2000
 leader.imbalance.check.interval.seconds=10
-log.cleaner.dedupe.buffer.size=4194304
 log.index.size.max.bytes=1048576
 num.network.threads=1
 num.io.threads=2
@@ -67,7 +60,7 @@ pub struct Brokers {
     ports: Vec<Port>,
     taps: Vec<File>,
     between_runs: Mutex<Option<Switch>>,
-    processes: Mutex<BTreeMap<String, Child>>,
+    processes: Mutex<BTreeMap<String, Daemon>>,
 }
 
 impl Brokers {
@@ -118,43 +111,17 @@ impl Brokers {
         &self.ports[1..]
     }
 
-    fn file(&self, port: &Port, extension: &str) -> PathBuf {
-        self.work_dir.join(&port.node).with_extension(extension)
+    fn broker(&self, port: &Port) -> Broker {
+        Broker(self.work_dir.join(&port.node))
     }
 
-    fn format(&self, id: u32, port: &Port) -> Result<()> {
-        let voter = |(id, port): (u32, &Port)| format!("{id}@{}:{CONTROLLER_PORT}", port.ip);
-        let voters: Vec<String> = (1..).zip(self.nodes()).map(voter).collect();
-        let (ip, replicas) = (port.ip, voters.len());
-        let majority = replicas / 2 + 1;
-        let settings = format!(
-            "{SETTINGS}node.id={id}
-listeners=PLAINTEXT://{ip}:{KAFKA_PORT},CONTROLLER://{ip}:{CONTROLLER_PORT}
-controller.quorum.voters={}
-log.dirs={}
-default.replication.factor={replicas}
-offsets.topic.replication.factor={replicas}
-transaction.state.log.replication.factor={replicas}
-min.insync.replicas={majority}
-transaction.state.log.min.isr={majority}
-",
-            voters.join(","),
-            self.file(port, "data").display()
-        );
-        let file = self.file(port, "properties");
-        std::fs::write(&file, settings)?;
-        let mut format = self.java.command(&port.namespace);
-        format
-            .args([
-                "kafka.tools.StorageTool",
-                "format",
-                "--cluster-id",
-                CLUSTER_ID,
-                "--config",
-            ])
-            .arg(file);
-        java::run(format).with_context(|| format!("the storage of {}", port.node))?;
-        Ok(())
+    fn format(&self, id: usize, port: &Port) -> Result<()> {
+        let controller = |port: &Port| format!("{}:{CONTROLLER_PORT}", port.ip);
+        let quorum = kraft_settings(id, &Vec::from_iter(self.nodes().iter().map(controller)));
+        let listeners = format!("PLAINTEXT://{},CONTROLLER://{}", address(port), controller(port));
+        let broker = self.broker(port);
+        broker.configure(&format!("{SETTINGS}{quorum}listeners={listeners}"))?;
+        broker.format(self.java.command(&port.namespace), &[])
     }
 
     /// `b1`, `b2`, ...
@@ -205,7 +172,7 @@ transaction.state.log.min.isr={majority}
             namespace: self.ports[0].namespace.clone(),
             ip: self.ports[0].ip.into(),
             bootstrap: addresses.join(","),
-            data: self.file(&self.ports[1], "data"),
+            data: self.broker(&self.ports[1]).0,
         }
     }
 
@@ -213,11 +180,12 @@ transaction.state.log.min.isr={majority}
     pub(crate) fn revive(&self) -> Result<()> {
         let mut processes = lock(&self.processes);
         for port in self.nodes() {
-            let log = self.file(port, "log");
-            if let Some(child) = processes.get_mut(&port.node) {
-                let Some(status) = child.try_wait()? else { continue };
-                let said = std::fs::read_to_string(&log).unwrap_or_default();
-                eprintln!("jepsen: broker {} ended by itself ({status}): {said}", port.node);
+            if let Some(daemon) = processes.get_mut(&port.node) {
+                if daemon.is_running() {
+                    continue;
+                }
+                eprintln!("jepsen: broker {} ended by itself", port.node);
+                daemon.report();
             }
             let mut command = self.java.command(&port.namespace);
             if processes.is_empty() && !self.java.has_archive() {
@@ -226,17 +194,7 @@ transaction.state.log.min.isr={majority}
                     self.work_dir.join(CLASS_LIST).display()
                 ));
             }
-            let log = File::create(log)?;
-            command
-                .arg("kafka.Kafka")
-                .arg(self.file(port, "properties"))
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .process_group(0);
-            processes.insert(
-                port.node.clone(),
-                command.spawn().context("cannot start a broker")?,
-            );
+            processes.insert(port.node.clone(), self.broker(port).start(command)?);
         }
         Ok(())
     }
@@ -264,29 +222,22 @@ transaction.state.log.min.isr={majority}
 
     /// Kills a broker and waits until it is gone.
     pub(crate) fn kill(&self, name: &str) -> Result<()> {
-        let mut child = lock(&self.processes)
-            .remove(name)
-            .with_context(|| format!("{name} does not run"))?;
-        child.kill()?;
-        child.wait()?;
-        Ok(())
+        let daemon = lock(&self.processes).remove(name);
+        daemon.map(drop).with_context(|| format!("{name} does not run"))
     }
 
     pub(crate) fn signal(&self, name: &str, signal: Signal) -> Result<()> {
         let mut processes = lock(&self.processes);
-        let child = processes
-            .get_mut(name)
-            .with_context(|| format!("{name} does not run"))?;
-        ensure!(child.try_wait()?.is_none(), "{name} has ended");
-        Ok(kill(Pid::from_raw(i32::try_from(child.id())?), signal)?)
+        let daemon = processes.get_mut(name);
+        daemon
+            .with_context(|| format!("{name} does not run"))?
+            .signal(signal)
     }
 }
 
 impl Drop for Brokers {
     fn drop(&mut self) {
-        for name in self.names() {
-            let _ = self.kill(&name);
-        }
+        lock(&self.processes).clear();
         *lock(&self.between_runs) = None;
         env::clean::remove(&self.tag);
     }

@@ -5,9 +5,9 @@ use crate::env::netns;
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-
-/// Environment variable that names the folder with Kafka's jars.
-const LIBS: &str = "HOLDFAST_KAFKA_LIBS";
+use test_kit::binary::output_of;
+use test_kit::kafka::{QUICK_JVM, libs};
+use test_kit::wait::LATER;
 
 #[derive(Debug, Clone)]
 pub(super) struct Java {
@@ -19,18 +19,15 @@ pub(super) struct Java {
 impl Java {
     /// Finds the jars. The archive is kept in `cache`.
     pub(super) fn find(cache: &Path) -> Result<Self> {
-        let libs = std::env::var_os(LIBS).with_context(|| {
-            format!("{LIBS} must name the folder with Kafka's jars; `.ci/kafka install DIR` fills DIR/libs")
-        })?;
-        let entries = std::path::absolute(&libs).and_then(std::fs::read_dir);
-        let entries = entries.with_context(|| format!("{LIBS}: {}", libs.display()))?;
+        let libs = libs()?;
+        let entries = std::fs::read_dir(&libs).with_context(|| libs.display().to_string())?;
         let mut jars: Vec<String> = entries
             .flatten()
             .map(|e| e.path().display().to_string())
             .collect();
         jars.retain(|path| path.ends_with(".jar"));
         jars.sort();
-        ensure!(!jars.is_empty(), "{LIBS}: {} holds no jars", libs.display());
+        ensure!(!jars.is_empty(), "{} holds no jars", libs.display());
         let class_path = jars.join(":");
         let hash = xxhash_rust::xxh3::xxh3_64(class_path.as_bytes());
         Ok(Self {
@@ -48,13 +45,9 @@ impl Java {
         let mut command = Command::new("nsenter");
         command
             .arg(format!("--net={}", netns::path(namespace).display()))
-            .args([
-                "java",
-                "-XX:TieredStopAtLevel=1",
-                "-XX:+UseSerialGC",
-                "-XX:-UsePerfData",
-            ])
-            .args(["-Xms256m", "-Xmx512m", "-Xlog:disable", "-cp", &self.class_path])
+            .args(["java", "-XX:-UsePerfData"])
+            .args(QUICK_JVM)
+            .args(["-Xms256m", "-Xlog:disable", "-cp", &self.class_path])
             // Kafka looks up the host's name, and no name server answers in a namespace.
             .arg("-Djdk.net.hosts.file=/etc/hosts")
             .stdin(Stdio::null());
@@ -77,24 +70,7 @@ impl Java {
         dump.arg("-Xshare:dump")
             .arg(format!("-XX:SharedClassListFile={}", list.display()))
             .arg(format!("-XX:SharedArchiveFile={}", partial.display()));
-        run(dump)?;
+        output_of(dump, LATER)?;
         Ok(std::fs::rename(partial, &self.archive)?)
     }
-}
-
-/// Runs a JVM to its end, for two minutes at most, and answers what it printed.
-pub(super) fn run(java: Command) -> Result<String> {
-    let mut limited = Command::new("timeout");
-    limited
-        .args(["--signal=KILL", "120"])
-        .arg(java.get_program())
-        .args(java.get_args());
-    let output = limited.output().context("cannot run `timeout`")?;
-    let [said, complaints] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    ensure!(
-        output.status.success(),
-        "java: {}: {said} {complaints}",
-        output.status
-    );
-    Ok(said.into_owned())
 }

@@ -1,11 +1,13 @@
 //! Kafka's own command-line tools. They write the input and read the evidence, so that no verdict rests on Holdfast's client.
 
-use super::java::{self, Java};
+use super::java::Java;
 use anyhow::{Context, Result};
 use std::fs::File;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use test_kit::binary::output_of;
+use test_kit::wait::LATER;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdout};
 
@@ -135,5 +137,5 @@ impl Toolbox {
 }
 
 async fn run(command: Command) -> Result<String> {
-    tokio::task::spawn_blocking(|| java::run(command)).await?
+    tokio::task::spawn_blocking(|| output_of(command, LATER)).await?
 }

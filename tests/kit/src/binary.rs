@@ -1,7 +1,7 @@
 //! Finds the binary under test and runs its short commands.
 
 use crate::wait;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -137,4 +137,14 @@ pub fn run_command(mut command: Command, call: String, deadline: Duration) -> Re
             Err(error.context(format!("--- stdout\n{stdout}\n--- stderr\n{stderr}")))
         }
     }
+}
+
+/// The standard output of a command, without the line ends at its end.
+///
+/// # Errors
+/// As [`run`], or if its exit code is not 0.
+pub fn output_of(command: Command, deadline: Duration) -> Result<String> {
+    let call = format!("{command:?}");
+    let said = run_command(command, call, deadline)?.expect_code(0)?;
+    Ok(said.stdout.trim_end_matches('\n').to_owned())
 }

@@ -1,19 +1,21 @@
-//! Private PostgreSQL and MariaDB servers from Debian's packages `postgresql` and `mariadb-server`. Statements go through
+//! PostgreSQL and MariaDB servers from Debian's packages `postgresql` and `mariadb-server`. Statements go through
 //! the servers' own clients, so that our connector is not its own judge.
 
+use crate::daemon::{Daemon, SharedServer};
+use crate::ports::free_port;
 use crate::wait::{self, LATER, SOON};
 use crate::{binary, process};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use std::fs::File;
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
-/// The database that every server has. Its user and password are the same word.
+/// The ordinary user of every server, its password, and its database on a private server.
 pub const SHOP: &str = "shop";
 /// Who runs the servers in root's place: PostgreSQL refuses root.
 const NOBODY: u32 = 65534;
@@ -29,7 +31,7 @@ pub enum Product {
     MySql,
 }
 
-/// A server on 127.0.0.1. Dropping it ends it and removes its files.
+/// A database on a server. Dropping a private server ends it and removes its files.
 pub struct Server {
     /// Which one.
     pub product: Product,
@@ -37,33 +39,20 @@ pub struct Server {
     pub port: u16,
     /// More arguments for its next start.
     pub arguments: String,
-    home: TempDir,
-    child: Option<Child>,
+    /// The database of [`Self::url`] and [`Self::sql`].
+    pub database: String,
+    ip: IpAddr,
+    log: PathBuf,
+    /// `None` while it is killed, and for a shared server.
+    daemon: Option<Daemon>,
+    home: Arc<TempDir>,
 }
 
 /// PgBouncer on 127.0.0.1. Dropping it ends it.
 pub struct Pooler {
     /// Where it listens.
     pub port: u16,
-    child: Child,
-}
-
-impl Drop for Pooler {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Below the ports of outgoing connections, one of which could take the port while its server is dead.
-fn free_port() -> Result<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let next =
-        |_| u16::try_from(24_100 + (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 400).ok();
-    (0..400)
-        .filter_map(next)
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .context("no port is free")
+    _daemon: Daemon,
 }
 
 fn postgres_program(name: &str) -> Result<PathBuf> {
@@ -84,9 +73,7 @@ fn mysql_program(name: &str) -> Result<PathBuf> {
 }
 
 fn run(command: Command) -> Result<String> {
-    let call = format!("{command:?}");
-    let said = binary::run_command(command, call, LATER)?.expect_code(0)?;
-    Ok(said.stdout.trim_end_matches('\n').to_owned())
+    binary::output_of(command, LATER)
 }
 
 fn children_of(parent: i32) -> Result<Vec<i32>> {
@@ -102,26 +89,38 @@ fn children_of(parent: i32) -> Result<Vec<i32>> {
 }
 
 impl Server {
-    /// A new server on a free port.
+    /// A new database on the server that this program's tests share.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn shared(product: Product) -> Result<Self> {
+        static SERVERS: [SharedServer<Server>; 3] = [const { SharedServer::new() }; 3];
+        static NEXT: AtomicU32 = AtomicU32::new(1);
+        let server = SERVERS[product as usize].get(|| Self::start(product))?;
+        let database = format!("{SHOP}{}", NEXT.fetch_add(1, Ordering::Relaxed));
+        server.create_database(&database, SHOP)?;
+        Ok(Self {
+            database,
+            arguments: String::new(),
+            log: server.log.clone(),
+            daemon: None,
+            home: server.home.clone(),
+            ..*server
+        })
+    }
+
+    /// A private server on a free port, for a test that kills or reconfigures it.
     ///
     /// # Errors
     /// If it is not installed or does not come up.
     pub fn start(product: Product) -> Result<Self> {
-        Self::start_on(product, free_port()?)
+        Self::start_at(product, (Ipv4Addr::LOCALHOST, free_port()?).into(), "", None)
     }
 
-    /// A new server on this port.
+    /// A private server on this port, whose log [`SHOP`] may read for change data capture.
     ///
     /// # Errors
-    /// As [`Self::start`], or if the port is taken.
-    pub fn start_on(product: Product, port: u16) -> Result<Self> {
-        Self::start_with(product, port, "")
-    }
-
-    /// A new server on this port, whose log [`SHOP`] may read for change data capture.
-    ///
-    /// # Errors
-    /// As [`Self::start_on`].
+    /// As [`Self::start`].
     pub fn start_logging(product: Product, port: u16) -> Result<Self> {
         let arguments = match product {
             Product::Postgres => "--wal_level=logical".to_owned(),
@@ -130,7 +129,7 @@ impl Server {
             }
             Product::MySql => format!("--gtid-mode=ON --enforce-gtid-consistency=ON --server-id={port}"),
         };
-        let server = Self::start_with(product, port, &arguments)?;
+        let server = Self::start_at(product, (Ipv4Addr::LOCALHOST, port).into(), &arguments, None)?;
         server.as_root(server.either(
             "ALTER ROLE shop REPLICATION",
             "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO shop",
@@ -138,23 +137,39 @@ impl Server {
         Ok(server)
     }
 
-    fn start_with(product: Product, port: u16, arguments: &str) -> Result<Self> {
+    /// A private server in the calling thread's network namespace. Without `log`, its log file ends with it.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_at(
+        product: Product,
+        address: SocketAddr,
+        arguments: &str,
+        log: Option<PathBuf>,
+    ) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("holdfast-database-").tempdir()?;
         if nix::unistd::geteuid().is_root() {
             std::os::unix::fs::chown(home.path(), Some(NOBODY), Some(NOBODY))?;
         }
         let mut server = Self {
             product,
-            port,
+            port: address.port(),
             arguments: arguments.to_owned(),
-            home,
-            child: None,
+            database: SHOP.to_owned(),
+            ip: address.ip(),
+            log: log.unwrap_or_else(|| home.path().join("log")),
+            daemon: None,
+            home: Arc::new(home),
         };
         run(match product {
-            Product::Postgres => server.command(postgres_program("initdb")?, "-D data -U root -E UTF8 --no-locale --no-sync --auth-local=trust --auth-host=scram-sha-256"),
+            Product::Postgres => server.command(postgres_program("initdb")?, "-D data -U root -E UTF8 --no-locale --no-sync --auth=trust"),
             Product::MariaDb => server.command("mariadb-install-db", "--no-defaults --datadir=~/data --auth-root-authentication-method=normal --skip-test-db --skip-name-resolve --innodb-log-file-size=16M"),
             Product::MySql => server.command(mysql_program("mysqld")?, "--no-defaults --datadir=~/data --initialize-insecure --innodb-redo-log-capacity=16M"),
         })?;
+        if product == Product::Postgres {
+            let rules = "local all all trust\nhost all all samenet scram-sha-256\n";
+            std::fs::write(server.file("data/pg_hba.conf"), rules)?;
+        }
         server.restart()?;
         server.add_database(SHOP)?;
         Ok(server)
@@ -185,9 +200,8 @@ impl Server {
     /// # Errors
     /// With its log, if it does not.
     pub fn restart(&mut self) -> Result<()> {
-        ensure!(self.child.is_none(), "the server runs already");
-        let port = self.port;
-        TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port} is taken"))?;
+        ensure!(self.daemon.is_none(), "the server runs already");
+        let Self { ip, port, .. } = *self;
         let with_tls = |arguments| {
             if self.file("server.pem").exists() {
                 arguments
@@ -202,14 +216,14 @@ impl Server {
                     "--ssl=on --ssl_cert_file=~/server.pem --ssl_key_file=~/server.key --ssl_ca_file=~/authority.pem",
                 );
                 let arguments = format!(
-                    "-D data -h 127.0.0.1 -p {port} -k ~ --fsync=off --timezone=UTC-9 --dynamic_shared_memory_type=mmap {tls}"
+                    "-D data -h {ip} -p {port} -k ~ --fsync=off --timezone=UTC-9 --dynamic_shared_memory_type=mmap {tls}"
                 );
                 self.command(postgres_program("postgres")?, &arguments)
             }
             Product::MariaDb => {
                 let tls = with_tls("--ssl-cert=~/server.pem --ssl-key=~/server.key --ssl-ca=~/authority.pem");
                 let arguments = format!(
-                    "--no-defaults --datadir=~/data --bind-address=127.0.0.1 --port={port} --socket=~/socket --pid-file=~/pid
+                    "--no-defaults --datadir=~/data --bind-address={ip} --port={port} --socket=~/socket --pid-file=~/pid
                      --skip-name-resolve --character-set-server=utf8mb4 --default-time-zone=+09:00 --sql-mode=
                      --innodb-log-file-size=16M --innodb-flush-log-at-trx-commit=2 {tls}"
                 );
@@ -218,7 +232,7 @@ impl Server {
             Product::MySql => {
                 let tls = with_tls("--ssl-cert=~/server.pem --ssl-key=~/server.key --ssl-ca=~/authority.pem");
                 let arguments = format!(
-                    "--no-defaults --datadir=~/data --bind-address=127.0.0.1 --port={port} --socket=~/socket --pid-file=~/pid
+                    "--no-defaults --datadir=~/data --bind-address={ip} --port={port} --socket=~/socket --pid-file=~/pid
                      --mysqlx=OFF --performance-schema=OFF --default-time-zone=+09:00 --sql-mode= --sync-binlog=0
                      --innodb-redo-log-capacity=16M --innodb-flush-log-at-trx-commit=2 {tls}"
                 );
@@ -226,18 +240,11 @@ impl Server {
             }
         };
         command.args(self.arguments.split_whitespace());
-        let log = File::options().create(true).append(true).open(self.file("log"))?;
-        self.child = Some(
-            command
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()?,
-        );
+        self.daemon = Some(Daemon::start(command, self.log.clone())?.owning(self.home.path())?);
         wait::until("the database to answer", LATER, || {
             self.as_root("SELECT 1").map(|_| Some(()))
         })
-        .with_context(|| std::fs::read_to_string(self.file("log")).unwrap_or_default())
+        .with_context(|| std::fs::read_to_string(&self.log).unwrap_or_default())
     }
 
     /// `kill -9` of all its processes.
@@ -245,16 +252,18 @@ impl Server {
     /// # Errors
     /// If it does not run.
     pub fn kill_9(&mut self) -> Result<()> {
-        let mut child = self.child.take().context("the server does not run")?;
-        let pid = child.id().cast_signed();
+        let daemon = self
+            .daemon
+            .take()
+            .context("the server is shared, or does not run")?;
+        let pid = daemon.pid().cast_signed();
         // A stopped parent neither forks nor reaps, so its children's pids stay theirs.
         process::send(pid, Signal::SIGSTOP)?;
         let children = children_of(pid)?;
         children
             .iter()
             .try_for_each(|pid| process::send(*pid, Signal::SIGKILL))?;
-        child.kill()?;
-        child.wait()?;
+        drop(daemon);
         wait::until_true("the server's processes to end", SOON, || {
             Ok(!children.iter().any(|pid| process::alive(*pid)))
         })
@@ -304,15 +313,12 @@ impl Server {
             self.port
         );
         std::fs::write(self.file("pooler.ini"), settings)?;
-        let child = self.command("pgbouncer", "-q pooler.ini").spawn();
-        let pooler = Pooler {
+        let mut daemon = Daemon::start(self.command("pgbouncer", "pooler.ini"), self.file("pooler.log"))?;
+        daemon.wait_listening(port)?;
+        Ok(Pooler {
             port,
-            child: child.context("install the package pgbouncer")?,
-        };
-        wait::until_true("the pooler to listen", LATER, || {
-            Ok(TcpStream::connect(("127.0.0.1", port)).is_ok())
-        })?;
-        Ok(pooler)
+            _daemon: daemon,
+        })
     }
 
     /// [`Self::sql`] through a pooler.
@@ -337,25 +343,22 @@ impl Server {
     /// # Errors
     /// If the server refuses.
     pub fn add_database(&self, name: &str) -> Result<()> {
-        if self.product == Product::Postgres {
-            self.as_root(&format!("CREATE USER {name} PASSWORD '{name}'"))?;
-            self.as_root(&format!("CREATE DATABASE {name} OWNER {name}"))?;
-        } else {
-            self.as_root(&format!(
-                "CREATE DATABASE {name}; CREATE USER {name} IDENTIFIED BY '{name}'; GRANT ALL ON {name}.* TO {name}"
-            ))?;
-        }
-        Ok(())
+        let password = self.either("PASSWORD", "IDENTIFIED BY");
+        self.as_root(&format!("CREATE USER {name} {password} '{name}'"))?;
+        self.create_database(name, name)
     }
 
-    /// The JDBC URL of [`SHOP`].
+    fn create_database(&self, name: &str, owner: &str) -> Result<()> {
+        let grant = self.either("OWNER".to_owned(), format!("; GRANT ALL ON {name}.* TO"));
+        self.as_root(&format!("CREATE DATABASE {name} {grant} {owner}"))
+            .map(drop)
+    }
+
+    /// The JDBC URL of its database.
     #[must_use]
     pub fn url(&self) -> String {
-        format!(
-            "jdbc:{}://127.0.0.1:{}/{SHOP}",
-            self.either("postgresql", "mysql"),
-            self.port
-        )
+        let scheme = self.either("postgresql", "mysql");
+        format!("jdbc:{scheme}://{}:{}/{}", self.ip, self.port, self.database)
     }
 
     /// The one of two that is for this server.
@@ -366,12 +369,12 @@ impl Server {
         }
     }
 
-    /// [`Self::sql_in`] the database [`SHOP`].
+    /// [`Self::sql_in`] its database.
     ///
     /// # Errors
     /// If the server refuses.
     pub fn sql(&self, sql: &str) -> Result<String> {
-        self.sql_in(SHOP, sql)
+        self.sql_in(&self.database, sql)
     }
 
     /// Runs statements. The answer has a line for each row, with tabs between values and `NULL` for none.
@@ -379,7 +382,8 @@ impl Server {
     /// # Errors
     /// If the server refuses.
     pub fn sql_in(&self, database: &str, sql: &str) -> Result<String> {
-        self.client(self.either(database, "root"), database, sql)
+        let owner = if database == self.database { SHOP } else { database };
+        self.client(self.either(owner, "root"), database, sql)
     }
 
     /// Runs statements as the administrator.
@@ -395,21 +399,32 @@ impl Server {
     /// # Errors
     /// If the client is not installed.
     pub fn start_sql(&self, sql: &str) -> Result<Child> {
-        let mut command = self.client_command(self.either(SHOP, "root"), SHOP, sql)?;
+        let mut command = self.session()?;
+        command.args([self.either("-c", "-e"), sql]);
         Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?)
     }
 
+    /// A client of its database that runs the statements on its standard input, and ends at the first error.
+    ///
+    /// # Errors
+    /// If it is not installed.
+    pub fn session(&self) -> Result<Command> {
+        self.client_command(self.either(SHOP, "root"), &self.database)
+    }
+
     fn client(&self, user: &str, database: &str, sql: &str) -> Result<String> {
-        run(self.client_command(user, database, sql)?)
+        let mut command = self.client_command(user, database)?;
+        command.args([self.either("-c", "-e"), sql]);
+        run(command)
     }
 
     /// By the server's own socket file, so a statement never reaches another server.
-    fn client_command(&self, user: &str, database: &str, sql: &str) -> Result<Command> {
+    fn client_command(&self, user: &str, database: &str) -> Result<Command> {
         let mut command;
         if self.product == Product::Postgres {
             let arguments = format!("-XAtq -P null=NULL -h ~ -p {} -U {user} -d {database}", self.port);
             command = self.command(postgres_program("psql")?, &arguments);
-            command.args(["-F", "\t", "-c", sql]);
+            command.args(["-F", "\t", "--set=ON_ERROR_STOP=1"]);
         } else {
             let arguments = format!(
                 "--no-defaults -BNr --default-character-set=utf8mb4 -S ~/socket -u {user} -D {database}"
@@ -418,7 +433,6 @@ impl Server {
                 Product::MySql => self.command(mysql_program("mysql")?, &arguments),
                 _ => self.command("mariadb", &arguments),
             };
-            command.args(["-e", sql]);
         }
         Ok(command)
     }
@@ -426,13 +440,12 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // On SIGQUIT PostgreSQL ends its children and gives its shared memory back.
-            let _ = process::send(
-                child.id().cast_signed(),
-                self.either(Signal::SIGQUIT, Signal::SIGKILL),
-            );
-            let _ = child.wait();
+        // On SIGQUIT PostgreSQL ends its children and gives its shared memory back.
+        if let Some(daemon) = &mut self.daemon
+            && self.product == Product::Postgres
+            && daemon.signal(Signal::SIGQUIT).is_ok()
+        {
+            wait::until_true("PostgreSQL's end", SOON, || Ok(!daemon.is_running())).ok();
         }
     }
 }

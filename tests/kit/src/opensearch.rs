@@ -31,13 +31,14 @@ pub struct OpenSearchServer {
 }
 
 impl OpenSearchServer {
-    /// A new server that listens on `port` and the port after it.
+    /// A new server on free ports.
     ///
     /// # Errors
     /// If it is not installed or does not come up.
-    pub fn start(port: u16) -> Result<Self> {
+    pub fn start() -> Result<Self> {
+        let port = crate::ports::free_ports(2)?;
         let prefix = std::env::var_os("OPENSEARCH_PREFIX")
-            .context("set OPENSEARCH_PREFIX, or run .ci/suite opensearch")?;
+            .context("set OPENSEARCH_PREFIX, or run .ci/suite connectors")?;
         let prefix = PathBuf::from(prefix);
         let package = prefix.join("libexec/opensearch");
         let dir = tempfile::Builder::new()

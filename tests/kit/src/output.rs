@@ -75,6 +75,7 @@ pub fn check_numbers_job(job: &Numbers) -> Result<()> {
 /// that never changes.
 pub struct Watcher {
     dir: PathBuf,
+    key: fn(&str) -> String,
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<Seen>>,
     thread: Option<JoinHandle<()>>,
@@ -88,6 +89,15 @@ struct Seen {
     violations: Vec<String>,
 }
 
+/// Looks at the directory, and returns how many rows it has.
+fn count_rows(seen: &Mutex<Seen>, dir: &Path, key: fn(&str) -> String) -> usize {
+    let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Err(error) = seen.look(dir, key) {
+        seen.violations.push(format!("{error:#}"));
+    }
+    seen.owner.len()
+}
+
 impl Watcher {
     /// Watches `dir`; `key` says what of a row must be unique.
     #[must_use]
@@ -99,16 +109,15 @@ impl Watcher {
         let (thread_dir, thread_stop, thread_seen) = (dir.to_path_buf(), stop.clone(), seen.clone());
         let thread = std::thread::spawn(move || {
             while !thread_stop.load(Ordering::Relaxed) {
-                let mut seen = thread_seen.lock().unwrap_or_else(PoisonError::into_inner);
-                if let Err(error) = seen.look(&thread_dir, key) {
-                    seen.violations.push(format!("{error:#}"));
-                }
-                drop(seen);
-                std::thread::sleep(LOOK_EVERY);
+                let start = Instant::now();
+                count_rows(&thread_seen, &thread_dir, key);
+                // A look costs more with every file, and must leave the processor to the clusters.
+                std::thread::sleep((start.elapsed() * 20).clamp(LOOK_EVERY, LOOK_EVERY * 50));
             }
         });
         Self {
             dir: dir.to_path_buf(),
+            key,
             stop,
             seen,
             thread: Some(thread),
@@ -129,14 +138,10 @@ impl Watcher {
         })
     }
 
-    /// Rows seen so far.
+    /// Rows that are visible now.
     #[must_use]
     pub fn rows(&self) -> usize {
-        self.seen
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .owner
-            .len()
+        count_rows(&self.seen, &self.dir, self.key)
     }
 
     /// Waits until more rows than now are visible.

@@ -1,7 +1,6 @@
 //! What `cluster.json` says of the cluster's processes, and signals to them.
 //!
-//! A signal is only ever sent to a pid that runs the binary under test or whose command line names this cluster's
-//! directory: a pid may have been reused.
+//! A signal is only ever sent to a pid whose command line names this cluster's directory: a pid may have been reused.
 
 use anyhow::{Context, Result, bail};
 use nix::errno::Errno;
@@ -46,9 +45,6 @@ pub struct ClusterFile {
     /// All processes.
     #[serde(default)]
     pub processes: Vec<Process>,
-    /// The supervisor, if the file names it.
-    #[serde(default)]
-    pub supervisor: Option<Value>,
 }
 
 impl ClusterFile {
@@ -60,16 +56,6 @@ impl ClusterFile {
         let path = dir.join("cluster.json");
         let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         serde_json::from_str(&text).with_context(|| format!("{}: {text}", path.display()))
-    }
-
-    /// The supervisor's pid, whether the file gives a number or an object with one.
-    #[must_use]
-    pub fn supervisor_pid(&self) -> Option<i32> {
-        let value = self.supervisor.as_ref()?;
-        let number = value
-            .as_i64()
-            .or_else(|| value.get("pid").and_then(Value::as_i64))?;
-        i32::try_from(number).ok().filter(|pid| *pid > 0)
     }
 
     /// Processes of a role.
@@ -204,16 +190,6 @@ pub fn belongs_to(pid: i32, dir: &Path) -> bool {
     !needle.is_empty() && command_line.windows(needle.len()).any(|part| part == needle)
 }
 
-/// Whether `pid` runs the binary under test (also after the file was replaced).
-#[must_use]
-pub fn runs_binary(pid: i32, binary: &Path) -> bool {
-    let Ok(link) = std::fs::read_link(format!("/proc/{pid}/exe")) else {
-        return false;
-    };
-    let link = link.to_string_lossy().into_owned();
-    Path::new(link.trim_end_matches(" (deleted)")) == binary
-}
-
 /// Every process of this machine whose command line names `dir`, except this one.
 #[must_use]
 pub fn all_of(dir: &Path) -> Vec<i32> {
@@ -253,7 +229,6 @@ mod tests {
             {"role":"coordinator","id":1,"pid":4711,"rpc":"127.0.0.1:7101","rest":"127.0.0.1:8081","data_dir":"/d","log":"/l"},
             {"role":"worker","id":"w-2","pid":4712}],"supervisor":{"pid":9}}"#;
         let file: ClusterFile = serde_json::from_str(text).unwrap();
-        assert_eq!(file.supervisor_pid(), Some(9));
         assert_eq!(file.role("coordinator")[0].number().unwrap(), 1);
         assert_eq!(file.role("worker")[0].name(), "worker w-2 (pid 4712)");
         assert!(file.role("worker")[0].number().is_err());

@@ -23,7 +23,8 @@ impl RedisServer {
     ///
     /// # Errors
     /// If it is not installed or does not come up.
-    pub fn start(port: u16, settings: &str) -> Result<Self> {
+    pub fn start(settings: &str) -> Result<Self> {
+        let port = crate::ports::free_port()?;
         let home = tempfile::Builder::new().prefix("holdfast-redis-").tempdir()?;
         let file = home.path().join("redis.conf");
         let mut command = Command::new("redis-server");

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// Longest that one coordinator is waited for before the next one is asked.
+/// How long one coordinator is waited for at first, before the next one is asked.
 const ONE_TRY: Duration = Duration::from_secs(1);
 
 /// An answer.
@@ -115,16 +115,19 @@ pub async fn send(address: &str, call: &Call, deadline: Duration) -> Result<Repl
         .with_context(|| format!("{} {} at {address}", call.method, call.path))
 }
 
-async fn exchange(address: &str, call: &Call, deadline: Duration) -> reqwest::Result<Reply> {
+/// A client for plain HTTP that sends each request once, and only to the address that it names.
+pub fn plain_client() -> reqwest::ClientBuilder {
     // reqwest needs a TLS provider even for plain HTTP. An error means that one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = Client::builder()
+    Client::builder()
         .no_proxy()
         .tls_certs_only([])
         .redirect(reqwest::redirect::Policy::none())
         .retry(reqwest::retry::never())
-        .timeout(deadline)
-        .build()?;
+}
+
+async fn exchange(address: &str, call: &Call, deadline: Duration) -> reqwest::Result<Reply> {
+    let client = plain_client().timeout(deadline).build()?;
     let mut request = client.request(call.method.clone(), format!("http://{address}{}", call.path));
     for (name, value) in &call.headers {
         request = request.header(name, value);
@@ -208,11 +211,16 @@ impl Rest {
             // The coordinator that answered last is asked first: a paused coordinator is waited for once, not every time.
             let first = self.answered.load(Ordering::Relaxed);
             for turn in 0..addresses.len() {
+                // A busy machine needs longer, and a change that is sent again may be made twice.
+                let patience = match call.method {
+                    Method::GET => start.elapsed(),
+                    _ => deadline / 2,
+                };
                 let at = (first + turn) % addresses.len();
                 let left = deadline
                     .saturating_sub(start.elapsed())
                     .max(Duration::from_millis(50));
-                match self.call_at(&addresses[at], call, left.min(ONE_TRY)) {
+                match self.call_at(&addresses[at], call, left.min(patience.max(ONE_TRY))) {
                     Ok(reply) if !reply.status.is_server_error() => {
                         self.answered.store(at, Ordering::Relaxed);
                         return Ok(reply);

@@ -11,11 +11,7 @@ use test_kit::script::csv_table;
 use test_kit::wait::{self, LATER, SOON};
 
 fn small() -> Options {
-    Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    }
+    Options::sized(1, 1)
 }
 
 fn watch(cluster: &Cluster, options: &str) -> Result<JobId> {

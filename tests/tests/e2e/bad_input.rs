@@ -156,7 +156,7 @@ fn check(cluster: &Cluster, case: &Refused) -> Result<()> {
 
 #[test]
 fn bad_input_is_refused_with_its_place() {
-    with_cluster("bad-input", Options::default(), |cluster| {
+    with_cluster("bad-input", Options::relaxed(), |cluster| {
         let mut wrong = Vec::new();
         for case in cases() {
             if let Err(error) = check(cluster, &case) {

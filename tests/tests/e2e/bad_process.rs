@@ -1,12 +1,13 @@
 //! Processes that must not start, or must not join: each says why and ends; the cluster does not notice.
 
-use crate::members::{coordinator_config, free_port, peers};
+use crate::members::{coordinator_config, peers};
 use anyhow::{Context, Result, anyhow, ensure};
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 use test_kit::binary::{self, Said};
 use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::ports::free_port;
 use test_kit::wait::SOON;
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -90,7 +91,7 @@ fn a_client_without_a_cluster_says_so() -> Result<()> {
 
 #[test]
 fn strangers_are_refused() {
-    with_cluster("strangers", Options::default().no_restart(), |cluster| {
+    with_cluster("strangers", Options::relaxed().no_restart(), |cluster| {
         second_coordinator(cluster).context("a second coordinator on one data directory")?;
         foreign_worker(cluster).context("a worker of another cluster")?;
         cluster.wait_workers(3)?;

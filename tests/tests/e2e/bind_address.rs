@@ -28,7 +28,7 @@ fn told(view: &Value) -> Vec<String> {
 
 #[test]
 fn processes_bind_all_addresses_and_advertise_one() {
-    let options = Options::default()
+    let options = Options::relaxed()
         .set("jobmanager.bind-host", ALL)
         .set("rest.bind-address", ALL)
         .set("taskmanager.bind-host", ALL);

@@ -11,7 +11,7 @@ use test_kit::wait::{self, SOON};
 
 #[test]
 fn cancel_stops_an_endless_job() {
-    with_cluster("cancel", Options::default(), |cluster| {
+    with_cluster("cancel", Options::relaxed(), |cluster| {
         let spec = Numbers::lasting(3600, &cluster.home().join("out"));
         let raw = Watcher::numbers(&spec);
         let id = cluster.submit_running(&spec.sql())?;
@@ -64,7 +64,7 @@ fn cancel_stops_an_endless_job() {
 
 #[test]
 fn cancel_over_rest_as_flink_does() {
-    with_cluster("cancel-rest", Options::default(), |cluster| {
+    with_cluster("cancel-rest", Options::relaxed(), |cluster| {
         let spec = Numbers::lasting(3600, &cluster.home().join("out"));
         let id = cluster.submit_running(&spec.sql())?;
         cluster.cancel(&id)?;

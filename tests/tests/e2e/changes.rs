@@ -13,7 +13,7 @@ const KEYS: i64 = 10;
 
 #[test]
 fn changes_add_up_over_killed_workers() {
-    with_cluster("changes", Options::default(), |cluster| {
+    with_cluster("changes", Options::relaxed(), |cluster| {
         let output = cluster.out("totals");
         let numbers = |rows: i64, rate: i64| {
             format!(

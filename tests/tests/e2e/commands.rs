@@ -17,7 +17,7 @@ fn json(cluster: &Cluster, args: &[&str]) -> Result<Value> {
 
 #[test]
 fn run_follows_a_job_and_commands_show_it() {
-    with_cluster("commands", Options::default(), |cluster| {
+    with_cluster("commands", Options::relaxed(), |cluster| {
         let spec = Numbers::lasting(6, &cluster.home().join("out"));
         std::fs::write(cluster.home().join("numbers.sql"), spec.sql())?;
         let detached = cluster.cli(&["run", "numbers.sql", "--detach"])?.expect_code(0)?;
@@ -89,7 +89,7 @@ fn check_rest(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn run_exits_by_the_final_state() {
-    with_cluster("run-exit", Options::default(), |cluster| {
+    with_cluster("run-exit", Options::relaxed(), |cluster| {
         let mut spec = Numbers::lasting(1, &cluster.home().join("out"));
         spec.rate = 40_000;
         std::fs::write(cluster.home().join("good.sql"), spec.sql())?;
@@ -124,7 +124,7 @@ fn run_exits_by_the_final_state() {
 
 #[test]
 fn a_child_that_dies_is_started_again() {
-    with_cluster("restart-child", Options::default(), |cluster| {
+    with_cluster("restart-child", Options::relaxed(), |cluster| {
         let mut all = cluster.coordinators()?;
         all.extend(cluster.workers()?);
         ensure!(all.len() == 6, "cluster.json lists {} processes", all.len());
@@ -158,7 +158,7 @@ fn a_child_that_dies_is_started_again() {
 
 #[test]
 fn metrics_tell_what_operators_alert_on() {
-    with_cluster("metrics", Options::default(), |cluster| {
+    with_cluster("metrics", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 6)?;
         cluster.wait_checkpoints(&running.id, 2)?;
         // Jobs and workers are the leader's to export, so that a sum over all coordinators counts them once.

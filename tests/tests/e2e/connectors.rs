@@ -13,7 +13,7 @@ const BIDS: u64 = 1_840_000;
 
 #[test]
 fn the_nexmark_example_counts_every_bid() {
-    with_cluster("nexmark", Options::default(), |cluster| {
+    with_cluster("nexmark", Options::relaxed(), |cluster| {
         let script = binary::workspace().join("examples/nexmark.sql");
         cluster
             .cli(&["run", &script.to_string_lossy()])?
@@ -56,7 +56,7 @@ fn windows(dir: &std::path::Path) -> Result<Vec<(String, u64, u64)>> {
 
 #[test]
 fn a_watched_directory_of_json_feeds_sliding_windows() {
-    with_cluster("watched", Options::default(), |cluster| {
+    with_cluster("watched", Options::relaxed(), |cluster| {
         let (input, output) = (cluster.home().join("in"), cluster.out("windows"));
         std::fs::create_dir(&input)?;
         std::fs::write(input.join("a.json"), seconds(0..=29))?;

@@ -1,10 +1,10 @@
 //! What a container asks of the processes: a worker answers probes, and plain HTTP to S3 needs no CA certificates.
 
-use crate::members::free_port;
 use anyhow::Result;
 use std::path::Path;
 use std::process::{Child, Command};
 use test_kit::binary;
+use test_kit::ports::free_port;
 use test_kit::rest::{Call, Rest};
 use test_kit::wait::{self, SOON};
 

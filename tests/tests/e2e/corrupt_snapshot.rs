@@ -45,7 +45,7 @@ fn damage(storage: &Path, checkpoint: u64, extension: &str) -> Result<usize> {
 
 #[test]
 fn corrupt_snapshot_falls_back_and_is_reported() {
-    with_cluster("corrupt-snapshot", Options::default(), |cluster| {
+    with_cluster("corrupt-snapshot", Options::relaxed(), |cluster| {
         falls_back(cluster, "part")
     });
 }
@@ -55,7 +55,7 @@ fn corrupt_snapshot_falls_back_and_is_reported() {
 fn a_damaged_object_of_large_state_falls_back_too() {
     let backend = std::env::var("STATE_BACKEND").unwrap_or_else(|_| "hashmap".to_owned());
     let local = tempfile::tempdir().expect("a directory");
-    let options = Options::default()
+    let options = Options::relaxed()
         .set("execution.checkpointing.data-inline-threshold", "0")
         .set("state.backend.type", &backend)
         .set(

@@ -13,12 +13,7 @@ use test_kit::wait::{self, LATER, SOON};
 const KEYS: u64 = 2_000;
 
 fn options() -> Options {
-    let small = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
-    small.set("execution.checkpointing.data-inline-threshold", "0")
+    Options::sized(1, 1).set("execution.checkpointing.data-inline-threshold", "0")
 }
 
 /// Counts the keys of a watched directory into files.

@@ -31,7 +31,7 @@ fn add_file(directory: &Path, file: usize) -> Result<()> {
 
 #[test]
 fn bad_records_are_dead_lettered_exactly_once() {
-    with_cluster("dead-letters", Options::default(), |cluster| {
+    with_cluster("dead-letters", Options::relaxed(), |cluster| {
         let (input, good, bad) = (cluster.home().join("in"), cluster.out("good"), cluster.out("bad"));
         std::fs::create_dir_all(&input)?;
         let job = cluster.submit_running(&format!(

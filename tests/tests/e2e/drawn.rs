@@ -8,11 +8,7 @@ use test_kit::wait::{LATER, until_true};
 
 #[test]
 fn what_was_drawn_and_committed_is_not_drawn_again() {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
+    let options = Options::sized(1, 1);
     with_cluster("drawn", options, |cluster| {
         let (heads, tails) = (cluster.out("heads"), cluster.out("tails"));
         cluster.submit(&format!(

@@ -15,15 +15,7 @@ use test_kit::wait::{self, LATER, SOON};
 
 /// All state is in runs, as large state does.
 fn small() -> Options {
-    let options = Options {
-        coordinators: 1,
-        workers: 2,
-        ..Options::default()
-    };
-    options
-        .set("heartbeat.timeout", "30 s")
-        .set("high-availability.raft.profile", "relaxed")
-        .set("execution.checkpointing.data-inline-threshold", "0 b")
+    Options::sized(1, 2).set("execution.checkpointing.data-inline-threshold", "0 b")
 }
 
 /// A script over the table `orders`. Each sink has its name, its columns and its query.

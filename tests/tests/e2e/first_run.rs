@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::time::Duration;
-use test_kit::cluster::OnlyOne;
+use test_kit::cluster::Turn;
 use test_kit::{binary, flights, oracle, process};
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
@@ -23,7 +23,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 
 #[test]
 fn first_run_of_the_flights_example() -> Result<()> {
-    let _only_one = OnlyOne::acquire()?;
+    let _turn = Turn::alone();
     let home = tempfile::Builder::new().prefix("holdfast-first-run-").tempdir()?;
     copy(
         &binary::workspace().join("examples"),

@@ -19,7 +19,7 @@ const NO_SPACE: &str = "No space left on device";
 #[test]
 #[ignore = "needs root"]
 fn a_full_output_disk_fails_the_attempt_by_name_and_costs_no_row() -> Result<()> {
-    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "full-output", Options::default())?;
+    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "full-output", Options::relaxed())?;
     let out = cluster.home().join("out");
     let disk = SmallDisk::mount(&out, 64)?;
     cluster.up()?;
@@ -51,7 +51,7 @@ fn a_full_output_disk_fails_the_attempt_by_name_and_costs_no_row() -> Result<()>
 #[test]
 #[ignore = "needs root"]
 fn a_full_coordinators_disk_loses_nothing_that_was_acknowledged() -> Result<()> {
-    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "full-log", Options::default())?;
+    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "full-log", Options::relaxed())?;
     let mut disks = Vec::new();
     for id in 1..=3 {
         let disk = SmallDisk::mount(&cluster.dir().join(format!("coordinator-{id}")), 96)?;

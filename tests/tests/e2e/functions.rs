@@ -8,11 +8,7 @@ const PAGE: &str = include_str!("../../../docs/reference/functions.md");
 
 #[test]
 fn the_examples_of_aggregate_functions_have_their_results() {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
+    let options = Options::sized(1, 1);
     with_cluster("functions", options, |cluster| {
         let view = PAGE.lines().find(|line| line.starts_with("CREATE VIEW"));
         let view = view.context("the page defines no view")?;

@@ -13,7 +13,7 @@ const HANDOVERS: usize = 6;
 
 #[test]
 fn requests_wait_for_the_next_leader() {
-    with_cluster("handover", Options::default().no_restart(), |cluster| {
+    with_cluster("handover", Options::relaxed().no_restart(), |cluster| {
         let stop = AtomicBool::new(false);
         let failures = Mutex::new(Vec::new());
         let answered = Mutex::new(0_u64);

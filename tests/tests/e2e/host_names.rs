@@ -18,10 +18,7 @@ fn status(address: &str, request: &str, host: &str) -> Result<String> {
 
 #[test]
 fn foreign_host_names_are_refused() {
-    let options = Options {
-        workers: 1,
-        ..Options::default()
-    };
+    let options = Options::sized(3, 1);
     with_cluster(
         "host-names",
         options.set("web.access-control-allow-origin", "http://proxy.test"),

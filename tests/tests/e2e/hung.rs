@@ -12,11 +12,12 @@ use test_kit::rest::Call;
 use test_kit::scenario::Running;
 use test_kit::wait::{self, SOON};
 
-const HUNG: Duration = Duration::from_secs(3);
+/// Longer than the election timeout of the profile `relaxed`.
+const HUNG: Duration = Duration::from_secs(5);
 
 #[test]
 fn hung_follower_is_not_noticed() {
-    with_cluster("hung-follower", Options::default(), |cluster| {
+    with_cluster("hung-follower", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 15)?;
         let leader = cluster.leader()?;
         let follower = cluster.followers()?.remove(0);
@@ -49,8 +50,8 @@ fn hung_follower_is_not_noticed() {
 
 #[test]
 fn hung_leader_is_replaced_and_returns_as_a_follower_that_knows_its_place() {
-    with_cluster("hung-leader", Options::default(), |cluster| {
-        let running = Running::start(cluster, 30)?;
+    with_cluster("hung-leader", Options::relaxed(), |cluster| {
+        let running = Running::start(cluster, 45)?;
         for round in 0..2 {
             let hung = cluster.leader()?;
             put(cluster, "seen", &format!("before {round}"))?;

@@ -1,7 +1,7 @@
 //! Jobs write Iceberg tables while workers and the catalog's server are killed, beside another writer. Iceberg's Java library
 //! judges the tables (`IcebergPeer.java`).
 //!
-//! They need a binary with the feature `iceberg`, an S3 server, and Iceberg's jars in ICEBERG_LIBS: `.ci/suite iceberg`.
+//! They need a binary with the feature `iceberg`, an S3 server, and Iceberg's jars in ICEBERG_LIBS: `.ci/suite connectors`.
 
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
@@ -11,6 +11,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use test_kit::cluster::{Cluster, Options};
 use test_kit::daemon::Daemon;
 use test_kit::job::JobId;
+use test_kit::s3::Bucket;
 use test_kit::scenario::busy_worker;
 use test_kit::wait::{self, LATER};
 
@@ -38,9 +39,10 @@ impl Lake {
         )])
     }
 
-    fn on_s3(s3: &crate::s3::Server) -> Self {
+    fn on_s3(s3: &Bucket) -> Self {
+        let warehouse = format!("s3://{}/lake", s3.name);
         let fixed = [
-            ("warehouse", "s3://holdfast/lake"),
+            ("warehouse", warehouse.as_str()),
             ("io-impl", "org.apache.iceberg.aws.s3.S3FileIO"),
             ("s3.path-style-access", "true"),
             ("s3.access-key-id", "test"),
@@ -70,7 +72,7 @@ impl Lake {
 
     /// Starts the REST catalog of Iceberg's own tests, whose tables outlive it.
     pub(crate) fn serve(self, home: &Path) -> Result<(Self, Daemon, u16)> {
-        let port = crate::members::free_port()?;
+        let port = test_kit::ports::free_port()?;
         let mut command = java()?;
         command.arg("org.apache.iceberg.rest.RESTCatalogServer");
         let database = format!("jdbc:sqlite:{}", home.join("catalog.db").display());
@@ -88,20 +90,14 @@ impl Lake {
                 value,
             );
         }
-        let server = Daemon::start(command, home.join("catalog.log"))?;
-        wait_listening(port)?;
+        let mut server = Daemon::start(command, home.join("catalog.log"))?;
+        server.wait_listening(port)?;
         Ok((
             self.with("uri", &format!("http://127.0.0.1:{port}")),
             server,
             port,
         ))
     }
-}
-
-fn wait_listening(port: u16) -> Result<()> {
-    wait::until_true("the REST catalog", LATER, || {
-        Ok(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok())
-    })
 }
 
 pub(crate) struct Peer(Child, BufReader<ChildStdout>);
@@ -206,20 +202,8 @@ impl Drop for Peer {
 }
 
 pub(crate) fn start(name: &str) -> Result<Cluster> {
-    let options = Options {
-        coordinators: 1,
-        workers: 2,
-        ..Options::default()
-    };
-    let options = options
-        .set("rest.port", "27000")
-        .set("jobmanager.rpc.port", "27050");
-    Cluster::start(
-        name,
-        options
-            .set("high-availability.raft.profile", "relaxed")
-            .set("heartbeat.timeout", "30 s"),
-    )
+    let options = Options::sized(1, 2);
+    Cluster::start(name, options)
 }
 
 /// The table `numbers`, with 1, 2, … in files that the test adds. So a job cannot end before its faults, and a slow machine
@@ -384,7 +368,7 @@ fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catal
     const FOREIGN: u64 = 1_000_000;
     let cluster = start("iceberg-rest")?;
     let mut numbers = NumberFiles::new(&cluster, 500)?;
-    let s3 = crate::s3::Server::start(&cluster.home().join("s3.log"))?;
+    let s3 = Bucket::new()?;
     let (lake, mut server, port) = Lake::on_s3(&s3).serve(cluster.home())?;
     let mut peer = Peer::start(&lake, "rest")?;
     ensure!(peer.ask("exists db.events")? == ["false"]);
@@ -416,7 +400,7 @@ fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catal
     server.kill();
     kill_worker(&cluster, &job, &mut numbers)?;
     server.revive()?;
-    wait_listening(port)?;
+    server.wait_listening(port)?;
     append_three(&mut peer)?;
     let rows = numbers.add()?;
     peer.wait_events(&cluster, &job, rows + 6)?;
@@ -449,7 +433,7 @@ fn iceberg_upserts_stay_exact_beside_another_writer_while_a_worker_and_the_catal
 
     // A Hadoop catalog in the same store. Java would need Hadoop's S3 client for it, so Holdfast reads its own tables.
     let hadoop = Lake(Vec::new())
-        .with("warehouse", "s3a://holdfast/lake")
+        .with("warehouse", &format!("s3a://{}/lake", s3.name))
         .with("fs.s3a.endpoint", &s3.address)
         .with("fs.s3a.connection.ssl.enabled", "false")
         .with("fs.s3a.path.style.access", "true")

@@ -1,6 +1,4 @@
-//! Iceberg's JDBC catalog in PostgreSQL and MariaDB, shared with Java's `JdbcCatalog`: `.ci/suite iceberg`.
-//!
-//! No test's name has `jdbc` in it, because the suite of that name would run it without the feature `iceberg`.
+//! Iceberg's JDBC catalog in PostgreSQL and MariaDB, shared with Java's `JdbcCatalog`: `.ci/suite connectors`.
 
 use crate::iceberg::{Lake, NumberFiles, Peer, run_sql, start};
 use anyhow::{Result, ensure};

@@ -12,7 +12,7 @@ fn count_jobs(cluster: &Cluster) -> Result<usize> {
 
 #[test]
 fn idempotent_submit_runs_once() {
-    with_cluster("idempotent-submit", Options::default(), |cluster| {
+    with_cluster("idempotent-submit", Options::relaxed(), |cluster| {
         let spec = Numbers::lasting(5, &cluster.home().join("out"));
         let first = cluster.submit_with_key(&spec.sql(), "order-17")?;
         let again = cluster.submit_with_key(&spec.sql(), "order-17")?;

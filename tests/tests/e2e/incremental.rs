@@ -79,7 +79,7 @@ fn disturb(cluster: &mut Cluster, job: &JobId) -> Result<()> {
 
 #[test]
 fn a_lost_object_is_written_again_and_no_key_is_lost() {
-    with_cluster("incremental", Options::default(), |cluster| {
+    with_cluster("incremental", Options::relaxed(), |cluster| {
         let (input, output) = (cluster.home().join("in"), cluster.out("counts"));
         std::fs::create_dir_all(&input)?;
         let job = cluster.submit_running(&format!(
@@ -121,7 +121,7 @@ fn a_lost_object_is_written_again_and_no_key_is_lost() {
 
 #[test]
 fn windows_outlast_kills_and_a_lost_object() {
-    with_cluster("incremental-windows", Options::default(), |cluster| {
+    with_cluster("incremental-windows", Options::relaxed(), |cluster| {
         let (input, output) = (cluster.home().join("in"), cluster.out("counts"));
         std::fs::create_dir_all(&input)?;
         // Every key is in the first minute. A negative one ends all windows.

@@ -6,24 +6,9 @@ use test_kit::cluster::{Cluster, Options};
 use test_kit::database::{Product, Server};
 use test_kit::wait::{self, LATER};
 
-fn start(name: &str) -> Result<(Cluster, [Server; 2])> {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        slots: 4,
-        ..Options::default()
-    }
-    .set("rest.port", "24000")
-    .set("jobmanager.rpc.port", "24050")
-    .set("high-availability.raft.profile", "relaxed")
-    .set("heartbeat.timeout", "30 s");
-    Ok((
-        Cluster::start(name, options)?,
-        [
-            Server::start(Product::Postgres)?,
-            Server::start(Product::MariaDb)?,
-        ],
-    ))
+fn start(name: &str, server: fn(Product) -> Result<Server>) -> Result<(Cluster, [Server; 2])> {
+    let servers = [server(Product::Postgres)?, server(Product::MariaDb)?];
+    Ok((Cluster::start(name, Options::sized(1, 1).slots(4))?, servers))
 }
 
 fn table(server: &Server, name: &str, columns: &str, more: &str) -> String {
@@ -31,7 +16,7 @@ fn table(server: &Server, name: &str, columns: &str, more: &str) -> String {
         "CREATE TABLE {name} ({columns}) WITH ('connector' = 'jdbc', 'url' = '{}', 'table-name' = '{}.{name}',
          'username' = 'shop', 'password' = 'shop' {more});",
         server.url(),
-        server.either("Public", "shop")
+        server.either("Public", &server.database)
     )
 }
 
@@ -92,7 +77,7 @@ const MARIADB: &[Case] = &[
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_carries_all_types_both_ways() -> Result<()> {
-    let (mut cluster, servers) = start("jdbc-types")?;
+    let (mut cluster, servers) = start("jdbc-types", Server::shared)?;
     servers[0].sql("CREATE TYPE mood AS ENUM ('sad', 'glad')")?;
     for server in &servers {
         let cases = [BOTH, server.either(POSTGRES, MARIADB)].concat();
@@ -152,7 +137,7 @@ fn count(server: &Server, table: &str) -> Result<u64> {
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_loses_no_row_when_servers_and_workers_die() -> Result<()> {
-    let (mut cluster, servers) = start("jdbc-kills")?;
+    let (mut cluster, servers) = start("jdbc-kills", Server::start)?;
     for mut server in servers {
         server.sql(
             "CREATE TABLE keyed (id bigint PRIMARY KEY, twice bigint); CREATE TABLE plain (id bigint)",
@@ -218,7 +203,7 @@ fn script_with_bad_rows(cluster: &Cluster, server: &Server, options: &str, line:
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_rejected_rows_are_dead_lettered_or_stop_the_job() -> Result<()> {
-    let (mut cluster, [server, _]) = start("jdbc-rejected")?;
+    let (mut cluster, [server, _]) = start("jdbc-rejected", Server::shared)?;
     server.sql("CREATE TABLE log (n int, line varchar(5)); CREATE TABLE letters (origin text, reason text, record_value text)")?;
     let job = cluster.submit(&script_with_bad_rows(
         &cluster,

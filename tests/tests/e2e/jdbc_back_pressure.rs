@@ -39,16 +39,9 @@ fn wait_for_short_queues(cluster: &Cluster, server: &Server, shape: &Shape, id: 
 #[ignore = "needs PostgreSQL"]
 fn jdbc_back_pressure_keeps_few_rows_in_flight() -> Result<()> {
     let names = ["group_by", "no_shuffle", "two_shuffles", "unnest", "mini_batch"];
-    let options = Options {
-        coordinators: 1,
-        workers: 2,
-        slots: names.len() as u32,
-        ..Options::default()
-    }
-    .set("high-availability.raft.profile", "relaxed")
-    .set("heartbeat.timeout", "30 s");
+    let options = Options::sized(1, 2).slots(names.len() as u32);
     let mut cluster = Cluster::start("jdbc-back-pressure", options)?;
-    let server = Server::start(Product::Postgres)?;
+    let server = Server::shared(Product::Postgres)?;
     let mut jobs = Vec::new();
     for shape in SHAPES.iter().filter(|shape| names.contains(&shape.name)) {
         jobs.push((

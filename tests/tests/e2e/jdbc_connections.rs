@@ -11,18 +11,21 @@ use test_kit::wait::{self, LATER};
 #[test]
 #[ignore = "needs PostgreSQL, PgBouncer and MariaDB"]
 fn jdbc_connections_suit_deployed_servers() -> Result<()> {
-    run(&[
-        |server| {
-            server
-                .sql("CREATE TABLE items (id int PRIMARY KEY, word text)")
-                .map(drop)
-        },
-        a_pooler_sees_no_session_state,
-        a_scan_outlasts_the_statement_timeout,
-        a_user_needs_few_privileges,
-        statements_fit_the_packet_limit,
-        plain_openssl_certificates_are_verified,
-    ])
+    run(
+        Server::start,
+        &[
+            |server| {
+                server
+                    .sql("CREATE TABLE items (id int PRIMARY KEY, word text)")
+                    .map(drop)
+            },
+            a_pooler_sees_no_session_state,
+            a_scan_outlasts_the_statement_timeout,
+            a_user_needs_few_privileges,
+            statements_fit_the_packet_limit,
+            plain_openssl_certificates_are_verified,
+        ],
+    )
 }
 
 fn a_pooler_sees_no_session_state(server: &mut Server) -> Result<()> {

@@ -11,10 +11,13 @@ use test_kit::database::{Product, Server};
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_lookups_compare_as_sql_does() -> Result<()> {
-    run(&[
-        keys_are_compared_by_their_declared_type,
-        an_error_of_a_view_is_not_a_missing_row,
-    ])
+    run(
+        Server::shared,
+        &[
+            keys_are_compared_by_their_declared_type,
+            an_error_of_a_view_is_not_a_missing_row,
+        ],
+    )
 }
 
 /// The declared type, the column's type, its value, the key that finds it, and keys that find nothing.

@@ -16,39 +16,41 @@ use holdfast_dataflow::warnings::Warnings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use test_kit::cluster::OnlyOne;
+use test_kit::cluster::Turn;
 use test_kit::database::{Product, SHOP, Server};
 use test_kit::wait::{self, LATER, SOON};
 
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_step_by_step() -> Result<()> {
-    run(&[
-        |server| {
-            server
-                .sql("CREATE TABLE items (id int PRIMARY KEY, word varchar(5))")
-                .map(drop)
-        },
-        |server| the_last_change_of_a_key_wins(server),
-        |server| an_old_attempt_is_shut_out(server),
-        |server| rows_are_flushed_by_time_and_number(server),
-        |server| refusals_name_their_cause(server),
-        an_absent_server_holds_the_writer_back,
-        an_interrupted_scan_is_exact,
-        lookups_find_the_rows_of_each_key,
-        tls_checks_what_the_url_asks_for,
-    ])
+    run(
+        Server::start,
+        &[
+            |server| {
+                server
+                    .sql("CREATE TABLE items (id int PRIMARY KEY, word varchar(5))")
+                    .map(drop)
+            },
+            |server| the_last_change_of_a_key_wins(server),
+            |server| an_old_attempt_is_shut_out(server),
+            |server| rows_are_flushed_by_time_and_number(server),
+            |server| refusals_name_their_cause(server),
+            an_absent_server_holds_the_writer_back,
+            an_interrupted_scan_is_exact,
+            lookups_find_the_rows_of_each_key,
+            tls_checks_what_the_url_asks_for,
+        ],
+    )
 }
 
 pub type Step = fn(&mut Server) -> Result<()>;
 
-/// Runs the steps against a new server of each product. A step that fails does not hide the others' results.
-pub fn run(steps: &[Step]) -> Result<()> {
-    // Other tests measure times.
-    let _alone = OnlyOne::acquire()?;
+/// Runs the steps against a new database of each product. A step that fails does not hide the others' results.
+pub fn run(start: fn(Product) -> Result<Server>, steps: &[Step]) -> Result<()> {
+    let _turn = Turn::shared();
     let mut failed = Vec::new();
     for product in [Product::Postgres, Product::MariaDb] {
-        let mut server = Server::start(product)?;
+        let mut server = start(product)?;
         for (index, step) in steps.iter().enumerate() {
             println!("    {product:?}, step {index}");
             match catch_unwind(AssertUnwindSafe(|| step(&mut server))) {

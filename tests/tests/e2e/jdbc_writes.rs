@@ -14,22 +14,25 @@ use test_kit::wait::{self, LATER};
 #[test]
 #[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_writes_lose_no_change() -> Result<()> {
-    run(&[
-        foreign_keys_see_the_order,
-        unique_values_can_be_swapped,
-        replayed_changes_converge,
-        triggers_see_every_change,
-        a_hot_key_takes_several_transactions,
-        a_delete_before_an_insert_arrives,
-        deferred_constraints_span_flushes,
-        rejected_rows_are_dead_lettered_alone,
-        a_rejected_row_is_held_until_it_fits,
-        errors_of_the_table_are_held_and_not_dead_lettered,
-        another_unique_index_overwrites_nothing,
-        keys_that_collate_equal_overwrite_nothing,
-        keys_that_are_rounded_are_reported_and_deleted,
-        tables_of_mariadb_without_index_or_transactions,
-    ])
+    run(
+        Server::shared,
+        &[
+            foreign_keys_see_the_order,
+            unique_values_can_be_swapped,
+            replayed_changes_converge,
+            triggers_see_every_change,
+            a_hot_key_takes_several_transactions,
+            a_delete_before_an_insert_arrives,
+            deferred_constraints_span_flushes,
+            rejected_rows_are_dead_lettered_alone,
+            a_rejected_row_is_held_until_it_fits,
+            errors_of_the_table_are_held_and_not_dead_lettered,
+            another_unique_index_overwrites_nothing,
+            keys_that_collate_equal_overwrite_nothing,
+            keys_that_are_rounded_are_reported_and_deleted,
+            tables_of_mariadb_without_index_or_transactions,
+        ],
+    )
 }
 
 const DEAD_LETTERS: RejectionPolicy = RejectionPolicy {

@@ -16,16 +16,8 @@ pub const BOUNDED: &str = "'scan.startup.mode' = 'earliest-offset', 'scan.bounde
 
 /// Runs a test with one coordinator and one worker.
 pub fn story(name: &str, test: impl FnOnce(&Kafka, &Cluster) -> Result<()>) {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        slots: 16,
-        ..Options::default()
-    };
-    let options = options
-        .set("high-availability.raft.profile", "relaxed")
-        .set("heartbeat.timeout", "30 s");
-    test_kit::cluster::with_cluster(name, options, |cluster| test(&Kafka::from_env()?, cluster));
+    let options = Options::sized(1, 1).slots(16);
+    test_kit::cluster::with_cluster(name, options, |cluster| test(&Kafka::shared()?, cluster));
 }
 
 pub fn table(broker: &str, head: &str, topic: &str, more: &str) -> String {

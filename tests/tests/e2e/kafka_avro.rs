@@ -18,7 +18,7 @@ const COLUMNS: &str =
 #[test]
 #[ignore = "needs Kafka"]
 fn kafka_avro_records_of_confluents_client_come_back_the_same() -> Result<()> {
-    let kafka = Kafka::from_env()?;
+    let kafka = Kafka::shared()?;
     let registry = Registry::start(0)?;
     registry.require("Basic YWRhOnNlc2FtZQ==");
     let (broker, url, topic) = (&kafka.broker, registry.url(), kafka.unique("orders"));
@@ -54,11 +54,7 @@ fn kafka_avro_records_of_confluents_client_come_back_the_same() -> Result<()> {
     }
     confluent("write")?;
 
-    let small = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
+    let small = Options::sized(1, 1);
     let mut cluster = Cluster::start("kafka_avro", small)?;
     registry.fail_next(8);
     let job = cluster.submit(&format!(

@@ -245,7 +245,7 @@ fn changing_results_follow_their_topics() {
 #[ignore = "needs Kafka and PostgreSQL"]
 fn events_are_looked_up_and_grouped_in_time() {
     with_examples("kafka-lookups", |examples, postgres| {
-        let mariadb = Server::start(Product::MariaDb)?;
+        let mariadb = Server::shared(Product::MariaDb)?;
         examples
             .replaced
             .push(("localhost:3306", format!("127.0.0.1:{}", mariadb.port)));

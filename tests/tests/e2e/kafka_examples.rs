@@ -150,35 +150,26 @@ pub fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<()> {
     .map(drop)
 }
 
-/// Runs a test with a cluster and a PostgreSQL of its own.
+/// Runs a test with a cluster and a PostgreSQL database of its own.
 pub fn with_examples(name: &str, story: impl FnOnce(&mut Examples<'_>, &Server) -> Result<()>) {
-    let options = Options {
-        coordinators: 1,
-        ..Options::default()
-    };
-    with_cluster(
-        name,
-        options
-            .set("parallelism.default", "2")
-            .set("heartbeat.timeout", "30 s"),
-        |cluster| {
-            let kafka = Kafka::from_env()?;
-            let server = Server::start(Product::Postgres)?;
-            let replaced = vec![
-                ("localhost:9092", kafka.broker.clone()),
-                ("localhost:5432", format!("127.0.0.1:{}", server.port)),
-                ("/tmp/rides", cluster.out("rides").display().to_string()),
-            ];
-            let mut examples = Examples {
-                cluster,
-                prefix: kafka.unique("example"),
-                kafka,
-                replaced,
-                running: RefCell::default(),
-            };
-            story(&mut examples, &server)
-        },
-    );
+    let options = Options::sized(1, 3);
+    with_cluster(name, options.set("parallelism.default", "2"), |cluster| {
+        let kafka = Kafka::shared()?;
+        let server = Server::shared(Product::Postgres)?;
+        let replaced = vec![
+            ("localhost:9092", kafka.broker.clone()),
+            ("localhost:5432", format!("127.0.0.1:{}", server.port)),
+            ("/tmp/rides", cluster.out("rides").display().to_string()),
+        ];
+        let mut examples = Examples {
+            cluster,
+            prefix: kafka.unique("example"),
+            kafka,
+            replaced,
+            running: RefCell::default(),
+        };
+        story(&mut examples, &server)
+    });
 }
 
 #[test]

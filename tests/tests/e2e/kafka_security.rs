@@ -1,4 +1,4 @@
-//! TLS and logins at the listeners of `.ci/kafka`. Its stores are beside the folder that `HOLDFAST_KAFKA_LIBS` names.
+//! TLS and logins at the listeners of `KafkaServer`.
 
 use crate::kafka::{EARLIEST, EXACT, OFTEN, ONCE, fails_with, story, table};
 use anyhow::{Context, Result};
@@ -48,12 +48,8 @@ fn token_endpoint() -> Result<(String, Arc<AtomicU32>)> {
 #[test]
 #[ignore = "needs Kafka"]
 fn kafka_is_reached_by_every_kind_of_store_and_login() {
-    let libs = std::env::var("HOLDFAST_KAFKA_LIBS").expect("HOLDFAST_KAFKA_LIBS names the broker's jars");
-    let stores = std::path::Path::new(&libs)
-        .with_file_name("stores")
-        .display()
-        .to_string();
     story("kafka-security", |kafka, cluster| {
+        let stores = &kafka.stores;
         let (host, port) = kafka.broker.rsplit_once(':').context("no port")?;
         let port: u16 = port.parse()?;
         let [input, output] = ["plain", "secured"].map(|name| kafka.unique(name));

@@ -9,7 +9,7 @@ use test_kit::wait::{self, SOON};
 
 #[test]
 fn kill_everything_then_up() {
-    with_cluster("kill-everything", Options::default(), |cluster| {
+    with_cluster("kill-everything", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 15)?;
         for round in 1..=2 {
             sleep(Duration::from_secs(1));
@@ -33,7 +33,7 @@ fn kill_everything_then_up() {
 
 #[test]
 fn down_then_up() {
-    with_cluster("down-then-up", Options::default(), |cluster| {
+    with_cluster("down-then-up", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 12)?;
         cluster.down()?;
         cluster.up()?;

@@ -16,7 +16,7 @@ const KILLS: usize = 5;
 
 #[test]
 fn leader_kill_touches_no_task_and_no_row() {
-    with_cluster("leader-kill", Options::default(), |cluster| {
+    with_cluster("leader-kill", Options::relaxed(), |cluster| {
         let mut spec = Numbers::lasting(40, &cluster.home().join("out"));
         spec.printed = true;
         let running = Running::start_spec(cluster, spec)?;
@@ -81,7 +81,7 @@ fn kill_leader(cluster: &Cluster, probe: &Probe) -> Result<Instant> {
 
 #[test]
 fn follower_kill_is_not_noticed() {
-    with_cluster("follower-kill", Options::default(), |cluster| {
+    with_cluster("follower-kill", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 10)?;
         let leader = cluster.leader()?;
         let follower = cluster

@@ -15,7 +15,7 @@ const STOPS: usize = 5;
 
 #[test]
 fn leader_sigterm_hands_over() {
-    with_cluster("leader-sigterm", Options::default(), |cluster| {
+    with_cluster("leader-sigterm", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 25)?;
         let mut probe = Probe::start(cluster.rest(), Kind::Write, Duration::from_millis(5));
         let mut gaps = Samples::new();

@@ -11,13 +11,7 @@ use test_kit::output::visible_lines;
 use test_kit::wait::{self, SOON};
 
 fn options(coordinators: u32) -> Options {
-    let options = Options {
-        coordinators,
-        workers: 1,
-        slots: 4,
-        ..Options::default()
-    };
-    options.set("heartbeat.timeout", "30 s")
+    Options::sized(coordinators, 1).slots(4)
 }
 
 /// Writes the script of a job that copies numbers to files, and aggregates them in its line 8.

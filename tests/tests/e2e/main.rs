@@ -1,6 +1,7 @@
-//! End-to-end suites: each file is one test of a user, on real processes of the release binary.
+//! End-to-end suites: each file is one test of a user, on real processes of the binary under test.
 //!
-//! `cargo build --release && cargo test --release -p tests --test e2e STORY` runs one of them.
+//! Tests run side by side with `Options::relaxed` or `Options::sized`. One that depends on short timeouts takes
+//! `Options::default`, and runs alone.
 #![allow(clippy::unwrap_used)]
 
 mod bad_files;
@@ -8,6 +9,7 @@ mod bad_input;
 mod bad_process;
 mod bind_address;
 mod cancel;
+mod cdc;
 mod changes;
 mod commands;
 mod connectors;

@@ -1,18 +1,13 @@
 //! The coordinator set changes while a job runs: add, hand over, remove; a wiped coordinator is replaced.
 
 use anyhow::{Context, Result, anyhow, ensure};
-use std::net::TcpListener;
 use std::path::PathBuf;
 use test_kit::cluster::{Cluster, CommandLine, Options, with_cluster};
+use test_kit::ports::free_port;
 use test_kit::process::Process;
 use test_kit::rest::Call;
 use test_kit::scenario::Running;
 use test_kit::wait::{self, SOON};
-
-/// A port that is free now.
-pub fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
-}
 
 /// The first members in the form of the configuration.
 pub fn peers(cluster: &Cluster) -> Result<String> {
@@ -38,6 +33,7 @@ pub fn coordinator_config(cluster: &Cluster, id: u64, lines: &[(&str, String)]) 
     let path = cluster.home().join(format!("coordinator-{id}-by-hand.yaml"));
     let name = cluster_name(cluster)?;
     let mut text = format!("high-availability.raft.id: {id}\nhigh-availability.cluster-id: \"{name}\"\n");
+    text.push_str("high-availability.raft.profile: relaxed\nheartbeat.timeout: 20 s\n");
     for (key, value) in lines {
         text.push_str(&format!("{key}: \"{value}\"\n"));
     }
@@ -129,7 +125,7 @@ fn has_ended(cluster: &Cluster, one: &Process) -> Result<bool> {
 
 #[test]
 fn members_add_transfer_remove() {
-    with_cluster("members", Options::default(), |cluster| {
+    with_cluster("members", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 40)?;
         let fourth = start_fourth(cluster)?;
         cluster
@@ -199,7 +195,7 @@ fn members_add_transfer_remove() {
 
 #[test]
 fn removed_coordinator_is_not_waited_for_at_the_next_start() {
-    with_cluster("removed-restart", Options::default(), |cluster| {
+    with_cluster("removed-restart", Options::relaxed(), |cluster| {
         let removed = remove_one_of_up(cluster)?;
         cluster.down()?;
         // It ends as soon as the cluster is healthy.
@@ -215,7 +211,7 @@ fn removed_coordinator_is_not_waited_for_at_the_next_start() {
 
 #[test]
 fn wiped_coordinator_waits_and_one_command_replaces_it() {
-    with_cluster("wiped", Options::default().no_restart(), |cluster| {
+    with_cluster("wiped", Options::relaxed().no_restart(), |cluster| {
         let running = Running::start(cluster, 8)?;
         let victim = cluster.leader()?;
         let (id, line) = (victim.id().to_string(), cluster.command_line(&victim)?);

@@ -41,12 +41,7 @@ fn standstill_error(cluster: &Cluster, job: &JobId, words: &str) -> Result<Strin
 }
 
 fn one_worker(limit: &str) -> Options {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
-    options.set(LIMIT, limit).no_restart()
+    Options::sized(1, 1).set(LIMIT, limit).no_restart()
 }
 
 /// Starts a worker like `other` with another name and limit.

@@ -22,10 +22,7 @@ fn wait_status(cluster: &Cluster, code: i32, unreachable: usize, text: &str) -> 
 
 #[test]
 fn status_marks_dead_coordinators_and_its_check_follows_the_problems() {
-    let options = Options {
-        workers: 1,
-        ..Options::default().no_restart()
-    };
+    let options = Options::sized(3, 1).no_restart();
     with_cluster("status-check", options, |cluster| {
         wait_status(cluster, 0, 0, "1 worker")?;
         let followers = cluster.followers()?;
@@ -43,10 +40,7 @@ fn status_marks_dead_coordinators_and_its_check_follows_the_problems() {
 
 #[test]
 fn a_first_start_names_the_missing_coordinator() {
-    let options = Options {
-        workers: 1,
-        ..Options::default().no_restart()
-    };
+    let options = Options::sized(3, 1).no_restart();
     with_cluster("first-start", options, |cluster| {
         let coordinators = cluster.coordinators()?;
         let command_lines: Vec<_> = coordinators
@@ -72,11 +66,7 @@ fn a_first_start_names_the_missing_coordinator() {
 
 #[test]
 fn top_and_json_logs_show_a_job_and_an_orderly_stop_logs_no_warning() {
-    let options = Options {
-        workers: 2,
-        slots: 1,
-        ..Options::default().set("env.log.format", "json")
-    };
+    let options = Options::sized(3, 2).slots(1).set("env.log.format", "json");
     with_cluster("top-and-logs", options, |cluster| {
         let job = cluster.submit_running(JOB)?;
         cluster.wait_checkpoints(&job, 2)?;
@@ -138,9 +128,15 @@ fn top_and_json_logs_show_a_job_and_an_orderly_stop_logs_no_warning() {
 
 #[test]
 fn up_warns_of_a_killed_worker_but_not_of_a_stopped_one() -> Result<()> {
-    let cluster = Cluster::prepare(&std::env::temp_dir(), "clean-exit", Options::default())?;
+    let cluster = Cluster::prepare(&std::env::temp_dir(), "clean-exit", Options::relaxed())?;
     cluster
-        .cli(&["up", "--detach", "--coordinators=1", "--workers=2"])?
+        .cli(&[
+            "up",
+            "--detach",
+            "--coordinators=1",
+            "--workers=2",
+            "--config=holdfast.yaml",
+        ])?
         .expect_code(0)?;
     let cases = [(Signal::SIGTERM, "INFO"), (Signal::SIGKILL, "WARN")];
     for (index, (signal, level)) in cases.into_iter().enumerate() {

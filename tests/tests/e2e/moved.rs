@@ -1,12 +1,12 @@
 //! Coordinators come back under new addresses while their names lead elsewhere: peers and workers find them all the same.
 
-use crate::members::free_port;
 use anyhow::Result;
 use hyper::Method;
 use std::path::Path;
 use std::process::{Child, Command};
 use test_kit::binary;
-use test_kit::cluster::OnlyOne;
+use test_kit::cluster::Turn;
+use test_kit::ports::free_port;
 use test_kit::rest::{Call, Rest};
 use test_kit::wait::{self, SOON};
 
@@ -36,7 +36,7 @@ fn start(role: &str, home: &Path, settings: impl IntoIterator<Item = String>) ->
 
 #[test]
 fn coordinators_are_found_where_they_say_they_are() -> Result<()> {
-    let (_only_one, home, rest) = (OnlyOne::acquire()?, tempfile::tempdir()?, Rest::new()?);
+    let (_turn, home, rest) = (Turn::shared(), tempfile::tempdir()?, Rest::new()?);
     let (rpc_port, rest_port) = (free_port()?, free_port()?);
     let peers: Vec<String> = (1..)
         .zip(NAMES)

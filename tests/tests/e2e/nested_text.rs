@@ -36,11 +36,7 @@ const CASES: [(&str, &str, &str); 7] = [
 
 #[test]
 fn nested_values_have_their_declared_precisions_and_names() {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
+    let options = Options::sized(1, 1);
     with_cluster("nested-text", options, |cluster| {
         let path = cluster.home().join("docs.json");
         std::fs::write(&path, ROW.replace('\n', ""))?;

@@ -23,18 +23,9 @@ fn table(server: &OpenSearchServer, name: &str, columns: &str, index: &str, more
 #[test]
 #[ignore = "needs OpenSearch"]
 fn opensearch_gets_every_change() -> Result<()> {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        slots: 2,
-        ..Options::default()
-    }
-    .set("rest.port", "28000")
-    .set("jobmanager.rpc.port", "28050")
-    .set("high-availability.raft.profile", "relaxed")
-    .set("heartbeat.timeout", "30 s");
+    let options = Options::sized(1, 1);
     let mut cluster = Cluster::start("opensearch", options)?;
-    let mut server = OpenSearchServer::start(28_100)?;
+    let mut server = OpenSearchServer::start()?;
     updates_keep_other_fields_and_replace_maps(&cluster, &server)?;
     rejected_documents_are_dead_letters(&cluster, &server)?;
     data_streams_take_rows_without_a_key(&cluster, &server)?;

@@ -13,7 +13,7 @@ INSERT INTO nowhere SELECT n FROM numbers WHERE MOD(n, 4) = 0 AND MD5(CAST(n AS 
 
 #[test]
 fn operators_share_out_the_rows_and_the_time_of_their_vertex() {
-    with_cluster("operators", Options::default(), |cluster| {
+    with_cluster("operators", Options::relaxed(), |cluster| {
         let id = cluster.submit(SCRIPT)?;
         cluster.wait_state(&id, "FINISHED", LATER)?;
         let job = cluster.rest().get(&format!("/v1/jobs/{}", id.0), SOON)?;

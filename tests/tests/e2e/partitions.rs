@@ -7,12 +7,8 @@ use test_kit::wait::{self, LATER};
 
 #[test]
 fn partitions_hold_every_row_once_and_are_marked() {
-    let one = Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    };
-    with_cluster("partitions", one.set("heartbeat.timeout", "20 s"), |cluster| {
+    let one = Options::sized(1, 1);
+    with_cluster("partitions", one, |cluster| {
         let (input, archive, copy) = (
             cluster.home().join("in"),
             cluster.out("archive"),

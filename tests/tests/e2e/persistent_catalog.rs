@@ -24,11 +24,7 @@ const JOB: &str = "SET 'pipeline.name' = 'copy'; SET 'execution.checkpointing.in
     USE CATALOG shop; INSERT INTO nowhere SELECT n FROM ticks;";
 
 fn small() -> Options {
-    Options {
-        coordinators: 1,
-        workers: 1,
-        ..Options::default()
-    }
+    Options::sized(1, 1)
 }
 
 /// Runs a command whose last argument is a file with `sql`.
@@ -60,7 +56,7 @@ fn logs(cluster: &Cluster) -> Result<String> {
 
 #[test]
 fn definitions_and_jobs_survive_a_leader_kill_snapshots_and_a_restart() {
-    let options = Options::default().set("high-availability.raft.snapshot-after-logs", "20");
+    let options = Options::relaxed().set("high-availability.raft.snapshot-after-logs", "20");
     with_cluster("catalog-survives", options, |cluster| {
         command(cluster, "run", SHOP)?.expect_code(0)?;
         let job = cluster.submit_running(JOB)?;
@@ -107,7 +103,7 @@ fn snapshots_with(dir: &std::path::Path, text: &str) -> usize {
 
 #[test]
 fn concurrent_ddl_loses_no_change_and_creates_a_name_once() {
-    let options = Options::default().set("table.persistent-catalogs", "shop");
+    let options = Options::relaxed().set("table.persistent-catalogs", "shop");
     with_cluster("catalog-concurrent", options, |cluster| {
         let rest = cluster.rest();
         let addresses = rest.addresses();

@@ -16,7 +16,6 @@ use test_kit::kafka::Kafka;
 use test_kit::rest::Rest;
 use test_kit::wait::{self, LATER, SOON};
 
-const ADDRESS: &str = "127.0.0.1:25790";
 /// The alerts of the second test.
 const OF_SECURE_CLUSTER: [&str; 2] = ["CertificateExpires", "WorkerMemoryHigh"];
 
@@ -56,14 +55,15 @@ impl Prometheus {
         let rules: String = shipped("alerts.yml")?.lines().map(shortened).collect();
         std::fs::write(cluster.home().join("prometheus.yml"), config)?;
         std::fs::write(cluster.home().join("alerts.yml"), rules)?;
+        let address = format!("127.0.0.1:{}", test_kit::ports::free_port()?);
         let mut command = Command::new("prometheus");
         command.current_dir(cluster.home()).args([
             "--config.file=prometheus.yml",
             "--storage.tsdb.path=tsdb",
-            &format!("--web.listen-address={ADDRESS}"),
+            &format!("--web.listen-address={address}"),
         ]);
         let rest = Rest::new()?;
-        rest.set_addresses(vec![ADDRESS.to_owned()]);
+        rest.set_addresses(vec![address]);
         let server = Daemon::start(command, cluster.home().join("prometheus.log"))?;
         Ok(Self {
             _server: server,
@@ -170,7 +170,7 @@ fn dirty_input(cluster: &Cluster, prometheus: &Prometheus) -> Result<()> {
 
 /// The job's worker thread is too busy to fetch, so the lag comes from listed end offsets.
 fn backlog(cluster: &Cluster, prometheus: &Prometheus) -> Result<()> {
-    let kafka = Kafka::from_env()?;
+    let kafka = Kafka::shared()?;
     let topic = kafka.unique("backlog");
     kafka.create(&topic, 1)?;
     let records = |count: u32| (0..count).map(|id| json!({ "id": id }));
@@ -189,11 +189,7 @@ fn backlog(cluster: &Cluster, prometheus: &Prometheus) -> Result<()> {
 #[test]
 #[ignore = "needs Prometheus and Kafka"]
 fn prometheus_alerts_fire_under_their_faults_and_the_dashboard_has_data() {
-    let options = Options {
-        workers: 2,
-        slots: 4,
-        ..Options::default().no_restart().set("heartbeat.timeout", "20 s")
-    };
+    let options = Options::sized(3, 2).slots(4).no_restart();
     with_cluster("prometheus", options, |cluster| {
         cluster.submit_running(&HEALTHY.replace("OUT", &cluster.out("healthy").to_string_lossy()))?;
         let prometheus = Prometheus::start(cluster, "prometheus.yml")?;
@@ -253,9 +249,7 @@ fn prometheus_alerts_fire_under_their_faults_and_the_dashboard_has_data() {
 #[test]
 #[ignore = "needs Prometheus"]
 fn prometheus_scrapes_with_tls_and_a_token() -> Result<()> {
-    let options = Options::default()
-        .set("rest.port", "25700")
-        .set("jobmanager.rpc.port", "25750")
+    let options = Options::relaxed()
         // Less than an idle worker takes.
         .set("taskmanager.memory.limit", "8 mb");
     let cluster = Cluster::prepare(&std::env::temp_dir(), "prometheus-secure", options)?;
@@ -278,10 +272,7 @@ fn prometheus_scrapes_with_tls_and_a_token() -> Result<()> {
 #[test]
 #[ignore = "needs Prometheus"]
 fn prometheus_sees_a_failover_and_the_loss_of_all_coordinators() {
-    let options = Options {
-        workers: 1,
-        ..Options::default().no_restart()
-    };
+    let options = Options::sized(3, 1).no_restart();
     with_cluster("prometheus-outage", options, |cluster| {
         let dashboard: Value = serde_json::from_str(&shipped("dashboard.json")?)?;
         let query_of = |title: &str| {

@@ -20,11 +20,7 @@ const READINGS: &str = "\
 
 #[test]
 fn queries_give_their_rows() {
-    let options = Options {
-        coordinators: 1,
-        workers: 2,
-        ..Options::default()
-    };
+    let options = Options::sized(1, 2);
     with_cluster("queries", options, |cluster| {
         let input = cluster.home().join("readings.csv");
         std::fs::write(&input, READINGS)?;

@@ -144,14 +144,7 @@ fn the_next_leader_cancels_only_the_abandoned_query(cluster: &Cluster) -> Result
 
 #[test]
 fn query_rows_reach_their_client() {
-    let options = Options {
-        workers: 1,
-        slots: 3,
-        ..Options::default()
-    };
-    let options = options
-        .set("high-availability.raft.profile", "relaxed")
-        .set("heartbeat.timeout", "20 s");
+    let options = Options::sized(3, 1).slots(3);
     with_cluster("query-rows", options, |cluster| {
         values_are_text(cluster)?;
         a_leaders_death_costs_no_row(cluster)?;

@@ -34,7 +34,10 @@ fn twenty_random_faults_by_seed() {
         .and_then(|text| text.parse().ok())
         .unwrap_or(SEED);
     println!("    seed {seed}; another one by {SEED_VARIABLE}");
-    let options = Options::default().set("heartbeat.timeout", "1 s");
+    // Hangs must outlast the timeouts. One that a busy machine adds is healed like the others.
+    let options = Options::relaxed()
+        .set("high-availability.raft.profile", "standard")
+        .set("heartbeat.timeout", "1 s");
     with_cluster("random-faults", options, |cluster| {
         let mut random = StdRng::seed_from_u64(seed);
         let mut spec = Numbers::lasting(120, &cluster.home().join("out"));

@@ -1,7 +1,6 @@
 //! The coordinators' disks are lost, and `holdfast recover` brings the jobs back in a new cluster with exact output.
 
 use crate::kafka::{EXACT, OFTEN, table};
-use crate::members::free_port;
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use nix::sys::signal::Signal;
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 use test_kit::cluster::{Cluster, CommandLine, Options, with_cluster};
 use test_kit::job::JobId;
 use test_kit::output::check_numbers_job;
+use test_kit::ports::free_port;
 use test_kit::process::Process;
 use test_kit::rest::Call;
 use test_kit::scenario::Running;
@@ -19,11 +19,7 @@ use test_kit::wait::{self, LATER, SOON};
 const SECRET: &str = "wr1tten0ut";
 
 fn small() -> Options {
-    Options {
-        coordinators: 1,
-        workers: 2,
-        ..Options::default()
-    }
+    Options::sized(1, 2)
 }
 
 fn numbers(cluster: &Cluster, name: &str, seconds: u64) -> Numbers {
@@ -114,10 +110,7 @@ fn finish(cluster: &Cluster, id: &JobId, spec: &Numbers) -> Result<()> {
 
 #[test]
 fn all_disks_are_lost_twice_under_load() {
-    let options = Options {
-        workers: 2,
-        ..Options::default()
-    };
+    let options = Options::sized(3, 2);
     with_cluster("recover-all", options, |cluster| {
         let cancelled = cluster.submit_running(&numbers(cluster, "cancelled", 1_000).sql())?;
         cluster.cancel(&cancelled)?;
@@ -224,11 +217,7 @@ fn a_masked_script_is_asked_for() {
 
 #[test]
 fn a_surviving_minority_has_the_secrets() {
-    let options = Options {
-        workers: 2,
-        ..Options::default()
-    }
-    .no_restart();
+    let options = Options::sized(3, 2).no_restart();
     with_cluster("recover-minority", options, |cluster| {
         let spec = numbers(cluster, "secret", 6);
         let id = cluster.submit_running(&with_secret(&spec))?;
@@ -303,6 +292,7 @@ fn second(cluster: &Cluster, role: &str, (rpc_port, rest_port): (u16, u16)) -> C
         ),
         format!("rest.port={rest_port}"),
         "taskmanager.numberOfTaskSlots=2".to_owned(),
+        "heartbeat.timeout=20 s".to_owned(),
         format!("io.tmp.dirs={}", cluster.home().join("second-tmp").display()),
     ];
     let flags = settings
@@ -439,7 +429,7 @@ fn updated_and_stopped_jobs_come_back_as_they_were() {
 fn kafka_has_every_row_once_after_a_recovery() {
     const ROWS: usize = 10_000;
     with_cluster("recover-kafka", small(), |cluster| {
-        let kafka = test_kit::kafka::Kafka::from_env()?;
+        let kafka = test_kit::kafka::Kafka::shared()?;
         let topic = kafka.unique("recovered");
         let id = cluster.submit_running(&format!(
             "{OFTEN} {} CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000',

@@ -14,18 +14,9 @@ const FILE_ROWS: u64 = 1250;
 #[test]
 #[ignore = "needs redis-server"]
 fn redis_gets_every_change() -> Result<()> {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        slots: 2,
-        ..Options::default()
-    }
-    .set("rest.port", "28200")
-    .set("jobmanager.rpc.port", "28250")
-    .set("high-availability.raft.profile", "relaxed")
-    .set("heartbeat.timeout", "30 s");
+    let options = Options::sized(1, 1);
     let mut cluster = Cluster::start("redis", options)?;
-    let mut server = RedisServer::start(28_300, "")?;
+    let mut server = RedisServer::start("")?;
     commands_write_their_values(&cluster, &server)?;
     no_change_is_lost_when_the_server_and_the_worker_die(&cluster, &mut server)?;
     the_sink_follows_a_failover(&cluster)?;
@@ -204,24 +195,28 @@ fn no_change_is_lost_when_the_server_and_the_worker_die(
 }
 
 fn the_sink_follows_a_failover(cluster: &Cluster) -> Result<()> {
-    let mut master = RedisServer::start(28_301, "")?;
-    let replica = RedisServer::start(28_302, "replicaof 127.0.0.1 28301")?;
+    let mut master = RedisServer::start("")?;
+    let replica = RedisServer::start(&format!("replicaof 127.0.0.1 {}", master.port))?;
     replica.wait_for("ROLE", "connected")?;
-    let settings = format!("sentinel monitor main 127.0.0.1 28301 1\nsentinel auth-pass main {PASSWORD}");
-    let sentinel = RedisServer::start(28_303, &settings)?;
+    let settings = format!(
+        "sentinel monitor main 127.0.0.1 {} 1\nsentinel auth-pass main {PASSWORD}",
+        master.port
+    );
+    let sentinel = RedisServer::start(&settings)?;
     let options = format!(
-        "'redis-mode' = 'sentinel', 'sentinels.info' = '127.0.0.1:28303', 'master.name' = 'main',
-         'sentinels.password' = '{PASSWORD}'"
+        "'redis-mode' = 'sentinel', 'sentinels.info' = '127.0.0.1:{}', 'master.name' = 'main',
+         'sentinels.password' = '{PASSWORD}'",
+        sentinel.port
     );
     let mut job = CountingJob::start(cluster, "sentinel", &options)?;
     job.wait_for_results(&replica)?;
-    sentinel.wait_for("SENTINEL REPLICAS main", "28302")?;
+    sentinel.wait_for("SENTINEL REPLICAS main", &replica.port.to_string())?;
     master.daemon.kill();
     job.add_file()?;
     sentinel.wait_for("SENTINEL FAILOVER main", "OK")?;
     job.wait_for_results(&replica)?;
     // After a planned failover, the old master still acknowledges writes that it then discards.
-    let next = RedisServer::start(28_306, "replicaof 127.0.0.1 28302")?;
+    let next = RedisServer::start(&format!("replicaof 127.0.0.1 {}", replica.port))?;
     next.wait_for("ROLE", "connected")?;
     sentinel.wait_for("SENTINEL FAILOVER main", "OK")?;
     next.wait_for("ROLE", "master")?;
@@ -231,8 +226,11 @@ fn the_sink_follows_a_failover(cluster: &Cluster) -> Result<()> {
 }
 
 fn the_sink_follows_a_moved_slot(cluster: &Cluster) -> Result<()> {
-    let first = RedisServer::start(28_304, "cluster-enabled yes\ncluster-port 28314")?;
-    let second = RedisServer::start(28_305, "cluster-enabled yes\ncluster-port 28315")?;
+    let bus_port = test_kit::ports::free_ports(2)?;
+    let node = |bus_port| RedisServer::start(&format!("cluster-enabled yes\ncluster-port {bus_port}"));
+    let first = node(bus_port + 1)?;
+    let second = node(bus_port)?;
+    let port = first.port;
     // The first node's lowest slot is that of `ids`, so that one moves.
     let slot: u16 = first.call("CLUSTER KEYSLOT ids")?.parse()?;
     first.call(&format!("CLUSTER ADDSLOTSRANGE {slot} {}", slot + 1))?;
@@ -241,18 +239,18 @@ fn the_sink_follows_a_moved_slot(cluster: &Cluster) -> Result<()> {
         slot - 1,
         slot + 2
     ))?;
-    first.call("CLUSTER MEET 127.0.0.1 28305 28315")?;
+    first.call(&format!("CLUSTER MEET 127.0.0.1 {} {bus_port}", second.port))?;
     for node in [&first, &second] {
         node.wait_for("CLUSTER INFO", "cluster_state:ok")?;
     }
     let mut job = CountingJob::start(
         cluster,
         "cluster",
-        "'redis-mode' = 'cluster', 'cluster-nodes' = '127.0.0.1:28304'",
+        &format!("'redis-mode' = 'cluster', 'cluster-nodes' = '127.0.0.1:{port}'"),
     )?;
     job.wait_for_results(&first)?;
     first.call(&format!(
-        "--cluster reshard 127.0.0.1:28304 --cluster-from all --cluster-to {} --cluster-slots 1 --cluster-yes",
+        "--cluster reshard 127.0.0.1:{port} --cluster-from all --cluster-to {} --cluster-slots 1 --cluster-yes",
         second.call("CLUSTER MYID")?
     ))?;
     job.add_file()?;
@@ -267,7 +265,7 @@ fn the_sink_follows_a_moved_slot(cluster: &Cluster) -> Result<()> {
         "CLUSTER SETSLOT {slot} MIGRATING {}",
         first.call("CLUSTER MYID")?
     ))?;
-    second.call(&format!("MIGRATE 127.0.0.1 28304 ids 0 30000 AUTH {PASSWORD}"))?;
+    second.call(&format!("MIGRATE 127.0.0.1 {port} ids 0 30000 AUTH {PASSWORD}"))?;
     job.add_file()?;
     job.wait_for_results(&second)?;
 

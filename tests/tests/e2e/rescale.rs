@@ -20,7 +20,7 @@ fn wait_for_parallelism(cluster: &Cluster, id: &JobId, parallelism: u64) -> Resu
 
 #[test]
 fn rescales_and_a_failed_update_lose_and_double_no_row() {
-    with_cluster("rescale", Options::default(), |cluster| {
+    with_cluster("rescale", Options::relaxed(), |cluster| {
         let spec = endless(&cluster.home().join("out"));
         let id = cluster.submit_running(&spec.sql())?;
         cluster.wait_checkpoints(&id, 2)?;
@@ -59,7 +59,7 @@ fn rescales_and_a_failed_update_lose_and_double_no_row() {
 
 #[test]
 fn a_reactive_job_follows_workers_and_flinks_resource_requirements() {
-    with_cluster("reactive", Options::default().no_restart(), |cluster| {
+    with_cluster("reactive", Options::relaxed().no_restart(), |cluster| {
         let spec = endless(&cluster.home().join("out"))
             .set("scheduler-mode", "reactive")
             .set(

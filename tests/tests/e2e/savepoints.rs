@@ -82,7 +82,7 @@ fn a_stopped_job_goes_on_in_another_cluster_from_a_moved_savepoint() {
     let shared = tempfile::tempdir().unwrap();
     let spec = endless(shared.path());
     let moved = shared.path().join("moved");
-    with_cluster("savepoint-first", Options::default(), |cluster| {
+    with_cluster("savepoint-first", Options::relaxed(), |cluster| {
         let id = start(cluster, &spec)?;
         let leader = cluster.leader()?;
         let request = cluster.request_operation(
@@ -101,7 +101,7 @@ fn a_stopped_job_goes_on_in_another_cluster_from_a_moved_savepoint() {
         ensure!(cluster.checkpoints_json(&id)?["latest"]["savepoint"]["external_path"] == stop["location"]);
         Ok(std::fs::rename(location(&stop)?, &moved)?)
     });
-    with_cluster("savepoint-second", Options::default(), |cluster| {
+    with_cluster("savepoint-second", Options::relaxed(), |cluster| {
         let mut wider = from(&spec, &moved).set("execution.state-recovery.claim-mode", "CLAIM");
         wider.parallelism = 3;
         let id = start(cluster, &wider)?;
@@ -116,7 +116,7 @@ fn a_stopped_job_goes_on_in_another_cluster_from_a_moved_savepoint() {
 
 #[test]
 fn a_savepoint_leaves_the_job_running_and_bad_ones_are_refused_by_name() {
-    with_cluster("savepoint-running", Options::default(), |cluster| {
+    with_cluster("savepoint-running", Options::relaxed(), |cluster| {
         let mut spec = endless(&cluster.home().join("out"));
         spec.checkpoint = Duration::ZERO;
         let id = cluster.submit_running(&spec.sql())?;
@@ -168,7 +168,7 @@ fn a_savepoint_leaves_the_job_running_and_bad_ones_are_refused_by_name() {
 
 #[test]
 fn a_retained_checkpoint_restores_by_its_external_path() {
-    with_cluster("savepoint-retained", Options::default(), |cluster| {
+    with_cluster("savepoint-retained", Options::relaxed(), |cluster| {
         let retention = "execution.checkpointing.externalized-checkpoint-retention";
         let spec = endless(&cluster.home().join("out")).set(retention, "RETAIN_ON_CANCELLATION");
         let first = start(cluster, &spec)?;

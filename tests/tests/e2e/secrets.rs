@@ -110,16 +110,10 @@ fn check_files(path: &Path) -> Result<usize> {
 
 #[test]
 fn secrets_are_shown_nowhere() {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        slots: 3,
-        ..Options::default()
-    };
-    let options = options
+    let options = Options::sized(1, 1)
+        .slots(3)
         .set("env.log.level", "info,holdfast=trace")
-        .set("s3.secret-key", WRITTEN)
-        .set("heartbeat.timeout", "20 s");
+        .set("s3.secret-key", WRITTEN);
     with_cluster("secrets", options, |cluster| {
         let file = cluster.home().join("kept");
         std::fs::write(&file, REFERRED)?;

@@ -23,10 +23,6 @@ struct Secure(Cluster);
 
 impl Secure {
     fn start(name: &str, options: Options) -> Result<Self> {
-        let options = options
-            .set("rest.port", "25500")
-            .set("jobmanager.rpc.port", "25600")
-            .set("heartbeat.timeout", "20 s");
         let cluster = Cluster::prepare(&std::env::temp_dir(), name, options)?;
         let up = "up --secure --detach --workers 2 --slots 1 --config holdfast.yaml";
         cluster
@@ -160,7 +156,7 @@ fn issue(door: &str, signer: &str, until_year: i32) -> Result<String> {
 
 #[test]
 fn a_keyed_job_runs_through_a_renewal_and_a_leader_kill() -> Result<()> {
-    let secure = Secure::start("secure-job", Options::default())?;
+    let secure = Secure::start("secure-job", Options::relaxed())?;
     let cluster = &secure.0;
     cluster
         .cli(&["status"])?
@@ -204,7 +200,7 @@ fn a_keyed_job_runs_through_a_renewal_and_a_leader_kill() -> Result<()> {
 fn each_port_admits_only_a_good_certificate_even_among_a_thousand_handshakes() -> Result<()> {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-    let options = Options::default().set("security.ssl.rest.authentication-enabled", "true");
+    let options = Options::relaxed().set("security.ssl.rest.authentication-enabled", "true");
     let secure = Secure::start("secure-ports", options)?;
     let data = secure.json("status")?["workers"][0]["data_addr"]
         .as_str()
@@ -272,7 +268,7 @@ fn each_port_admits_only_a_good_certificate_even_among_a_thousand_handshakes() -
 
 #[test]
 fn tokens_decide_who_looks_and_who_changes() -> Result<()> {
-    let secure = Secure::start("secure-tokens", Options::default())?;
+    let secure = Secure::start("secure-tokens", Options::relaxed())?;
     let (follower, look) = (secure.address("rest", false)?, secure.read("look.token"));
     let led = format!("\"answered_by\":{}", secure.json("status")?["leader"]);
     wait::until_true("the leader's view from a follower", SOON, || {

@@ -16,15 +16,7 @@ CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole');
 ";
 
 fn small() -> Options {
-    let options = Options {
-        coordinators: 1,
-        workers: 1,
-        slots: 4,
-        ..Options::default()
-    };
-    options
-        .set("heartbeat.timeout", "30 s")
-        .set("high-availability.raft.profile", "relaxed")
+    Options::sized(1, 1).slots(4)
 }
 
 /// Runs a command with the tables and these statements on its standard input.

@@ -37,7 +37,7 @@ fn stall(cluster: &Cluster) -> Result<Option<Value>> {
 
 #[test]
 fn a_stall_is_named_and_its_advice_helps() {
-    with_cluster("stalled-event-time", Options::default(), |cluster| {
+    with_cluster("stalled-event-time", Options::relaxed(), |cluster| {
         let home = cluster.home().to_owned();
         std::fs::create_dir(home.join("history"))?;
         std::fs::create_dir(home.join("live"))?;

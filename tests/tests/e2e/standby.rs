@@ -15,13 +15,8 @@ const KEYS: u64 = 20_000;
 
 /// Workers of one slot, whose state is in keyed objects although it is small.
 fn options(workers: u32) -> Options {
-    let options = Options {
-        coordinators: 1,
-        workers,
-        slots: 1,
-        ..Options::default()
-    };
-    options
+    Options::sized(1, workers)
+        .slots(1)
         .set("execution.checkpointing.data-inline-threshold", "10 kb")
         // The result must not depend on how full this machine's disk is.
         .set("execution.checkpointing.local-backup.min-free-percent", "0")
@@ -231,9 +226,8 @@ fn a_standby_takes_the_slot_over_with_its_own_copies() {
 #[test]
 #[ignore = "needs an S3 server"]
 fn s3_restores_large_state_lazily() -> Result<()> {
-    let log = tempfile::NamedTempFile::new()?;
-    let server = crate::s3::Server::start(log.path())?;
-    let mut cluster = Cluster::start("s3-lazy", server.as_storage(options(3)))?;
+    let bucket = test_kit::s3::Bucket::new()?;
+    let mut cluster = Cluster::start("s3-lazy", bucket.as_storage(options(3)))?;
     let mut job = Counting::start(&cluster, "")?;
     job.restart(&cluster, Signal::SIGKILL)?;
     job.count_again(&cluster)?;

@@ -62,7 +62,7 @@ fn script(input: &Path, output: &Path, settings: &str) -> String {
 
 #[test]
 fn a_job_stands_still_without_output_and_goes_on_when_the_file_is_corrected() {
-    with_cluster("standstill", Options::default(), |cluster| {
+    with_cluster("standstill", Options::relaxed(), |cluster| {
         let (input, output) = (cluster.home().join("numbers.csv"), cluster.out("numbers"));
         write_input(&input, Some("2S00"))?;
         let job = cluster.submit(&script(&input, &output, ""))?;
@@ -107,7 +107,7 @@ fn a_job_stands_still_without_output_and_goes_on_when_the_file_is_corrected() {
 
 #[test]
 fn an_explicit_restart_strategy_keeps_its_meaning() {
-    with_cluster("explicit-restarts", Options::default(), |cluster| {
+    with_cluster("explicit-restarts", Options::relaxed(), |cluster| {
         let input = cluster.home().join("numbers.csv");
         write_input(&input, Some("2S00"))?;
         let settings = "SET 'restart-strategy.type' = 'fixed-delay'; SET 'restart-strategy.fixed-delay.attempts' = '4'; \

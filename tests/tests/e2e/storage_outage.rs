@@ -29,7 +29,7 @@ fn give_back(checkpoints: &Path) -> Result<()> {
 
 #[test]
 fn storage_outage_fails_checkpoints_and_not_the_job() {
-    with_cluster("storage-outage", Options::default(), |cluster| {
+    with_cluster("storage-outage", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 50)?;
         let checkpoints = cluster.dir().join("checkpoints");
         let before = cluster.checkpoints(&running.id)?;
@@ -80,7 +80,7 @@ fn storage_outage_fails_checkpoints_and_not_the_job() {
 /// An empty directory where the disk was: that looks as if every checkpoint were lost.
 #[test]
 fn a_worker_dies_while_the_storage_is_not_mounted() {
-    with_cluster("unmounted", Options::default(), |cluster| {
+    with_cluster("unmounted", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 20)?;
         let checkpoints = cluster.dir().join("checkpoints");
         let aside = checkpoints.with_extension("aside");

@@ -27,7 +27,7 @@ fn phases(event: &Value) -> Vec<&str> {
 
 #[test]
 fn the_timeline_outlives_the_leader_that_wrote_it() {
-    with_cluster("timeline", Options::default(), |cluster| {
+    with_cluster("timeline", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 600)?;
         cluster.kill_9(&running.busy_worker(cluster)?)?;
         let addresses = cluster.rest().addresses();

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use test_kit::cluster::OnlyOne;
+use test_kit::cluster::Turn;
 use test_kit::{binary, process, wait};
 
 const PAGE: &str = include_str!("../../../docs/guides/tutorial.md");
@@ -93,7 +93,7 @@ fn the_commands_print_what_the_page_shows() -> Result<()> {
         let found = steps.iter().any(|step| step.script.contains(command));
         ensure!(found, "no step of the tutorial runs `{command}`");
     }
-    let _only_one = OnlyOne::acquire()?;
+    let _turn = Turn::alone();
     let dir = tempfile::Builder::new().prefix("holdfast-tutorial-").tempdir()?;
     std::fs::create_dir(dir.path().join("bin"))?;
     std::os::unix::fs::symlink(binary::holdfast()?, dir.path().join("bin/holdfast"))?;

@@ -21,7 +21,7 @@ fn pids(cluster: &Cluster) -> Result<BTreeSet<i32>> {
 
 #[test]
 fn up_killed_while_it_starts_loses_no_child() -> Result<()> {
-    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "up-killed", Options::default())?;
+    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "up-killed", Options::relaxed())?;
     for _ in 0..3 {
         let before = pids(&cluster).unwrap_or_default();
         cluster.up_without_waiting()?;
@@ -42,7 +42,7 @@ fn up_killed_while_it_starts_loses_no_child() -> Result<()> {
 
 #[test]
 fn up_stopped_while_it_starts_stops_what_it_has_started() -> Result<()> {
-    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "up-stopped", Options::default())?;
+    let mut cluster = Cluster::prepare(&std::env::temp_dir(), "up-stopped", Options::relaxed())?;
     cluster.up_without_waiting()?;
     first_child(&cluster, &BTreeSet::new())?;
     cluster.signal_up(Signal::SIGTERM)?;

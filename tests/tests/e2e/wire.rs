@@ -1,7 +1,6 @@
 //! What comes over the wire from something that is not a worker of this very cluster and version, or is too large: it is
 //! refused by name, and the process that was spoken to lives on.
 
-use crate::members::free_port;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use holdfast_common::Incarnation;
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, RPC_MESSAGE_BYTES_MAX};
@@ -12,12 +11,13 @@ use holdfast_proto::control::{Heartbeat, Register, WorkerMessage};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::ports::free_port;
 use test_kit::scenario::Running;
 use test_kit::wait::SOON;
 
 #[test]
 fn strangers_and_giants_on_the_wire_are_refused_by_name() {
-    with_cluster("wire", Options::default().no_restart(), |cluster| {
+    with_cluster("wire", Options::relaxed().no_restart(), |cluster| {
         let running = Running::start(cluster, 15)?;
         other_version(cluster).context("a worker of another version")?;
         no_registration(cluster).context("a stream that does not begin with a registration")?;

@@ -1,6 +1,6 @@
 //! `kill -9` of a worker with spare slots: the job goes on from its last checkpoint, exactly and without a timeout.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use holdfast_drill::stats::Samples;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ const HEARTBEAT_TIMEOUT: &str = "10 min";
 
 #[test]
 fn worker_kill_is_exact_and_waits_for_no_timeout() {
-    let options = Options::default().set("heartbeat.timeout", HEARTBEAT_TIMEOUT);
+    let options = Options::relaxed().set("heartbeat.timeout", HEARTBEAT_TIMEOUT);
     with_cluster("worker-kill", options, |cluster| {
         let mut spec = Numbers::lasting(40, &cluster.home().join("out"));
         spec.printed = true;
@@ -51,7 +51,7 @@ fn worker_kill_is_exact_and_waits_for_no_timeout() {
 
 #[test]
 fn idle_worker_kill_is_not_noticed() {
-    with_cluster("idle-worker-kill", Options::default(), |cluster| {
+    with_cluster("idle-worker-kill", Options::relaxed(), |cluster| {
         let running = Running::start(cluster, 8)?;
         let busy = cluster.job(&running.id)?.by_worker();
         let view = cluster.view()?;
@@ -64,11 +64,8 @@ fn idle_worker_kill_is_not_noticed() {
                 (!busy.contains_key(name)).then_some(worker["pid"].as_i64()?)
             });
         let workers = cluster.workers()?;
-        let Some(worker) = workers.into_iter().find(|p| Some(i64::from(p.pid)) == idle) else {
-            println!("    every worker has tasks; nothing to test");
-            running.finish(cluster)?;
-            return Ok(());
-        };
+        let worker = workers.into_iter().find(|p| Some(i64::from(p.pid)) == idle);
+        let worker = worker.context("every worker has tasks")?;
         cluster.kill_9(&worker)?;
         cluster.wait_restarted(&worker)?;
         running.check_untouched(cluster)?;

@@ -24,7 +24,7 @@ fn printed(cluster: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn worker_sigterm_moves_the_job_and_works_no_row_twice() {
-    with_cluster("worker-sigterm", Options::default(), |cluster| {
+    with_cluster("worker-sigterm", Options::relaxed(), |cluster| {
         let mut spec = Numbers::lasting(3600, &cluster.home().join("out"));
         // The only checkpoints are those of the moves.
         (spec.printed, spec.checkpoint) = (true, Duration::from_secs(3600));

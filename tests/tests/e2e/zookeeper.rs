@@ -20,16 +20,12 @@ use test_kit::wait::{self, SOON};
 use test_kit::zookeeper::client::{SESSION_TIMEOUT, get_data, new_session, set_data};
 use test_kit::zookeeper::{ZooKeeperClient, four_letter_word};
 
-fn ensemble() -> Options {
-    // Away from 2181, where a client that is not part of the test may look for a ZooKeeper.
-    Options::ensemble().set("zookeeper.port", "23800")
+pub fn ensemble() -> Options {
+    Options::sized(3, 0).with_zookeeper()
 }
 
 fn one_coordinator() -> Options {
-    Options {
-        coordinators: 1,
-        ..ensemble()
-    }
+    Options::sized(1, 0).with_zookeeper()
 }
 
 fn connect(coordinator: &Process) -> Result<ZooKeeperClient> {
@@ -186,7 +182,9 @@ fn the_tree_and_its_sessions_survive_a_snapshot_and_a_restart_of_all_coordinator
 
 #[test]
 fn a_coordinator_that_is_cut_off_closes_its_connections_before_their_sessions_expire() {
-    with_cluster("zookeeper-cut-off", ensemble().with_relays(), |cluster| {
+    // With the default timeouts, an election takes a small part of the session's timeout.
+    let options = Options::ensemble().with_relays();
+    with_cluster("zookeeper-cut-off", options, |cluster| {
         let leader = cluster.leader()?;
         let other = cluster.followers()?[0].zookeeper_address()?;
         let timeout = Duration::from_secs(9);
@@ -416,8 +414,7 @@ fn sasl_admits_the_users_of_a_jaas_file_to_their_own_nodes() {
         anonymous.wait_closed()?;
         ensure!(alice.get("/private")?.0 == "data");
 
-        let mut ports = holdfast_local::ports::PortLocks::default();
-        let port = ports.pick(23900, 1)?[0];
+        let port = test_kit::ports::free_port()?;
         let lax = Command::new("timeout")
             .arg("60")
             .arg(test_kit::binary::holdfast()?)

@@ -2,25 +2,26 @@
 //!
 //! The names in this file leave out "kafka", which selects the tests of Kafka tables.
 
+use crate::zookeeper::ensemble;
 use anyhow::{Context, Result, ensure};
-use holdfast_local::ports::PortLocks;
 use serde_json::{Value, json};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use test_kit::binary;
-use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::cluster::{Cluster, with_cluster};
 use test_kit::daemon::Daemon;
-use test_kit::flink::{FIRST_PORT, JVM_DEADLINE, JVM_FLAGS};
+use test_kit::flink::JVM_DEADLINE;
+use test_kit::kafka::{Broker, QUICK_JVM};
+use test_kit::ports::free_port;
 use test_kit::wait;
 
 #[test]
 #[ignore = "needs Kafka 3.9: .ci/suite zookeeper"]
 fn brokers_create_topics_and_elect_a_new_controller() {
-    with_cluster("brokers", Options::ensemble().no_restart(), |cluster| {
+    with_cluster("brokers", ensemble().no_restart(), |cluster| {
         let quorum = cluster.zookeeper_addresses()?.join(",");
-        let mut locks = PortLocks::default();
-        let ports = locks.pick(FIRST_PORT, 2)?;
+        let ports = [free_port()?, free_port()?];
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut brokers = Vec::new();
         for (id, address) in addresses.iter().enumerate() {
@@ -74,28 +75,20 @@ fn numbers(count: u32) -> Value {
 fn java() -> Result<Command> {
     let classpath = std::env::var("KAFKA_CLASSPATH").context("KAFKA_CLASSPATH is not set")?;
     let mut command = Command::new("java");
-    command.args(JVM_FLAGS).args(["-Xmx384m", "-cp", &classpath]);
+    command.args(QUICK_JVM).args(["-cp", &classpath]);
     Ok(command)
 }
 
 fn start_broker(home: &Path, id: usize, address: &str, quorum: &str) -> Result<Daemon> {
-    let data = home.join(format!("broker-{id}"));
-    let properties = format!(
+    let broker = Broker(home.join(format!("broker-{id}")));
+    broker.configure(&format!(
         "broker.id={id}
          listeners=PLAINTEXT://{address}
-         log.dirs={}
          zookeeper.connect={quorum}/kafka
          offsets.topic.replication.factor=2
-         offsets.topic.num.partitions=1
-         group.initial.rebalance.delay.ms=0
-         log.cleaner.enable=false",
-        data.display()
-    );
-    let file = data.with_extension("properties");
-    std::fs::write(&file, properties)?;
-    let mut command = java()?;
-    command.arg("kafka.Kafka").arg(file);
-    Daemon::start(command, data.with_extension("log"))
+         offsets.topic.num.partitions=1"
+    ))?;
+    broker.start(java()?)
 }
 
 /// Runs commands of `tests/java/KafkaUser.java`, and returns what each has printed.

@@ -6,6 +6,7 @@
 mod comparison;
 mod requests;
 
+use crate::zookeeper::ensemble;
 use anyhow::{Context, Result, ensure};
 use holdfast_tree::acl::digest_identity;
 use holdfast_tree::wire::{
@@ -14,7 +15,7 @@ use holdfast_tree::wire::{
 use rand::RngExt;
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
-use test_kit::cluster::{Options, with_cluster};
+use test_kit::cluster::with_cluster;
 use test_kit::zookeeper::peer::{PeerOptions, SUPER_DIGEST, ZooKeeperPeer};
 use test_kit::zookeeper::{ZooKeeperClient, four_letter_word};
 
@@ -30,7 +31,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 #[test]
 #[ignore = "needs ZooKeeper: .ci/suite zookeeper"]
 fn random_requests_get_zookeepers_replies_and_events() {
-    let options = Options::ensemble()
+    let options = ensemble()
         .set(
             "zookeeper.container.check-interval",
             &format!("{} s", SWEEP_INTERVAL.as_secs()),

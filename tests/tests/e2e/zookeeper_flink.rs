@@ -1,5 +1,6 @@
 //! A real, unchanged Flink is highly available on three coordinators. Each test ends with a check of exactly-once output.
 
+use crate::zookeeper::ensemble;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use test_kit::zookeeper::peer::ZooKeeperPeer;
 const EARLIEST_EXPIRY: Duration = Duration::from_secs(13);
 
 fn three_coordinators() -> Options {
-    Options::ensemble().no_restart().with_relays()
+    ensemble().no_restart().with_relays()
 }
 
 #[test]
@@ -122,7 +123,7 @@ fn the_gateway_hides_coordinators_faults_and_ends_a_dead_clients_session() {
 #[test]
 #[ignore = "needs Flink and ZooKeeper: .ci/suite zookeeper"]
 fn a_job_recovers_from_its_last_checkpoint_after_an_import() {
-    with_cluster("flink-import", Options::ensemble(), |cluster| {
+    with_cluster("flink-import", ensemble(), |cluster| {
         let zookeeper = ZooKeeperPeer::start(cluster.home(), 1)?;
         let source = zookeeper.connect_string();
         let dir = cluster.home().join("flink");

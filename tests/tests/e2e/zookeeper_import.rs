@@ -1,8 +1,8 @@
 //! `holdfast zookeeper import` from a real ZooKeeper.
 
+use crate::zookeeper::ensemble;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use holdfast_local::ports::PortLocks;
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::acl::digest_identity;
 use holdfast_tree::wire::{
@@ -11,13 +11,11 @@ use holdfast_tree::wire::{
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 use test_kit::binary::{self, Said};
-use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::cluster::{Cluster, with_cluster};
 use test_kit::wait::{LATER, SOON};
 use test_kit::zookeeper::ZooKeeperClient;
 use test_kit::zookeeper::client::get_data;
-use test_kit::zookeeper::peer::{
-    FIRST_PORT, PeerOptions, SASL_PASSWORD, SASL_USER, SUPER_DIGEST, ZooKeeperPeer,
-};
+use test_kit::zookeeper::peer::{PeerOptions, SASL_PASSWORD, SASL_USER, SUPER_DIGEST, ZooKeeperPeer};
 
 const READ: i32 = 1;
 const ALL: i32 = 31;
@@ -96,7 +94,7 @@ fn expect_same(source: &mut ZooKeeperClient, copy: &mut ZooKeeperClient, path: &
 #[test]
 #[ignore = "needs ZooKeeper"]
 fn zookeeper_import_keeps_every_field_and_never_replaces_a_node() {
-    with_cluster("zookeeper-import", Options::ensemble(), |cluster| {
+    with_cluster("zookeeper-import", ensemble(), |cluster| {
         let peer = ZooKeeperPeer::start(cluster.home(), 1)?;
         let from = peer.connect_string();
         let mut source = client_as(&from, BOB)?;
@@ -205,11 +203,10 @@ fn zookeeper_import_keeps_every_field_and_never_replaces_a_node() {
 #[test]
 #[ignore = "needs ZooKeeper"]
 fn zookeeper_import_authenticates_and_names_unreadable_nodes() {
-    with_cluster("zookeeper-import-secure", Options::ensemble(), |cluster| {
+    with_cluster("zookeeper-import-secure", ensemble(), |cluster| {
         let home = cluster.home();
         binary::run(home, &["certificates", "tls"], SOON)?.expect_code(0)?;
-        let mut locks = PortLocks::default();
-        let port = locks.pick(FIRST_PORT, 1)?[0];
+        let port = test_kit::ports::free_port()?;
         let settings = vec![
             "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory".to_owned(),
             format!("secureClientPort={port}"),
@@ -272,7 +269,7 @@ fn zookeeper_import_authenticates_and_names_unreadable_nodes() {
 #[test]
 #[ignore = "needs ZooKeeper"]
 fn zookeeper_import_copies_100_000_children_and_reports_a_changing_source() {
-    with_cluster("zookeeper-import-large", Options::ensemble(), |cluster| {
+    with_cluster("zookeeper-import-large", ensemble(), |cluster| {
         let peer = ZooKeeperPeer::start(cluster.home(), 1)?;
         let from = peer.connect_string();
         let mut source = ZooKeeperClient::connect(&from)?;

@@ -1,15 +1,16 @@
 //! `status`, `/zookeeper` and the metrics show ZooKeeper's sessions, nodes and watches.
 
+use crate::zookeeper::ensemble;
 use anyhow::{Context, ensure};
 use holdfast_tree::wire::CreateMode;
-use test_kit::cluster::{Options, with_cluster};
+use test_kit::cluster::with_cluster;
 use test_kit::rest::Call;
 use test_kit::wait::{self, SOON};
 use test_kit::zookeeper::ZooKeeperClient;
 
 #[test]
 fn zookeeper_monitoring_counts_the_clients_of_all_coordinators() {
-    with_cluster("zookeeper-monitoring", Options::ensemble(), |cluster| {
+    with_cluster("zookeeper-monitoring", ensemble(), |cluster| {
         let mut clients = Vec::new();
         for address in cluster.zookeeper_addresses()? {
             let mut client = ZooKeeperClient::connect(&address)?;

@@ -1,7 +1,7 @@
 //! The ways to start a ZooKeeper server: `up --zookeeper`, with and without TLS, `--zoo-cfg`, and the gateway's command.
 
+use crate::zookeeper::ensemble;
 use anyhow::{Context, Result, ensure};
-use holdfast_local::ports::PortLocks;
 use holdfast_tree::wire::CreateMode;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -12,12 +12,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use test_kit::binary;
-use test_kit::cluster::{Cluster, OnlyOne, Options, with_cluster};
+use test_kit::cluster::{Cluster, Options, Turn, with_cluster};
 use test_kit::daemon::Daemon;
+use test_kit::ports::free_ports;
 use test_kit::wait::{self, LATER, SOON};
 use test_kit::zookeeper::{ZooKeeperClient, four_letter_word};
-
-const FIRST_PORT: u16 = 23_700;
 
 fn start(dir: &Path, args: &[&str], log: PathBuf) -> Result<Daemon> {
     let mut command = Command::new(binary::holdfast()?);
@@ -41,7 +40,7 @@ fn expect_data(address: &str, path: &str, expected: &[u8]) -> Result<()> {
 
 #[test]
 fn zookeeper_ops_up_prints_the_connect_string_and_keeps_ports_and_nodes() {
-    with_cluster("zookeeper-up", Options::ensemble(), |cluster| {
+    with_cluster("zookeeper-up", ensemble(), |cluster| {
         let addresses = cluster.zookeeper_addresses()?;
         ensure!(addresses.len() == 3, "{addresses:?}");
         let line = format!("ZooKeeper {}\n", addresses.join(","));
@@ -81,8 +80,8 @@ fn conf_over_tls(certificates: &Path, keystore: &str, address: &str) -> Result<S
 
 #[test]
 fn zookeeper_ops_a_secure_cluster_has_only_a_tls_port() -> Result<()> {
-    let cluster = Cluster::prepare(&std::env::temp_dir(), "zookeeper-secure", Options::default())?;
-    let up = "up --secure --zookeeper --detach --coordinators 1 --workers 0";
+    let cluster = Cluster::prepare(&std::env::temp_dir(), "zookeeper-secure", Options::relaxed())?;
+    let up = "up --secure --zookeeper --detach --coordinators 1 --workers 0 --config holdfast.yaml";
     let said = cluster.cli(&Vec::from_iter(up.split(' ')))?.expect_code(0)?;
     said.expect_text("zookeeper-client.properties")?;
     let address = &cluster.zookeeper_addresses()?[0];
@@ -107,11 +106,10 @@ fn zookeeper_ops_a_secure_cluster_has_only_a_tls_port() -> Result<()> {
 
 #[test]
 fn zookeeper_ops_three_coordinators_start_from_zoo_cfg_without_storage() -> Result<()> {
-    let _only_one = OnlyOne::acquire()?;
+    let _turn = Turn::shared();
     let home = tempfile::tempdir()?;
     let home = home.path();
-    let mut locks = PortLocks::default();
-    let ports = locks.pick(FIRST_PORT, 9)?;
+    let ports = Vec::from_iter((free_ports(9)?..).take(9));
     let [client, quorum, election] = [&ports[..3], &ports[3..6], &ports[6..]];
     let servers =
         [0, 1, 2].map(|at| format!("server.{}=127.0.0.1:{}:{}\n", at + 1, quorum[at], election[at]));
@@ -156,9 +154,8 @@ fn zookeeper_ops_three_coordinators_start_from_zoo_cfg_without_storage() -> Resu
 
 #[test]
 fn zookeeper_ops_the_gateway_serves_or_exits_with_the_reason() {
-    with_cluster("zookeeper-gateway", Options::ensemble(), |cluster| {
-        let mut locks = PortLocks::default();
-        let ports = locks.pick(FIRST_PORT, 2)?;
+    with_cluster("zookeeper-gateway", ensemble(), |cluster| {
+        let ports = Vec::from_iter((free_ports(2)?..).take(2));
         let (port, address) = (ports[0].to_string(), format!("127.0.0.1:{}", ports[0]));
         let dir = cluster.dir().display().to_string();
         let args = ["zookeeper", "gateway", "--dir", &dir, "--port", &port];

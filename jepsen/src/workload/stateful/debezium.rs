@@ -5,16 +5,17 @@ use super::messages::{Captured, Encoder, ReplicaIdentity, TOMBSTONE, statement};
 use super::{Pipeline, TIMEOUT, marker};
 use crate::check::results::DEBEZIUM;
 use crate::context::RunContext;
+use crate::env::netns;
 use crate::history::Event;
 use crate::kafka::Toolbox;
 use crate::model::changelog::Multiset;
 use crate::model::script::Edit;
 use crate::model::shop::{Change, Changes, Customer, Order, Shop};
-use crate::postgres::Postgres;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::path::Path;
 use std::process::Stdio;
+use test_kit::database::{Product, SHOP, Server};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 use tokio::task::block_in_place;
@@ -45,7 +46,7 @@ pub(in crate::workload) struct DebeziumPipeline {
     shop: Shop,
     identity: ReplicaIdentity,
     inputs: Option<Inputs>,
-    postgres: Option<Postgres>,
+    postgres: Option<Server>,
     expected: Multiset,
 }
 
@@ -170,7 +171,7 @@ BEGIN
         let postgres = self.postgres.as_ref().context("not set up")?;
         let as_text = queries.map(|(sink, query)| format!("SELECT '{sink}' || r::text FROM ({query}) AS r"));
         let mut rows = Multiset::default();
-        for row in block_in_place(|| postgres.query(&as_text.join(" UNION ALL ")))?.lines() {
+        for row in block_in_place(|| postgres.sql(&as_text.join(" UNION ALL ")))?.lines() {
             rows.add(row, 1);
         }
         Ok(rows)
@@ -190,11 +191,15 @@ impl Pipeline for DebeziumPipeline {
             format!("run{}.public", context.epoch_ns()),
         );
         let postgres = block_in_place(|| {
-            let postgres = Postgres::start(&kafka.namespace, kafka.ip, &logs.join("postgres.log"))?;
-            postgres.query(POSTGRES_TABLES).map(|_| postgres)
+            // The harness reaches it through a Unix socket, where no fault strikes.
+            let log = Some(logs.join("postgres.log"));
+            let start = || Server::start_at(Product::Postgres, (kafka.ip, 5432).into(), "", log);
+            let postgres = netns::inside(&kafka.namespace, start)??;
+            postgres.sql(POSTGRES_TABLES).map(|_| postgres)
         })?;
         let log = logs.join("tools.log");
-        let psql = Command::from(postgres.client())
+        let psql = Command::from(postgres.session()?)
+            .process_group(0)
             .stdin(Stdio::piped())
             .stderr(File::options().create(true).append(true).open(&log)?)
             .kill_on_drop(true)
@@ -209,7 +214,11 @@ impl Pipeline for DebeziumPipeline {
             orders,
         });
         inputs.write(self.shop.fill(), true).await?;
-        let statements = self.statements(&kafka.bootstrap, &prefix, &postgres.options());
+        let jdbc = format!(
+            "'connector' = 'jdbc', 'url' = '{}', 'username' = '{SHOP}', 'password' = '{SHOP}'",
+            postgres.url()
+        );
+        let statements = self.statements(&kafka.bootstrap, &prefix, &jdbc);
         self.postgres = Some(postgres);
         Ok(statements)
     }

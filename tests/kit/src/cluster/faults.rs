@@ -30,8 +30,7 @@ impl Cluster {
     /// # Errors
     /// If the pid is not (or no longer) a process of this cluster.
     pub fn signal(&self, process: &Process, signal: Signal) -> Result<()> {
-        let ours = process::runs_binary(process.pid, &binary::holdfast()?)
-            || process::belongs_to(process.pid, self.home());
+        let ours = process::belongs_to(process.pid, self.home());
         ensure!(ours, "{} is no process of this cluster", process.name());
         println!("    {signal} -> {}", process.name());
         process::send(process.pid, signal)
@@ -70,23 +69,16 @@ impl Cluster {
     pub fn kill_all(&mut self) -> Result<()> {
         // The supervisor first, or it would start again what is killed after it.
         self.kill_supervisor();
-        let mut pids: Vec<i32> = Vec::new();
-        if let Ok(file) = self.file() {
-            pids.extend(file.supervisor_pid());
-            pids.extend(file.processes.iter().map(|p| p.pid));
-        }
-        let binary = binary::holdfast()?;
-        pids.retain(|pid| process::runs_binary(*pid, &binary));
-        pids.extend(process::all_of(self.home()));
-        pids.sort_unstable();
-        pids.dedup();
-        for pid in &pids {
-            process::send(*pid, Signal::SIGKILL)?;
-        }
+        // Not by cluster.json: the pid of a dead process may be that of another cluster by now.
+        let mut left = Vec::new();
         wait::until_true("the end of every process", SOON, || {
-            let left: Vec<i32> = pids.iter().copied().filter(|p| process::alive(*p)).collect();
+            left.retain(|pid| process::alive(*pid));
+            for pid in process::all_of(self.home()) {
+                process::send(pid, Signal::SIGKILL)?;
+                left.push(pid);
+            }
             ensure!(left.is_empty(), "still there: {left:?}");
-            Ok(process::all_of(self.home()).is_empty())
+            Ok(true)
         })
     }
 

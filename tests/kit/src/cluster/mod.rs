@@ -1,15 +1,16 @@
 //! A cluster of real processes: started by `holdfast up`, disturbed by signals, and observed through REST.
 //!
-//! One cluster at a time on a machine: suites measure times, and two clusters on two cores would measure each other.
+//! Each has ports of its own. One with the default timeouts runs alone, and those with relaxed ones run side by side.
 
 mod faults;
-mod lock;
 mod report;
+mod turn;
 
 pub use faults::CommandLine;
-pub use lock::OnlyOne;
+pub use turn::Turn;
 
 use crate::binary;
+use crate::ports::free_ports;
 use crate::process::{ClusterFile, Process};
 use crate::rest::{Call, Rest};
 use crate::wait::{self, LATER, SOON};
@@ -19,6 +20,7 @@ use holdfast_local::health::ClusterMonitor;
 use holdfast_local::links::RelayClient;
 use holdfast_rest::client::RestCredentials;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -44,6 +46,8 @@ pub struct Options {
     pub zookeeper: bool,
     /// Whether connections to coordinators go through relays, which a test can cut.
     pub relays: bool,
+    /// Whether it runs beside other clusters, with timeouts that do not take a busy machine for a failure.
+    pub relaxed: bool,
 }
 
 impl Default for Options {
@@ -57,11 +61,59 @@ impl Default for Options {
             program: None,
             zookeeper: false,
             relays: false,
+            relaxed: false,
         }
     }
 }
 
 impl Options {
+    /// A cluster of the default size that runs beside others.
+    #[must_use]
+    pub fn relaxed() -> Self {
+        Self {
+            relaxed: true,
+            ..Self::default()
+        }
+    }
+
+    /// As [`Self::relaxed`], with so many processes.
+    #[must_use]
+    pub fn sized(coordinators: u32, workers: u32) -> Self {
+        Self {
+            coordinators,
+            workers,
+            ..Self::relaxed()
+        }
+    }
+
+    /// With so many slots on each worker.
+    #[must_use]
+    pub fn slots(self, slots: u32) -> Self {
+        Self { slots, ..self }
+    }
+
+    /// The configuration file, with new ports.
+    fn config_text(&self) -> Result<String> {
+        let ports = || anyhow::Ok(free_ports(self.coordinators.try_into()?)?.to_string());
+        let mut config = BTreeMap::from([("rest.port", ports()?), ("jobmanager.rpc.port", ports()?)]);
+        if self.zookeeper {
+            config.insert("zookeeper.port", ports()?);
+        }
+        if self.relaxed {
+            config.insert("high-availability.raft.profile", "relaxed".to_owned());
+            config.insert("heartbeat.timeout", "20 s".to_owned());
+        }
+        config.extend(
+            self.config
+                .iter()
+                .map(|(key, value)| (key.as_str(), value.clone())),
+        );
+        Ok(config
+            .iter()
+            .map(|(key, value)| format!("{key}: \"{value}\"\n"))
+            .collect())
+    }
+
     /// With a line of configuration.
     #[must_use]
     pub fn set(mut self, key: &str, value: &str) -> Self {
@@ -108,7 +160,7 @@ pub struct Cluster {
     supervisor: Option<Child>,
     by_hand: Vec<(String, Child)>,
     rest: Rest,
-    _only_one: OnlyOne,
+    _turn: Turn,
 }
 
 /// Runs a test against a cluster of its own. A failing test prints the tail of every log and keeps the directory.
@@ -147,22 +199,21 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The directory and the lock of a cluster that is not started yet.
+    /// The directory and the turn of a cluster that is not started yet.
     ///
     /// # Errors
-    /// If there is no binary, or another cluster holds the machine for too long.
+    /// If there is no binary, or no free port.
     pub fn prepare(dir: &Path, name: &str, options: Options) -> Result<Self> {
         binary::holdfast()?;
-        let only_one = OnlyOne::acquire()?;
+        let turn = if options.relaxed {
+            Turn::shared()
+        } else {
+            Turn::alone()
+        };
         let home = tempfile::Builder::new()
             .prefix(&format!("holdfast-{name}-"))
-            .tempdir_in(dir)?;
-        let text: String = options
-            .config
-            .iter()
-            .map(|(key, value)| format!("{key}: \"{value}\"\n"))
-            .collect();
-        std::fs::write(home.path().join("holdfast.yaml"), text)?;
+            .tempdir_in(dir.canonicalize()?)?;
+        std::fs::write(home.path().join("holdfast.yaml"), options.config_text()?)?;
         std::fs::create_dir(home.path().join("out"))?;
         Ok(Self {
             name: name.to_owned(),
@@ -171,7 +222,7 @@ impl Cluster {
             supervisor: None,
             by_hand: Vec::new(),
             rest: Rest::new()?,
-            _only_one: only_one,
+            _turn: turn,
         })
     }
 
@@ -211,9 +262,7 @@ impl Cluster {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        if !self.options.config.is_empty() {
-            command.arg("--config").arg(self.home().join("holdfast.yaml"));
-        }
+        command.arg("--config").arg(self.home().join("holdfast.yaml"));
         if !self.options.restart {
             command.arg("--no-restart");
         }

@@ -1,4 +1,4 @@
-//! Flink's own JDBC driver and SQL client, with a token, against a follower. `.ci/suite sql-gateway` fetches their jars.
+//! Flink's own JDBC driver and SQL client, with a token, against a follower. `.ci/suite connectors` fetches their jars.
 
 use super::rows::every_type;
 use super::tokens::{ADMIN, cluster_with_tokens};
@@ -45,7 +45,7 @@ fn java(dir: &Path, token: &str, args: &[&str]) -> Result<Said> {
 }
 
 #[test]
-#[ignore = "needs Java and Flink's jars: .ci/suite sql-gateway"]
+#[ignore = "needs Java and Flink's jars: .ci/suite connectors"]
 fn flinks_driver_works() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (cluster, follower) = cluster_with_tokens("sql-gateway-driver", dir.path())?;
@@ -63,7 +63,7 @@ fn flinks_driver_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs Java and Flink's jars: .ci/suite sql-gateway"]
+#[ignore = "needs Java and Flink's jars: .ci/suite connectors"]
 fn flinks_sql_client_works() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (_cluster, follower) = cluster_with_tokens("sql-gateway-client", dir.path())?;
@@ -124,7 +124,7 @@ SELECT missing FROM endless;"
 }
 
 #[test]
-#[ignore = "needs Java and Flink's jars: .ci/suite sql-gateway"]
+#[ignore = "needs Java and Flink's jars: .ci/suite connectors"]
 fn flinks_sql_client_connects_with_the_manuals_tls_settings() -> Result<()> {
     let cluster = Cluster::prepare(&std::env::temp_dir(), "sql-gateway-tls", super::options(1))?;
     let up = "up --secure --detach --coordinators 1 --workers 0 --config holdfast.yaml";

@@ -15,14 +15,5 @@ const NOWHERE: &str = "CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackho
 const INSERT: &str = "INSERT INTO nowhere SELECT n FROM endless";
 
 fn options(coordinators: u32) -> Options {
-    Options {
-        coordinators,
-        workers: 1,
-        slots: 6,
-        ..Options::default()
-    }
-    .set("rest.port", "26310")
-    .set("jobmanager.rpc.port", "26410")
-    .set("high-availability.raft.profile", "relaxed")
-    .set("heartbeat.timeout", "20 s")
+    Options::sized(coordinators, 1).slots(6)
 }

@@ -1,8 +1,8 @@
 //! Changes of PostgreSQL's catalog that are undone before the job looks at it again.
 
-use crate::capture::{Capture, table};
-use crate::readers::{ID_AND_N, create};
-use crate::unlogged::while_stopped;
+use super::capture::{Capture, table};
+use super::readers::{ID_AND_N, create};
+use super::unlogged::while_stopped;
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{Int32, Utf8};
 use holdfast_dataflow::graph::TableSpec;

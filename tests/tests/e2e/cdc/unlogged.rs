@@ -1,7 +1,7 @@
 //! Statements whose effects the log lacks: each stops the job with its cause, and their harmless neighbours do not.
 
-use crate::capture::{Capture, table};
-use crate::readers::{ID_AND_N, create, follow};
+use super::capture::{Capture, table};
+use super::readers::{ID_AND_N, create, follow};
 use anyhow::{Context, Result, ensure};
 use arrow::datatypes::DataType::{Decimal128, Int32, Utf8};
 use holdfast_dataflow::graph::TableSpec;

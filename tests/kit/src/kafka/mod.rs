@@ -1,9 +1,13 @@
 //! A real Kafka for tests, filled and read by Confluent's Python client, which shares no code with ours.
 //!
-//! `HOLDFAST_KAFKA` names a broker as `host:port` (`.ci/kafka` starts one), `HOLDFAST_PYTHON` a Python with
-//! `confluent-kafka`. Every call fails with what that client has printed.
+//! `HOLDFAST_PYTHON` names a Python with `confluent-kafka`. Every call fails with what that client has printed.
+
+mod broker;
+
+pub use broker::{Broker, KafkaServer, QUICK_JVM, kraft_settings, libs};
 
 use crate::binary;
+use crate::daemon::SharedServer;
 use crate::wait::{self, LATER};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -14,18 +18,31 @@ use std::process::Command;
 pub struct Kafka {
     /// `host:port`, for `properties.bootstrap.servers`.
     pub broker: String,
+    /// The directory of its key and trust stores.
+    pub stores: String,
     python: String,
 }
 
 impl Kafka {
-    /// The broker that the environment names.
-    pub fn from_env() -> Result<Self> {
+    /// The broker that all tests share: that of the program `test-kafka` if `HOLDFAST_KAFKA` names one, or else one
+    /// that ends with this program.
+    pub fn shared() -> Result<Self> {
+        static SERVER: SharedServer<KafkaServer> = SharedServer::new();
         let variable = |name| {
             std::env::var(name).with_context(|| format!("this test needs {name}; see CONTRIBUTING.md"))
         };
+        let python = variable("HOLDFAST_PYTHON")?;
+        let (broker, stores) = match variable("HOLDFAST_KAFKA") {
+            Ok(broker) => (broker, variable("KAFKA_STORES")?),
+            Err(_) => {
+                let server = SERVER.get(|| KafkaServer::start(&libs()?, &QUICK_JVM))?;
+                (server.address.clone(), server.home.path().display().to_string())
+            }
+        };
         Ok(Self {
-            broker: variable("HOLDFAST_KAFKA")?,
-            python: variable("HOLDFAST_PYTHON")?,
+            broker,
+            stores,
+            python,
         })
     }
 
@@ -39,13 +56,13 @@ impl Kafka {
         let mut python = Command::new(&self.python);
         python.args([
             "-c",
-            include_str!("kafka.py"),
+            include_str!("client.py"),
             &self.broker,
             command,
             topic,
             argument,
         ]);
-        let said = binary::run_command(python, format!("kafka.py {command} {topic}"), LATER)?;
+        let said = binary::run_command(python, format!("client.py {command} {topic}"), LATER)?;
         Ok(said.expect_code(0)?.stdout)
     }
 

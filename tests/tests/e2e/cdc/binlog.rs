@@ -1,8 +1,8 @@
 //! What the binlog of MySQL and MariaDB has beside committed rows in today's formats.
 
-use crate::capture::{Capture, table};
-use crate::readers::{ID_AND_N, create, follow};
-use crate::unlogged::{expect_refusal, while_stopped};
+use super::capture::{Capture, table};
+use super::readers::{ID_AND_N, create, follow};
+use super::unlogged::{expect_refusal, while_stopped};
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{Int32, Int64, Utf8};
 use test_kit::database::{Product, Server};

@@ -1,4 +1,4 @@
-"""Kafka as librdkafka sees it, for kafka.rs: BROKER COMMAND TOPIC ARGUMENT. Records are JSON objects, one a line."""
+"""Kafka as librdkafka sees it, for mod.rs: BROKER COMMAND TOPIC ARGUMENT. Records are JSON objects, one a line."""
 import json
 import sys
 

@@ -1,7 +1,7 @@
 //! Snapshots while the log and queries disagree about a change.
 
-use crate::capture::{Capture, table};
-use crate::readers::{ID_AND_N, follow};
+use super::capture::{Capture, table};
+use super::readers::{ID_AND_N, follow};
 use anyhow::{Result, ensure};
 use test_kit::database::{Product, Server};
 use test_kit::wait::{self, SOON};

@@ -1,7 +1,7 @@
 //! The lag that a reader reports, by a clock that the test moves. The server's commits are decades ahead of that clock.
 
-use crate::capture::Capture;
-use crate::readers::create;
+use super::capture::Capture;
+use super::readers::create;
 use anyhow::{Result, ensure};
 use holdfast_common::clock::Clock;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub fn grows_until_the_backlog_is_emitted(server: &mut Server) -> Result<()> {
 
     let rows: Vec<_> = (3..5000).map(|id| format!("({id}, 0)")).collect();
     let backlog = format!("INSERT INTO lagging VALUES {}", rows.join(", "));
-    crate::unlogged::while_stopped(server, &mut capture, &[&backlog])?;
+    super::unlogged::while_stopped(server, &mut capture, &[&backlog])?;
     capture.until("the backlog's start", |capture| capture.rows(0).len() > 2)?;
     clock.0.fetch_add(HOUR_MS, SeqCst);
     capture.until("half of the backlog", |capture| capture.rows(0).len() > 2500)?;

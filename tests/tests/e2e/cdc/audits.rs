@@ -1,9 +1,9 @@
 //! Changes that neither PostgreSQL's log nor its catalog shows, and the maintenance that looks like them.
 
-use crate::capture::{Capture, table};
-use crate::readers::ID_AND_N;
-use crate::stop_writes;
-use crate::unlogged::while_stopped;
+use super::capture::{Capture, table};
+use super::readers::ID_AND_N;
+use super::stop_writes;
+use super::unlogged::while_stopped;
 use anyhow::{Context, Result, ensure};
 use holdfast_dataflow::graph::TableSpec;
 use test_kit::database::Server;

@@ -28,7 +28,7 @@ pub fn table(server: &Server, name: &str, columns: &[(&str, DataType)], more: &[
     TableSpec {
         name: name.to_owned(),
         connector: server.either("postgres-cdc", "mysql-cdc").to_owned(),
-        options: crate::options(server, name).into_iter().chain(more).collect(),
+        options: super::options(server, name).into_iter().chain(more).collect(),
         schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
         ..TableSpec::default()
     }
@@ -202,7 +202,7 @@ impl Capture {
     }
 
     pub fn expect_copy(&mut self, server: &Server, table: usize, query: &str) -> Result<()> {
-        self.expect_rows(table, &crate::sorted_rows(server, query)?)
+        self.expect_rows(table, &super::sorted_rows(server, query)?)
     }
 
     pub fn expect_error(&mut self, cause: &str) -> Result<()> {

@@ -1,6 +1,6 @@
 //! A job copies tables under random writes, while workers and the database are killed and the job is rescaled and updated.
 
-use crate::{create_random_tables, options, sorted_rows, start, start_writes, stop_writes};
+use super::{create_random_tables, options, sorted_rows, start, start_writes, stop_writes};
 use anyhow::{Result, ensure};
 use test_kit::cluster::{Cluster, Options};
 use test_kit::database::{Product, Server};
@@ -60,18 +60,9 @@ fn script(source: &Server, sink: &Server, copies: usize) -> String {
 }
 
 fn the_copy_equals_the_source(product: Product) -> Result<()> {
-    let options = Options {
-        coordinators: 1,
-        workers: 2,
-        slots: 3,
-        ..Options::default()
-    }
-    .set("rest.port", "26000")
-    .set("jobmanager.rpc.port", "26050")
-    .set("high-availability.raft.profile", "relaxed")
-    .set("heartbeat.timeout", "30 s");
+    let options = Options::sized(1, 2).slots(3);
     let mut cluster = Cluster::start("cdc", options)?;
-    let (mut source, sink) = (start(product)?, start(Product::Postgres)?);
+    let (mut source, sink) = (start(product)?, Server::shared(Product::Postgres)?);
     create_random_tables(&source, 3000)?;
     for (name, columns, _) in COPIES {
         sink.sql(&format!("CREATE TABLE {name} ({columns})"))?;

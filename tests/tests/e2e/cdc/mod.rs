@@ -1,5 +1,4 @@
 //! Change data capture from real PostgreSQL, MariaDB and MySQL servers. The servers' own clients judge.
-#![allow(clippy::unwrap_used)]
 
 mod audits;
 mod binlog;
@@ -11,17 +10,12 @@ mod undone;
 mod unlogged;
 mod visibility;
 
-use anyhow::{Context, Result, ensure};
-use std::net::TcpListener;
+use anyhow::{Result, ensure};
 use std::process::Child;
-use std::sync::atomic::{AtomicU16, Ordering};
 use test_kit::database::{Product, Server};
 
 fn start(product: Product) -> Result<Server> {
-    static NEXT: AtomicU16 = AtomicU16::new(26_100);
-    let mut ports = (0..400).map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
-    let port = ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    Server::start_logging(product, port.context("no port is free")?)
+    Server::start_logging(product, test_kit::ports::free_port()?)
 }
 
 fn options(server: &Server, table: &str) -> Vec<(String, String)> {

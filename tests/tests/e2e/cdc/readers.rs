@@ -1,7 +1,7 @@
 //! The readers alone: each change exactly once, all types, and what happens to a table or a server under them.
 
-use crate::capture::{Capture, table};
-use crate::{
+use super::capture::{Capture, table};
+use super::{
     audits, binlog, create_random_tables, lag, start, start_writes, stop_writes, undone, unlogged, visibility,
 };
 use anyhow::{Context, Result};

@@ -1,0 +1,48 @@
+# shellcheck shell=bash
+# Holdfast with the real systems around it: Kafka, PostgreSQL, MariaDB, MySQL, Redis, OpenSearch, S3, Iceberg's catalogs,
+# Prometheus and Flink's SQL clients. Their own clients judge. They are one suite so that the tests share the servers.
+export RUST_TEST_THREADS=3
+export HOLDFAST_KAFKA_LIBS="$tools/kafka/libs" HOLDFAST_PYTHON="$tools/kafka/python/bin/python"
+export HOLDFAST_S3_SERVER="$tools/moto/bin/moto_server" ICEBERG_LIBS="$tools/iceberg/libs"
+export FLINK_SQL_CLASSPATH="$tools/sql-gateway/libs/*"
+# These run as another user, who may not be able to read $tools.
+export HOLDFAST_MYSQL=/tmp/holdfast-mysql OPENSEARCH_PREFIX=/tmp/holdfast-ci-opensearch
+
+iceberg_jars=(
+    org.apache.iceberg:iceberg-{open-api:1.10.1:test-fixtures,core:1.10.1,core:1.10.1:tests}
+    org.apache.iceberg:iceberg-{data,parquet,aws,aws-bundle}:1.10.1
+    org.apache.hadoop:hadoop-client-{api,runtime}:3.4.1
+    org.eclipse.jetty:jetty-servlet:11.0.26 org.xerial:sqlite-jdbc:3.50.3.0 org.slf4j:slf4j-nop:2.0.17
+    org.postgresql:postgresql:42.7.8 com.mysql:mysql-connector-j:9.4.0
+)
+
+prepare() {
+    # OpenSearch's security manager needs a Java before 24.
+    install_conda "$OPENSEARCH_PREFIX" opensearch=2.19.1 openjdk=21 &&
+        install_conda "$HOLDFAST_MYSQL" mysql-server=9.6 mysql-client=9.6 &&
+        install_packages postgresql pgbouncer mariadb-server openssl redis-server prometheus &&
+        install_kafka &&
+        install_python "$tools/kafka/python" 'confluent-kafka[avro,schemaregistry]==2.*' &&
+        install_python "$tools/moto" 'moto[server]==5.*' &&
+        .ci/jars "$tools/iceberg" "${iceberg_jars[@]}" &&
+        .ci/jars "$tools/sql-gateway" org.apache.flink:flink-sql-{jdbc-driver,client}:2.3.0
+}
+
+# on_servers PATTERN... : the tests of Kafka's client and connector, and these end-to-end tests. The broker ends with the suite.
+on_servers() {
+    coproc kafka { "$bin/test-kafka"; }
+    read -r HOLDFAST_KAFKA KAFKA_STORES <&"${kafka[0]}" || return
+    export HOLDFAST_KAFKA KAFKA_STORES
+    step "connectors: Kafka's client" run_tests broker --ignored
+    step "connectors: Kafka's transactions" run_tests holdfast_kafka --ignored tests::broker
+    step "connectors: end to end" ignored_e2e "$@"
+}
+
+slice() {
+    on_servers cdc_readers_of cdc_copy_equals_postgres iceberg_upserts jdbc_carries jdbc_connections jdbc_loses jdbc_writes \
+        kafka:: kafka_avro kafka_security opensearch:: prometheus_sees redis:: s3:: flinks_driver
+}
+
+soak() {
+    on_servers cdc:: iceberg jdbc kafka opensearch:: prometheus:: redis:: s3_ sql_gateway::
+}
