@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # The image, the manifests and the Helm chart on a real Kubernetes.
-# The image has the README's build, because deploy/package refuses a binary with crash points.
+# The image has the binary of the suite `readme`, because deploy/package refuses a binary with crash points.
 
 export KUBE_DIR="$tools/kube" TMPDIR="$results" PYTHONDONTWRITEBYTECODE=1
 export HOLDFAST="$holdfast_release" IMAGE=holdfast:test S3_IMAGE=minio:test

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
 # The Debian package, installed and used in a clean root, and the image with the Compose file.
-# They have the README's build: deploy/package refuses a binary with crash points, and the profile `dist` takes too long.
+# They have the binary of the suite `readme`: deploy/package refuses a binary with crash points, and `dist` takes too long.
 
 export CLEAN_ROOT="$tools/clean-root.tar"
 
