@@ -38,7 +38,7 @@ const FORBIDDEN: &[Forbidden] = &[
             "worker/src/engine/",
             "worker/src/exchange/",
             "worker/src/state/",
-            "worker/src/inspect/",
+            "worker/agent/src/inspect/",
             "runtime/src/blocking.rs",
             "sql/src/stack.rs",
             "coordinator/zookeeper/src/shared.rs",

@@ -127,7 +127,7 @@ async fn run_until(
         reason: error.to_string(),
     })?;
     if cfg!(feature = "rocksdb") {
-        crate::state::scratch::sweep(&crate::state::scratch::root(config)?);
+        crate::state::spill::scratch::sweep(&crate::state::spill::scratch::root(config)?);
     }
     let url = config.get(&options::CHECKPOINT_DIR)?;
     let store = SnapshotStore::open(&url, config)

@@ -4,8 +4,8 @@ use super::word::{word_bytes, word_of};
 use crate::keys::compare::compare;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::sorted::CountedTree;
 use crate::state::table::SmallBytes;
+use crate::state::values::sorted::CountedTree;
 use std::cmp::Ordering;
 
 /// A sorted multiset of canonical values.

@@ -16,7 +16,7 @@ use crate::keys::column::{PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::keys::compare::same;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::inline_bytes::InlineBytes;
+use crate::state::values::inline_bytes::InlineBytes;
 use arrow::array::ArrayRef;
 use holdfast_dataflow::operator::AggregateFunction;
 use std::sync::Arc;

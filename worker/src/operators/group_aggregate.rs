@@ -18,7 +18,7 @@ use crate::aggregates::{AggregateCall, Direction, ResultBuilder, RetractableAccu
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::column::PhysicalColumn;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::scan::TableScan;
+use crate::state::table::scan::TableScan;
 use crate::state::table::{SmallBytes, StateTable, StateValue};
 use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::{ArrayRef, UInt32Array};

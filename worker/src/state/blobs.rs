@@ -6,12 +6,12 @@
 //! [`BlobTable::next_to_compact`] names a key group whose blobs it may merge, and the next checkpoint rewrites that key group.
 
 use super::capture::{OwnState, TableCapture};
-use super::overflow::Overflow;
-use super::record::{self, StateRecord};
 use super::restore::{self, TableKind};
 use super::runs::listing::{RunListing, size_of_run};
-use super::segment::Segment;
 use super::spill::LookupVisitor;
+use super::store::overflow::Overflow;
+use super::store::record::{self, StateRecord};
+use super::store::segment::Segment;
 use super::store::{BarrierMark, RecordStore};
 use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use holdfast_common::CheckpointId;

@@ -1,11 +1,11 @@
 //! The snapshot of a state table at a barrier. It shares the table's segments, and is read on a thread for blocking work.
 
 use super::bytes::StateWriter;
-use super::layers::Layers;
-use super::record::{MergedRecords, RecordIter, StateRecord};
 use super::runs::DueOf;
 use super::runs::listing::{RunListing, RunListings};
 use super::store::FrozenStore;
+use super::store::layers::Layers;
+use super::store::record::{MergedRecords, RecordIter, StateRecord};
 use super::{StateError, WriteChunk};
 use holdfast_common::CheckpointId;
 use holdfast_proto::snapshot::{KeyGroupState, TableState};

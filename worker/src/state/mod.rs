@@ -5,32 +5,15 @@ pub mod blobs;
 pub mod bytes;
 pub mod capture;
 pub mod crash_points;
-mod entry_table;
 mod error;
-pub mod files;
-mod hot;
-pub mod inline_bytes;
-mod layers;
 pub mod layouts;
-mod overflow;
-mod pages;
-pub mod queues;
-mod record;
 mod restore;
 pub mod retained;
-#[cfg(feature = "rocksdb")]
-mod rocksdb;
 pub mod runs;
-pub mod scan;
-pub mod scratch;
-mod segment;
-pub mod sequenced;
-pub mod sorted;
 pub mod spill;
 mod store;
 pub mod table;
-mod timers;
-mod working_set;
+pub mod values;
 
 use crate::memory::OperatorMemory;
 use capture::TableCapture;
@@ -130,7 +113,7 @@ impl StateBackend {
             match settings.get(&options::STATE_BACKEND)?.as_str() {
                 "hashmap" => None,
                 #[cfg(feature = "rocksdb")]
-                "rocksdb" => Some(Arc::new(rocksdb::RocksStoreFactory::of(settings)?)),
+                "rocksdb" => Some(Arc::new(spill::rocksdb::RocksStoreFactory::of(settings)?)),
                 other => {
                     return Err(StateError::Incompatible(format!(
                         "this worker has no state backend '{other}'"

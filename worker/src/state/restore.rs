@@ -3,13 +3,13 @@
 use super::bytes::StateReader;
 use super::capture::STATE_CHUNK_VERSION;
 use super::crash_points;
-use super::record::StateRecord;
 use super::retained::free_in_background;
 use super::runs::listing::RunListings;
 use super::runs::loader::StateLoader;
 use super::runs::read::RunSet;
 use super::runs::{DueOf, Loading};
-use super::segment::Segment;
+use super::store::record::StateRecord;
+use super::store::segment::Segment;
 use super::store::{BarrierMark, RecordStore};
 use super::table::SmallBytes;
 use super::{RestoredState, StateBackend, StateError};

@@ -7,7 +7,7 @@ use super::calls::{RowPosition, WindowArguments, WindowFunctions, WindowResults}
 use crate::aggregates::{Direction, RetractableAccumulator};
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::queues::RowQueue;
+use crate::state::values::queues::RowQueue;
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 

@@ -7,7 +7,7 @@ use crate::aggregates::{Direction, RetractableAccumulator};
 use crate::keys::row::BATCH_BYTES_MAX;
 use crate::operators::registry::OperatorContext;
 use crate::operators::{OperatorError, batch_of};
-use crate::state::files::FileStoreFactory;
+use crate::state::spill::files::FileStoreFactory;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::operator::{FrameUnit, OverWindowSpec};

@@ -6,7 +6,7 @@ use crate::keys::column::{PhysicalColumn, PhysicalSlice};
 use crate::keys::row::{BATCH_BYTES_MAX, RowDecoder};
 use crate::operators::{OperatorError, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::files::FileStoreFactory;
+use crate::state::spill::files::FileStoreFactory;
 use crate::state::spill::{SpillFile, SpilledCopy};
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use arrow::record_batch::RecordBatch;

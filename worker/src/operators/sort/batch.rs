@@ -24,7 +24,7 @@ use crate::operators::{
     Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError,
     batch_of,
 };
-use crate::state::files::FileStoreFactory;
+use crate::state::spill::files::FileStoreFactory;
 use crate::state::{KeyedCapture, RestoredState, StateError};
 use arrow::array::{ArrayRef, Int64Array, new_null_array};
 use arrow::datatypes::{FieldRef, SchemaRef};

@@ -18,8 +18,8 @@ use crate::operators::{
     Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of,
 };
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::queues::TimeOrderedRows;
 use crate::state::table::{EntryIndex, StateTable, StateValue};
+use crate::state::values::queues::TimeOrderedRows;
 use crate::state::{RestoredState, StateError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::CheckpointId;

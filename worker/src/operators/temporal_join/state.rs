@@ -3,8 +3,8 @@
 use crate::operators::conversions::RowConversion;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::sorted::CountedTree;
 use crate::state::table::{SmallBytes, StateValue};
+use crate::state::values::sorted::CountedTree;
 use holdfast_dataflow::rows::RowKind;
 
 /// A kind is stored as its index here.

@@ -4,8 +4,8 @@ use crate::aggregates::{AggregateCall, RetractableAccumulator};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::sorted::CountedTree;
 use crate::state::table::StateValue;
+use crate::state::values::sorted::CountedTree;
 use std::ops::Range;
 
 /// Windows of a key whose memory is added up; that of more is extrapolated, since it is asked for after every batch.

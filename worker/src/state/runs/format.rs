@@ -11,9 +11,9 @@
 //! block. The filter is a Bloom filter in words of 64 bits; a base may have none, since nothing is looked for beneath it. The
 //! checkpoint holds the index's offset and checksum, so every byte that is read is checked.
 
-use crate::state::record::{self, StateRecord};
+use crate::state::store::record::{self, StateRecord};
+use crate::state::store::timers::Timer;
 use crate::state::table::SmallBytes;
-use crate::state::timers::Timer;
 use bytes::Bytes;
 use std::ops::Range;
 

@@ -3,10 +3,10 @@
 use super::read::{RunSet, StoredTimers};
 use super::{DueOf, Loading};
 use crate::state::StateError;
-use crate::state::record::RecordIter;
-use crate::state::segment::Segment;
+use crate::state::store::record::RecordIter;
+use crate::state::store::segment::Segment;
+use crate::state::store::timers::Timer;
 use crate::state::table::SmallBytes;
-use crate::state::timers::Timer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};

@@ -10,7 +10,7 @@ use super::{DueOf, ObjectReader};
 use crate::state::StateError;
 use crate::state::capture::TableCapture;
 use crate::state::crash_points;
-use crate::state::record::{RecordIter, StateRecord, position};
+use crate::state::store::record::{RecordIter, StateRecord, position};
 use bytes::Bytes;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef, Run};

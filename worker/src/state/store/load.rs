@@ -3,9 +3,9 @@
 use super::RecordStore;
 use crate::state::StateError;
 use crate::state::crash_points;
-use crate::state::overflow::Overflow;
 use crate::state::runs::loader::{LoadedGroup, StateLoader};
-use crate::state::timers::Timer;
+use crate::state::store::overflow::Overflow;
+use crate::state::store::timers::Timer;
 use holdfast_common::inject::points;
 use holdfast_common::limits::BATCH_ROWS;
 

@@ -3,25 +3,30 @@
 //! A key's newest record is in the first of these that has one: the key group's segments ([`Layers`]), the state backend's
 //! disk ([`Overflow`]), the restored checkpoint while it is being loaded ([`StateLoader`]). With `hashmap` there is no disk.
 
+pub mod layers;
 mod load;
+pub mod overflow;
+pub mod record;
+pub mod segment;
+pub mod timers;
 
 use super::StateError;
 use super::crash_points;
-use super::layers::Layers;
-use super::overflow::{FrozenOverflow, Overflow};
 use super::runs::listing::RunListings;
 use super::runs::loader::{LoadedGroup, StateLoader};
 use super::runs::read::RunSet;
-use super::segment::Segment;
 use super::spill::LookupVisitor;
-use super::timers::{Timer, Timers};
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::keygroup::key_group;
+use layers::Layers;
+use overflow::{FrozenOverflow, Overflow};
 use parking_lot::Mutex;
+use segment::Segment;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use timers::{Timer, Timers};
 
 /// Segments of a key group beyond which they are merged at once, because idle time has not sufficed.
 const SEGMENTS_MAX: usize = 12;

@@ -29,7 +29,7 @@ use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::RowDecoder;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
-use crate::state::scan::TableScan;
+use crate::state::table::scan::TableScan;
 use crate::state::table::{EntryIndex, SmallBytes, StateTable};
 use crate::state::{RestoredState, StateError};
 use arrow::datatypes::SchemaRef;

@@ -5,8 +5,8 @@ use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::operators::window::bounds::WindowBounds;
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
-use crate::state::sorted::CountedTree;
 use crate::state::table::StateValue;
+use crate::state::values::sorted::CountedTree;
 
 /// Windows of a key whose memory is added up; that of more is extrapolated.
 const WINDOWS_MEASURED: usize = 64;

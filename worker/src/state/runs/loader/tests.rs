@@ -2,12 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::state::StateError;
-use crate::state::record::{StateRecord, position};
 use crate::state::runs::format::RunBuilder;
 use crate::state::runs::listing::RunListing;
 use crate::state::runs::loader::StateLoader;
 use crate::state::runs::read::RunSet;
 use crate::state::runs::{Loading, ObjectReader, RangeRequest};
+use crate::state::store::record::{StateRecord, position};
 use bytes::Bytes;
 use holdfast_common::keygroup::key_hash;
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef, Run};

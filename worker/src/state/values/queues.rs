@@ -1,7 +1,7 @@
 //! Queues of encoded rows for the state of one key. Each keeps its rows in one buffer, so a row needs no allocation.
 
-use super::StateError;
-use super::bytes::{StateReader, StateWriter};
+use crate::state::StateError;
+use crate::state::bytes::{StateReader, StateWriter};
 use prefetch_index::prefetch_index;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -1,6 +1,11 @@
 //! The spill store of a backend that holds more than memory: sorted keys on a local disk, accessed in batches. Its content
 //! does not outlive its owner; checkpoints are in snapshot storage, in a format that does not depend on the backend.
 
+pub mod files;
+#[cfg(feature = "rocksdb")]
+pub(super) mod rocksdb;
+pub mod scratch;
+
 use super::StateError;
 use holdfast_common::config::options;
 use std::fmt::Debug;

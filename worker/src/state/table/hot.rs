@@ -1,7 +1,7 @@
 //! Chooses the large values that stay in memory when a table's working set is full. A value is written and loaded as a
 //! whole, so a hot key would otherwise cost its whole state with every batch.
 
-use super::table::EntryIndex;
+use super::EntryIndex;
 
 /// Bytes from which on a value is large.
 const LARGE_BYTES: usize = 64 << 10;

@@ -3,8 +3,8 @@
 //! A timer may be stale: the table compares it with the key's value when it fires. So a rollback only has to bring back the
 //! fired timers that its checkpoint had, and a key may have the same timer twice.
 
-use super::table::SmallBytes;
 use crate::keys::compare::compare;
+use crate::state::table::SmallBytes;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 

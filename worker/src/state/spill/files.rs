@@ -1,11 +1,11 @@
 //! A spill store for few and large values that are written once, such as the blocks of a sort. It needs no RocksDB: the values
 //! are appended to a file, and their keys stay in memory. The space of deleted values is freed with the store.
 
-use super::StateError;
 use super::scratch::ScratchDir;
-use super::spill::{
+use super::{
     EntryVisitor, LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpillStoreFactory, SpilledCopy,
 };
+use crate::state::StateError;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;

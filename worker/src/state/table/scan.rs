@@ -1,8 +1,8 @@
 //! All values of a table as they are at one moment, read one key group after the other.
 
-use super::StateError;
-use super::capture::TableCapture;
-use super::record;
+use crate::state::StateError;
+use crate::state::capture::TableCapture;
+use crate::state::store::record;
 use std::ops::Range;
 
 type KeyValue<'a> = (&'a [u8], &'a [u8]);

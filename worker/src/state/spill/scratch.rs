@@ -1,7 +1,7 @@
 //! Directories for state on a local disk, which nothing outlives. The owner of one holds a lock on it. The system releases
 //! the lock when the process dies, so workers that share a disk can tell what a crash has left from what is in use.
 
-use super::retained::free_in_background;
+use crate::state::retained::free_in_background;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind};

@@ -7,10 +7,10 @@
 //!
 //! Segments are merged only within one of these parts. A rollback drops the last two, and a checkpoint writes them.
 
-use super::StateError;
 use super::record::StateRecord;
 use super::segment::Segment;
-use super::spill::SpilledCopy;
+use crate::state::StateError;
+use crate::state::spill::SpilledCopy;
 use holdfast_common::inject::{self, bugs};
 use std::ops::Range;
 use std::sync::Arc;

@@ -9,10 +9,10 @@
 //! | a quarter | write buffers, two a disk | evenly among the open disks |
 //! | a quarter | filters, indexes and blocks | by use, in one cache |
 
-use super::StateError;
-use super::bytes::{StateReader, StateWriter};
 use super::scratch::{self, ScratchDir};
-use super::spill::{EntryVisitor, LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpillStoreFactory};
+use super::{EntryVisitor, LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpillStoreFactory};
+use crate::state::StateError;
+use crate::state::bytes::{StateReader, StateWriter};
 use ::rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator,
     DEFAULT_COLUMN_FAMILY_NAME, Env, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,

@@ -3,7 +3,7 @@
 //! Unlike `hashbrown`, it can prefetch a key's bucket, and it grows without reading the entries. Each of those reads is a
 //! cache miss in a large table.
 
-use super::table::EntryIndex;
+use super::EntryIndex;
 use prefetch_index::prefetch_index;
 
 const BUCKETS_MIN: usize = 16;

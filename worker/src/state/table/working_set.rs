@@ -1,16 +1,16 @@
 //! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
 
-use super::StateError;
-use super::bytes::StateWriter;
 use super::entry_table::EntryTable;
 use super::hot::HotValues;
-use super::layouts::{self, Layouts};
 use super::pages::Pages;
-use super::record::{self, StateRecord, group_at, position};
-use super::segment::Segment;
-use super::store::RecordStore;
-use super::table::{EntryIndex, SmallBytes, StateValue};
+use super::{EntryIndex, SmallBytes, StateValue};
 use crate::keys::compare::same;
+use crate::state::StateError;
+use crate::state::bytes::StateWriter;
+use crate::state::layouts::{self, Layouts};
+use crate::state::store::RecordStore;
+use crate::state::store::record::{self, StateRecord, group_at, position};
+use crate::state::store::segment::Segment;
 use holdfast_common::short_copy::append;
 use prefetch_index::prefetch_index;
 use std::slice::from_ref;

@@ -3,12 +3,12 @@
 //! A record's key on the disk is its position, big-endian, then its key. A tombstone is stored as an empty value while older
 //! records are still in snapshot storage. Spilled changes ([`Spilled`]) are copied to a file for each checkpoint.
 
-use super::StateError;
-use super::capture::VisitRecord;
 use super::layers::{Layers, Spilled};
 use super::record::{RecordIter, StateRecord, changed_ms, first_position, hash_of, position};
 use super::segment::{Segment, merged};
-use super::spill::{LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpilledCopy};
+use crate::state::StateError;
+use crate::state::capture::VisitRecord;
+use crate::state::spill::{LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpilledCopy};
 use holdfast_common::limits::BATCH_ROWS;
 use std::ops::Range;
 use std::sync::Arc;

@@ -7,23 +7,29 @@
 //! Values expire by the table's own clock, which runs with the worker's. A capture records it and a restore continues from
 //! there, so nothing expires while a job is down.
 
+mod entry_table;
+mod hot;
+mod pages;
+pub mod scan;
+mod working_set;
+
 use super::bytes::{StateReader, StateWriter};
 use super::capture::TableCapture;
-use super::inline_bytes::InlineBytes;
 use super::layouts::{self, Layouts};
-use super::overflow::Overflow;
 use super::restore::{self, TableKind};
 use super::retained::free_in_background;
-use super::scan::TableScan;
+use super::store::overflow::Overflow;
 use super::store::{BarrierMark, FrozenStore, RecordStore};
-use super::working_set::{CachedEntry, DiscardedSet, NEVER, WorkingSet, due_of};
+use super::values::inline_bytes::InlineBytes;
 use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::compare::same;
 use holdfast_common::limits::BATCH_ROWS;
+use scan::TableScan;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use working_set::{CachedEntry, DiscardedSet, NEVER, WorkingSet, due_of};
 
 /// How often a table without input looks for expired values on its disk.
 const SWEEP_EVERY: Duration = Duration::from_millis(200);

@@ -1,7 +1,7 @@
 //! Sorted records of one key group in memory, with a hash index. A segment never changes, so a capture shares it.
 
-use super::StateError;
 use super::record::{self, MergedRecords, StateRecord};
+use crate::state::StateError;
 use prefetch_index::prefetch_index;
 use std::sync::Arc;
 
