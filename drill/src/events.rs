@@ -153,7 +153,7 @@ mod tests {
                 LogEventKind::WorkerLost,
             ),
             (
-                "INFO holdfast_worker::agent::actor: attached to the leader leader=2 addr=\"a:1\" epoch=31",
+                "INFO holdfast_agent::actor: attached to the leader leader=2 addr=\"a:1\" epoch=31",
                 LogEventKind::Attached,
             ),
             (

@@ -401,7 +401,7 @@ fn cargo_enforces_the_layers() {
             "the two sides meet only in proto and common",
         ),
         (
-            "holdfast-worker",
+            "holdfast-agent",
             &["holdfast-coordinator", "holdfast-machine", "holdfast-raft"],
             "the two sides meet only in proto and common",
         ),
@@ -496,6 +496,7 @@ fn the_harness_sees_what_users_see() {
     let insides = [
         "holdfast_coordinator",
         "holdfast_worker",
+        "holdfast_agent",
         "holdfast_sql",
         "holdfast_machine",
     ];

@@ -5,9 +5,9 @@ use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, colours, count, or_dash, timestamp};
 use crate::setup::config;
+use holdfast_agent::inspect::{OperatorInventory, SavepointInventory, inventory};
 use holdfast_local::exit::Exit;
 use holdfast_storage::S3Settings;
-use holdfast_worker::inspect::{OperatorInventory, SavepointInventory, inventory};
 use serde_json::{Value, json};
 
 /// `state`.

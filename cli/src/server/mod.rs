@@ -9,6 +9,7 @@ use crate::error::CliError;
 use crate::setup::logging::init_log;
 use crate::setup::signals::stop_signal;
 use crate::setup::{config, connectors};
+use holdfast_agent::WorkerError;
 use holdfast_common::clock::SystemClock;
 use holdfast_common::config::kubernetes::{self, Pod};
 use holdfast_common::config::load::Loaded;
@@ -18,7 +19,6 @@ use holdfast_local::exit::Exit;
 use holdfast_local::random::SystemRandom;
 use holdfast_raft::StartError;
 use holdfast_runtime::security::{Endpoint, Security};
-use holdfast_worker::WorkerError;
 use holdfast_zookeeper::ZooKeeperError;
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
@@ -170,7 +170,7 @@ async fn serve(role: ServerRole, config: &Configuration) -> Result<Exit, CliErro
                 .await
                 .map_err(|e| CliError::caused_by(coordinator_exit(&e), e))?
         }
-        ServerRole::Worker => holdfast_worker::run(config, registry, clock, random, Box::pin(shutdown))
+        ServerRole::Worker => holdfast_agent::run(config, registry, clock, random, Box::pin(shutdown))
             .await
             .map_err(|e| CliError::caused_by(worker_exit(&e), e))?,
         ServerRole::Gateway => holdfast_zookeeper::run_gateway(config, random, Box::pin(shutdown))

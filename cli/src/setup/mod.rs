@@ -6,15 +6,15 @@ pub mod logging;
 pub mod signals;
 pub mod zoo_cfg;
 
+use holdfast_agent::inspect::ConnectorRegistry;
 use holdfast_common::config::Configuration;
-use holdfast_worker::inspect::ConnectorRegistry;
 use std::sync::Arc;
 
 /// All connectors, with the `s3.*` keys of a configuration.
 #[must_use]
 pub fn connectors(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
     let s3 = holdfast_storage::S3Settings::from_config(config).unwrap_or_default();
-    holdfast_worker::inspect::with_savepoints(holdfast_connectors::registry_with(config), s3)
+    holdfast_agent::inspect::with_savepoints(holdfast_connectors::registry_with(config), s3)
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ mod tests {
         assert_eq!(values["worker"], "00000000000000000000000000000001");
         assert_eq!((&values["epoch"], &values["attempt"]), (&7.into(), &31.into()));
         assert_eq!(values["checkpoint"], 4);
-        assert!(read("INFO holdfast_worker::agent::actor: attached to the leader epoch=7").is_none());
+        assert!(read("INFO holdfast_agent::actor: attached to the leader epoch=7").is_none());
         assert!(read("DEBUG holdfast::fence: half a li").is_none());
     }
 

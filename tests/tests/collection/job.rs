@@ -2,6 +2,7 @@
 
 use crate::subtask::{KEYS, Model, Subtask};
 use bytes::Bytes;
+use holdfast_agent::snapshots::write::SnapshotOwner;
 use holdfast_common::config::Configuration;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, NodeId, VertexId, layout};
@@ -15,7 +16,6 @@ use holdfast_machine::state::{Checkpoint, Job, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Response, State};
 use holdfast_proto::snapshot::{Manifest, SubtaskPart, VertexState};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_encode, manifest_sha256};
-use holdfast_worker::snapshots::write::SnapshotOwner;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,7 @@
 //! A subtask with one table, and what the table must hold.
 
+use holdfast_agent::snapshots::read::StoredObjects;
+use holdfast_agent::snapshots::write::SnapshotWriter;
 use holdfast_common::CheckpointId;
 use holdfast_common::config::Configuration;
 use holdfast_common::features::FEATURE_LEVEL;
@@ -7,8 +9,6 @@ use holdfast_proto::snapshot::{ObjectRef, SubtaskState};
 use holdfast_storage::SnapshotStore;
 use holdfast_worker::engine::{CapturedOperator, CapturedState, RowCounts};
 use holdfast_worker::keys::canonical::KeyBatch;
-use holdfast_worker::snapshots::read::StoredObjects;
-use holdfast_worker::snapshots::write::SnapshotWriter;
 use holdfast_worker::state::bytes::{StateReader, StateWriter};
 use holdfast_worker::state::runs::{Loading, ObjectReader, RangeRequest};
 use holdfast_worker::state::table::{StateTable, StateValue};

@@ -1,6 +1,8 @@
 //! A task's state at a barrier, captured on its slot thread and written elsewhere. Independent of where it is kept.
 
 use crate::flow::cell::RowCounts;
+use crate::state::capture::TableCapture;
+use crate::state::runs::write::{RunSink, write_runs};
 use crate::state::{KeyedCapture, StateError, collect};
 use holdfast_proto::snapshot::{
     KeyGroupState, KeyedObject, OperatorState, SplitState, SubtaskState, TableState,
@@ -22,6 +24,22 @@ pub enum WrittenKeyed {
     Objects(Vec<KeyedObject>),
     /// Into runs.
     Runs(Vec<KeyedObject>, TableState),
+}
+
+/// Writes a table as runs, or as chunks for the part if those take `inline_bytes_max` at most.
+///
+/// # Errors
+/// If the state backend or the storage fails.
+pub fn write_table(
+    mut table: TableCapture,
+    inline_bytes_max: usize,
+    sink: &mut dyn RunSink,
+) -> Result<WrittenKeyed, StateError> {
+    if let Some(chunks) = table.small_chunks(inline_bytes_max)? {
+        return Ok(WrittenKeyed::Chunks(chunks));
+    }
+    let state = table.table_state();
+    Ok(WrittenKeyed::Runs(write_runs(table, sink)?, state))
 }
 
 /// One operator's part.

@@ -42,7 +42,7 @@ mod memory;
 mod output;
 mod partition;
 mod rejections;
-pub(crate) mod remap;
+pub mod remap;
 mod restore;
 mod slot;
 #[cfg(feature = "testing")]
@@ -55,18 +55,18 @@ mod tests;
 #[cfg(test)]
 mod threads_tests;
 
-pub use crate::flow::cell::RowCounts;
+pub use crate::flow::cell::{LeaderEvent, RowCounts};
 pub use aligner::{AlignmentOutcome, BarrierAligner};
 pub use api::{
     Deployment, EngineConfig, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, RestoreState,
     SlotLocation, StateChunks, VertexRestore,
 };
-pub use capture::{CapturedOperator, CapturedState, RUNS_VERSION, STATE_VERSION, WrittenKeyed};
+pub use capture::{CapturedOperator, CapturedState, RUNS_VERSION, STATE_VERSION, WrittenKeyed, write_table};
 pub use error::EngineError;
-pub(crate) use restore::VertexState;
+pub use restore::VertexState;
 
 use crate::exchange::{ConnectionManager, Peer};
-use crate::flow::cell::{LeaderEvent, Mail, TaskCell};
+use crate::flow::cell::{Mail, TaskCell};
 use crate::memory::AttemptMemory;
 use crate::state::retained::RetainedState;
 use build::{BuildEnvironment, BuiltTasks, build};
@@ -354,7 +354,7 @@ impl TaskEngine {
     }
 
     /// Sinks measure how long their rows pause while there is no leader.
-    pub(crate) fn on_leader_event(&self, news: LeaderEvent) {
+    pub fn on_leader_event(&self, news: LeaderEvent) {
         let attempts = self.inner.attempts.lock();
         let cells = attempts.values().flat_map(|attempt| &attempt.cells);
         cells.for_each(|cell| cell.on_leader_event(news));

@@ -32,7 +32,7 @@ pub(crate) mod window;
 pub use calc::Calc;
 pub use chain::{Chain, ChainNode};
 pub use error::{ErrorKind, OperatorError, OperatorFailure, operator_label};
-pub(crate) use inspector::{StoredRows, stored_fields, stored_rows};
+pub use inspector::{StoredRows, stored_fields, stored_rows};
 pub use origins::{BatchOrigins, RowTracer};
 pub use registry::{BuildError, OperatorContext, build};
 pub use sink::SinkOperator;

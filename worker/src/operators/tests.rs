@@ -20,17 +20,6 @@ use std::sync::Arc;
 
 const GROUPS: u32 = 16;
 
-impl Collector for Vec<RecordBatch> {
-    fn emit(&mut self, RowBatch { batch, .. }: RowBatch) -> Result<(), OperatorError> {
-        self.push(batch);
-        Ok(())
-    }
-
-    fn watermark(&mut self, _: i64) -> Result<(), OperatorError> {
-        Ok(())
-    }
-}
-
 fn advance(operator: &mut dyn Operator, watermark_ms: i64, out: &mut Vec<RecordBatch>) {
     operator.on_watermark(watermark_ms).unwrap();
     while operator.has_more() {

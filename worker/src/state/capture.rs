@@ -83,7 +83,7 @@ impl TableCapture {
         &self.store.layers[(group - self.store.first_group) as usize]
     }
 
-    pub(crate) fn is_loading(&self) -> bool {
+    pub fn is_loading(&self) -> bool {
         self.store.stored.is_some()
     }
 

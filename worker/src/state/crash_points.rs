@@ -10,13 +10,13 @@ use std::sync::Arc;
 pub const STATE_TARGET: &str = "holdfast::state";
 
 /// Passes a step that a table takes once for a checkpoint or a restore. It is logged at the level `debug`.
-pub(crate) fn pass(point: &'static str, table: &str) -> Result<(), StateError> {
+pub fn pass(point: &'static str, table: &str) -> Result<(), StateError> {
     tracing::debug!(target: STATE_TARGET, what = point, table, "step");
     inject::point(point).map_err(|error| StateError::Injected(Arc::new(error)))
 }
 
 /// Passes a step that is taken for each key group or batch. It is logged at the level `trace`.
-pub(crate) fn pass_often(point: &'static str) -> Result<(), StateError> {
+pub fn pass_often(point: &'static str) -> Result<(), StateError> {
     tracing::trace!(target: STATE_TARGET, what = point, "step");
     inject::point(point).map_err(|error| StateError::Injected(Arc::new(error)))
 }

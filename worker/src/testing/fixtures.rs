@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::generator::GeneratedInput;
+use crate::operators::{Collector, OperatorError};
 use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit, TimestampMillisecondType};
 use holdfast_common::VertexId;
@@ -9,27 +10,20 @@ use holdfast_common::clock::Clock;
 use holdfast_dataflow::expr::{ExprError, RowExpr};
 use holdfast_dataflow::graph::*;
 use holdfast_dataflow::operator::*;
+use holdfast_dataflow::rows::RowBatch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-/// Delays the reads of objects whose paths `is_slow` chooses. The process has one set of faults, so the returned guard keeps
-/// other tests from setting theirs.
-pub async fn slow_reads(is_slow: fn(&str) -> bool, delay: Duration) -> tokio::sync::MutexGuard<'static, ()> {
-    static IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let guard = IN_USE.lock().await;
-    holdfast_storage::fault_injection::set_faults(Some(Box::new(move |action, path| {
-        holdfast_storage::fault_injection::InjectedFault {
-            delay: if action == "read" && is_slow(path) {
-                delay
-            } else {
-                Duration::ZERO
-            },
-            ..Default::default()
-        }
-    })));
-    guard
+impl Collector for Vec<RecordBatch> {
+    fn emit(&mut self, RowBatch { batch, .. }: RowBatch) -> Result<(), OperatorError> {
+        self.push(batch);
+        Ok(())
+    }
+
+    fn watermark(&mut self, _: i64) -> Result<(), OperatorError> {
+        Ok(())
+    }
 }
 
 #[derive(Default)]

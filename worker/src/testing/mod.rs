@@ -3,10 +3,10 @@
 
 mod checkpoints;
 mod example;
-#[cfg(test)]
-pub(crate) mod fixtures;
-#[cfg(test)]
-pub(crate) mod generator;
+#[doc(hidden)]
+pub mod fixtures;
+#[doc(hidden)]
+pub mod generator;
 pub mod objects;
 pub mod spill;
 pub mod tables;

@@ -1,7 +1,6 @@
 //! Snapshot storage in memory. It keeps only what the newest complete checkpoint names, as the collector may.
 
-use crate::engine::{CapturedState, KeyedObjects, RestoreState, StateChunks, WrittenKeyed};
-use crate::snapshots::write::write_table;
+use crate::engine::{CapturedState, KeyedObjects, RestoreState, StateChunks, WrittenKeyed, write_table};
 use crate::state::runs::write::RunSink;
 use crate::state::runs::{Loading, ObjectReader, RangeRequest};
 use crate::state::{KeyedCapture, StateError, collect};

@@ -6,6 +6,7 @@ use super::simulation::{Completion, Event, Proc, Simulation};
 use super::tasks::{Captured, Kind, Local, SINK, SOURCE, Task, TaskAction, TaskId, TaskKey, prepare};
 use super::worker::{AttemptKey, CommitKey, Said, WorkerDone};
 use bytes::Bytes;
+use holdfast_agent::snapshots::reuse::{ReusableObjects, digest};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, layout};
 use holdfast_coordinator::leader::ports::Snapshots;
 use holdfast_proto::control::{
@@ -15,7 +16,6 @@ use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommi
 pub(super) use holdfast_storage::checksum;
 use holdfast_storage::{StorageError, manifest_decode};
 use holdfast_worker::operators::Operator;
-use holdfast_worker::snapshots::reuse::{ReusableObjects, digest};
 use std::collections::BTreeMap;
 
 /// The sink's uid in manifests.

@@ -44,7 +44,7 @@ pub(super) struct Local {
     pub(super) slots: Vec<Incarnation>,
     pub(super) tasks: BTreeMap<TaskKey, Task>,
     /// What the first task may name again. It alone has keyed objects.
-    pub(super) reusable: holdfast_worker::snapshots::reuse::ReusableObjects,
+    pub(super) reusable: holdfast_agent::snapshots::reuse::ReusableObjects,
 }
 
 pub(super) struct Task {
@@ -80,7 +80,7 @@ pub(super) struct Captured {
     pub(super) checkpoint: CheckpointId,
     pub(super) state: Vec<u8>,
     pub(super) keyed: Vec<(
-        holdfast_worker::snapshots::reuse::ContentDigest,
+        holdfast_agent::snapshots::reuse::ContentDigest,
         holdfast_proto::snapshot::KeyedObject,
     )>,
     pub(super) committables: Vec<Committable>,

@@ -1,4 +1,4 @@
-//! A simulated worker agent: what `worker/src/agent` does with tokio and the engine, done with the simulator's queue and
+//! A simulated worker agent: what `worker/agent/src` does with tokio and the engine, done with the simulator's queue and
 //! simulated tasks. The logic that rejects stale commands and resends messages is the real one.
 //!
 //! It mirrors the agent by hand: a change of the agent has to be made here, too.
@@ -8,6 +8,7 @@ use super::plan::Profile;
 use super::simulation::{Event, Proc, Queued, Simulation};
 use super::streams::Link;
 use super::tasks::Local;
+use holdfast_agent::fencing::FencingState;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message;
@@ -15,7 +16,6 @@ use holdfast_proto::control::{
     AttemptReport, Cancelled, Commit, Deploy, DeployFailed, Deployed, Heartbeat, Leaving, Register,
     TaskReport, Welcome,
 };
-use holdfast_worker::agent::fencing::FencingState;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Said = worker_message::Body;

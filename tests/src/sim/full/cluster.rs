@@ -207,7 +207,7 @@ impl Cluster {
                 let (clock, random) = starts.next();
                 async move {
                     let registry = holdfast_connectors::registry();
-                    let ended = holdfast_worker::run(
+                    let ended = holdfast_agent::run(
                         &config,
                         registry,
                         clock,

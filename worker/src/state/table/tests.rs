@@ -1,9 +1,8 @@
 //! A table against a plain map, through checkpoints, aborts, rollbacks and lazy restores.
 #![allow(clippy::unwrap_used)]
 
-use crate::engine::WrittenKeyed;
+use crate::engine::{WrittenKeyed, write_table};
 use crate::keys::canonical::KeyBatch;
-use crate::snapshots::write::write_table;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::retained::{RetainedState, StateOwner};
 use crate::state::table::{StateTable, StateValue};

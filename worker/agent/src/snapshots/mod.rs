@@ -7,7 +7,7 @@
 //!
 //! The *part* of a subtask holds its splits, its event time and small keyed state. Large keyed state is stored in *keyed
 //! objects*, each with a range of one operator's key groups. The part lists them for a restore, the manifest for the
-//! collector. From feature level 3 on, a table's keyed objects are runs ([`crate::state::runs`]), of which a checkpoint
+//! collector. From feature level 3 on, a table's keyed objects are runs ([`holdfast_worker::state::runs`]), of which a checkpoint
 //! writes only those with changes. `verify.rs` checks the objects that are named again.
 //!
 //! For local recovery and standbys, `local.rs` keeps copies of objects on the worker's disk, and `follow.rs` keeps them current.

@@ -1,6 +1,5 @@
 //! The asynchronous phase of a checkpoint: runs the sinks' prepare jobs, uploads the state, and acknowledges or declines.
 
-use crate::engine::{CapturedState, TaskEngine};
 use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
 use holdfast_common::ClusterId;
 use holdfast_common::inject::{self, points};
@@ -10,6 +9,7 @@ use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Ack, Declined};
 use holdfast_proto::snapshot::{self, SinkCommittables};
 use holdfast_storage::SnapshotStore;
+use holdfast_worker::engine::{CapturedState, TaskEngine};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;

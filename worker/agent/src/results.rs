@@ -29,7 +29,7 @@ use tokio::task::JoinHandle;
 /// Pause after an offer that the leader did not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a checkpoint waits for a slow client before it is declined. At the deadline itself the task would fail.
-const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::snapshots::PREPARE_DEADLINE.as_secs() / 2);
+const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::checkpoints::PREPARE_DEADLINE.as_secs() / 2);
 
 /// The RPC address of the leader that this worker last attached to.
 type LeaderAddress = watch::Receiver<Option<String>>;

@@ -1,10 +1,9 @@
 //! The agent's connection to the leader: registration, heartbeats, outgoing messages, and the loss of the leader.
 
 use super::{Agent, AttachedLeader, LeaderConnection};
-use crate::agent::commands::received;
-use crate::agent::discovery::{DiscoveryResult, LeaderStream, MakeRegister, discover};
-use crate::agent::reported_warnings::ReportedWarnings;
-use crate::flow::cell::LeaderEvent;
+use crate::commands::received;
+use crate::discovery::{DiscoveryResult, LeaderStream, MakeRegister, discover};
+use crate::reported_warnings::ReportedWarnings;
 use holdfast_common::inject::points;
 use holdfast_common::limits::WORKER_LOG_BYTES_MAX;
 use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, WORKER_ATTACHED};
@@ -13,6 +12,7 @@ use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{Heartbeat, Register, WorkerMessage};
 use holdfast_runtime::{host, log_tail};
+use holdfast_worker::engine::LeaderEvent;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -48,12 +48,12 @@ impl Agent {
                 incarnation: config.incarnation.to_bytes().to_vec().into(),
                 data_addr: engine.data_addr(),
                 slots: config.slots,
-                version: crate::agent::run::VERSION.to_owned(),
+                version: crate::run::VERSION.to_owned(),
                 pid: std::process::id(),
                 attempts,
                 leader_epoch_seen: epoch.0,
                 cpu_cores: host::cpu_cores(),
-                memory_bytes: crate::memory::limit_bytes(&config.settings),
+                memory_bytes: holdfast_worker::memory::limit_bytes(&config.settings),
                 age_ms: u64::try_from(started.elapsed().as_millis())
                     .unwrap_or(u64::MAX)
                     .max(1),

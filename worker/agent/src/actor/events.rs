@@ -1,14 +1,14 @@
 //! Reports the engine's events and the results of background work to the leader.
 
 use super::{Agent, BackgroundResult};
-use crate::agent::deploy;
-use crate::agent::snapshots::{PendingSnapshot, declined, make_durable};
-use crate::engine::EngineEvent;
-use crate::operators::{ErrorKind, OperatorError, OperatorFailure};
+use crate::checkpoints::{PendingSnapshot, declined, make_durable};
+use crate::deploy;
 use crate::snapshots::write::SnapshotOwner;
 use holdfast_common::{AttemptId, JobId, VertexId};
 use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{Cancelled, TaskState, TaskStatus};
+use holdfast_worker::engine::EngineEvent;
+use holdfast_worker::operators::{ErrorKind, OperatorError, OperatorFailure};
 use std::sync::PoisonError;
 
 impl Agent {

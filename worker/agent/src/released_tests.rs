@@ -2,9 +2,7 @@
 //! `t` were read. c9aec77 ran with `execution.checkpointing.data-inline-threshold: 1 kb`, so its windows are in a keyed object.
 #![allow(clippy::unwrap_used)]
 
-use crate::operators::{END_WATERMARK, Operator, WindowAggregate};
 use crate::snapshots::read::{StoredObjects, fetch};
-use crate::testing::generator::{GeneratedInput, GeneratedJob};
 use arrow::array::AsArray;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type};
@@ -17,12 +15,14 @@ use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_proto::control::Restore;
 use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
 use holdfast_storage::{SnapshotStore, manifest_decode, manifest_sha256};
+use holdfast_worker::operators::{END_WATERMARK, Operator, WindowAggregate};
+use holdfast_worker::testing::generator::{GeneratedInput, GeneratedJob};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 fn graph() -> JobGraph {
-    plan(include_str!("../released/01c8cf5/job.sql"))
+    plan(include_str!("../../released/01c8cf5/job.sql"))
 }
 
 fn plan(sql: &str) -> JobGraph {
@@ -40,7 +40,7 @@ fn plan(sql: &str) -> JobGraph {
 
 #[test]
 fn its_operators_are_found() {
-    let manifest = include_bytes!("../../storage/released/01c8cf5/manifest");
+    let manifest = include_bytes!("../../../storage/released/01c8cf5/manifest");
     let manifest = manifest_decode(manifest, None).unwrap();
     let uids = manifest.vertices.iter().flat_map(|vertex| &vertex.operator_uids);
     let stored: Vec<OperatorIdentity> = uids.map(|uid| OperatorIdentity::unknown(uid)).collect();
@@ -56,7 +56,7 @@ fn its_operators_are_found() {
 /// A version whose plan has other uids for everything finds them by kind and order.
 #[test]
 fn its_operators_are_found_by_other_plans_too() {
-    let manifest = include_bytes!("../../storage/released/01c8cf5/manifest");
+    let manifest = include_bytes!("../../../storage/released/01c8cf5/manifest");
     let manifest = manifest_decode(manifest, None).unwrap();
     let uids = manifest.vertices.iter().flat_map(|vertex| &vertex.operator_uids);
     let stored: Vec<OperatorIdentity> = uids.map(|uid| OperatorIdentity::unknown(uid)).collect();
@@ -84,33 +84,36 @@ fn its_splits_are_read() {
         splits.map(|split| split.split_id.clone()).collect::<Vec<_>>()
     };
     assert_eq!(
-        splits(include_bytes!("../released/01c8cf5/files.part")),
+        splits(include_bytes!("../../released/01c8cf5/files.part")),
         ["a.csv", "b.csv"]
     );
     assert_eq!(
-        splits(include_bytes!("../released/01c8cf5/generator.part")).len(),
+        splits(include_bytes!("../../released/01c8cf5/generator.part")).len(),
         16
     );
 }
 
 #[test]
 fn its_windows_are_gone_on_with() {
-    let state = SubtaskState::decode(&include_bytes!("../released/01c8cf5/windows.part")[..]).unwrap();
+    let state = SubtaskState::decode(&include_bytes!("../../released/01c8cf5/windows.part")[..]).unwrap();
     check_windows(&graph(), &state, &state.operators[0].keyed);
 }
 
 /// From the manifest to the rows, with the uids that this build plans.
 #[test]
 fn keyed_objects_of_the_second_release_are_restored() {
-    let bytes = include_bytes!("../../storage/released/c9aec77/manifest");
+    let bytes = include_bytes!("../../../storage/released/c9aec77/manifest");
     let manifest = manifest_decode(bytes, None).unwrap();
     let [files, windows] = [0, 1].map(|vertex| &manifest.vertices[vertex].parts[0]);
     let stored: [(_, &'static [u8]); 3] = [
-        (&files.part, include_bytes!("../released/c9aec77/files.part")),
-        (&windows.part, include_bytes!("../released/c9aec77/windows.part")),
+        (&files.part, include_bytes!("../../released/c9aec77/files.part")),
+        (
+            &windows.part,
+            include_bytes!("../../released/c9aec77/windows.part"),
+        ),
         (
             &windows.keyed[0].object,
-            include_bytes!("../released/c9aec77/windows.keyed"),
+            include_bytes!("../../released/c9aec77/windows.keyed"),
         ),
     ];
     let restore = Restore {
@@ -119,7 +122,7 @@ fn keyed_objects_of_the_second_release_are_restored() {
         manifest_path: "manifest".to_owned(),
         manifest_sha256: manifest_sha256(bytes).to_vec().into(),
     };
-    let graph = plan(include_str!("../released/c9aec77/job.sql"));
+    let graph = plan(include_str!("../../released/c9aec77/job.sql"));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let restored = runtime.block_on(async {
         let store = SnapshotStore::open("memory://released-c9aec77", &Default::default()).unwrap();

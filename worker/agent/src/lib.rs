@@ -3,23 +3,32 @@
 //!
 //! It accepts only commands of the newest leader epoch that it has seen, for attempts that have not ended. Others are
 //! rejected and logged. Messages that a leader may have missed are resent to the next one.
+//!
+//! It is a crate apart from the engine because it works for each command or checkpoint, and so needs little optimisation.
 
-pub mod actor;
+mod actor;
+mod checkpoints;
 mod commands;
-pub mod commits;
-pub mod deploy;
-pub mod discovery;
+mod commits;
+mod deploy;
+mod discovery;
 pub mod fencing;
 mod health;
+pub mod inspect;
 mod leaderless;
 mod nested_results;
 mod offsets;
-pub mod plans;
+mod plans;
 mod reported_warnings;
 mod results;
-pub mod run;
+mod run;
 mod shutdown;
 pub mod snapshots;
-pub mod source_pause;
+mod source_pause;
 mod takeover;
 mod uploads;
+
+pub use run::{WorkerError, run};
+
+#[cfg(test)]
+mod released_tests;

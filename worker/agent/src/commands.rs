@@ -125,7 +125,7 @@ impl Agent {
         None
     }
 
-    /// Puts on record that something of a leader has passed the fences: see [`crate::FENCE_TARGET`].
+    /// Puts on record that something of a leader has passed the fences: see [`holdfast_worker::FENCE_TARGET`].
     pub(super) fn accepted(
         &self,
         what: &str,
@@ -134,7 +134,7 @@ impl Agent {
         checkpoint: Option<CheckpointId>,
     ) {
         tracing::debug!(
-            target: crate::FENCE_TARGET,
+            target: holdfast_worker::FENCE_TARGET,
             what,
             worker = %self.config.incarnation,
             epoch = epoch.0,

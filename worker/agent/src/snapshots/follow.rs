@@ -5,13 +5,13 @@
 
 use super::local::{LocalCopies, LocalCopyError};
 use super::read::{RestoreError, read_manifest};
-use crate::state::crash_points;
 use futures::StreamExt;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
 use holdfast_proto::snapshot::{Manifest, ObjectRef};
 use holdfast_storage::SnapshotStore;
+use holdfast_worker::state::crash_points;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,16 +1,16 @@
 //! One operator of a savepoint, read in splits of a few key groups.
 
 use super::InspectError;
-use crate::engine::{RestoreState, VertexState};
-use crate::operators::{NO_WATERMARK, StoredRows, stored_fields, stored_rows};
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch_operator};
-use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::{ArrayRef, BinaryArray, BooleanArray, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use holdfast_common::config::Configuration;
 use holdfast_common::keygroup::range_of;
 use holdfast_dataflow::compatibility::{OperatorDescription, OperatorMapping};
 use holdfast_storage::savepoint::Savepoint;
+use holdfast_worker::engine::{RestoreState, VertexState};
+use holdfast_worker::operators::{NO_WATERMARK, StoredRows, stored_fields, stored_rows};
+use holdfast_worker::state::{RestoredState, StateBackend, StateError};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

@@ -6,11 +6,6 @@ use super::read::StoredObjects;
 use super::reuse::{ContentDigest, ExcludedObjects, ReusableObjects, digest};
 use super::splitter::{OBJECT_BYTES, ObjectSplitter};
 use super::verify::ObjectVerifier;
-use crate::engine::{CapturedState, WrittenKeyed};
-use crate::state::capture::TableCapture;
-use crate::state::runs::ObjectReader;
-use crate::state::runs::write::{RunSink, write_runs};
-use crate::state::{KeyedCapture, StateError, collect};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::{ConfigError, Configuration, options};
@@ -20,6 +15,10 @@ use holdfast_common::limits::KEYED_OBJECTS_TASK_MAX;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_proto::snapshot::{KeyGroupState, KeyedChunks, KeyedObject, ObjectRef};
 use holdfast_storage::{SnapshotStore, StorageError};
+use holdfast_worker::engine::{CapturedState, WrittenKeyed, write_table};
+use holdfast_worker::state::runs::ObjectReader;
+use holdfast_worker::state::runs::write::RunSink;
+use holdfast_worker::state::{KeyedCapture, StateError, collect};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -382,22 +381,6 @@ impl RunSink for ObjectEncoder {
     fn reader(&self) -> Option<Arc<dyn ObjectReader>> {
         Some(self.reader.clone()?)
     }
-}
-
-/// Writes a table as runs, or as chunks for the part if those take `inline_bytes_max` at most.
-///
-/// # Errors
-/// If the state backend or the storage fails.
-pub fn write_table(
-    mut table: TableCapture,
-    inline_bytes_max: usize,
-    sink: &mut dyn RunSink,
-) -> Result<WrittenKeyed, StateError> {
-    if let Some(chunks) = table.small_chunks(inline_bytes_max)? {
-        return Ok(WrittenKeyed::Chunks(chunks));
-    }
-    let state = table.table_state();
-    Ok(WrittenKeyed::Runs(write_runs(table, sink)?, state))
 }
 
 fn check_count(objects: usize) -> Result<(), StateError> {

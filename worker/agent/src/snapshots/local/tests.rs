@@ -4,13 +4,13 @@
 use crate::snapshots::follow::CheckpointFollowers;
 use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::StoredObjects;
-use crate::state::runs::ObjectReader;
 use bytes::Bytes;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SubtaskPart, VertexState};
 use holdfast_storage::{SnapshotStore, manifest_encode, manifest_sha256};
+use holdfast_worker::state::runs::ObjectReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,6 @@
 
 use super::local::LocalCopies;
 use super::ranges::RangeReader;
-use crate::state::StateError;
-use crate::state::runs::{Loading, ObjectReader, RangeRequest};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_common::inject::{self, points};
@@ -16,13 +14,15 @@ use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_proto::control::Restore;
 use holdfast_proto::snapshot::{KeyedChunks, Manifest, ObjectRef, SplitState, SubtaskState, VertexState};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, retry_if_damaged};
+use holdfast_worker::state::StateError;
+use holdfast_worker::state::runs::{Loading, ObjectReader, RangeRequest};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-use crate::engine::{KeyedObjects, RUNS_VERSION, RestoreState, StateChunks, VertexRestore, remap};
+use holdfast_worker::engine::{KeyedObjects, RUNS_VERSION, RestoreState, StateChunks, VertexRestore, remap};
 
 /// Parts read at the same time: enough to hide a store's latency, few enough for its connections.
 const PARTS_AT_ONCE: usize = 16;
@@ -464,10 +464,10 @@ async fn fetch_part(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::fixtures::graph;
     use holdfast_common::config::Configuration;
     use holdfast_proto::snapshot::SubtaskPart;
     use holdfast_storage::{manifest_encode, manifest_sha256};
+    use holdfast_worker::testing::fixtures::graph;
 
     fn objects(store: &SnapshotStore) -> Arc<StoredObjects> {
         Arc::new(StoredObjects::new(store.clone()))
@@ -560,7 +560,7 @@ mod tests {
         let store = SnapshotStore::open("memory://large-restore-test", &Configuration::new()).unwrap();
         let restore = checkpoint(&store, "large", 12 << 20).await;
         let is_slow = |path: &str| path.starts_with("large/") && path.ends_with(".part");
-        let _faults = crate::testing::fixtures::slow_reads(is_slow, std::time::Duration::from_secs(18)).await;
+        let _faults = crate::snapshots::tests::slow_reads(is_slow, std::time::Duration::from_secs(18)).await;
         let state = fetch(
             &objects(&store),
             &restore,

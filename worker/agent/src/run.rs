@@ -4,8 +4,6 @@ use super::actor::{Agent, AgentConfig};
 use super::health;
 use super::results::WorkerConnectors;
 use super::source_pause::SourcePauses;
-use crate::engine::{EngineConfig, EngineError, TaskEngine};
-use crate::memory::ResidentMemory;
 use crate::snapshots::local::LocalCopies;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
@@ -16,6 +14,8 @@ use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_plan_cache::PlanCache;
 use holdfast_storage::{SnapshotStore, StorageError};
+use holdfast_worker::engine::{EngineConfig, EngineError, TaskEngine};
+use holdfast_worker::memory::ResidentMemory;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ async fn run_until(
         reason: error.to_string(),
     })?;
     if cfg!(feature = "rocksdb") {
-        crate::state::spill::scratch::sweep(&crate::state::spill::scratch::root(config)?);
+        holdfast_worker::state::spill::scratch::sweep(&holdfast_worker::state::spill::scratch::root(config)?);
     }
     let url = config.get(&options::CHECKPOINT_DIR)?;
     let store = SnapshotStore::open(&url, config)

@@ -3,18 +3,19 @@
 
 use super::read::StoredObjects;
 use super::write::{SnapshotOwner, SnapshotWriter, WrittenSnapshot};
-use crate::engine::{
-    CapturedOperator, CapturedState, RestoreState, RowCounts, STATE_VERSION, VertexRestore, VertexState,
-};
-use crate::state::StateError;
 use holdfast_common::config::Configuration;
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
 use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
 use holdfast_storage::SnapshotStore;
+use holdfast_worker::engine::{
+    CapturedOperator, CapturedState, RestoreState, RowCounts, STATE_VERSION, VertexRestore, VertexState,
+};
+use holdfast_worker::state::StateError;
 use prost::Message;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Twelve key groups of a megabyte are three objects.
@@ -55,14 +56,16 @@ impl Task {
         let operator = CapturedOperator {
             history: Vec::new(),
             uid: "op".to_owned(),
-            keyed: Some(crate::state::KeyedCapture::Chunks(Box::new(move |write| {
-                chunks
-                    .into_iter()
-                    .try_for_each(|chunk| match chunk.table.is_empty() {
-                        true => Err(StateError::storage(std::io::Error::other("the disk is broken"))),
-                        false => write(chunk),
-                    })
-            }))),
+            keyed: Some(holdfast_worker::state::KeyedCapture::Chunks(Box::new(
+                move |write| {
+                    chunks
+                        .into_iter()
+                        .try_for_each(|chunk| match chunk.table.is_empty() {
+                            true => Err(StateError::storage(std::io::Error::other("the disk is broken"))),
+                            false => write(chunk),
+                        })
+                },
+            ))),
             operator: Vec::new(),
             splits: Vec::new(),
         };
@@ -217,4 +220,22 @@ async fn an_attempt_that_is_over_leaves_no_state_in_storage() {
             .contains("over")
     );
     assert_eq!(task.stored().await, 0);
+}
+
+/// Delays the reads of objects whose paths `is_slow` chooses. The process has one set of faults, so the returned guard keeps
+/// other tests from setting theirs.
+pub async fn slow_reads(is_slow: fn(&str) -> bool, delay: Duration) -> tokio::sync::MutexGuard<'static, ()> {
+    static IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let guard = IN_USE.lock().await;
+    holdfast_storage::fault_injection::set_faults(Some(Box::new(move |action, path| {
+        holdfast_storage::fault_injection::InjectedFault {
+            delay: if action == "read" && is_slow(path) {
+                delay
+            } else {
+                Duration::ZERO
+            },
+            ..Default::default()
+        }
+    })));
+    guard
 }

@@ -5,12 +5,12 @@
 //! process filled it, and reports its content to the leader. Beside the copies, `<job>.checkpoint` names the checkpoint that
 //! is complete there.
 
-use crate::state::crash_points;
 use bytes::Bytes;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::inject::points;
 use holdfast_common::{CheckpointId, JobId, layout};
 use holdfast_proto::control::{LocalState, Restore};
+use holdfast_worker::state::crash_points;
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ pub(super) enum LocalCopyError {
     #[error(transparent)]
     Read(#[from] super::read::RestoreError),
     #[error(transparent)]
-    Injected(#[from] crate::state::StateError),
+    Injected(#[from] holdfast_worker::state::StateError),
     #[error(transparent)]
     Panic(#[from] holdfast_runtime::BlockingError),
 }

@@ -2,7 +2,6 @@
 
 use super::actor::AgentConfig;
 use super::plans::{self, ReplanError};
-use crate::engine::{Deployment, EngineError, ErrorHandling, SlotLocation, TaskEngine};
 use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
 use holdfast_common::config::{ConfigError, Configuration};
@@ -15,6 +14,7 @@ use holdfast_plan_cache::PlanCache;
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Deploy, DeployFailed, Deployed};
 use holdfast_storage::SnapshotStore;
+use holdfast_worker::engine::{Deployment, EngineError, ErrorHandling, SlotLocation, TaskEngine};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;

@@ -122,7 +122,7 @@ mod tests {
         let mut object = store.put_new("slowly-verified", "state".into()).await.unwrap();
         object.crc32c = 0;
         let _faults =
-            crate::testing::fixtures::slow_reads(|path| path == "slowly-verified", 2 * CHECKS_TIMEOUT).await;
+            crate::snapshots::tests::slow_reads(|path| path == "slowly-verified", 2 * CHECKS_TIMEOUT).await;
         let (verifier, suspects) = (Arc::<ObjectVerifier>::default(), BTreeSet::new());
         let verify = || verifier.verify(&store, std::iter::once(&object), &suspects);
         assert_eq!(verify().await, [""; 0]);
