@@ -12,7 +12,7 @@ use holdfast_worker::keys::canonical::KeyBatch;
 use holdfast_worker::state::bytes::{StateReader, StateWriter};
 use holdfast_worker::state::runs::{Loading, ObjectReader, RangeRequest};
 use holdfast_worker::state::table::{StateTable, StateValue};
-use holdfast_worker::state::{RestoredState, StateBackend, StateError, StoredTable};
+use holdfast_worker::state::{KeyedState, RestoredState, StateBackend, StateError, StoredTable};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl Subtask {
             }
         }
         self.table.end_batch().unwrap();
-        self.table.run_maintenance().unwrap();
+        self.table.maintain(0).unwrap();
     }
 
     pub fn capture(&mut self, checkpoint: CheckpointId) -> CapturedState {
@@ -147,7 +147,7 @@ impl Subtask {
 
     /// Loads so many key groups, if it is loading.
     pub fn load(&mut self, groups: u32) {
-        (0..groups).for_each(|_| self.table.run_maintenance().unwrap());
+        (0..groups).for_each(|_| _ = self.table.maintain(0).unwrap());
     }
 }
 

@@ -4,6 +4,7 @@ use super::OperatorFailure;
 use super::calc_by_key;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{Collector, Operator, OperatorError, batch_of};
+use crate::state::KeyedState;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::expr::{CommonValues, ExprError, ExprRef, RuntimeContext};
@@ -115,6 +116,10 @@ fn as_condition(expr: &ExprRef, values: &ArrayRef) -> Result<BooleanArray, Opera
 }
 
 impl Operator for Calc {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        None
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,

@@ -13,24 +13,23 @@ mod factory;
 
 use super::conversions::AggregateConversions;
 use super::unknown_retractions::UnknownRetractions;
-use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use super::{Collector, END_WATERMARK, Operator, OperatorError, batch_of};
 use crate::aggregates::{AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract};
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::column::PhysicalColumn;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::scan::TableScan;
 use crate::state::table::{SmallBytes, StateTable, StateValue};
-use crate::state::{RestoredState, StateBackend, StateError};
+use crate::state::{KeyedState, StateBackend, StateError};
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{Schema, SchemaRef};
-use holdfast_common::CheckpointId;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{AggregateFunction, GroupAggregateSpec};
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use prefetch_index::prefetch_index;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Bytes of results after which a batch goes on in another step: each row of a growing list repeats the whole list.
@@ -416,6 +415,10 @@ impl GroupAggregate {
 }
 
 impl Operator for GroupAggregate {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.groups)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -447,10 +450,8 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         self.now_ms = now_ms;
-        let tick = self.groups.tick(now_ms);
-        self.groups.run_maintenance()?;
         let latency_ms = self
             .spec
             .mini_batch
@@ -458,7 +459,7 @@ impl Operator for GroupAggregate {
         let left_ms =
             (!self.held.is_empty()).then(|| latency_ms.saturating_sub(now_ms.abs_diff(self.since_ms)));
         self.is_due |= left_ms == Some(0);
-        Ok(Readiness::Ready(left_ms.map(Duration::from_millis).or(tick)))
+        Ok(left_ms.map(Duration::from_millis))
     }
 
     fn has_more(&self) -> bool {
@@ -499,12 +500,7 @@ impl Operator for GroupAggregate {
         self.is_due = !self.held.is_empty();
     }
 
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.groups.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.groups.restore(state)?;
+    fn after_restore(&mut self, _: i64, _: &BTreeMap<u32, i64>) -> Result<(), OperatorError> {
         self.unsent = self.fills.then(|| self.groups.scan()).transpose()?;
         Ok(())
     }

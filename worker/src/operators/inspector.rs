@@ -7,7 +7,7 @@ use crate::aggregates::{AggregateCall, ResultBuilder, RetractableAccumulator};
 use crate::keys::canonical::KeyDecoder;
 use crate::keys::row::RowDecoder;
 use crate::state::table::{SmallBytes, StateTable, StateValue};
-use crate::state::{RestoredState, StateBackend, StateError};
+use crate::state::{KeyedState, RestoredState, StateBackend, StateError};
 use arrow::array::{ArrayRef, TimestampMillisecondArray};
 use arrow::datatypes::{Field, FieldRef};
 use holdfast_dataflow::compatibility::{StateDescription, StatePart};

@@ -16,6 +16,7 @@
 use super::calc::condition;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{Collector, Operator, OperatorError, batch_of, fan_out};
+use crate::state::KeyedState;
 use arrow::array::{ArrayRef, UInt32Array, new_null_array};
 use arrow::compute::{take, take_arrays};
 use arrow::datatypes::SchemaRef;
@@ -167,6 +168,10 @@ impl LookupJoin {
 }
 
 impl Operator for LookupJoin {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        None
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,

@@ -41,7 +41,7 @@ pub use upsert::UpsertBuffer;
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 
 use crate::flow::rounds::Rounds;
-use crate::state::{KeyedCapture, RestoredState, StateError};
+use crate::state::{KeyedCapture, KeyedState, RestoredState, StateError};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -49,6 +49,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::KeyGroupState;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// No watermark yet.
@@ -95,14 +96,6 @@ pub struct OperatorSnapshot {
 }
 
 impl OperatorSnapshot {
-    /// Of an operator that has nothing but keyed state.
-    fn of(keyed: Result<KeyedCapture, StateError>) -> Result<Self, SnapshotError> {
-        Ok(Self {
-            keyed: Some(keyed.map_err(|error| SnapshotError::Failed(error.into()))?),
-            ..Self::default()
-        })
-    }
-
     /// The keyed state, written into memory.
     ///
     /// # Errors
@@ -125,6 +118,9 @@ pub enum SnapshotError {
 
 /// One operator of a chain. An error fails the attempt. A call emits one batch at most; more waits for [`Self::drain`].
 pub trait Operator: Send {
+    /// Its keyed state, which [`Self::poll`] maintains, [`Self::snapshot`] captures and [`Self::restore`] restores.
+    fn state(&mut self) -> Option<&mut dyn KeyedState>;
+
     /// Takes rows of the input with this number.
     fn on_rows(&mut self, input: usize, rows: RowBatch, out: &mut dyn Collector)
     -> Result<(), OperatorError>;
@@ -141,8 +137,15 @@ pub trait Operator: Send {
 
     /// Called with the current time before each unit of work. Returns whether the operator accepts rows, and when to poll it
     /// again.
-    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
-        Ok(Readiness::Ready(None))
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+        let upkeep = self.state().map_or(Ok(None), |state| state.maintain(now_ms))?;
+        let timer = self.on_clock(now_ms)?;
+        Ok(Readiness::Ready(upkeep.into_iter().chain(timer).min()))
+    }
+
+    /// Processing time has advanced. Returns how soon the operator needs to know that again.
+    fn on_clock(&mut self, _now_ms: u64) -> Result<Option<Duration>, OperatorError> {
+        Ok(None)
     }
 
     /// Whether output is due. Until it is drained or pauses, the operator gets no input and no barrier passes.
@@ -189,12 +192,43 @@ pub trait Operator: Send {
 
     /// Captures the state between two inputs.
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        Ok(OperatorSnapshot::default())
+        let failed = |error: StateError| SnapshotError::Failed(error.into());
+        let operator = self.before_capture().map_err(failed)?;
+        let keyed = self
+            .state()
+            .map(KeyedState::capture)
+            .transpose()
+            .map_err(failed)?;
+        Ok(OperatorSnapshot {
+            keyed,
+            operator,
+            ..OperatorSnapshot::default()
+        })
+    }
+
+    /// The keyed state is about to be captured. Returns [`OperatorSnapshot::operator`].
+    fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
+        Ok(Vec::new())
     }
 
     /// Restores captured state, before any input.
-    fn restore(&mut self, _state: RestoredState<'_>) -> Result<(), OperatorError> {
-        Ok(())
+    fn restore(&mut self, restored: RestoredState<'_>) -> Result<(), OperatorError> {
+        let Some(state) = self.state() else {
+            return Ok(());
+        };
+        let watermark_ms = restored.watermark_ms;
+        let reached = restored.reached.clone();
+        state.restore(restored)?;
+        self.after_restore(watermark_ms, &reached)
+    }
+
+    /// The keyed state is restored, and event time goes on from the times of the [`RestoredState`].
+    fn after_restore(
+        &mut self,
+        watermark_ms: i64,
+        _reached: &BTreeMap<u32, i64>,
+    ) -> Result<(), OperatorError> {
+        self.on_watermark(watermark_ms)
     }
 
     /// A checkpoint is complete in the log.

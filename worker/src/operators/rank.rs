@@ -12,7 +12,7 @@ mod factory;
 use super::conversions::RowConversion;
 use super::time::{times_ms, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
-use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use super::{Collector, NO_WATERMARK, Operator, OperatorError, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::compare::same;
 use crate::keys::order::OrderEncoder;
@@ -21,11 +21,9 @@ use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::inline_bytes::InlineBytes;
 use crate::state::values::sequenced::{Sequenced, SequencedItem, Ties};
-use crate::state::{RestoredState, StateBackend, StateError};
+use crate::state::{KeyedState, StateBackend, StateError};
 use arrow::array::Int64Array;
 use arrow::datatypes::{Schema, SchemaRef};
-use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{RankEmit, RankSpec};
 use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
@@ -408,6 +406,10 @@ impl Rank {
 }
 
 impl Operator for Rank {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -435,14 +437,6 @@ impl Operator for Rank {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let again = self.table.tick(now_ms);
-        if self.open.is_none() {
-            self.table.run_maintenance()?;
-        }
-        Ok(Readiness::Ready(again))
-    }
-
     fn has_more(&self) -> bool {
         self.open.is_some() || self.table.is_due(self.watermark_ms)
     }
@@ -459,15 +453,6 @@ impl Operator for Rank {
             self.table.end_batch()?;
         }
         out.emit(self.output.finish()?)
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.watermark_ms = state.watermark_ms;
-        Ok(self.table.restore(state)?)
     }
 
     fn take_late_rows(&mut self) -> u64 {

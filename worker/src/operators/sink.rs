@@ -8,6 +8,7 @@ use super::{
     UpsertBuffer,
 };
 use crate::flow::rounds::Rounds;
+use crate::state::KeyedState;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
@@ -114,6 +115,10 @@ impl SinkOperator {
 }
 
 impl Operator for SinkOperator {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        None
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,

@@ -8,6 +8,7 @@
 
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
 use super::{Collector, Operator, OperatorError, batch_of, fan_out};
+use crate::state::KeyedState;
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, UInt32Array, make_array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::take;
@@ -107,6 +108,10 @@ impl Unnest {
 }
 
 impl Operator for Unnest {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        None
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,

@@ -6,13 +6,12 @@
 //! [`BlobTable::next_to_compact`] names a key group whose blobs it may merge, and the next checkpoint rewrites that key group.
 
 use super::capture::{OwnState, TableCapture};
+use super::encoded::{EncodedTable, MAINTAIN_EVERY, SWEEP_EVERY};
 use super::restore::{self, TableKind};
 use super::runs::listing::{RunListing, size_of_run};
 use super::spill::LookupVisitor;
-use super::store::overflow::Overflow;
 use super::store::record::{self, StateRecord};
 use super::store::segment::Segment;
-use super::store::{BarrierMark, RecordStore};
 use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use holdfast_common::CheckpointId;
 use holdfast_common::keygroup::key_hash;
@@ -22,10 +21,7 @@ use std::time::Duration;
 
 /// Bytes that compaction writes for each byte that was added, as for a table's runs.
 const COMPACTION_FACTOR: i64 = 2;
-/// How soon a table without input goes on with its store's maintenance.
-const MAINTAIN_EVERY: Duration = Duration::from_millis(1);
-/// How often it looks for expired blobs on its disk after some have expired, and at how many bytes.
-const SWEEP_EVERY: Duration = Duration::from_millis(200);
+/// Bytes of the spill store that one search for expired blobs reads.
 const SWEEP_BYTES: usize = 4 << 20;
 /// Bytes that count as one value in that search.
 const SWEPT_VALUE_BYTES: usize = 4096;
@@ -88,18 +84,14 @@ struct Compaction {
 
 /// The blobs of one operator subtask.
 pub struct BlobTable {
-    kind: TableKind,
-    backend: StateBackend,
-    store: RecordStore,
+    encoded: EncodedTable,
     expired_ms: i64,
     /// The times at which the blobs of the restored checkpoint expire. No other blob is looked for in snapshot storage.
     pub restored_times: BTreeSet<i64>,
     compaction: Compaction,
     /// Bytes of the disk that are yet to be searched for expired blobs.
     unswept_bytes: u64,
-    /// By the worker's clock: the last call of [`Self::run_maintenance`], the last capture and the last search.
-    now_ms: Option<u64>,
-    captured_ms: Option<u64>,
+    /// By the worker's clock, the last search.
     swept_ms: u64,
 }
 
@@ -109,22 +101,18 @@ impl BlobTable {
     /// # Errors
     /// If the state backend or snapshot storage fails; so for all others.
     pub fn new(name: &'static str, backend: &StateBackend) -> Result<Self, StateError> {
-        let disk = backend.disk()?.map(|disk| Overflow::new(disk, backend.groups));
+        let kind = TableKind {
+            name,
+            ttl_ms: None,
+            formerly_expired_ms: i64::MIN,
+            due_of: |_| Ok(None),
+        };
         Ok(Self {
-            kind: TableKind {
-                name,
-                ttl_ms: None,
-                formerly_expired_ms: i64::MIN,
-                due_of: |_| Ok(None),
-            },
-            backend: backend.clone(),
-            store: RecordStore::new(backend.groups, &backend.owner.groups, disk),
+            encoded: EncodedTable::new(kind, backend)?,
             expired_ms: i64::MIN,
             restored_times: BTreeSet::new(),
             compaction: Compaction::default(),
             unswept_bytes: 0,
-            now_ms: None,
-            captured_ms: None,
             swept_ms: 0,
         })
     }
@@ -132,35 +120,40 @@ impl BlobTable {
     /// The subtask's key groups.
     #[must_use]
     pub fn key_groups(&self) -> Range<u32> {
-        self.backend.owner.groups.clone()
+        self.encoded.backend.owner.groups.clone()
     }
 
     /// The memory that it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.store.bytes()
+        self.encoded.store.bytes()
     }
 
     /// Bytes that the operator may keep in memory beside it, if there is a disk for the rest.
     #[must_use]
     pub fn working_bytes_max(&self) -> Option<usize> {
-        self.store.memory_bytes_max().map(|bytes| bytes / 2)
+        self.encoded.store.memory_bytes_max().map(|bytes| bytes / 2)
     }
 
     /// Whether it still reads from the checkpoint that it was restored from.
     #[must_use]
     pub fn is_loading(&self) -> bool {
-        self.store.is_loading()
+        self.encoded.store.is_loading()
     }
 
     /// Reports those of a key group's blobs that exist, in any order. Expired ones must not be asked for.
     pub fn get(&mut self, group: u32, ids: &[BlobId], found: LookupVisitor<'_>) -> Result<(), StateError> {
-        let keys: Vec<(u64, BlobKey)> = ids.iter().map(|id| id.key(group, self.backend.groups)).collect();
+        let keys: Vec<(u64, BlobKey)> = ids
+            .iter()
+            .map(|id| id.key(group, self.encoded.backend.groups))
+            .collect();
         let keys: Vec<(u64, &[u8])> = keys.iter().map(|(hash, key)| (*hash, &key[..])).collect();
         let may_be_restored = |at: usize| self.restored_times.contains(&ids[at].expires_ms);
-        self.store.get_where(&keys, &may_be_restored, &mut |at, value| {
-            found(at, content(value))
-        })
+        self.encoded
+            .store
+            .get_where(&keys, &may_be_restored, &mut |at, value| {
+                found(at, content(value))
+            })
     }
 
     /// Changes distinct blobs of a key group, which replace about so many bytes. Returns the bytes of their records.
@@ -172,7 +165,10 @@ impl BlobTable {
     ) -> Result<usize, StateError> {
         let encode = |(id, content): BlobChange| {
             let value = content.map(|content| [&id.expires_ms.to_le_bytes()[..], &content].concat());
-            (id.key(group, self.backend.groups), value.unwrap_or_default())
+            (
+                id.key(group, self.encoded.backend.groups),
+                value.unwrap_or_default(),
+            )
         };
         let encoded: Vec<((u64, BlobKey), Vec<u8>)> = changes.into_iter().map(encode).collect();
         let records = encoded.iter().map(|((hash, key), value)| StateRecord {
@@ -190,7 +186,8 @@ impl BlobTable {
             .map(|record| 4 + record.key.len() + record.value.len())
             .sum();
         let segment = Segment::build(records.iter().copied(), records.len(), bytes)?;
-        self.store
+        self.encoded
+            .store
             .push(group, segment.with_obsolete_bytes(replaced_bytes))?;
         Ok(bytes)
     }
@@ -209,11 +206,11 @@ impl BlobTable {
     }
 
     fn sweep(&mut self, bytes: usize) -> Result<(), StateError> {
-        self.store.sweep(bytes / SWEPT_VALUE_BYTES)
+        self.encoded.store.sweep(bytes / SWEPT_VALUE_BYTES)
     }
 
     fn listed_bytes(&self) -> u64 {
-        let listings = self.store.listings.lock();
+        let listings = self.encoded.store.listings.lock();
         listings.confirmed.runs.iter().map(size_of_run).sum()
     }
 
@@ -221,14 +218,14 @@ impl BlobTable {
     pub fn next_to_compact(&mut self) -> Option<u32> {
         let listed_bytes = self.listed_bytes();
         let (groups, compaction) = (self.key_groups(), &mut self.compaction);
-        compaction.expired_bytes += std::mem::take(&mut self.store.freed_bytes);
+        compaction.expired_bytes += std::mem::take(&mut self.encoded.store.freed_bytes);
         if compaction.in_a_row as usize >= groups.len() {
             (compaction.credit, compaction.expired_bytes, compaction.in_a_row) = (0, 0, 0);
         } else if compaction.expired_bytes > listed_bytes / 3 * 2 {
             // Storage must shrink even if nothing is added.
             compaction.credit += std::mem::take(&mut compaction.expired_bytes).cast_signed();
         }
-        let is_due = compaction.credit > compaction.group_bytes && !self.store.is_loading();
+        let is_due = compaction.credit > compaction.group_bytes && !self.encoded.store.is_loading();
         is_due.then_some(groups.start + compaction.next)
     }
 
@@ -255,27 +252,22 @@ impl BlobTable {
     /// Blobs of this time or before are no longer needed, and there are some.
     pub fn expire(&mut self, time_ms: i64) {
         self.expired_ms = self.expired_ms.max(time_ms);
-        self.store.expire(self.expired_ms);
+        self.encoded.store.expire(self.expired_ms);
         if self.working_bytes_max().is_some() {
             self.unswept_bytes = 2 * self.listed_bytes() + 8 * SWEEP_BYTES as u64;
         }
     }
 
     /// Does some background maintenance. Returns when it wants the next call.
-    pub fn run_maintenance(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
-        self.now_ms = Some(now_ms);
-        self.store.confirm(self.backend.checkpoints.completed());
-        self.store.maintain()?;
-        self.backend.memory.set_loading(self.store.is_loading());
-        self.backend
-            .memory
-            .update_disk_bytes(now_ms, || self.store.disk_bytes());
+    pub fn maintain(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+        self.encoded.tick(now_ms);
+        self.encoded.maintain(now_ms)?;
         if self.unswept_bytes > 0 && now_ms.abs_diff(self.swept_ms) >= SWEEP_EVERY.as_millis() as u64 {
             self.swept_ms = now_ms;
             self.unswept_bytes = self.unswept_bytes.saturating_sub(SWEEP_BYTES as u64);
             self.sweep(SWEEP_BYTES)?;
         }
-        Ok(match self.store.needs_maintenance() {
+        Ok(match self.encoded.store.needs_maintenance() {
             true => Some(MAINTAIN_EVERY),
             false => (self.unswept_bytes > 0).then_some(SWEEP_EVERY),
         })
@@ -283,43 +275,25 @@ impl BlobTable {
 
     /// Captures it, with a `directory` that lists the blobs.
     pub fn capture(&mut self, directory: Vec<u8>) -> Result<BlobCapture, StateError> {
-        let checkpoints = &self.backend.checkpoints;
+        let checkpoints = &self.encoded.backend.checkpoints;
         let (checkpoint, completed) = (checkpoints.capturing(), checkpoints.completed());
-        self.store.confirm(completed);
-        self.store.listings.lock().aborted(checkpoints.aborted());
+        self.encoded.settle_last_capture();
         let mut compacted = std::mem::take(&mut self.compaction.done);
         if self.compaction.captured.0 != completed {
             compacted.append(&mut self.compaction.captured.1);
         }
         self.compaction.captured = (checkpoint, compacted.clone());
-        let expired_ms = self.expired_ms;
-        self.compaction.expired_bytes += std::mem::take(&mut self.store.freed_bytes);
-        let mut store = self.store.freeze(BarrierMark {
-            checkpoint,
-            expired_ms,
-        })?;
-        let listings = self.store.listings.lock().clone();
-        if !listings.confirmed.runs.is_empty() {
+        self.compaction.expired_bytes += std::mem::take(&mut self.encoded.store.freed_bytes);
+        let mut capture = self.encoded.capture(self.expired_ms)?;
+        let store = &mut capture.store;
+        if !capture.listings.confirmed.runs.is_empty() {
             // What compaction has written is not a change of the state.
             let layers = |group: &u32| &store.layers[(group - store.first_group) as usize];
             let bytes: usize = compacted.iter().map(|group| layers(group).changed_bytes()).sum();
             store.changed_bytes = store.changed_bytes.saturating_sub(bytes as u64);
         }
-        let before_ms = std::mem::replace(&mut self.captured_ms, self.now_ms);
-        Ok(BlobCapture(Box::new(TableCapture {
-            name: self.kind.name,
-            groups: self.backend.groups,
-            checkpoint,
-            clock_ms: 0,
-            expired_ms,
-            elapsed_ms: (self.now_ms.zip(before_ms)).map_or(0, |(now, before)| now.saturating_sub(before)),
-            timers_from_ms: None,
-            due_of: self.kind.due_of,
-            own: Some(OwnState { directory, compacted }),
-            store,
-            listings,
-            table_listings: self.store.listings.clone(),
-        })))
+        capture.own = Some(OwnState { directory, compacted });
+        Ok(BlobCapture(capture))
     }
 
     /// Restores the runs of a checkpoint, and leaves its chunks. Returns the directories of the former subtasks, from which
@@ -336,19 +310,12 @@ impl BlobTable {
             watermark_ms: state.watermark_ms,
             reached: state.reached.clone(),
         };
-        restore::restore(&mut self.store, &self.kind, &self.backend, runs)?;
-        let (groups, listings) = (self.key_groups(), self.store.listings.lock());
+        restore::restore(&mut self.encoded, runs)?;
+        let (groups, listings) = (self.key_groups(), self.encoded.store.listings.lock());
         let oldest = listings.confirmed.bases().oldest_first().first().copied();
         self.compaction.next = oldest.map_or(0, |group| group - groups.start);
         self.compaction.group_bytes = (listings.confirmed.base_bytes() / groups.len() as u64).cast_signed();
         Ok(directories)
-    }
-}
-
-/// The store stays for the job's next attempt.
-impl Drop for BlobTable {
-    fn drop(&mut self) {
-        restore::retain(&mut self.store, &self.backend);
     }
 }
 

@@ -5,6 +5,7 @@ pub mod blobs;
 pub mod bytes;
 pub mod capture;
 pub mod crash_points;
+mod encoded;
 mod error;
 pub mod layouts;
 mod restore;
@@ -28,6 +29,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 pub use capture::chunk_clock_ms;
 pub use error::StateError;
@@ -152,6 +154,18 @@ impl StateBackend {
             .map(|spill_stores| spill_stores.open())
             .transpose()
     }
+}
+
+/// The keyed state of one operator subtask, as its upkeep sees it. An error fails the attempt.
+pub trait KeyedState {
+    /// Advances its clock to the worker's, and does a little of the work that can wait. Returns when it wants the next call.
+    fn maintain(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError>;
+
+    /// Captures it between two batches, in a time in proportion to what has changed since the last capture.
+    fn capture(&mut self) -> Result<KeyedCapture, StateError>;
+
+    /// Restores what state of the same kind has captured, with either backend.
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), StateError>;
 }
 
 /// Takes the chunks of captured state. They come in the order of their key groups, and a key group may have several.

@@ -3,6 +3,7 @@
 use super::bytes::StateReader;
 use super::capture::STATE_CHUNK_VERSION;
 use super::crash_points;
+use super::encoded::EncodedTable;
 use super::retained::free_in_background;
 use super::runs::listing::RunListings;
 use super::runs::loader::StateLoader;
@@ -12,7 +13,7 @@ use super::store::record::StateRecord;
 use super::store::segment::Segment;
 use super::store::{BarrierMark, RecordStore};
 use super::table::SmallBytes;
-use super::{RestoredState, StateBackend, StateError};
+use super::{RestoredState, StateError};
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_proto::snapshot::KeyGroupState;
@@ -36,24 +37,11 @@ impl TableKind {
     }
 }
 
-/// Leaves the store of a table that is dropped for the job's next attempt.
-pub(super) fn retain(store: &mut RecordStore, backend: &StateBackend) {
-    if let Some(retained) = &backend.retained {
-        let store = std::mem::replace(store, RecordStore::new(0, &(0..0), None));
-        if store.has_failed_to_load() {
-            retained.record_failed_load(backend.owner.job);
-        }
-        retained.keep(backend.owner.clone(), store);
-    }
-}
-
 /// Replaces or fills an empty store. Returns the table's clock.
-pub(super) fn restore(
-    store: &mut RecordStore,
-    kind: &TableKind,
-    backend: &StateBackend,
-    state: RestoredState<'_>,
-) -> Result<i64, StateError> {
+pub(super) fn restore(table: &mut EncodedTable, state: RestoredState<'_>) -> Result<i64, StateError> {
+    let EncodedTable {
+        store, kind, backend, ..
+    } = table;
     let tables = || state.stored.iter().flat_map(|stored| &stored.tables);
     if let Some(other) = tables().find(|table| table.name != kind.name) {
         return Err(StateError::Incompatible(format!(

@@ -43,7 +43,7 @@ pub struct RetainedState {
 }
 
 /// Frees something of so many bytes without holding the calling thread up.
-pub(super) fn free_in_background<T: Send + 'static>(value: T, bytes: usize) {
+pub(super) fn free_in_background(value: Box<dyn Send>, bytes: usize) {
     if bytes >= FREED_IN_BACKGROUND_BYTES && !holdfast_runtime::is_simulated() {
         // Without a thread the closure is dropped here, and the value with it.
         let _ = std::thread::Builder::new()
@@ -87,7 +87,7 @@ impl RetainedState {
             .iter()
             .map(|(_, store)| store.freed_on_drop_bytes())
             .sum();
-        free_in_background(discarded, bytes);
+        free_in_background(Box::new(discarded), bytes);
     }
 
     /// Frees all stores before it returns. Returns whether there were any.

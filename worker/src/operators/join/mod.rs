@@ -31,18 +31,13 @@ pub(super) use factory::join_fields;
 use super::conversions::RowConversion;
 use super::time::{times_ms, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
-use super::{
-    Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError,
-    batch_of,
-};
+use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
 use crate::state::table::{EntryIndex, StateTable};
-use crate::state::{RestoredState, StateBackend};
+use crate::state::{KeyedState, StateBackend};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Schema, SchemaRef};
-use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
@@ -258,6 +253,10 @@ impl Join {
 }
 
 impl Operator for Join {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(&mut self, side: usize, rows: RowBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
         let (rows, times_ms) = self.timed(side, rows)?;
         self.keys.fill(&rows.batch, &self.spec.sides[side].keys)?;
@@ -282,20 +281,16 @@ impl Operator for Join {
         input_ms.saturating_sub(kept_ms.unwrap_or_default().max(0))
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let mut again = self.table.tick(now_ms);
-        if self.probe.is_none() {
-            self.table.run_maintenance()?;
-        }
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         if self.by_processing_time() {
             self.time_ms = self.time_ms.max(now_ms as i64);
             let left_ms = self
                 .table
                 .next_due_ms()
                 .map(|due_ms| due_ms.saturating_sub(self.time_ms));
-            again = left_ms.map(|left_ms| Duration::from_millis(left_ms.max(1) as u64));
+            return Ok(left_ms.map(|left_ms| Duration::from_millis(left_ms.max(1) as u64)));
         }
-        Ok(Readiness::Ready(again))
+        Ok(None)
     }
 
     fn has_more(&self) -> bool {
@@ -318,15 +313,6 @@ impl Operator for Join {
             self.table.end_batch()?;
         }
         out.emit(rows)
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.on_watermark(state.watermark_ms)?;
-        Ok(self.table.restore(state)?)
     }
 
     fn take_late_rows(&mut self) -> u64 {

@@ -30,21 +30,18 @@ mod tests;
 use super::conversions::RowConversion;
 use super::registry::OperatorContext;
 use super::time::times_ms;
-use super::{
-    Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError,
-};
+use super::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::order::OrderEncoder;
 use crate::keys::row::RowEncoder;
-use crate::state::RestoredState;
+use crate::state::KeyedState;
 use crate::state::table::{EntryIndex, StateTable};
 use conditions::{PatternConditions, VariableSet};
-use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::MatchSpec;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use matcher::PatternMatcher;
 use state::{PatternRow, PatternState};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use terms::TermColumns;
@@ -124,6 +121,10 @@ impl MatchRecognize {
 }
 
 impl Operator for MatchRecognize {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -176,18 +177,16 @@ impl Operator for MatchRecognize {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let mut again = self.table.tick(now_ms);
-        self.table.run_maintenance()?;
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         if self.spec.time_column.is_none() {
             self.reached_ms = self.reached_ms.max(i64::try_from(now_ms).unwrap_or(i64::MAX));
             let wait = self.table.next_due_ms().map(|due_ms| {
                 let left_ms = due_ms.saturating_sub(self.reached_ms).clamp(1, WAIT_MS_MAX);
                 Duration::from_millis(left_ms.unsigned_abs())
             });
-            again = again.into_iter().chain(wait).min();
+            return Ok(wait);
         }
-        Ok(Readiness::Ready(again))
+        Ok(None)
     }
 
     fn has_more(&self) -> bool {
@@ -215,15 +214,11 @@ impl Operator for MatchRecognize {
         out.emit(RowBatch::new(batch, kinds))
     }
 
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
+    fn after_restore(&mut self, watermark_ms: i64, _: &BTreeMap<u32, i64>) -> Result<(), OperatorError> {
         if self.spec.time_column.is_some() {
-            self.reached_ms = state.watermark_ms;
+            self.reached_ms = watermark_ms;
         }
-        Ok(self.table.restore(state)?)
+        Ok(())
     }
 
     fn take_late_rows(&mut self) -> u64 {

@@ -17,18 +17,14 @@ use crate::operators::conversions::RowConversion;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{
-    Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of,
-};
+use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::queues::{RowQueue, TimeOrderedRows};
-use crate::state::{RestoredState, StateError};
+use crate::state::{KeyedState, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_common::CheckpointId;
 use holdfast_common::short_copy::append;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{FrameUnit, OverAggregateSpec, OverFrame};
 use holdfast_dataflow::rows::RowBatch;
 use std::time::Duration;
@@ -304,6 +300,10 @@ impl OverAggregate {
 }
 
 impl Operator for OverAggregate {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -324,15 +324,12 @@ impl Operator for OverAggregate {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let tick = self.table.tick(now_ms);
-        self.table.run_maintenance()?;
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         if self.time_column.is_some() {
-            return Ok(Readiness::Ready(tick));
+            return Ok(None);
         }
         self.time_ms = self.time_ms.max(i64::try_from(now_ms).unwrap_or(i64::MAX));
-        let cleanup = self.table.next_due_ms().map(|_| CLEANUP_EVERY);
-        Ok(Readiness::Ready(tick.into_iter().chain(cleanup).min()))
+        Ok(self.table.next_due_ms().map(|_| CLEANUP_EVERY))
     }
 
     fn has_more(&self) -> bool {
@@ -349,15 +346,6 @@ impl Operator for OverAggregate {
             self.unsent = UnsentRows::new(results.into());
         }
         self.unsent.emit(out)
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.on_watermark(state.watermark_ms)?;
-        Ok(self.table.restore(state)?)
     }
 
     fn take_late_rows(&mut self) -> u64 {

@@ -19,15 +19,13 @@ use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::operators::registry::OperatorContext;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use crate::operators::{Collector, Operator, OperatorError, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, SmallBytes, StateTable, StateValue};
 use crate::state::values::sorted::CountedTree;
-use crate::state::{RestoredState, StateError};
+use crate::state::{KeyedState, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{FrameUnit, UpdatingOverSpec};
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 
@@ -256,6 +254,10 @@ impl UpdatingOver {
 }
 
 impl Operator for UpdatingOver {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -273,26 +275,12 @@ impl Operator for UpdatingOver {
         self.drain(out)
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let tick = self.table.tick(now_ms);
-        self.table.run_maintenance()?;
-        Ok(Readiness::Ready(tick))
-    }
-
     fn has_more(&self) -> bool {
         !self.unsent.is_empty()
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
         self.unsent.emit(out)
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        Ok(self.table.restore(state)?)
     }
 }
 

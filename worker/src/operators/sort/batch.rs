@@ -20,20 +20,16 @@ use crate::keys::row::RowDecoder;
 use crate::operators::over::sorted::SortedOver;
 use crate::operators::registry::OperatorContext;
 use crate::operators::unknown_retractions::UnknownRetractions;
-use crate::operators::{
-    Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError,
-    batch_of,
-};
+use crate::operators::{Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, batch_of};
 use crate::state::spill::files::FileStoreFactory;
-use crate::state::{KeyedCapture, RestoredState, StateError};
+use crate::state::{KeyedState, StateError};
 use arrow::array::{ArrayRef, Int64Array, new_null_array};
 use arrow::datatypes::{FieldRef, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use holdfast_common::CheckpointId;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{BatchSortSpec, SortOutput};
 use holdfast_dataflow::rows::RowBatch;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -173,19 +169,13 @@ impl BatchSort {
     fn current_lane(&self) -> Option<u32> {
         self.lanes.clone()?.next()
     }
-
-    fn capture(&mut self) -> Result<KeyedCapture, StateError> {
-        self.runs.flush()?;
-        if let Some((lane, merge)) = self.current_lane().zip(self.merge.as_ref()) {
-            let mut directory = self.runs.directory(lane)?;
-            directory.passed_rows = merge.passed_rows;
-            self.runs.set_directory(lane, directory)?;
-        }
-        self.runs.table.capture()
-    }
 }
 
 impl Operator for BatchSort {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.runs.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -206,12 +196,6 @@ impl Operator for BatchSort {
             self.lanes = Some(self.runs.lanes.clone());
         }
         Ok(())
-    }
-
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let tick = self.runs.table.tick(now_ms);
-        self.runs.table.run_maintenance()?;
-        Ok(Readiness::Ready(tick))
     }
 
     fn has_more(&self) -> bool {
@@ -249,11 +233,18 @@ impl Operator for BatchSort {
         if self.has_more() { NO_WATERMARK } else { input_ms }
     }
 
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.capture())
+    fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
+        self.runs.flush()?;
+        if let Some((lane, merge)) = self.current_lane().zip(self.merge.as_ref()) {
+            let mut directory = self.runs.directory(lane)?;
+            directory.passed_rows = merge.passed_rows;
+            self.runs.set_directory(lane, directory)?;
+        }
+        Ok(Vec::new())
     }
 
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        Ok(self.runs.table.restore(state)?)
+    /// The merge begins only when the inputs end again.
+    fn after_restore(&mut self, _: i64, _: &BTreeMap<u32, i64>) -> Result<(), OperatorError> {
+        Ok(())
     }
 }

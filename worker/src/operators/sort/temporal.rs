@@ -14,17 +14,13 @@ use crate::operators::conversions::RowConversion;
 use crate::operators::registry::OperatorContext;
 use crate::operators::time::{is_behind_emitted, times_ms};
 use crate::operators::unsent::UnsentRows;
-use crate::operators::{
-    Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of,
-};
+use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, StateTable, StateValue};
 use crate::state::values::queues::TimeOrderedRows;
-use crate::state::{RestoredState, StateError};
+use crate::state::{KeyedState, StateError};
 use arrow::datatypes::SchemaRef;
-use holdfast_common::CheckpointId;
 use holdfast_common::keys::i64_field;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::TemporalSortSpec;
 use holdfast_dataflow::rows::RowBatch;
 
@@ -111,6 +107,10 @@ impl TemporalSort {
 }
 
 impl Operator for TemporalSort {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -145,12 +145,6 @@ impl Operator for TemporalSort {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let tick = self.table.tick(now_ms);
-        self.table.run_maintenance()?;
-        Ok(Readiness::Ready(tick))
-    }
-
     fn has_more(&self) -> bool {
         !self.unsent.is_empty() || self.table.is_due(self.watermark_ms)
     }
@@ -160,15 +154,6 @@ impl Operator for TemporalSort {
             self.unsent = UnsentRows::new(self.due_rows()?);
         }
         self.unsent.emit(out)
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.watermark_ms = state.watermark_ms;
-        Ok(self.table.restore(state)?)
     }
 
     fn take_late_rows(&mut self) -> u64 {

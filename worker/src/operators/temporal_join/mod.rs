@@ -18,16 +18,15 @@ mod tests;
 
 use super::calc::condition;
 use super::time::{times_ms, to_millis};
-use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use super::{Collector, Operator, OperatorError, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::{RowDecoder, RowEncoder};
-use crate::state::RestoredState;
+use crate::state::KeyedState;
 use crate::state::table::{SmallBytes, StateTable};
 use arrow::array::{Array, BooleanArray, UInt32Array};
 use arrow::compute::{filter_record_batch, take};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::TemporalJoinSpec;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
@@ -188,6 +187,10 @@ impl TemporalJoin {
 }
 
 impl Operator for TemporalJoin {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         side: usize,
@@ -213,8 +216,9 @@ impl Operator for TemporalJoin {
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let waiting_ttl_ms = self.table.next_due_ms().and(self.spec.ttl_ms);
         let stall_ms_max = waiting_ttl_ms.map(|ttl_ms| ttl_ms.unsigned_abs() / 2);
-        let again = self.table.tick(self.ttl_clock.advance(now_ms, stall_ms_max));
-        self.table.run_maintenance()?;
+        let again = self
+            .table
+            .maintain(self.ttl_clock.advance(now_ms, stall_ms_max))?;
         Ok(Readiness::Ready(again))
     }
 
@@ -249,14 +253,5 @@ impl Operator for TemporalJoin {
             batch_of(&self.schema, columns, kinds.len())?,
             kinds,
         ))
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.watermark_ms = state.watermark_ms;
-        Ok(self.table.restore(state)?)
     }
 }

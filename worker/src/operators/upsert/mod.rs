@@ -15,16 +15,14 @@ use normalize::Normalize;
 use recall::Recall;
 
 use super::conversions::RowConversion;
-use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use super::{Collector, Operator, OperatorError, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
 use crate::state::table::{EntryIndex, StateTable};
-use crate::state::{RestoredState, StateBackend, StateError};
+use crate::state::{KeyedState, StateBackend, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
-use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use versions::Versions;
 
@@ -82,6 +80,10 @@ impl<R> ByKey<R> {
 }
 
 impl<R: UpsertRule> Operator for ByKey<R> {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.state.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -95,20 +97,6 @@ impl<R: UpsertRule> Operator for ByKey<R> {
         let kinds = std::mem::take(&mut self.state.kinds);
         let batch = batch_of(&self.schema, self.state.decoder.finish()?, kinds.len())?;
         out.emit(RowBatch::new(batch, kinds))
-    }
-
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let again = self.state.table.tick(now_ms);
-        self.state.table.run_maintenance()?;
-        Ok(Readiness::Ready(again))
-    }
-
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        OperatorSnapshot::of(self.state.table.capture())
-    }
-
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        Ok(self.state.table.restore(state)?)
     }
 }
 

@@ -21,8 +21,8 @@ use super::panes::{GatherStep, Gathering, Panes};
 use crate::aggregates::AggregateCall;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
-use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
-use crate::state::{RestoredState, StateBackend};
+use crate::operators::{Collector, Operator, OperatorError, batch_of};
+use crate::state::{KeyedState, RestoredState, StateBackend};
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -30,13 +30,13 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What a window costs beside its keys, counted in keys.
 const WINDOW_KEYS: u32 = 64;
@@ -329,6 +329,10 @@ impl WindowAggregate {
 }
 
 impl Operator for WindowAggregate {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.panes)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -345,16 +349,14 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         if self.time.on_clock(now_ms) {
             self.search_due();
         }
-        let tick = self.panes.run_maintenance(now_ms)?;
         let next_end = || self.windows.next_end(self.panes.starts().next()?, self.closed);
-        let due = self
+        Ok(self
             .time
-            .wait(|| next_end().map(|end_ms| self.windows.rowtime(end_ms)));
-        Ok(Readiness::Ready(due.into_iter().chain(tick).min()))
+            .wait(|| next_end().map(|end_ms| self.windows.rowtime(end_ms))))
     }
 
     fn has_more(&self) -> bool {
@@ -405,12 +407,9 @@ impl Operator for WindowAggregate {
         self.between_windows_ms().unwrap_or(self.time.watermark_ms)
     }
 
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
+    fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
         debug_assert!(!self.has_more() || self.can_pause());
-        Ok(OperatorSnapshot {
-            operator: self.time.ahead.encode(),
-            ..OperatorSnapshot::of(self.panes.capture())?
-        })
+        Ok(self.time.ahead.encode())
     }
 
     fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {

@@ -12,6 +12,7 @@
 use super::bounds::WindowBounds;
 use crate::operators::time::{from_millis, to_millis};
 use crate::operators::{Collector, Operator, OperatorError};
+use crate::state::KeyedState;
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::record_batch::RecordBatch;
@@ -51,6 +52,10 @@ impl WindowAssign {
 }
 
 impl Operator for WindowAssign {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        None
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,

@@ -28,21 +28,21 @@ use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::operators::time::from_millis;
 use crate::operators::unknown_retractions::UnknownRetractions;
-use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use crate::operators::{Collector, Operator, OperatorError, batch_of};
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::table::{EntryIndex, SmallBytes, StateTable};
-use crate::state::{RestoredState, StateBackend, StateError};
+use crate::state::{KeyedState, StateBackend, StateError};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use holdfast_common::CheckpointId;
 use holdfast_common::features::FIRST_LEVEL;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{SessionAssignSpec, WindowAggregateSpec, WindowKind, WindowOutput};
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::zone::Zone;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The operator of a [`SessionAssignSpec`], and of a [`WindowAggregateSpec`] that has no panes.
 pub struct KeyedWindows {
@@ -375,6 +375,10 @@ impl KeyedWindows {
 }
 
 impl Operator for KeyedWindows {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -420,12 +424,9 @@ impl Operator for KeyedWindows {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         self.time.on_clock(now_ms);
-        let tick = self.table.tick(now_ms);
-        self.table.run_maintenance()?;
-        let due = self.time.wait(|| self.table.next_due_ms());
-        Ok(Readiness::Ready(due.into_iter().chain(tick).min()))
+        Ok(self.time.wait(|| self.table.next_due_ms()))
     }
 
     fn has_more(&self) -> bool {
@@ -451,16 +452,17 @@ impl Operator for KeyedWindows {
         self.time.watermark_ms
     }
 
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        Ok(OperatorSnapshot {
-            operator: self.time.ahead.encode(),
-            ..OperatorSnapshot::of(self.table.capture())?
-        })
+    fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
+        Ok(self.time.ahead.encode())
     }
 
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.time.restore(state.watermark_ms, &state.reached);
-        Ok(self.table.restore(state)?)
+    fn after_restore(
+        &mut self,
+        watermark_ms: i64,
+        reached: &BTreeMap<u32, i64>,
+    ) -> Result<(), OperatorError> {
+        self.time.restore(watermark_ms, reached);
+        Ok(())
     }
 
     fn take_late_rows(&mut self) -> u64 {

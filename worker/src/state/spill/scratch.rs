@@ -103,7 +103,7 @@ pub fn sweep(root: &Path) {
                 .flatten()
                 .flatten();
             let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-            free_in_background(abandoned, usize::try_from(bytes).unwrap_or(usize::MAX));
+            free_in_background(Box::new(abandoned), usize::try_from(bytes).unwrap_or(usize::MAX));
         }
     }
 }

@@ -119,8 +119,9 @@ impl Layers {
         self.spilled.retain(|spilled| !spilled.is_sealed);
     }
 
-    /// Goes back to the last complete checkpoint. Nothing may be spilled.
+    /// Goes back to the last complete checkpoint.
     pub fn roll_back(&mut self) {
+        debug_assert!(self.spilled.is_empty(), "spilled changes cannot be rolled back");
         if inject::bug(bugs::ROLLBACK_KEEPS_CHANGES) {
             self.confirmed = self.sealed;
         }
@@ -186,6 +187,11 @@ impl Layers {
     /// # Errors
     /// If the key group is too large.
     pub fn merge(&mut self, due: Range<usize>, expired_ms: i64) -> Result<u64, StateError> {
+        debug_assert!(
+            self.parts()
+                .any(|part| part.start <= due.start && due.end <= part.end),
+            "a merge crosses a barrier"
+        );
         // A tombstone stays while there may be an older record. The confirmed segments show the last checkpoint, so one that
         // the next checkpoint needs stays too.
         let older = &self.segments[..due.start];

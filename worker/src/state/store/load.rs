@@ -55,6 +55,7 @@ impl RecordStore {
     }
 
     fn end_loading(&mut self, index: usize, timers: Vec<Timer>) -> Result<(), StateError> {
+        debug_assert!(self.layers[index].is_in_storage, "a key group is loaded twice");
         self.layers[index].is_in_storage = false;
         timers
             .into_iter()

@@ -149,11 +149,6 @@ impl RecordStore {
                 .is_some_and(|loader| loader.runs.has_found_damage())
     }
 
-    /// Whether [`Self::confirm`] has work for this checkpoint.
-    pub fn awaits(&self, checkpoint: CheckpointId) -> bool {
-        self.sealed.is_some_and(|mark| mark.checkpoint == checkpoint)
-    }
-
     /// Whether a lookup may have to wait for a disk or for snapshot storage, so that keys are best asked for together.
     pub fn is_slow(&self) -> bool {
         self.disk.is_some() || self.is_loading()
@@ -163,6 +158,20 @@ impl RecordStore {
         let index = group.checked_sub(self.first_group).map(|index| index as usize);
         let index = index.filter(|index| *index < self.layers.len());
         index.ok_or_else(|| StateError::Internal(format!("key group {group} belongs to another subtask")))
+    }
+
+    /// Asserts that the store's totals agree with its key groups. It reads them all, so it is not for each change.
+    fn assert_invariants(&self) {
+        let groups = || self.layers.iter();
+        debug_assert_eq!(self.bytes, groups().map(Layers::bytes).sum::<usize>());
+        debug_assert_eq!(
+            self.groups_in_storage,
+            groups().filter(|group| group.is_in_storage).count()
+        );
+        debug_assert_eq!(self.is_loading(), self.groups_in_storage > 0);
+        debug_assert!(self.arriving.len() <= self.groups_in_storage);
+        debug_assert!(self.disk.is_some() || !groups().any(|group| group.is_on_disk));
+        debug_assert!(self.sealed.is_some() || groups().all(|group| group.sealed().is_empty()));
     }
 
     /// Runs a change, and marks the store broken if it does not finish.
@@ -450,6 +459,7 @@ impl RecordStore {
 
     /// A barrier has come, and all changes before it are here.
     pub fn freeze(&mut self, mark: BarrierMark) -> Result<FrozenStore, StateError> {
+        self.assert_invariants();
         self.layers.iter_mut().for_each(Layers::seal);
         self.timers.seal();
         self.sealed = Some(mark);
@@ -499,6 +509,7 @@ impl RecordStore {
             self.groups_in_storage += 1;
         }
         self.loader = loader.filter(|_| self.groups_in_storage > 0);
+        self.assert_invariants();
         Ok(())
     }
 
@@ -517,6 +528,7 @@ impl RecordStore {
         }
         self.timers.roll_back();
         self.sealed = None;
+        self.assert_invariants();
         Ok(self)
     }
 }

@@ -53,7 +53,14 @@ impl Segment {
         let mut buckets: Vec<Bucket> = Vec::with_capacity(count + 1);
         let mut data = Vec::with_capacity(bytes);
         let (mut written, mut oldest_ms, mut newest_ms) = (0, i64::MAX, i64::MIN);
+        let mut previous: Option<StateRecord<'a>> = None;
         for record in records {
+            debug_assert!(
+                previous
+                    .replace(record)
+                    .is_none_or(|previous| previous.order(&record).is_lt()),
+                "a segment's records are sorted and distinct"
+            );
             let (bucket, offset) = (bucket_of(record.hash, count), data.len() as u32);
             while buckets.len() <= bucket {
                 buckets.push(Bucket { offset, tags: 0 });

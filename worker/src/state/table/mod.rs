@@ -14,14 +14,12 @@ pub mod scan;
 mod working_set;
 
 use super::bytes::{StateReader, StateWriter};
-use super::capture::TableCapture;
+use super::encoded::{EncodedTable, MAINTAIN_EVERY, SWEEP_EVERY};
 use super::layouts::{self, Layouts};
 use super::restore::{self, TableKind};
 use super::retained::free_in_background;
-use super::store::overflow::Overflow;
-use super::store::{BarrierMark, FrozenStore, RecordStore};
 use super::values::inline_bytes::InlineBytes;
-use super::{KeyedCapture, RestoredState, StateBackend, StateError};
+use super::{KeyedCapture, KeyedState, RestoredState, StateBackend, StateError};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::compare::same;
 use holdfast_common::limits::BATCH_ROWS;
@@ -31,10 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use working_set::{CachedEntry, DiscardedSet, NEVER, WorkingSet, due_of};
 
-/// How often a table without input looks for expired values on its disk.
-const SWEEP_EVERY: Duration = Duration::from_millis(200);
-/// How soon a table without input goes on with its store's maintenance.
-const MAINTAIN_EVERY: Duration = Duration::from_millis(1);
 /// The working set with `hashmap` starts with the first size. It doubles up to the second, about a million groups, while one
 /// part in [`USED_AGAIN_PART`] of it is used again. Values take three times their encoded size there.
 const WORKING_SET_BYTES: (usize, usize) = (24 << 20, 192 << 20);
@@ -82,18 +76,15 @@ pub type EntryIndex = u32;
 
 /// The keyed state of one operator subtask.
 pub struct StateTable<V: StateValue> {
-    kind: TableKind,
-    backend: StateBackend,
+    encoded: EncodedTable,
     working: WorkingSet<V>,
     /// With `hashmap`; see [`WORKING_SET_BYTES`].
     working_bytes_max: usize,
-    store: RecordStore,
     /// The working set has every key of the store, so a key that it lacks is new.
     has_all_keys: bool,
-    clock_ms: i64,
-    /// By the worker's clock: the last tick, the last capture, and the last search for unused values.
-    ticked_ms: Option<u64>,
-    captured_ms: Option<u64>,
+    /// The operator holds slots, so no value may be evicted.
+    is_in_batch: bool,
+    /// By the worker's clock, the last search for unused values.
     shrunk_ms: Option<u64>,
     /// By the table's clock, the last search for expired values on the disk.
     swept_ms: i64,
@@ -105,29 +96,19 @@ impl<V: StateValue> StateTable<V> {
     /// # Errors
     /// If the backend fails; so for all others.
     pub fn new(name: &'static str, backend: &StateBackend, ttl_ms: Option<i64>) -> Result<Self, StateError> {
-        let disk = backend.disk()?.map(|disk| Overflow::new(disk, backend.groups));
+        let formerly_expired_ms = backend.history.expired_ms.iter().min().copied().flatten();
+        let kind = TableKind {
+            name,
+            ttl_ms,
+            formerly_expired_ms: formerly_expired_ms.unwrap_or(i64::MIN),
+            due_of: due_of::<V>,
+        };
         Ok(Self {
-            kind: TableKind {
-                name,
-                ttl_ms,
-                formerly_expired_ms: backend
-                    .history
-                    .expired_ms
-                    .iter()
-                    .min()
-                    .copied()
-                    .flatten()
-                    .unwrap_or(i64::MIN),
-                due_of: due_of::<V>,
-            },
-            backend: backend.clone(),
+            encoded: EncodedTable::new(kind, backend)?,
             working: WorkingSet::default(),
             working_bytes_max: WORKING_SET_BYTES.0,
-            store: RecordStore::new(backend.groups, &backend.owner.groups, disk),
             has_all_keys: true,
-            clock_ms: 0,
-            ticked_ms: None,
-            captured_ms: None,
+            is_in_batch: false,
             shrunk_ms: None,
             swept_ms: 0,
         })
@@ -140,7 +121,7 @@ impl<V: StateValue> StateTable<V> {
         convert: impl Fn(&mut V, usize) -> Result<(), StateError> + Send + Sync + 'static,
     ) -> Result<Self, StateError> {
         self.working.layouts = Layouts {
-            version: layouts::current_version(&self.backend.history)?,
+            version: layouts::current_version(&self.encoded.backend.history)?,
             convert: Some(Arc::new(convert)),
         };
         Ok(self)
@@ -149,76 +130,43 @@ impl<V: StateValue> StateTable<V> {
     /// The table's clock.
     #[must_use]
     pub fn clock_ms(&self) -> i64 {
-        self.clock_ms
+        self.encoded.clock_ms
     }
 
     /// Bytes that it keeps in memory, if it has a disk for the rest.
     #[must_use]
     pub fn memory_bytes_max(&self) -> Option<usize> {
-        self.store.memory_bytes_max()
+        self.encoded.store.memory_bytes_max()
     }
 
     /// Whether its values expire.
     #[must_use]
     pub fn expires(&self) -> bool {
-        self.kind.ttl_ms.is_some()
-    }
-
-    /// Advances the clock, which is stopped in a table whose values never expire. Returns when the table wants its next tick,
-    /// and [`Self::run_maintenance`] after it.
-    pub fn tick(&mut self, now_ms: u64) -> Option<Duration> {
-        let before_ms = self.ticked_ms.replace(now_ms).unwrap_or(now_ms);
-        if self.expires() {
-            self.clock_ms = self
-                .clock_ms
-                .saturating_add_unsigned(now_ms.saturating_sub(before_ms));
-        }
-        if self.store.needs_maintenance() || self.store.awaits(self.backend.checkpoints.completed()) {
-            Some(MAINTAIN_EVERY)
-        } else if self.expires() {
-            Some(SWEEP_EVERY)
-        } else {
-            self.may_shrink().then_some(UNUSED_AFTER)
-        }
+        self.encoded.kind.ttl_ms.is_some()
     }
 
     fn may_shrink(&self) -> bool {
-        self.working.bytes > WORKING_SET_IDLE_BYTES && self.store.memory_bytes_max().is_none()
+        self.working.bytes > WORKING_SET_IDLE_BYTES && self.encoded.store.memory_bytes_max().is_none()
     }
 
-    /// Between batches: does a little of the work that can wait.
-    pub fn run_maintenance(&mut self) -> Result<(), StateError> {
-        self.store.confirm(self.backend.checkpoints.completed());
-        self.store.expire(self.kind.expired_ms(self.clock_ms));
-        self.store.maintain()?;
-        if self.expires() && self.clock_ms - self.swept_ms >= SWEEP_EVERY.as_millis() as i64 {
-            self.swept_ms = self.clock_ms;
-            self.store.sweep(BATCH_ROWS)?;
-        }
-        let now_ms = self.ticked_ms.unwrap_or(0);
+    /// Drops the values that are unused, or that the worker has no memory for, and reports the table's size.
+    fn shrink(&mut self, now_ms: u64) -> Result<(), StateError> {
         let waited_ms = now_ms.saturating_sub(*self.shrunk_ms.get_or_insert(now_ms));
-        if self.may_shrink() && self.working.open.is_empty() && waited_ms >= UNUSED_AFTER.as_millis() as u64 {
+        if self.may_shrink() && waited_ms >= UNUSED_AFTER.as_millis() as u64 {
             self.shrunk_ms = Some(now_ms);
             if self.working.unused_bytes() > self.working.bytes / 2 {
                 self.evict(self.working_bytes_max)?;
             }
             self.working.forget_hits();
         }
-        self.account()
-    }
-
-    /// Reports the table's size, and shrinks its working set to what the worker can spare.
-    fn account(&mut self) -> Result<(), StateError> {
         let large_value_bytes = self.working.hot.bytes_in_use();
-        let bytes_max = self.backend.memory.working_set_bytes_max();
-        if self.working.bytes.saturating_sub(large_value_bytes) > bytes_max && self.working.open.is_empty() {
+        let bytes_max = self.encoded.backend.memory.working_set_bytes_max();
+        if self.working.bytes.saturating_sub(large_value_bytes) > bytes_max {
             self.evict(bytes_max / 2)?;
         }
-        let memory = &self.backend.memory;
-        memory.set_bytes(self.working.bytes + self.store.bytes());
+        let memory = &self.encoded.backend.memory;
+        memory.set_bytes(self.working.bytes + self.encoded.store.bytes());
         memory.set_large_value_bytes(large_value_bytes);
-        memory.set_loading(self.store.is_loading());
-        memory.update_disk_bytes(self.ticked_ms.unwrap_or(0), || self.store.disk_bytes());
         Ok(())
     }
 
@@ -242,7 +190,7 @@ impl<V: StateValue> StateTable<V> {
         if loaded >= wanted.min(all) {
             return Ok(());
         }
-        let end = match self.store.is_slow() {
+        let end = match self.encoded.store.is_slow() {
             true => all,
             false => all.min(wanted.max(loaded + FETCHED_AHEAD)),
         };
@@ -255,6 +203,7 @@ impl<V: StateValue> StateTable<V> {
         rows: Range<usize>,
         slots: &mut Vec<EntryIndex>,
     ) -> Result<(), StateError> {
+        self.is_in_batch = true;
         let working = &mut self.working;
         let (known, first_slot) = (working.open.len(), slots.len());
         for first in rows.clone().step_by(FETCHED_AHEAD) {
@@ -287,9 +236,9 @@ impl<V: StateValue> StateTable<V> {
         }
         working.hot.advance(rows.len());
         if !self.has_all_keys && working.open.len() > known {
-            working.read(known, &mut self.store)?;
+            working.read(known, &mut self.encoded.store)?;
         }
-        if self.expires() || self.kind.formerly_expired_ms != i64::MIN {
+        if self.expires() || self.encoded.kind.formerly_expired_ms != i64::MIN {
             slots[first_slot..].iter().for_each(|slot| self.expire(*slot));
         }
         Ok(())
@@ -297,7 +246,7 @@ impl<V: StateValue> StateTable<V> {
 
     fn expire(&mut self, slot: EntryIndex) {
         let entry = self.working.entries.get(slot);
-        if entry.changed_ms <= self.kind.expired_ms(self.clock_ms) && !entry.value.is_empty() {
+        if entry.changed_ms <= self.encoded.expired_ms() && !entry.value.is_empty() {
             *self.get_mut(slot) = V::default();
         }
     }
@@ -334,24 +283,26 @@ impl<V: StateValue> StateTable<V> {
     /// A loaded value, to change it.
     #[inline]
     pub fn get_mut(&mut self, slot: EntryIndex) -> &mut V {
+        debug_assert!(self.is_in_batch, "a slot is used after its batch");
         let entry = self.working.entries.get_mut(slot);
         if !entry.is_open {
             self.working.open.push(slot);
         }
-        (entry.is_open, entry.is_dirty, entry.changed_ms) = (true, true, self.clock_ms);
+        (entry.is_open, entry.is_dirty, entry.changed_ms) = (true, true, self.encoded.clock_ms);
         &mut entry.value
     }
 
     /// Ends a batch: slots are void afterwards.
     pub fn end_batch(&mut self) -> Result<(), StateError> {
+        self.is_in_batch = false;
         if self.expires() {
             // Faster than keys come, or expired ones would pile up on the disk.
-            self.store.sweep(2 * self.working.open.len())?;
+            self.encoded.store.sweep(2 * self.working.open.len())?;
         }
         // Over a disk, the store's segments have the other half.
-        let budget = self.store.memory_bytes_max().map(|bytes| bytes / 2);
-        let measures_all = budget.is_some() || self.backend.memory.measures_batch();
-        self.working.close(&mut self.store, measures_all);
+        let budget = self.encoded.store.memory_bytes_max().map(|bytes| bytes / 2);
+        let measures_all = budget.is_some() || self.encoded.backend.memory.measures_batch();
+        self.working.close(&mut self.encoded.store, measures_all);
         let bytes_max = budget.unwrap_or(self.working_bytes_max);
         if self.working.bytes.saturating_sub(self.working.hot.bytes_in_use()) <= bytes_max {
             return Ok(());
@@ -368,14 +319,17 @@ impl<V: StateValue> StateTable<V> {
 
     fn evict(&mut self, kept_bytes_max: usize) -> Result<(), StateError> {
         self.has_all_keys = false;
-        self.working
-            .evict(&mut self.store, self.backend.groups, kept_bytes_max)
+        self.working.evict(
+            &mut self.encoded.store,
+            self.encoded.backend.groups,
+            kept_bytes_max,
+        )
     }
 
     /// The earliest time at which a value may be due.
     #[must_use]
     pub fn next_due_ms(&self) -> Option<i64> {
-        self.store.next_due_ms()
+        self.encoded.store.next_due_ms()
     }
 
     /// Whether [`Self::load_due`] has work.
@@ -389,7 +343,7 @@ impl<V: StateValue> StateTable<V> {
     pub fn load_due(&mut self, time_ms: i64) -> Result<Vec<EntryIndex>, StateError> {
         let (mut keys, mut times) = (KeyBatch::default(), Vec::new());
         while times.len() < BATCH_ROWS / 4
-            && let Some((due_ms, key)) = self.store.pop_timer(time_ms)?
+            && let Some((due_ms, key)) = self.encoded.store.pop_timer(time_ms)?
         {
             keys.push(&key);
             times.push(due_ms);
@@ -409,51 +363,10 @@ impl<V: StateValue> StateTable<V> {
         Ok(due)
     }
 
-    /// Captures the table between two batches. It takes time in proportion to what has changed since the last capture.
-    pub fn capture(&mut self) -> Result<KeyedCapture, StateError> {
-        // Their copies are about to be resident, and must not count twice.
-        self.backend.memory.set_large_value_bytes(0);
-        let checkpoints = &self.backend.checkpoints;
-        self.store.confirm(checkpoints.completed());
-        self.store.listings.lock().aborted(checkpoints.aborted());
-        self.working.close(&mut self.store, false);
-        self.working.flush(&mut self.store, self.backend.groups)?;
-        let mark = BarrierMark {
-            checkpoint: checkpoints.capturing(),
-            expired_ms: self.kind.expired_ms(self.clock_ms),
-        };
-        let store = self.store.freeze(mark)?;
-        let before_ms = std::mem::replace(&mut self.captured_ms, self.ticked_ms);
-        Ok(KeyedCapture::Table(Box::new(TableCapture {
-            elapsed_ms: self
-                .ticked_ms
-                .zip(before_ms)
-                .map_or(0, |(now, before)| now.saturating_sub(before)),
-            ..self.capture_of(store)
-        })))
-    }
-
-    fn capture_of(&self, store: FrozenStore) -> TableCapture {
-        TableCapture {
-            name: self.kind.name,
-            groups: self.backend.groups,
-            checkpoint: self.backend.checkpoints.capturing(),
-            clock_ms: self.clock_ms,
-            expired_ms: self.kind.expired_ms(self.clock_ms),
-            elapsed_ms: 0,
-            timers_from_ms: self.store.next_due_ms(),
-            due_of: self.kind.due_of,
-            own: None,
-            store,
-            listings: self.store.listings.lock().clone(),
-            table_listings: self.store.listings.clone(),
-        }
-    }
-
     /// Begins to read all values of a table that was just restored.
     pub fn scan(&mut self) -> Result<TableScan, StateError> {
-        let store = self.store.share()?;
-        Ok(TableScan::new(self.capture_of(store)))
+        let store = self.encoded.store.share()?;
+        Ok(TableScan::new(self.encoded.capture_of(store)))
     }
 
     /// The next key of a scan with its value.
@@ -467,22 +380,56 @@ impl<V: StateValue> StateTable<V> {
         self.working.layouts.upgrade(&mut value, version)?;
         Ok(Some((key, value)))
     }
+}
 
-    /// Restores what a table of the same name has captured, with either backend.
-    pub fn restore(&mut self, state: RestoredState<'_>) -> Result<(), StateError> {
+impl<V: StateValue> KeyedState for StateTable<V> {
+    fn maintain(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+        self.encoded.tick(now_ms);
+        if !self.is_in_batch {
+            let table = &mut self.encoded;
+            table.store.expire(table.expired_ms());
+            table.maintain(now_ms)?;
+            if table.kind.ttl_ms.is_some() && table.clock_ms - self.swept_ms >= SWEEP_EVERY.as_millis() as i64
+            {
+                self.swept_ms = table.clock_ms;
+                table.store.sweep(BATCH_ROWS)?;
+            }
+            self.shrink(now_ms)?;
+        }
+        Ok(if self.encoded.store.needs_maintenance() {
+            Some(MAINTAIN_EVERY)
+        } else if self.expires() {
+            Some(SWEEP_EVERY)
+        } else {
+            self.may_shrink().then_some(UNUSED_AFTER)
+        })
+    }
+
+    fn capture(&mut self) -> Result<KeyedCapture, StateError> {
+        debug_assert!(!self.is_in_batch, "a barrier passes inside a batch");
+        let table = &mut self.encoded;
+        // Their copies are about to be resident, and must not count twice.
+        table.backend.memory.set_large_value_bytes(0);
+        table.settle_last_capture();
+        self.working.close(&mut table.store, false);
+        self.working.flush(&mut table.store, table.backend.groups)?;
+        table.capture(table.expired_ms()).map(KeyedCapture::Table)
+    }
+
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), StateError> {
+        debug_assert_eq!(self.working.bytes, 0, "only an empty table is restored");
         self.has_all_keys = false;
-        self.clock_ms = restore::restore(&mut self.store, &self.kind, &self.backend, state)?;
+        self.encoded.clock_ms = restore::restore(&mut self.encoded, state)?;
         Ok(())
     }
 }
 
-/// The store stays for the job's next attempt. Freeing millions of values would hold that attempt up.
+/// Freeing millions of values would hold up the job's next attempt.
 impl<V: StateValue> Drop for StateTable<V> {
     fn drop(&mut self) {
         let working = std::mem::take(&mut self.working);
         let bytes = working.bytes;
-        free_in_background(DiscardedSet(working), bytes);
-        restore::retain(&mut self.store, &self.backend);
+        free_in_background(Box::new(DiscardedSet(working)), bytes);
     }
 }
 

@@ -102,7 +102,7 @@ impl Subject {
             ..StateBackend::of(&Configuration::new(), GROUPS).unwrap()
         };
         let mut table = StateTable::new("values", &backend, ttl_ms).unwrap();
-        table.tick(0);
+        table.encoded.tick(0);
         Self {
             table,
             backend,
@@ -163,8 +163,7 @@ impl Subject {
     fn wait(&mut self, millis: u64) {
         self.now_ms += millis;
         self.model.clock_ms += self.ttl_ms.map_or(0, |_| millis as i64);
-        self.table.tick(self.now_ms);
-        self.table.run_maintenance().unwrap();
+        self.table.maintain(self.now_ms).unwrap();
     }
 
     /// `meanwhile` runs between the barrier and the writing.
@@ -208,7 +207,7 @@ impl Subject {
             self.backend.retained = Some(Arc::<RetainedState>::default());
         }
         self.table = StateTable::new("values", &self.backend, self.ttl_ms)?;
-        self.table.tick(self.now_ms);
+        self.table.encoded.tick(self.now_ms);
         self.model = Model::default();
         let Some((checkpoint, written, model)) = &self.completed else {
             return Ok(());
@@ -431,7 +430,7 @@ fn damage_that_shows_during_a_lazy_load_fails_the_next_restore_at_once() {
     let path = subject.runs()[0].object.as_ref().unwrap().path.clone();
     subject.objects.flip_bit(&path, 100);
     subject.restart(false).unwrap();
-    let error = subject.table.run_maintenance().unwrap_err().to_string();
+    let error = subject.table.maintain(subject.now_ms).unwrap_err().to_string();
     assert!(error.contains(&path) && error.contains("checksum"), "{error}");
     assert_eq!(subject.restart(true).unwrap_err().to_string(), error);
 }

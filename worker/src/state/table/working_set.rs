@@ -100,6 +100,17 @@ impl EncodedChanges {
     }
 }
 
+/// Sorts slots with their positions into the order of records. It is not generic, because each copy of a sort is large.
+fn sort_changed<'a>(order: &mut [(u64, EntryIndex)], key_of: &dyn Fn(EntryIndex) -> &'a SmallBytes) {
+    order.sort_unstable_by_key(|(position, _)| *position);
+    for same in order
+        .chunk_by_mut(|a, b| a.0 == b.0)
+        .filter(|same| same.len() > 1)
+    {
+        same.sort_unstable_by_key(|(_, slot)| key_of(*slot));
+    }
+}
+
 /// When an encoded value is due.
 pub(super) fn due_of<V: StateValue>(value: &[u8]) -> Result<Option<i64>, StateError> {
     let mut entry = CachedEntry::<V>::default();
@@ -249,6 +260,7 @@ impl<V: StateValue> WorkingSet<V> {
 
     /// Writes the changed values to the store, between batches.
     pub fn flush(&mut self, store: &mut RecordStore, groups: u32) -> Result<(), StateError> {
+        debug_assert!(self.open.is_empty(), "changes are written inside a batch");
         let order = self.take_dirty(groups);
         let mut encoded = EncodedChanges::default();
         for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
@@ -285,13 +297,7 @@ impl<V: StateValue> WorkingSet<V> {
                 }
             }
         }
-        order.sort_unstable_by_key(|(position, _)| *position);
-        for same in order
-            .chunk_by_mut(|a, b| a.0 == b.0)
-            .filter(|same| same.len() > 1)
-        {
-            same.sort_unstable_by_key(|(_, slot)| &self.entries.get(*slot).key);
-        }
+        sort_changed(&mut order, &|slot| &self.entries.get(slot).key);
         order
     }
 

@@ -28,19 +28,18 @@ use crate::aggregates::{AggregateArgument, AggregateCall, Direction, Retractable
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::RowDecoder;
 use crate::operators::unknown_retractions::UnknownRetractions;
-use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
+use crate::operators::{Collector, Operator, OperatorError};
 use crate::state::table::scan::TableScan;
 use crate::state::table::{EntryIndex, SmallBytes, StateTable};
-use crate::state::{RestoredState, StateError};
+use crate::state::{KeyedState, StateError};
 use arrow::datatypes::SchemaRef;
-use holdfast_common::CheckpointId;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{FiringSchedule, WindowAggregateSpec};
 use holdfast_dataflow::rows::RowBatch;
 use output::Firings;
 use state::{FiringKey, FiringWindow};
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -284,6 +283,10 @@ impl FiringWindows {
 }
 
 impl Operator for FiringWindows {
+    fn state(&mut self) -> Option<&mut dyn KeyedState> {
+        Some(&mut self.table)
+    }
+
     fn on_rows(
         &mut self,
         _input: usize,
@@ -299,11 +302,9 @@ impl Operator for FiringWindows {
         Ok(())
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {
         self.time.on_clock(now_ms);
         self.now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
-        let tick = self.table.tick(now_ms);
-        self.table.run_maintenance()?;
         if let Some(mut scan) = self.restored.take() {
             self.restore_timers(&mut scan)?;
             self.restored = Some(scan).filter(|scan| !scan.is_done());
@@ -317,7 +318,7 @@ impl Operator for FiringWindows {
             .or(timer_ms)
             .map(|left_ms| Duration::from_millis(left_ms.max(1).unsigned_abs()));
         let end = self.time.wait(|| self.table.next_due_ms());
-        Ok(Readiness::Ready([tick, delay, end].into_iter().flatten().min()))
+        Ok(delay.into_iter().chain(end).min())
     }
 
     fn has_more(&self) -> bool {
@@ -348,16 +349,16 @@ impl Operator for FiringWindows {
         self.time.watermark_ms
     }
 
-    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        Ok(OperatorSnapshot {
-            operator: self.time.ahead.encode(),
-            ..OperatorSnapshot::of(self.table.capture())?
-        })
+    fn before_capture(&mut self) -> Result<Vec<u8>, StateError> {
+        Ok(self.time.ahead.encode())
     }
 
-    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
-        self.time.restore(state.watermark_ms, &state.reached);
-        self.table.restore(state)?;
+    fn after_restore(
+        &mut self,
+        watermark_ms: i64,
+        reached: &BTreeMap<u32, i64>,
+    ) -> Result<(), OperatorError> {
+        self.time.restore(watermark_ms, reached);
         let late_delay_ms = self.firing.late.map(|late| late.delay_ms);
         let has_delay = self.firing.early_delay_ms.max(late_delay_ms) > Some(0);
         self.restored = has_delay.then(|| self.table.scan()).transpose()?;

@@ -20,7 +20,7 @@ use super::bounds::WindowBounds;
 use super::pane::{self, ByGroup, Pane};
 use super::stored::{ChunkLabel, StoredPanes};
 use crate::aggregates::AggregateCall;
-use crate::state::{KeyedCapture, RestoredState, StateBackend, StateError};
+use crate::state::{KeyedCapture, KeyedState, RestoredState, StateBackend, StateError};
 use holdfast_common::features::INCREMENTAL_RUNS;
 use holdfast_common::inject::{self, bugs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -278,22 +278,6 @@ impl Panes {
         Ok(())
     }
 
-    /// Does some background maintenance, and reports the state's memory. Returns when it wants the next call.
-    pub fn run_maintenance(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
-        let has_waited = now_ms.abs_diff(self.measured_ms) >= MEASURE_EVERY.as_millis() as u64;
-        if !self.is_measured && (has_waited || self.memory.len() <= PANES_MEASURED_ALWAYS) {
-            self.measured_ms = now_ms;
-            self.measure();
-        }
-        let Some(stored) = &mut self.stored else {
-            return Ok(None);
-        };
-        let again = stored.table.run_maintenance(now_ms)?;
-        let bytes = self.bytes + stored.table.bytes();
-        self.memory_bytes.store(bytes as u64, Ordering::Relaxed);
-        Ok(again.or((!self.is_measured).then_some(MEASURE_EVERY)))
-    }
-
     /// Forgets the earliest pane.
     pub fn forget_first(&mut self) {
         if let Some((start_ms, _)) = self.memory.pop_first() {
@@ -304,10 +288,28 @@ impl Panes {
             self.is_measured = false;
         }
     }
+}
+
+impl KeyedState for Panes {
+    /// Does some background maintenance, and reports the state's memory. Returns when it wants the next call.
+    fn maintain(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+        let has_waited = now_ms.abs_diff(self.measured_ms) >= MEASURE_EVERY.as_millis() as u64;
+        if !self.is_measured && (has_waited || self.memory.len() <= PANES_MEASURED_ALWAYS) {
+            self.measured_ms = now_ms;
+            self.measure();
+        }
+        let Some(stored) = &mut self.stored else {
+            return Ok(None);
+        };
+        let again = stored.table.maintain(now_ms)?;
+        let bytes = self.bytes + stored.table.bytes();
+        self.memory_bytes.store(bytes as u64, Ordering::Relaxed);
+        Ok(again.or((!self.is_measured).then_some(MEASURE_EVERY)))
+    }
 
     /// Captures all panes. Small state takes a time that depends on the number of panes alone, and large state one in
     /// proportion to what has changed.
-    pub fn capture(&mut self) -> Result<KeyedCapture, StateError> {
+    fn capture(&mut self) -> Result<KeyedCapture, StateError> {
         let bytes = self.measure();
         let is_large = self
             .inline_bytes_max
@@ -336,7 +338,7 @@ impl Panes {
     }
 
     /// Restores a checkpoint. Runs are loaded lazily, and chunks at once.
-    pub fn restore(&mut self, mut state: RestoredState<'_>) -> Result<(), StateError> {
+    fn restore(&mut self, mut state: RestoredState<'_>) -> Result<(), StateError> {
         let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
         if let Some(stored) = &mut self.stored {
             stored.restore(&mut state)?;
