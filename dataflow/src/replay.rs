@@ -4,7 +4,7 @@
 use crate::connector::{ConnectorRegistry, Replay};
 use crate::expr::{CurrentWatermark, ExprRef, RuntimeContext};
 use crate::graph::{JobGraph, OperatorNode};
-use crate::operator::OperatorSpec;
+use crate::operator::{DependsOn, OperatorSpec};
 use holdfast_common::clock::{Clock, Random};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,8 @@ pub fn obstacles(graph: &JobGraph, registry: &dyn ConnectorRegistry, rewind: &Re
 
 /// Why an operator may compute something else from the same rows.
 fn non_determinism(node: &OperatorNode) -> Option<String> {
-    if matches!(node.spec, OperatorSpec::LookupJoin(_)) {
+    let semantics = node.spec.semantics();
+    if semantics.depends_on == DependsOn::ExternalTable {
         return Some("the table that it looks up may have changed".to_owned());
     }
     let properties = node.spec.properties();
@@ -67,7 +68,7 @@ fn non_determinism(node: &OperatorNode) -> Option<String> {
     if inputs.any(|input| input.ttl_ms.is_some()) {
         return Some("its state expires by the clock".to_owned());
     }
-    first_non_deterministic(properties.expressions().into_iter())
+    first_non_deterministic(semantics.expressions.into_iter())
 }
 
 /// Stands in for the clock and for randomness where an expression is only asked whether it needs them.

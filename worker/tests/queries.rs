@@ -173,3 +173,18 @@ fn a_mini_batch_ends_by_size_by_time_and_at_a_barrier() {
     assert_eq!(sums.rows("1 1"), "");
     assert_eq!(sums.restore_after(0), "-U 1 8, +U 1 9");
 }
+
+/// An update relies on this when it fills such an operator again.
+#[test]
+fn an_updating_over_orders_ties_alike_however_they_arrive() {
+    let result = |input: &str| {
+        let script = format!(
+            "CREATE TABLE t (k INT, v INT) ROWS('{input}');
+             SELECT v, LAG(v) OVER w, SUM(v) OVER w FROM t WINDOW w AS (ORDER BY k)"
+        );
+        rows(&script, 0, &[MEMORY], None).unwrap()
+    };
+    for input in ["1 1, 1 2, 1 3", "1 3, 1 2, 1 1", "1 2, 1 3, 1 1"] {
+        assert_eq!(result(input), ["1 null 6", "2 1 6", "3 2 6"], "{input}");
+    }
+}

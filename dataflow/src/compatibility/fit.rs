@@ -3,7 +3,7 @@
 use super::lineage::{InputRoute, PartIndexes, TracedOperator, TracedPlan};
 use super::matching::{Decisions, StartState};
 use super::{PathDescription, StateDescription, table};
-use crate::operator::{JoinKind, OperatorSpec};
+use crate::operator::{ChangelogRole, JoinKind, StateReuse};
 
 /// What the two have in common, given that they have the same form and the same keys.
 #[derive(Debug, Clone, Default)]
@@ -91,8 +91,9 @@ pub(super) fn fit(
         )];
         return identity.continues(stored.table.as_ref()?).then_some(fit);
     }
+    let semantics = spec.semantics();
     // ChangelogNormalize retracts the rows that it has stored, whatever values the input has.
-    let needs_whole_retractions = !matches!(spec, OperatorSpec::Normalize(_));
+    let needs_whole_retractions = !matches!(semantics.changelog, ChangelogRole::Normalizes { .. });
     for (routes, input) in own.routes.iter().zip(&stored.inputs) {
         let pairing = pair(routes, &input.paths, decisions, true);
         let pairs = || {
@@ -138,7 +139,7 @@ pub(super) fn fit(
         }
         fit.layout.push(layout);
     }
-    if let OperatorSpec::Join(join) = spec
+    if let StateReuse::Joined(join) = semantics.reuse
         && plan.condition(index, &fit.layout) != stored.condition
     {
         fit.has_same_rows = false;
@@ -149,8 +150,7 @@ pub(super) fn fit(
                 .or(Some("its rows were joined with a different condition"));
         }
     }
-    // Its state holds the rows as they came, so it suits any condition.
-    if matches!(spec, OperatorSpec::TemporalJoin(_)) {
+    if matches!(semantics.reuse, StateReuse::Unjoined(_)) {
         fit.has_same_rows &= plan.condition(index, &fit.layout) == stored.condition;
     }
     Some(fit)

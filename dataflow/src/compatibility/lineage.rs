@@ -12,7 +12,7 @@ use crate::expr::{ExprRef, Term};
 use crate::graph::{JobGraph, OperatorNode};
 use crate::identity::type_text;
 use crate::operator::{
-    AggregateFunction, AggregateSpec, CalcSpec, JoinSpec, OperatorSpec, StateShape, TemporalJoinSpec, list,
+    AggregateFunction, AggregateSpec, CalcSpec, OperatorSpec, StateReuse, StateShape, list,
 };
 use arrow::datatypes::{Schema, SchemaRef};
 use sha2::{Digest, Sha256};
@@ -88,6 +88,7 @@ impl TracedOperator {
 }
 
 /// Rows on their way.
+#[derive(Default)]
 pub struct TracedStream {
     origin: usize,
     branch: Option<usize>,
@@ -180,8 +181,8 @@ impl<'a> TracedPlan<'a> {
         let mut traced = TracedOperator {
             details: StateDescription {
                 form: node.form.clone(),
-                pane_ms: match &node.operator.spec {
-                    OperatorSpec::WindowAggregate(window) => window.pane_ms(),
+                pane_ms: match node.operator.spec.semantics().reuse {
+                    StateReuse::Windows { pane_ms } => pane_ms,
                     _ => None,
                 },
                 ttl_ms: shape.inputs.iter().map(|input| input.ttl_ms).collect(),
@@ -230,17 +231,17 @@ impl<'a> TracedPlan<'a> {
     /// [`StateDescription::condition`] of an operator that has this layout.
     pub fn condition(&self, index: usize, layout: &PartIndexes) -> String {
         let node = &self.nodes[index];
+        let of_pairs = match node.operator.spec.semantics().reuse {
+            StateReuse::Joined(join) => join.condition.as_ref(),
+            StateReuse::Unjoined(condition) => condition,
+            StateReuse::ByShape | StateReuse::Fills | StateReuse::Windows { .. } => None,
+        };
         let condition = match &node.operator.spec {
-            OperatorSpec::Join(JoinSpec { condition, .. })
-            | OperatorSpec::TemporalJoin(TemporalJoinSpec { condition, .. }) => {
-                let pair = node.named_parts(layout, false).concat();
-                condition.as_ref().map(|condition| evaluate(condition, &pair))
-            }
             OperatorSpec::Source(source) => {
                 let watermark = source.watermark.as_ref();
                 watermark.and_then(|watermark| node.output(layout, false).into_iter().nth(watermark.column))
             }
-            _ => None,
+            _ => of_pairs.map(|condition| evaluate(condition, &node.named_parts(layout, false).concat())),
         };
         condition.map(|condition| condition.id).unwrap_or_default()
     }
@@ -268,10 +269,7 @@ impl<'a> TracedPlan<'a> {
             .collect();
         for flow in &mut flows {
             flow.branch = flow.branch.or((!node.is_chained).then_some(index));
-            node.operator
-                .spec
-                .properties()
-                .trace_rows(flow, &node.operator.schema);
+            node.operator.spec.properties().trace(flow, &node.operator.schema);
         }
         flows
     }
@@ -350,8 +348,13 @@ impl TracedNode<'_> {
 
     /// The columns that an origin emits.
     fn output(&self, layout: &PartIndexes, is_kept: bool) -> Vec<ValueLineage> {
-        let stored = self.named_parts(layout, is_kept).concat();
-        let mut columns = self.operator.spec.properties().trace_output(stored);
+        let mut stream = TracedStream {
+            columns: self.named_parts(layout, is_kept).concat(),
+            ..TracedStream::default()
+        };
+        let properties = self.operator.spec.properties();
+        properties.trace(&mut stream, &self.operator.schema);
+        let mut columns = stream.columns;
         columns.truncate(self.operator.schema.fields().len());
         columns.iter_mut().for_each(|column| column.label.clear());
         columns
@@ -388,6 +391,13 @@ impl ValueLineage {
 }
 
 impl TracedStream {
+    /// Appends the remaining columns of `output`, which a stateful operator computes itself.
+    pub(crate) fn append_own(&mut self, output: &Schema) {
+        let added = 0..output.fields().len().saturating_sub(self.columns.len());
+        self.columns
+            .extend(added.map(|index| ValueLineage::own(format!("added {index}"))));
+    }
+
     pub(crate) fn column(&self, index: usize) -> ValueLineage {
         self.columns.get(index).cloned().unwrap_or_default()
     }

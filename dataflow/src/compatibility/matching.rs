@@ -7,7 +7,7 @@ use super::fit::{StateFit, fit};
 use super::lineage::{InputRoute, PartIndexes, TracedOperator, TracedPlan};
 use super::{JobDescription, StateMapping, StateReport, outcome};
 use crate::graph::JobGraph;
-use crate::operator::OperatorSpec;
+use crate::operator::{ChangelogRole, DependsOn, OperatorSpec, StateReuse};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -253,8 +253,8 @@ impl Matcher<'_> {
     /// Whether the origin of a route can emit all its rows again, and to this route alone.
     pub(super) fn can_fill(&self, route: &InputRoute) -> bool {
         matches!(
-            self.plan.nodes[route.path.from].operator.spec,
-            OperatorSpec::GroupAggregate(_)
+            self.plan.nodes[route.path.from].operator.spec.semantics().reuse,
+            StateReuse::Fills
         ) && self.start_of(route) == StartState::Kept
             && !self.shared_branches.contains(&(route.path.from, route.branch))
     }
@@ -287,16 +287,14 @@ impl Matcher<'_> {
             },
             ..OperatorDecision::empty(traced)
         };
-        let spec = &self.plan.nodes[index].operator.spec;
-        // Of rows that tie, a Top-N may choose others when they come in another order, and OVER gives them other results.
-        let is_repeatable = !matches!(spec, OperatorSpec::Rank(rank) if !rank.numbered && rank.last > 1)
-            && !matches!(spec, OperatorSpec::OverAggregate(_) | OperatorSpec::BatchSort(_));
+        let semantics = self.plan.nodes[index].operator.spec.semantics();
+        let is_repeatable = semantics.depends_on == DependsOn::Rows;
         if let Some((stored, fit)) = former.filter(|(_, fit)| is_whole && fit.has_same_rows && is_repeatable)
         {
             (decision.stored, decision.layout) = (Some(stored), fit.layout.clone());
         }
         // A materializer passes unknown retractions on, and its sink reports the consequence.
-        decision.is_loss = misses_retracted && !matches!(spec, OperatorSpec::Materialize(_));
+        decision.is_loss = misses_retracted && !matches!(semantics.changelog, ChangelogRole::Materializes(_));
         let consequence = match (decision.is_loss, is_partial) {
             (true, _) => Some("it will get retractions of rows that it has not seen"),
             (false, true) => Some("it sees only the rows that come from now on"),

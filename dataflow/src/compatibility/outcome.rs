@@ -2,7 +2,7 @@
 
 use super::matching::{Comparison, Matcher, OperatorDecision, StartState};
 use super::{OperatorDescription, OperatorMapping, PartsMapping, StateEntry, StateOutcome};
-use crate::operator::OperatorSpec;
+use crate::operator::{ChangelogRole, OperatorSpec};
 use std::collections::BTreeSet;
 
 pub(super) fn comparison(matcher: &Matcher<'_>, is_drained: bool) -> Comparison {
@@ -102,7 +102,10 @@ fn entries(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> 
         return entries;
     }
     // It is the only copy of a table whose snapshot is not read again.
-    let is_table_copy = matches!(operator.spec, OperatorSpec::Normalize(_));
+    let is_table_copy = matches!(
+        operator.spec.semantics().changelog,
+        ChangelogRole::Normalizes { .. }
+    );
     let inputs = decision.traced.details.inputs.iter().zip(&decision.layout);
     for (part, stored) in inputs.flat_map(|(input, layout)| input.parts.iter().zip(layout)) {
         let entry = StateEntry {

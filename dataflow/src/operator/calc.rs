@@ -1,6 +1,7 @@
 //! Filter and projection. A row keeps its kind.
 
-use super::{ExplainContext, OperatorProperties};
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
+use super::{ExplainContext, OperatorProperties, StateShape, StateSignature};
 use crate::compatibility::lineage::{TracedStream, evaluate, project};
 use crate::expr::ExprRef;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -67,7 +68,7 @@ impl OperatorProperties for CalcSpec {
         format!("Calc {}", self.clauses(context))
     }
 
-    fn trace_rows(&self, stream: &mut TracedStream, _output: &Schema) {
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
         let input = std::mem::take(&mut stream.columns);
         stream
             .conditions
@@ -75,10 +76,29 @@ impl OperatorProperties for CalcSpec {
         stream.columns = project(self, input);
     }
 
-    fn expressions(&self) -> Vec<&ExprRef> {
-        self.filter
-            .iter()
-            .chain(self.projection.iter().flatten())
-            .collect()
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
+        None
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        None
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Projects,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: self
+                .filter
+                .iter()
+                .chain(self.projection.iter().flatten())
+                .collect(),
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! Window aggregation with early or late firing (`table.exec.emit.*`). A window's result may be updated.
 
+use super::semantics::{ChangelogRole, DependsOn, ResultKey, Semantics, StateReuse};
 use super::{ExplainContext, OperatorProperties, StateShape, StateSignature, WindowAggregateSpec, length};
-use crate::compatibility::lineage::ValueLineage;
-use arrow::datatypes::SchemaRef;
+use crate::compatibility::lineage::TracedStream;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// A window aggregation that emits more often than at the end of a window.
 #[derive(Debug, Clone)]
@@ -82,11 +83,24 @@ impl OperatorProperties for FiringWindowSpec {
         })
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        self.aggregate.trace_output(stored)
-    }
-
     fn changes(&self, _input_changes: bool) -> bool {
         true
+    }
+
+    fn trace(&self, stream: &mut TracedStream, output: &Schema) {
+        self.aggregate.trace(stream, output);
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: self.aggregate.event_time(self.firing.allowed_lateness_ms()),
+            changelog: ChangelogRole::Updates {
+                key: ResultKey::Window(self.aggregate.keys.len(), &self.aggregate.output),
+                retracts: self.aggregate.retracts,
+            },
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

@@ -1,12 +1,13 @@
 //! `GROUP BY` without a window, and `DISTINCT`. A group is emitted with its first row, updated whenever a result changes, and
 //! deleted with its last row.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, ResultKey, Semantics, StateReuse};
 use super::{
     AggregateSpec, ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, aggregate,
     length, list, name, names, numbers, ttl, when,
 };
-use crate::compatibility::lineage::ValueLineage;
-use arrow::datatypes::SchemaRef;
+use crate::compatibility::lineage::{TracedStream, ValueLineage};
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// Aggregation per key. The output has the keys, then the aggregates.
 #[derive(Debug, Clone)]
@@ -92,10 +93,21 @@ impl OperatorProperties for GroupAggregateSpec {
         })
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        (0..self.keys.len())
-            .map(ValueLineage::key)
-            .chain(stored)
-            .collect()
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        let keys = (0..self.keys.len()).map(ValueLineage::key);
+        stream.columns.splice(..0, keys);
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Updates {
+                key: ResultKey::Group(self.keys.len()),
+                retracts: self.retracts,
+            },
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::Fills,
+            expressions: Vec::new(),
+        }
     }
 }

@@ -1,13 +1,15 @@
 //! Joins of two inputs. Regular joins keep their rows and retract results; interval and window joins expire their rows and
 //! are append-only.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, length, list, names,
     numbers, ttl, types,
 };
+use crate::compatibility::lineage::TracedStream;
 use crate::expr::ExprRef;
 use crate::zone::Zone;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// A join. Both in-edges are hashed by their keys; with none, the vertex has parallelism 1.
 ///
@@ -103,6 +105,20 @@ pub enum JoinTime {
         /// The clocks that the windows go by.
         zone: Zone,
     },
+}
+
+impl JoinTime {
+    /// How long after its time a row of the left (0) or right (1) side is forgotten.
+    #[must_use]
+    #[inline]
+    pub fn kept_ms(self, side: usize) -> i64 {
+        match self {
+            // One more, since rows of the watermark's own time may still come.
+            Self::Interval { lower_ms, .. } if side == 0 => 1i64.saturating_sub(lower_ms),
+            Self::Interval { upper_ms, .. } => upper_ms.saturating_add(1),
+            Self::Window { .. } => 0,
+        }
+    }
 }
 
 impl JoinSpec {
@@ -251,7 +267,21 @@ impl OperatorProperties for JoinSpec {
         })
     }
 
-    fn expressions(&self) -> Vec<&ExprRef> {
-        self.condition.iter().collect()
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: match self.time {
+                None | Some(JoinTime::Interval { columns: None, .. }) => EventTimeRole::Ignores,
+                Some(JoinTime::Window { .. }) => EventTimeRole::ClosesAssignedWindows,
+                Some(interval) => EventTimeRole::CleansUp {
+                    watermark_delay_ms: interval.kept_ms(0).max(interval.kept_ms(1)).max(0),
+                },
+            },
+            changelog: ChangelogRole::Joins(self),
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::Joined(self),
+            expressions: self.condition.iter().collect(),
+        }
     }
 }

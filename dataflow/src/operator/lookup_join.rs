@@ -1,11 +1,12 @@
 //! `JOIN … FOR SYSTEM_TIME AS OF` processing time: each row asks a table as it is now. A row keeps its kind.
 
-use super::{ExplainContext, OperatorProperties, names, numbers};
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
+use super::{ExplainContext, OperatorProperties, StateShape, StateSignature, names, numbers};
 use crate::compatibility::lineage::{TracedStream, ValueLineage, derive, digest, evaluate};
 use crate::compatibility::table::TableIdentity;
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// A lookup join. The output has the input's columns, then the table's physical ones.
 #[derive(Debug, Clone)]
@@ -57,7 +58,7 @@ impl OperatorProperties for LookupJoinSpec {
         )
     }
 
-    fn trace_rows(&self, stream: &mut TracedStream, _output: &Schema) {
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
         let name = |index: &usize| self.table.schema.field(*index).name().as_str();
         let identity = TableIdentity::of(&self.table);
         let locations = identity.locations.iter().map(String::as_str);
@@ -74,5 +75,27 @@ impl OperatorProperties for LookupJoinSpec {
             .iter()
             .map(|condition| evaluate(condition, &stream.columns).id);
         stream.conditions.extend(condition);
+    }
+
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
+        None
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        None
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Enriches { is_outer: self.outer },
+            depends_on: DependsOn::ExternalTable,
+            reuse: StateReuse::ByShape,
+            expressions: self.condition.iter().collect(),
+        }
     }
 }

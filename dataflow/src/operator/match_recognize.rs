@@ -1,12 +1,13 @@
 //! `MATCH_RECOGNIZE`: finds runs of consecutive rows of a key that fit a pattern, and emits one row for each.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     AggregateFunction, AggregateSpec, ExplainContext, InputShape, OperatorProperties, SortKey, StateShape,
     StateSignature, all, length, list, name, names, numbers, types, when,
 };
-use crate::compatibility::lineage::ValueLineage;
+use crate::compatibility::lineage::{TracedStream, ValueLineage};
 use crate::expr::ExprRef;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// The variables of one pattern at most: the operator keeps one bit for each.
 pub const PATTERN_VARIABLES_MAX: usize = 128;
@@ -382,7 +383,12 @@ impl OperatorProperties for MatchSpec {
         Some(StateShape::of_rows(self.state_parameters(), input))
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
+    fn changes(&self, _input_changes: bool) -> bool {
+        false
+    }
+
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        let stored = &stream.columns;
         let id = |column: &usize| stored.get(*column).map_or("", |value| &value.id).to_owned();
         let lineage = |term: &MatchTerm| match term {
             MatchTerm::Row(position, column) => {
@@ -397,10 +403,10 @@ impl OperatorProperties for MatchSpec {
             ),
             MatchTerm::Time => "match time".to_owned(),
         };
-        self.output.iter().map(lineage).map(ValueLineage::own).collect()
+        stream.columns = self.output.iter().map(lineage).map(ValueLineage::own).collect();
     }
 
-    fn expressions(&self) -> Vec<&ExprRef> {
+    fn semantics(&self) -> Semantics<'_> {
         let batched = || {
             self.pattern
                 .iter()
@@ -414,10 +420,12 @@ impl OperatorProperties for MatchSpec {
             MatchTerm::Row(..) | MatchTerm::Time => &[],
         });
         let conditions = batched().map(|condition| &condition.expr);
-        conditions.chain(arguments).chain(&self.row_values).collect()
-    }
-
-    fn changes(&self, _input_changes: bool) -> bool {
-        false
+        Semantics {
+            event_time: EventTimeRole::DropsReached.unless(self.time_column.is_none()),
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::ArrivalOrder,
+            reuse: StateReuse::ByShape,
+            expressions: conditions.chain(arguments).chain(&self.row_values).collect(),
+        }
     }
 }

@@ -9,6 +9,7 @@ mod lookup_join;
 mod match_recognize;
 mod over;
 mod rank;
+mod semantics;
 mod session_assign;
 mod sink;
 mod sort;
@@ -33,6 +34,7 @@ pub use match_recognize::{
 };
 pub use over::{FrameUnit, OverAggregateSpec, OverFrame, OverFunction, OverWindowSpec, UpdatingOverSpec};
 pub use rank::{RankEmit, RankSpec, SortKey};
+pub use semantics::{ChangelogRole, DependsOn, EventTimeRole, ResultKey, Semantics, StateReuse};
 pub use session_assign::SessionAssignSpec;
 pub use sort::{BatchSortSpec, SortOutput, TemporalSortSpec};
 pub use source::{SourceSpec, WatermarkSpec};
@@ -44,8 +46,7 @@ pub use window::WindowKind;
 pub use window_aggregate::{WindowAggregateSpec, WindowOutput};
 pub use window_assign::WindowAssignSpec;
 
-use crate::compatibility::lineage::{TracedStream, ValueLineage};
-use crate::expr::ExprRef;
+use crate::compatibility::lineage::TracedStream;
 use crate::graph::TableSpec;
 use crate::identity::type_text;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
@@ -117,6 +118,12 @@ operator_specs! {
 }
 
 impl OperatorSpec {
+    /// See [`OperatorProperties::semantics`].
+    #[must_use]
+    pub fn semantics(&self) -> Semantics<'_> {
+        self.properties().semantics()
+    }
+
     /// Whether a restored job cannot go on without what the operator kept. A sink's output is committed before.
     #[must_use]
     pub fn is_stateful(&self) -> bool {
@@ -124,7 +131,7 @@ impl OperatorSpec {
     }
 }
 
-/// What follows from an operator's specification.
+/// What follows from an operator's specification. No method has a default, so that a new operator cannot overlook one.
 pub trait OperatorProperties {
     /// The beginning of its uid, like `window-aggregate`. Never changes.
     fn kind(&self) -> &'static str;
@@ -141,35 +148,20 @@ pub trait OperatorProperties {
 
     /// Identifies its state; `None` if it is stateless. Checkpoints store it, so state whose signature has changed is found
     /// only by uid.
-    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
-        None
-    }
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<StateSignature>;
 
     /// What it stores, so that an update can decide whether the state is kept. `Some` exactly if it has a signature.
-    fn state_shape(&self) -> Option<StateShape<'_>> {
-        None
-    }
+    fn state_shape(&self) -> Option<StateShape<'_>>;
 
-    /// For an operator with state: the lineage of its output columns, given that of the columns or aggregates that it
-    /// stores. Surplus columns are ignored.
-    fn trace_output(&self, mut stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        // A rank appends its row number, and a session its three window columns.
-        stored.extend((0..3).map(|index| ValueLineage::own(format!("added {index}"))));
-        stored
-    }
+    /// Changes a lineage into that of its `output`. A stateless operator gets that of its input, and one with state that of
+    /// the columns or aggregates that it stores, of which surplus ones are ignored.
+    fn trace(&self, stream: &mut TracedStream, output: &Schema);
 
-    /// For a stateless operator: changes the lineage of its input into that of its `output`.
-    fn trace_rows(&self, _stream: &mut TracedStream, _output: &Schema) {}
-
-    /// The expressions that it evaluates, so that a replay can find the non-deterministic ones.
-    fn expressions(&self) -> Vec<&ExprRef> {
-        Vec::new()
-    }
+    /// How it treats event time, retractions and updates of the job.
+    fn semantics(&self) -> Semantics<'_>;
 
     /// Whether it emits retractions, given whether any of its inputs does.
-    fn changes(&self, input_changes: bool) -> bool {
-        input_changes
-    }
+    fn changes(&self, input_changes: bool) -> bool;
 }
 
 /// What [`OperatorProperties::explain`] needs beside the specification.

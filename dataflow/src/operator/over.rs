@@ -1,11 +1,12 @@
 //! Functions with `OVER`: each row gets results that are computed from the rows around it in its partition.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     AggregateSpec, ExplainContext, InputShape, OperatorProperties, SortKey, StateShape, StateSignature, all,
     list, name, names, numbers, ttl, type_of, types, when,
 };
-use crate::compatibility::lineage::ValueLineage;
-use arrow::datatypes::SchemaRef;
+use crate::compatibility::lineage::{TracedStream, ValueLineage};
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// One window and its calls. The output has the input's columns, then one for each call.
 #[derive(Debug, Clone)]
@@ -254,8 +255,22 @@ impl OperatorProperties for OverAggregateSpec {
         Some(StateShape::of_rows(self.window.state_parameters(), input))
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        self.window.trace_output(stored)
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        stream.columns = self.window.trace_output(std::mem::take(&mut stream.columns));
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::OrdersRows.unless(self.time_column().is_none()),
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::ArrivalOrder,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }
 
@@ -308,7 +323,18 @@ impl OperatorProperties for UpdatingOverSpec {
         Some(StateShape::of_rows(parameters, input))
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        self.window.trace_output(stored)
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        stream.columns = self.window.trace_output(std::mem::take(&mut stream.columns));
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::ByValue,
+            // Rows that tie are in the order of their values.
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! `ROW_NUMBER()` with a bound: top-N, the first or last row of each key, the same per window, and `ORDER BY … LIMIT`.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, ResultKey, Semantics, StateReuse};
 use super::{
     ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, list, name, names,
     numbers, ttl, type_of, types, when,
 };
+use crate::compatibility::lineage::TracedStream;
 use crate::zone::Zone;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// Top-N and deduplication: the rows of each key whose rank is within two bounds. The output has the input's columns, then
 /// optionally the row number.
@@ -177,5 +179,33 @@ impl OperatorProperties for RankSpec {
 
     fn state_shape(&self) -> Option<StateShape<'_>> {
         Some(StateShape::of_rows(self.state_parameters(), self.input_shape()))
+    }
+
+    fn trace(&self, stream: &mut TracedStream, output: &Schema) {
+        stream.append_own(output);
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: match self.emit {
+                RankEmit::Changes => EventTimeRole::Ignores,
+                RankEmit::AtWindowEnd { .. } => EventTimeRole::ClosesAssignedWindows,
+                RankEmit::FirstInTime { .. } => EventTimeRole::DropsBehind,
+            },
+            changelog: ChangelogRole::Updates {
+                key: ResultKey::Rank {
+                    keys: &self.keys,
+                    is_numbered: self.numbered,
+                    is_single: self.first == self.last,
+                },
+                retracts: self.retracts,
+            },
+            depends_on: match self.numbered || self.last <= 1 {
+                true => DependsOn::Rows,
+                false => DependsOn::ArrivalOrder,
+            },
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

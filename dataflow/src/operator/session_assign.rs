@@ -1,11 +1,13 @@
 //! The window table function `SESSION` without an aggregation. It keeps each row until its session has ended.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, WindowKind, all, name, names,
     numbers, types, window,
 };
+use crate::compatibility::lineage::TracedStream;
 use crate::zone::Zone;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// `SESSION` without aggregation. The input only inserts.
 #[derive(Debug, Clone)]
@@ -86,5 +88,24 @@ impl OperatorProperties for SessionAssignSpec {
             window::state_parameters(kind, self.zone, self.processing_time),
             InputShape::windowed(&self.keys, self.time_column, self.processing_time),
         ))
+    }
+
+    fn trace(&self, stream: &mut TracedStream, output: &Schema) {
+        stream.append_own(output);
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        let sessions = EventTimeRole::ClosesWindows {
+            kind: WindowKind::Session { gap_ms: self.gap_ms },
+            zone: self.zone,
+            allowed_lateness_ms: 0,
+        };
+        Semantics {
+            event_time: sessions.unless(self.processing_time),
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

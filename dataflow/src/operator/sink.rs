@@ -1,8 +1,10 @@
 //! The properties of a sink operator.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature};
+use crate::compatibility::lineage::TracedStream;
 use crate::graph::TableSpec;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 impl TableSpec {
     /// The table in the text of an operator that reads or writes it.
@@ -41,5 +43,26 @@ impl OperatorProperties for TableSpec {
             self.connector.clone(),
             InputShape::keyed(&self.primary_key, None),
         ))
+    }
+
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        let trigger = self.options.get("sink.partition-commit.trigger");
+        let is_by_event_time = trigger.is_some_and(|trigger| trigger.eq_ignore_ascii_case("partition-time"));
+        let commits = EventTimeRole::CleansUp {
+            watermark_delay_ms: 0,
+        };
+        Semantics {
+            event_time: commits.unless(!is_by_event_time),
+            changelog: ChangelogRole::Writes(self),
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

@@ -1,11 +1,12 @@
 //! `ORDER BY`: of a stream by its event time, and of a batch by anything.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     ExplainContext, InputShape, OperatorProperties, OverWindowSpec, SortKey, StateShape, StateSignature, all,
     list, name, names, numbers, type_of, types, when,
 };
-use crate::compatibility::lineage::ValueLineage;
-use arrow::datatypes::SchemaRef;
+use crate::compatibility::lineage::TracedStream;
+use arrow::datatypes::{Schema, SchemaRef};
 
 fn signature(kind: &str, inputs: &[SchemaRef], parameters: &str) -> StateSignature {
     StateSignature {
@@ -62,6 +63,22 @@ impl OperatorProperties for TemporalSortSpec {
             ..InputShape::default()
         };
         Some(StateShape::of_rows(self.described(|_| String::new()), input))
+    }
+
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::OrdersRows,
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }
 
@@ -170,10 +187,19 @@ impl OperatorProperties for BatchSortSpec {
         Some(StateShape::of_rows(self.parameters(), input))
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        match &self.output {
-            SortOutput::Over(window) => window.trace_output(stored),
-            _ => stored,
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        if let SortOutput::Over(window) = &self.output {
+            stream.columns = window.trace_output(std::mem::take(&mut stream.columns));
+        }
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::ArrivalOrder,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
         }
     }
 }

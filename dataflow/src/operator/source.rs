@@ -1,11 +1,12 @@
 //! The specification of a source: its physical columns, its computed columns, and its watermark.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{CalcSpec, ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, name};
-use crate::compatibility::lineage::{ValueLineage, project};
+use crate::compatibility::lineage::{TracedStream, project};
 use crate::compatibility::table::source_form;
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 use std::fmt::Write;
 
 /// A source table: physical columns, then computed ones, then the watermark, generated per split.
@@ -93,19 +94,25 @@ impl OperatorProperties for SourceSpec {
         ))
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
-        match &self.computed {
-            Some(computed) => project(computed, stored),
-            None => stored,
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        if let Some(computed) = &self.computed {
+            stream.columns = project(computed, std::mem::take(&mut stream.columns));
         }
     }
 
-    fn expressions(&self) -> Vec<&ExprRef> {
+    fn semantics(&self) -> Semantics<'_> {
         let watermark = self.watermark.iter().map(|watermark| &watermark.expression);
-        self.computed
-            .iter()
-            .flat_map(CalcSpec::expressions)
-            .chain(watermark)
-            .collect()
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Reads(&self.table),
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: self
+                .computed
+                .iter()
+                .flat_map(|calc| calc.semantics().expressions)
+                .chain(watermark)
+                .collect(),
+        }
     }
 }

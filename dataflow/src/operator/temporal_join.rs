@@ -1,11 +1,13 @@
 //! The event-time temporal join: `FOR SYSTEM_TIME AS OF` a time attribute of the left input.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, list, name, names,
     numbers, ttl, types,
 };
+use crate::compatibility::lineage::TracedStream;
 use crate::expr::ExprRef;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// Joins each left row with the version of its key that was valid at the row's time. Both in-edges are hashed by their keys.
 ///
@@ -106,11 +108,21 @@ impl OperatorProperties for TemporalJoinSpec {
         })
     }
 
-    fn expressions(&self) -> Vec<&ExprRef> {
-        self.condition.iter().collect()
-    }
-
     fn changes(&self, input_changes: bool) -> bool {
         input_changes && self.retracts
+    }
+
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::CleansUp {
+                watermark_delay_ms: 0,
+            },
+            changelog: ChangelogRole::JoinsVersions,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::Unjoined(self.condition.as_ref()),
+            expressions: self.condition.iter().collect(),
+        }
     }
 }

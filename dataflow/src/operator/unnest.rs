@@ -1,8 +1,9 @@
 //! `UNNEST`: a row for each element of an array or entry of a map. It has the kind of the row that it comes from.
 
-use super::{ExplainContext, OperatorProperties, name, numbers, when};
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
+use super::{ExplainContext, OperatorProperties, StateShape, StateSignature, name, numbers, when};
 use crate::compatibility::lineage::{TracedStream, derive};
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// The output has the kept columns, then those of the element, then optionally its ordinality.
 #[derive(Debug, Clone)]
@@ -48,9 +49,31 @@ impl OperatorProperties for UnnestSpec {
         self.line(&name(context.inputs, self.column))
     }
 
-    fn trace_rows(&self, stream: &mut TracedStream, output: &Schema) {
+    fn trace(&self, stream: &mut TracedStream, output: &Schema) {
         let elements = derive(&format!("UNNEST {}", self.outer), &[stream.column(self.column)]);
         stream.columns = self.kept.iter().map(|index| stream.column(*index)).collect();
         stream.append_derived(elements, output);
+    }
+
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
+        None
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        None
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Expands,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! Operators that convert between upserts and retract changelogs. All emit their input's columns, and their input edges are
 //! hashed by their keys.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, all, names, numbers, ttl,
     types,
 };
-use arrow::datatypes::SchemaRef;
+use crate::compatibility::lineage::TracedStream;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// Keeps the last row of each key, so that an update or a deletion can name it.
 #[derive(Debug, Clone)]
@@ -69,6 +71,22 @@ impl OperatorProperties for RecallSpec {
             InputShape::keyed(&self.keys, self.ttl_ms),
         ))
     }
+
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Recalls(&self.keys),
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
+    }
 }
 
 impl OperatorProperties for NormalizeSpec {
@@ -106,6 +124,25 @@ impl OperatorProperties for NormalizeSpec {
             InputShape::keyed(&self.keys, self.ttl_ms),
         ))
     }
+
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Normalizes {
+                keys: &self.keys,
+                ttl_ms: self.ttl_ms,
+            },
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
+    }
 }
 
 impl OperatorProperties for MaterializeSpec {
@@ -142,6 +179,22 @@ impl OperatorProperties for MaterializeSpec {
             String::new(),
             InputShape::keyed(&self.keys, self.ttl_ms),
         ))
+    }
+
+    fn trace(&self, _stream: &mut TracedStream, _output: &Schema) {}
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::Ignores,
+            changelog: ChangelogRole::Materializes(&self.keys),
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }
 

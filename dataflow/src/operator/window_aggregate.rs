@@ -1,12 +1,13 @@
 //! Aggregation per key and window. Each result is emitted once.
 
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
 use super::{
     AggregateSpec, ExplainContext, InputShape, OperatorProperties, StateShape, StateSignature, WindowKind,
     aggregate, list, name, names, numbers, when, window,
 };
-use crate::compatibility::lineage::ValueLineage;
+use crate::compatibility::lineage::{TracedStream, ValueLineage};
 use crate::zone::Zone;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// Aggregation per key and window.
 #[derive(Debug, Clone)]
@@ -56,6 +57,15 @@ fn output_text(output: WindowOutput) -> String {
 }
 
 impl WindowAggregateSpec {
+    pub(super) fn event_time(&self, allowed_lateness_ms: i64) -> EventTimeRole {
+        let role = EventTimeRole::ClosesWindows {
+            kind: self.kind,
+            zone: self.zone,
+            allowed_lateness_ms,
+        };
+        role.unless(self.processing_time)
+    }
+
     /// The length of its panes; `None` if it keeps its windows key by key, as sessions and retractions require.
     #[must_use]
     pub fn pane_ms(&self) -> Option<i64> {
@@ -149,7 +159,8 @@ impl OperatorProperties for WindowAggregateSpec {
         })
     }
 
-    fn trace_output(&self, stored: Vec<ValueLineage>) -> Vec<ValueLineage> {
+    fn trace(&self, stream: &mut TracedStream, _output: &Schema) {
+        let stored = &stream.columns;
         let column = |output: &WindowOutput| match *output {
             WindowOutput::Key(index) => ValueLineage::key(index),
             WindowOutput::Start => ValueLineage::own("start".to_owned()),
@@ -157,6 +168,18 @@ impl OperatorProperties for WindowAggregateSpec {
             WindowOutput::Time => ValueLineage::own("time".to_owned()),
             WindowOutput::Aggregate(index) => stored.get(index).cloned().unwrap_or_default(),
         };
-        self.output.iter().map(column).collect()
+        stream.columns = self.output.iter().map(column).collect();
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: self.event_time(0),
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::Windows {
+                pane_ms: self.pane_ms(),
+            },
+            expressions: Vec::new(),
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! A window table function without an aggregation.
 
-use super::{ExplainContext, OperatorProperties, WindowKind, name, window};
+use super::semantics::{ChangelogRole, DependsOn, EventTimeRole, Semantics, StateReuse};
+use super::{ExplainContext, OperatorProperties, StateShape, StateSignature, WindowKind, name, window};
 use crate::compatibility::lineage::{TracedStream, derive};
 use crate::zone::Zone;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Schema, SchemaRef};
 
 /// Window table function without aggregation.
 #[derive(Debug, Clone)]
@@ -38,11 +39,33 @@ impl OperatorProperties for WindowAssignSpec {
         format!("WindowAssign {}", window::explain(self.kind, self.zone, &time))
     }
 
-    fn trace_rows(&self, stream: &mut TracedStream, output: &Schema) {
+    fn trace(&self, stream: &mut TracedStream, output: &Schema) {
         let windows = derive(
             &window::text(self.kind, self.zone),
             &[stream.column(self.time_column)],
         );
         stream.append_derived(windows, output);
+    }
+
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<StateSignature> {
+        None
+    }
+
+    fn state_shape(&self) -> Option<StateShape<'_>> {
+        None
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+
+    fn semantics(&self) -> Semantics<'_> {
+        Semantics {
+            event_time: EventTimeRole::AssignsWindows(self.kind, self.zone),
+            changelog: ChangelogRole::ByValue,
+            depends_on: DependsOn::Rows,
+            reuse: StateReuse::ByShape,
+            expressions: Vec::new(),
+        }
     }
 }

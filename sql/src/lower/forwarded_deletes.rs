@@ -4,14 +4,15 @@
 //! sink with that key then comes from the deleted row, and no aggregate sees a retraction of what was never emitted.
 
 use super::dag::{Dag, Exchange};
-use super::retractions::OperatorLineage;
+use super::retractions::{OperatorLineage, role};
 use crate::columns::ColumnResolver;
 use crate::level::PlanLevel;
 use crate::plan::is_injective;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::operator::{ForwardedDeletes, OperatorSpec};
+use holdfast_dataflow::operator::ChangelogRole::*;
+use holdfast_dataflow::operator::{ForwardedDeletes, OperatorSpec, ResultKey};
 use holdfast_functions::BoundFunction;
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ struct ForwardingSide {
 /// Sets `forwards_deletes` in the joins before all sinks for which `takes_upserts` is true.
 pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool, level: PlanLevel) {
     for id in 0..dag.nodes.len() {
-        let OperatorSpec::Sink(table) = &dag.nodes[id].spec else {
+        let Writes(table) = role(&dag.nodes[id]) else {
             continue;
         };
         if table.primary_key.is_empty() || !takes_upserts(table) {
@@ -54,9 +55,9 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>, level: PlanLevel) -> Optio
         let unique_by = |unique: &[usize]| unique.iter().all(|column| key.contains(column));
         is_only_reader &= dag.consumers(id) == 1;
         inputs = &node.inputs;
-        match &node.spec {
-            OperatorSpec::Materialize(_) | OperatorSpec::Recall(_) => {}
-            OperatorSpec::Calc(_) if let OperatorLineage::Calc { columns, .. } = dag.lineage(id) => {
+        match role(node) {
+            Materializes(_) | Recalls(_) => {}
+            Projects if let OperatorLineage::Calc { columns, .. } = dag.lineage(id) => {
                 pads &= !rejects_nulls(columns, &key);
                 let schema = DFSchema::try_from(Arc::clone(input_schema()?)).ok()?;
                 let input = ColumnResolver::new(&schema);
@@ -65,7 +66,7 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>, level: PlanLevel) -> Optio
                     .map(|column| copied_column(&columns[*column], &input, level));
                 key = copied.collect::<Option<_>>()?;
             }
-            OperatorSpec::Join(join) if join.time.is_none() => {
+            Joins(join) if join.time.is_none() => {
                 let Exchange::Sides { left_inputs, .. } = node.exchange else {
                     return None;
                 };
@@ -84,20 +85,37 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>, level: PlanLevel) -> Optio
                     deletes,
                 }));
             }
-            OperatorSpec::Source(source) => {
-                let table = &source.table;
+            Reads(table) => {
                 let column = |key: &usize| node.schema.index_of(table.schema.field(*key).name()).ok();
                 let unique: Vec<usize> = table.primary_key.iter().map(column).collect::<Option<_>>()?;
                 return (!unique.is_empty() && unique_by(&unique)).then_some(sides);
             }
-            OperatorSpec::Normalize(spec) => return unique_by(&spec.keys).then_some(sides),
-            OperatorSpec::Rank(spec) if spec.first == spec.last => {
-                return unique_by(&spec.keys).then_some(sides);
+            Normalizes { keys, .. } => return unique_by(keys).then_some(sides),
+            Updates {
+                key:
+                    ResultKey::Rank {
+                        keys,
+                        is_single: true,
+                        ..
+                    },
+                ..
+            } => {
+                return unique_by(keys).then_some(sides);
             }
-            OperatorSpec::GroupAggregate(spec) => {
-                return unique_by(&(0..spec.keys.len()).collect::<Vec<_>>()).then_some(sides);
+            Updates {
+                key: ResultKey::Group(count),
+                ..
+            } => {
+                return unique_by(&(0..count).collect::<Vec<_>>()).then_some(sides);
             }
-            _ => return None,
+            ByValue
+            | Projects
+            | Enriches { .. }
+            | Expands
+            | Updates { .. }
+            | Joins(_)
+            | JoinsVersions
+            | Writes(_) => return None,
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::plan::UpsertKey;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::connector::Changelog;
-use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::operator::ChangelogRole::*;
+use holdfast_dataflow::operator::{ChangelogRole, OperatorSpec, ResultKey};
 use holdfast_dataflow::retractions::{CalcByKey, InexactRetractions, RepeatedRows, RetractionRule};
 use std::sync::Arc;
 
@@ -75,6 +76,10 @@ struct RetractionNeeds {
     takes_unknown: bool,
 }
 
+pub(super) fn role(node: &DagNode) -> ChangelogRole<'_> {
+    node.spec.semantics().changelog
+}
+
 /// The rule of each operator of the graph.
 pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
     let mut changes: Vec<ChangelogTraits> = Vec::with_capacity(dag.nodes.len());
@@ -104,10 +109,9 @@ pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
         } else if dag.update_cause(&dag.nodes[id].inputs).is_some() {
             let rule = rule_of(dag, id, &changes, needs)?;
             dag.set_retractions(id, rule);
-        } else if matches!(
-            dag.nodes[id].spec,
-            OperatorSpec::GroupAggregate(_) | OperatorSpec::Rank(_)
-        ) && drops_update_before(dag, id, &changes)
+        } else if let Updates { key, .. } = role(&dag.nodes[id])
+            && !matches!(key, ResultKey::Window(..))
+            && drops_update_before(dag, id, &changes)
         {
             dag.set_retractions(id, RetractionRule::OmitUpdateBefore);
         }
@@ -117,9 +121,9 @@ pub(super) fn choose_rules(dag: &mut Dag, level: PlanLevel) -> Result<()> {
 
 /// Whether every `-U` of an operator reaches, through Calcs alone, a sink that ignores it.
 fn drops_update_before(dag: &Dag, id: usize, changes: &[ChangelogTraits]) -> bool {
-    let drops = |consumer: usize| match (&dag.nodes[consumer].spec, dag.lineage(consumer)) {
+    let drops = |consumer: usize| match (role(&dag.nodes[consumer]), dag.lineage(consumer)) {
         _ if dag.nodes[consumer].inputs != [id] => false,
-        (OperatorSpec::Sink(table), OperatorLineage::UpsertSink) => has_key(&changes[id], &table.primary_key),
+        (Writes(table), OperatorLineage::UpsertSink) => has_key(&changes[id], &table.primary_key),
         (_, OperatorLineage::DiscardingSink) => true,
         (_, OperatorLineage::Calc { .. }) => drops_update_before(dag, consumer, changes),
         _ => false,
@@ -132,19 +136,17 @@ fn repeated_rows(dag: &Dag, changes: &[ChangelogTraits]) -> Vec<RepeatedRows> {
     let mut all = vec![RepeatedRows::Harmless; dag.nodes.len()];
     for (id, node) in dag.nodes.iter().enumerate().rev() {
         let downstream = all[id];
-        let here = match &node.spec {
-            OperatorSpec::Sink(_) => RepeatedRows::Harmless,
-            OperatorSpec::Materialize(spec) if has_key(&input_of(node, changes), &spec.keys) => {
-                RepeatedRows::Harmless
-            }
-            OperatorSpec::Normalize(spec) => match spec.ttl_ms {
+        let here = match role(node) {
+            Writes(_) => RepeatedRows::Harmless,
+            Materializes(keys) if has_key(&input_of(node, changes), keys) => RepeatedRows::Harmless,
+            Normalizes { ttl_ms, .. } => match ttl_ms {
                 Some(ttl_ms) if downstream != RepeatedRows::Harmless => {
                     RepeatedRows::CountAfterTtl { ttl_ms }
                 }
                 _ => RepeatedRows::Harmless,
             },
-            OperatorSpec::Recall(_) => downstream,
-            spec if spec.is_stateful() => RepeatedRows::Count,
+            Recalls(_) => downstream,
+            _ if node.spec.is_stateful() => RepeatedRows::Count,
             _ => downstream,
         };
         // A repeated version replaces itself.
@@ -163,8 +165,14 @@ fn feeds_versioned_view(dag: &Dag) -> Vec<bool> {
     for (id, node) in dag.nodes.iter().enumerate().rev() {
         for (index, input) in node.inputs.iter().enumerate() {
             let origin = before_calcs(dag, *input);
-            feeds[origin] |=
-                is_versions(node, index) && matches!(dag.nodes[origin].spec, OperatorSpec::Rank(_));
+            feeds[origin] |= is_versions(node, index)
+                && matches!(
+                    role(&dag.nodes[origin]),
+                    Updates {
+                        key: ResultKey::Rank { .. },
+                        ..
+                    }
+                );
             feeds[*input] |= feeds[id];
         }
     }
@@ -173,7 +181,7 @@ fn feeds_versioned_view(dag: &Dag) -> Vec<bool> {
 
 /// The operator itself, or for a Calc with one input the first one upstream that is something else.
 fn before_calcs(dag: &Dag, mut id: usize) -> usize {
-    while let (OperatorSpec::Calc(_), &[input]) = (&dag.nodes[id].spec, &dag.nodes[id].inputs[..]) {
+    while let (Projects, &[input]) = (role(&dag.nodes[id]), &dag.nodes[id].inputs[..]) {
         id = input;
     }
     id
@@ -181,7 +189,7 @@ fn before_calcs(dag: &Dag, mut id: usize) -> usize {
 
 /// Whether the upstream operator with this index feeds the versioned table of a temporal join.
 fn is_versions(node: &DagNode, index: usize) -> bool {
-    matches!(node.spec, OperatorSpec::TemporalJoin(_)) && node.exchange.of(index).0 == 1
+    matches!(role(node), JoinsVersions) && node.exchange.of(index).0 == 1
 }
 
 /// The changes that reach an operator. Those of a union have no key.
@@ -224,7 +232,7 @@ fn changes_of(
             ..ChangelogTraits::default()
         });
     }
-    Ok(match (&node.spec, dag.lineage(id)) {
+    Ok(match (role(node), dag.lineage(id)) {
         (_, OperatorLineage::Source { key, changelog }) => ChangelogTraits {
             key: (!key.is_empty()).then(|| UpsertKey::at(key, width)),
             inexact: Some(InexactRetractions::Deletes),
@@ -255,56 +263,44 @@ fn changes_of(
                 ..input
             }
         }
-        (OperatorSpec::LookupJoin(spec), _) => ChangelogTraits {
+        (Enriches { is_outer }, _) => ChangelogTraits {
             key: input.key.map(|key| key.widened(width)),
             inexact: Some(InexactRetractions::All),
-            only_updates: input.only_updates && spec.outer,
-            filters_values: !spec.outer,
+            only_updates: input.only_updates && is_outer,
+            filters_values: !is_outer,
             ..input
         },
-        (OperatorSpec::Unnest(_), _) => ChangelogTraits {
+        (Expands, _) => ChangelogTraits {
             deletes_are_final: input.deletes_are_final,
             ..ChangelogTraits::default()
         },
-        (OperatorSpec::Recall(spec), _) if has_key(&input, &spec.keys) => ChangelogTraits {
+        (Recalls(keys), _) if has_key(&input, keys) => ChangelogTraits {
             are_source_rows: false,
             ..input
         },
-        (OperatorSpec::Normalize(spec), _) => ChangelogTraits {
-            key: Some(UpsertKey::at(&spec.keys, width)),
+        (Normalizes { keys, ttl_ms }, _) => ChangelogTraits {
+            key: Some(UpsertKey::at(keys, width)),
             inexact: Some(InexactRetractions::Deletes),
             // It emits `-D` for a `-U` at the end of a batch, and before a row that may have expired.
-            deletes_are_final: !input.are_source_rows && spec.ttl_ms.is_none(),
+            deletes_are_final: !input.are_source_rows && ttl_ms.is_none(),
             ..ChangelogTraits::default()
         },
-        (OperatorSpec::Materialize(spec), _) => ChangelogTraits {
-            key: Some(UpsertKey::at(&spec.keys, width)),
-            only_updates: input.only_updates && has_key(&input, &spec.keys),
+        (Materializes(keys), _) => ChangelogTraits {
+            key: Some(UpsertKey::at(keys, width)),
+            only_updates: input.only_updates && has_key(&input, keys),
             ..ChangelogTraits::default()
         },
-        (OperatorSpec::GroupAggregate(spec), _) => ChangelogTraits {
-            key: Some(UpsertKey::at(&(0..spec.keys.len()).collect::<Vec<_>>(), width)),
-            only_updates: !spec.retracts,
-            ..ChangelogTraits::default()
-        },
-        (OperatorSpec::FiringWindow(spec), _) => ChangelogTraits {
-            key: Some(UpsertKey::of_windows(
-                spec.aggregate.keys.len(),
-                &spec.aggregate.output,
-            )),
-            only_updates: !spec.aggregate.retracts,
-            ..ChangelogTraits::default()
-        },
-        (OperatorSpec::Rank(spec), _) if spec.numbered || spec.first == spec.last => {
-            let mut key = spec.keys.clone();
-            key.extend(spec.numbered.then(|| width - 1));
+        (Updates { key, retracts }, _) => {
+            let key = UpsertKey::of_results(key, width);
             ChangelogTraits {
-                key: Some(UpsertKey::at(&key, width)),
-                only_updates: !spec.retracts,
+                only_updates: key.is_some() && !retracts,
+                key,
                 ..ChangelogTraits::default()
             }
         }
-        _ => ChangelogTraits::default(),
+        (ByValue | Reads(_) | Projects | Recalls(_) | Joins(_) | JoinsVersions | Writes(_), _) => {
+            ChangelogTraits::default()
+        }
     })
 }
 
@@ -326,22 +322,22 @@ fn needs_of(
             ..RetractionNeeds::default()
         }
     };
-    match (&node.spec, dag.lineage(id)) {
-        (OperatorSpec::Sink(table), OperatorLineage::UpsertSink) => ends_at(&table.primary_key),
-        (OperatorSpec::Materialize(spec), _) => ends_at(&spec.keys),
+    match (role(node), dag.lineage(id)) {
+        (Writes(table), OperatorLineage::UpsertSink) => ends_at(&table.primary_key),
+        (Materializes(keys), _) => ends_at(keys),
         (_, OperatorLineage::NormalizeForOtherKey | OperatorLineage::ExpiringNormalize) => {
             RetractionNeeds::default()
         }
-        (OperatorSpec::Normalize(_), _) => RetractionNeeds {
+        (Normalizes { .. }, _) => RetractionNeeds {
             key_only: true,
             ..RetractionNeeds::default()
         },
-        (OperatorSpec::TemporalJoin(_), _) => RetractionNeeds {
+        (JoinsVersions, _) => RetractionNeeds {
             key_only: (0..node.inputs.len())
                 .all(|index| node.inputs[index] != input || is_versions(node, index)),
             ..RetractionNeeds::default()
         },
-        (OperatorSpec::Join(spec), _) => {
+        (Joins(spec), _) => {
             let mut indexes = (0..node.inputs.len()).filter(|index| node.inputs[*index] == input);
             let side = |index: usize| &spec.sides[node.exchange.of(index).0 as usize];
             RetractionNeeds {
@@ -349,27 +345,17 @@ fn needs_of(
                 ..RetractionNeeds::default()
             }
         }
-        (OperatorSpec::Calc(_) | OperatorSpec::LookupJoin(_) | OperatorSpec::Recall(_), _)
-            if changes[id].key.is_some() =>
-        {
-            RetractionNeeds {
-                by_key: downstream.by_key,
-                key_only: downstream.key_only && !changes[id].filters_values,
-                forwards_deletes: downstream.forwards_deletes && picks_columns(dag.lineage(id)),
-                takes_unknown: downstream.takes_unknown,
-            }
-        }
-        (
-            OperatorSpec::Calc(_)
-            | OperatorSpec::LookupJoin(_)
-            | OperatorSpec::Recall(_)
-            | OperatorSpec::Unnest(_),
-            _,
-        ) => RetractionNeeds {
+        (Projects | Enriches { .. } | Recalls(_), _) if changes[id].key.is_some() => RetractionNeeds {
+            by_key: downstream.by_key,
+            key_only: downstream.key_only && !changes[id].filters_values,
+            forwards_deletes: downstream.forwards_deletes && picks_columns(dag.lineage(id)),
+            takes_unknown: downstream.takes_unknown,
+        },
+        (Projects | Enriches { .. } | Recalls(_) | Expands, _) => RetractionNeeds {
             takes_unknown: downstream.takes_unknown,
             ..RetractionNeeds::default()
         },
-        _ => RetractionNeeds::default(),
+        (ByValue | Reads(_) | Updates { .. } | Writes(_), _) => RetractionNeeds::default(),
     }
 }
 
@@ -387,12 +373,12 @@ fn rule_of(
 ) -> Result<RetractionRule> {
     let node = &dag.nodes[id];
     let input = input_of(node, changes);
-    let forwards_deletes = |input: &usize| match &dag.nodes[before_calcs(dag, *input)].spec {
-        OperatorSpec::Join(join) => join.sides.iter().any(|side| side.forwards_deletes.is_some()),
+    let forwards_deletes = |input: &usize| match role(&dag.nodes[before_calcs(dag, *input)]) {
+        Joins(join) => join.sides.iter().any(|side| side.forwards_deletes.is_some()),
         _ => false,
     };
-    let is_recall = |consumer: usize| matches!(dag.nodes[consumer].spec, OperatorSpec::Recall(_));
-    Ok(match (&node.spec, dag.lineage(id)) {
+    let is_recall = |consumer: usize| matches!(role(&dag.nodes[consumer]), Recalls(_));
+    Ok(match (role(node), dag.lineage(id)) {
         (_, OperatorLineage::Calc { filters, pos, .. }) if needs.by_key => {
             let (Some(input_key), Some(key), Some(inexact)) = (&input.key, &changes[id].key, input.inexact)
             else {
@@ -412,26 +398,22 @@ fn rule_of(
                 key_filter,
             })
         }
-        (OperatorSpec::LookupJoin(_), _) if needs.by_key => RetractionRule::LookupByKey,
-        (OperatorSpec::LookupJoin(_), _) if dag.consumer_ids(id).all(is_recall) => {
-            RetractionRule::LookupRecalled
-        }
-        (OperatorSpec::Normalize(_), _) if needs.by_key => RetractionRule::NormalizeByKey {
+        (Enriches { .. }, _) if needs.by_key => RetractionRule::LookupByKey,
+        (Enriches { .. }, _) if dag.consumer_ids(id).all(is_recall) => RetractionRule::LookupRecalled,
+        (Normalizes { .. }, _) if needs.by_key => RetractionRule::NormalizeByKey {
             is_filtered: !needs.key_only,
         },
         (_, OperatorLineage::ExpiringNormalize) => RetractionRule::NormalizeWhileKnown,
         (_, OperatorLineage::NormalizeForOtherKey) if needs.takes_unknown => {
             RetractionRule::NormalizeByKey { is_filtered: true }
         }
-        (OperatorSpec::Normalize(_), _) if needs.forwards_deletes => RetractionRule::NormalizeBeforeJoin,
-        (OperatorSpec::Materialize(spec), _) if has_key(&input, &spec.keys) => {
-            RetractionRule::MaterializeByKey
-        }
-        (OperatorSpec::Materialize(_), _) if input.are_source_rows => RetractionRule::MaterializeSourceRows,
-        (OperatorSpec::Materialize(_), _) if node.inputs.iter().any(forwards_deletes) => {
+        (Normalizes { .. }, _) if needs.forwards_deletes => RetractionRule::NormalizeBeforeJoin,
+        (Materializes(keys), _) if has_key(&input, keys) => RetractionRule::MaterializeByKey,
+        (Materializes(_), _) if input.are_source_rows => RetractionRule::MaterializeSourceRows,
+        (Materializes(_), _) if node.inputs.iter().any(forwards_deletes) => {
             RetractionRule::MaterializePaddedDeletes
         }
-        (OperatorSpec::Sink(table), OperatorLineage::UpsertSink)
+        (Writes(table), OperatorLineage::UpsertSink)
             if !(input.only_updates && has_key(&input, &table.primary_key)) =>
         {
             RetractionRule::SinkDeletes {

@@ -1,5 +1,8 @@
 //! The upsert key of a plan: columns that are unique among the current rows, whose changes keep their order, and whose every
 //! `-U` is followed by a `+U` or a `-D` of the same values. A consumer with that key can skip `-U`.
+//!
+//! The key of a logical plan decides which operators the lowering adds. `lower/retractions.rs` then follows keys through the
+//! finished operators, the added ones included, and also through filters that may leave a `-U` alone.
 
 use crate::columns::ColumnResolver;
 use crate::level::PlanLevel;
@@ -8,7 +11,7 @@ use arrow::datatypes::DataType;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_dataflow::operator::WindowOutput;
+use holdfast_dataflow::operator::{ResultKey, WindowOutput};
 use holdfast_functions::BoundFunction;
 use holdfast_functions::nondeterministic::NonDeterministic;
 
@@ -78,6 +81,18 @@ impl UpsertKey {
         UpsertKey {
             parts: key_count + 1,
             roles: output.iter().map(role).collect(),
+        }
+    }
+
+    /// The key that an operator with `width` columns declares, unless those lack a part of it.
+    pub(crate) fn of_results(key: ResultKey<'_>, width: usize) -> Option<Self> {
+        match key {
+            ResultKey::Group(count) => Some(Self::at(&(0..count).collect::<Vec<_>>(), width)),
+            ResultKey::Window(count, output) => Some(Self::of_windows(count, output)),
+            ResultKey::Rank {
+                keys, is_numbered, ..
+            } if is_numbered => Some(Self::at(&[keys, &[width - 1]].concat(), width)),
+            ResultKey::Rank { keys, is_single, .. } => is_single.then(|| Self::at(keys, width)),
         }
     }
 

@@ -302,6 +302,7 @@ impl TaskBuilder<'_> {
                 operator,
                 history: inherited.history.encode(),
                 watermark,
+                event_time: node.spec.semantics().event_time,
             });
         }
         Ok(StreamTask::new(TaskParts {

@@ -6,7 +6,7 @@ use super::api::VertexRestore;
 use crate::operators::{END_WATERMARK, NO_WATERMARK};
 use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode, Vertex};
-use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::operator::StateReuse;
 
 /// Why a checkpoint cannot restore a vertex. Each variant names the operator and its vertex.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -110,7 +110,7 @@ pub fn adapt(
                 operator.operator.clear();
                 part.input_watermarks_ms.clear();
                 // Every window has fired, but runs may still hold its panes, which new rows of that window would find.
-                if has_ended && matches!(node.spec, OperatorSpec::WindowAggregate(_)) {
+                if has_ended && matches!(node.spec.semantics().reuse, StateReuse::Windows { .. }) {
                     (operator.keyed, operator.objects, operator.table) = Default::default();
                 }
             }

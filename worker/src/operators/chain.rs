@@ -2,12 +2,13 @@
 //! triggers is emitted, so that a large window firing is spread over many steps. The first operator may pause between
 //! batches, so that a barrier can pass.
 
-use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
+use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError};
 use crate::flow::meter::{Meters, Stopwatch};
 use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, Readiness};
 use holdfast_dataflow::expr::CurrentWatermark;
+use holdfast_dataflow::operator::EventTimeRole;
 use holdfast_dataflow::rows::RowBatch;
 use std::time::Duration;
 
@@ -23,6 +24,20 @@ pub struct ChainNode {
     pub history: Vec<u8>,
     /// What `CURRENT_WATERMARK` returns in its expressions.
     pub watermark: CurrentWatermark,
+    /// As its specification declares it.
+    pub event_time: EventTimeRole,
+}
+
+impl ChainNode {
+    /// The watermark that goes on, once all is emitted that the inputs' one has made due.
+    fn output_watermark(&self, input_ms: i64) -> i64 {
+        match self.event_time {
+            EventTimeRole::CleansUp { watermark_delay_ms } if input_ms != END_WATERMARK => {
+                input_ms.saturating_sub(watermark_delay_ms)
+            }
+            _ => input_ms,
+        }
+    }
 }
 
 /// The operators of one task, from first to last.
@@ -226,7 +241,7 @@ impl Chain {
                 .map_err(|e| e.in_operator(&node.label));
         }
         if let Some((at, watermark_ms)) = self.advancing {
-            let before = at.checked_sub(1).map(|before| &self.nodes[before].operator);
+            let before = at.checked_sub(1).map(|before| &self.nodes[before]);
             let watermark_ms = before.map_or(watermark_ms, |before| before.output_watermark(watermark_ms));
             self.advancing = match self.nodes.get_mut(at) {
                 Some(node) => {

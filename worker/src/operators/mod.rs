@@ -130,11 +130,6 @@ pub trait Operator: Send {
         Ok(())
     }
 
-    /// The watermark that goes on, once all is emitted that the inputs' one has made due.
-    fn output_watermark(&self, input_ms: i64) -> i64 {
-        input_ms
-    }
-
     /// Called with the current time before each unit of work. Returns whether the operator accepts rows, and when to poll it
     /// again.
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {

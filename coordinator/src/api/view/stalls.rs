@@ -11,7 +11,7 @@ use holdfast_common::VertexId;
 use holdfast_common::config::format_duration;
 use holdfast_dataflow::descriptor::SplitKind;
 use holdfast_dataflow::graph::{JobGraph, TableSpec, Vertex};
-use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
+use holdfast_dataflow::operator::{EventTimeRole, OperatorSpec, WindowKind};
 use holdfast_dataflow::zone::Zone;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::{EventTimeReport, SlowestSplit, StallCause};
@@ -167,30 +167,15 @@ enum WindowSchedule {
 impl WindowSchedule {
     /// `None` if the operator does not wait for event time.
     fn of(spec: &OperatorSpec) -> Option<Self> {
-        let waits = match spec {
-            OperatorSpec::WindowAggregate(spec) if !spec.processing_time => {
-                return Some(Self::of_windows(spec.kind, spec.zone));
-            }
-            OperatorSpec::FiringWindow(spec) if !spec.aggregate.processing_time => {
-                return Some(Self::of_windows(spec.aggregate.kind, spec.aggregate.zone));
-            }
-            OperatorSpec::TemporalJoin(_) => true,
-            OperatorSpec::SessionAssign(spec) => !spec.processing_time,
-            OperatorSpec::Join(join) => matches!(
-                join.time,
-                Some(JoinTime::Window { .. } | JoinTime::Interval { columns: Some(_), .. })
-            ),
-            OperatorSpec::Rank(rank) => rank.emit != RankEmit::Changes,
-            OperatorSpec::OverAggregate(over) => over.time_column().is_some(),
-            OperatorSpec::TemporalSort(_) => true,
-            OperatorSpec::MatchRecognize(spec) => spec.time_column.is_some(),
-            OperatorSpec::Sink(table) => {
-                let trigger = table.options.get("sink.partition-commit.trigger");
-                trigger.is_some_and(|trigger| trigger.eq_ignore_ascii_case("partition-time"))
-            }
-            _ => false,
-        };
-        waits.then_some(Self::Anytime)
+        match spec.semantics().event_time {
+            EventTimeRole::Ignores | EventTimeRole::AssignsWindows(..) => None,
+            EventTimeRole::ClosesWindows { kind, zone, .. } => Some(Self::of_windows(kind, zone)),
+            EventTimeRole::ClosesAssignedWindows
+            | EventTimeRole::DropsBehind
+            | EventTimeRole::DropsReached
+            | EventTimeRole::OrdersRows
+            | EventTimeRole::CleansUp { .. } => Some(Self::Anytime),
+        }
     }
 
     fn of_windows(kind: WindowKind, zone: Zone) -> Self {

@@ -146,12 +146,7 @@ impl Join {
 
     /// How long after its time a row of a side is forgotten; `None` in a regular join.
     fn kept_ms(&self, side: usize) -> Option<i64> {
-        Some(match self.spec.time? {
-            // One more, since rows of the watermark's own time may still come.
-            JoinTime::Interval { lower_ms, .. } if side == LEFT => 1i64.saturating_sub(lower_ms),
-            JoinTime::Interval { upper_ms, .. } => upper_ms.saturating_add(1),
-            JoinTime::Window { .. } => 0,
-        })
+        self.spec.time.map(|time| time.kept_ms(side))
     }
 
     /// The rows that are not late, with their times.
@@ -271,14 +266,6 @@ impl Operator for Join {
             self.time_ms = self.time_ms.max(watermark_ms);
         }
         Ok(())
-    }
-
-    fn output_watermark(&self, input_ms: i64) -> i64 {
-        if input_ms == END_WATERMARK || self.by_processing_time() {
-            return input_ms;
-        }
-        let kept_ms = self.kept_ms(LEFT).max(self.kept_ms(RIGHT));
-        input_ms.saturating_sub(kept_ms.unwrap_or_default().max(0))
     }
 
     fn on_clock(&mut self, now_ms: u64) -> Result<Option<Duration>, OperatorError> {

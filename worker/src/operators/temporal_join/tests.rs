@@ -97,3 +97,13 @@ fn a_key_keeps_one_version_behind_the_watermark_and_a_deleted_one_keeps_nothing(
     key.prune(40);
     assert!(key.is_empty());
 }
+
+#[test]
+fn whether_a_row_is_late_does_not_depend_on_batches() {
+    for batches in [&["1 100 20", "1 200 5"][..], &["1 100 20, 1 200 5"]] {
+        let mut join = RunningJoin::start("", "append", "LEFT");
+        join.feed("rates", "+U 1 7 0, +U 1 8 10, +U 9 0 100");
+        let emitted: Vec<String> = batches.iter().map(|rows| join.feed("orders", rows)).collect();
+        assert_eq!(emitted.join(", "), "+I 100 8, +I 200 null", "{batches:?}");
+    }
+}

@@ -10,7 +10,8 @@
 
 use super::bounds::WindowBounds;
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_dataflow::operator::{FiringWindowSpec, JoinTime, OperatorSpec, RankEmit, WindowKind};
+use holdfast_dataflow::operator::{EventTimeRole, WindowKind};
+use holdfast_dataflow::zone::Zone;
 use std::time::Duration;
 
 /// Rows of a batch up to which `CURRENT_WATERMARK` follows every row. A source that falls behind reads larger batches, and then
@@ -25,7 +26,7 @@ pub struct WindowEnds {
     has_sessions: bool,
     /// A deduplication by event time drops every row behind the watermark.
     has_deduplication: bool,
-    /// `OVER` and `ORDER BY` judge a row behind the watermark by what that watermark has made them emit.
+    /// See [`EventTimeRole::OrdersRows`].
     has_time_order: bool,
     /// An expression calls `CURRENT_WATERMARK`.
     reads_watermark: bool,
@@ -46,66 +47,54 @@ impl WindowEnds {
     /// Of all windows of a job that drop late rows, whichever source they read: an announcement too many costs little.
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
-        let specs = || {
-            graph
-                .vertices
-                .iter()
-                .flat_map(|vertex| &vertex.chain)
-                .map(|node| &node.spec)
-        };
-        // These get rows that carry their windows.
-        let drops_assigned = specs().any(|spec| match spec {
-            OperatorSpec::Join(join) => matches!(join.time, Some(JoinTime::Window { .. })),
-            OperatorSpec::Rank(rank) => matches!(rank.emit, RankEmit::AtWindowEnd { .. }),
-            _ => false,
-        });
+        let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
+        let all: Vec<_> = nodes.map(|node| node.spec.semantics()).collect();
+        let roles = || all.iter().map(|semantics| semantics.event_time);
+        let closes_assigned = roles().any(|role| matches!(role, EventTimeRole::ClosesAssignedWindows));
+        let mut expressions = all.iter().flat_map(|semantics| &semantics.expressions);
         let mut ends = Self {
-            has_deduplication: specs().any(
-                |spec| matches!(spec, OperatorSpec::Rank(rank) if matches!(rank.emit, RankEmit::FirstInTime { .. })),
-            ),
-            has_time_order: specs().any(|spec| match spec {
-                OperatorSpec::OverAggregate(over) => over.time_column().is_some(),
-                other => matches!(other, OperatorSpec::TemporalSort(_)),
-            }),
-            reads_watermark: specs()
-                .flat_map(|spec| spec.properties().expressions())
-                .any(|expr| expr.reads_watermark()),
+            reads_watermark: expressions.any(|expr| expr.reads_watermark()),
             ..Self::default()
         };
-        for spec in specs() {
-            let (kind, zone) = match spec {
-                OperatorSpec::FiringWindow(FiringWindowSpec { aggregate, firing })
-                    if !aggregate.processing_time =>
-                {
-                    let windows =
-                        WindowBounds::new(aggregate.kind).map(|windows| windows.in_zone(aggregate.zone));
-                    let expiries = windows.map(|windows| windows.shifted(firing.allowed_lateness_ms()));
-                    ends.regular.extend(expiries.ok());
-                    (aggregate.kind, aggregate.zone)
-                }
-                OperatorSpec::WindowAggregate(spec) if !spec.processing_time => (spec.kind, spec.zone),
-                OperatorSpec::WindowAssign(spec) if drops_assigned => (spec.kind, spec.zone),
-                OperatorSpec::SessionAssign(spec) if !spec.processing_time => {
-                    (WindowKind::Session { gap_ms: spec.gap_ms }, spec.zone)
-                }
-                _ => continue,
-            };
-            ends.has_sessions |= matches!(kind, WindowKind::Session { .. });
-            // Windows that cannot be made are refused where their operator is built.
-            if let Ok(windows) = WindowBounds::new(kind).map(|windows| windows.in_zone(zone))
-                && !ends.regular.iter().any(|known| known.same_ends(&windows))
-            {
-                ends.regular.push(windows);
+        let mut drops_reached = false;
+        for role in roles() {
+            match role {
+                EventTimeRole::ClosesWindows {
+                    kind,
+                    zone,
+                    allowed_lateness_ms,
+                } => ends.add(kind, zone, allowed_lateness_ms),
+                EventTimeRole::AssignsWindows(kind, zone) if closes_assigned => ends.add(kind, zone, 0),
+                EventTimeRole::DropsBehind => ends.has_deduplication = true,
+                EventTimeRole::DropsReached => drops_reached = true,
+                EventTimeRole::OrdersRows => ends.has_time_order = true,
+                EventTimeRole::Ignores
+                | EventTimeRole::AssignsWindows(..)
+                | EventTimeRole::ClosesAssignedWindows
+                | EventTimeRole::CleansUp { .. } => {}
             }
         }
         if ends.has_sessions {
             // Windows of a millisecond group what sessions have emitted, which is never late.
             ends.regular.retain(|windows| windows.size_ms > 1);
         }
-        // A pattern drops every row that the watermark has reached, so it needs the same announcements as sessions.
-        ends.has_sessions |= specs()
-            .any(|spec| matches!(spec, OperatorSpec::MatchRecognize(spec) if spec.time_column.is_some()));
+        // Such an operator needs the same announcements as sessions.
+        ends.has_sessions |= drops_reached;
         ends
+    }
+
+    fn add(&mut self, kind: WindowKind, zone: Zone, allowed_lateness_ms: i64) {
+        self.has_sessions |= matches!(kind, WindowKind::Session { .. });
+        // Windows that cannot be made are refused where their operator is built.
+        let Ok(windows) = WindowBounds::new(kind).map(|windows| windows.in_zone(zone)) else {
+            return;
+        };
+        if allowed_lateness_ms != 0 {
+            self.regular.push(windows.shifted(allowed_lateness_ms));
+        }
+        if !self.regular.iter().any(|known| known.same_ends(&windows)) {
+            self.regular.push(windows);
+        }
     }
 
     /// The same for a source with this `pipeline.auto-watermark-interval`.
