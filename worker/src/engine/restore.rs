@@ -190,14 +190,14 @@ impl<'a> VertexState<'a> {
     /// An operator's history, with this edit. Every subtask computes the same one.
     ///
     /// # Errors
-    /// If the stored one is damaged.
+    /// If the stored one is corrupt.
     pub fn history(&self, uid: &'a str, edit: &OperatorMapping) -> Result<StateHistory, EngineError> {
         let stored = self
             .operators(uid)
             .next()
             .map_or(&[][..], |operator| &operator.history);
         let mut history = StateHistory::decode(stored).map_err(|error| {
-            EngineError::StateMismatch(format!("the history of its updates is damaged: {error}"))
+            EngineError::StateMismatch(format!("the history of its updates is corrupt: {error}"))
         })?;
         let clock_ms = |operator: &OperatorState| match &operator.table {
             Some(table) => Some(table.clock_ms),
@@ -252,7 +252,7 @@ impl<'a> VertexState<'a> {
     /// Event time that each key group of `range` had reached at an operator.
     ///
     /// # Errors
-    /// If the operator's own record of it is damaged.
+    /// If the operator's own record of it is corrupt.
     pub fn reached(
         &self,
         uid: &'a str,

@@ -320,7 +320,7 @@ impl PeerConnection {
                 return match usize::try_from(bytes).is_ok_and(|b| credit.give(b)) {
                     true => Ok(()),
                     false => Err(FrameError::Damaged(format!(
-                        "more credit for channel {channel} than was used"
+                        "protocol error on channel {channel}: the receiver's credit exceeds the bytes sent"
                     ))),
                 };
             }

@@ -130,7 +130,7 @@ pub enum FrameError {
     #[error("the connection failed: {0}")]
     Io(#[from] std::io::Error),
     /// The bytes are not what was sent, or not of this protocol.
-    #[error("a frame is damaged: {0}")]
+    #[error("a frame is corrupt: {0}")]
     Damaged(String),
 }
 

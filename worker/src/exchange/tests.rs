@@ -262,7 +262,7 @@ fn a_damaged_frame_fails_the_task() {
         stream.write_all(&frame).await.unwrap();
         let reason = failure(&receiver.task).await;
         assert!(
-            reason.contains("damaged") && reason.contains("the-sender:1"),
+            reason.contains("corrupt") && reason.contains("the-sender:1"),
             "{reason}"
         );
         assert!(receiver.inbox.is_empty());

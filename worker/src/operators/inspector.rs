@@ -50,7 +50,7 @@ impl StateInspector {
         let inspector = state_inspector(kind).ok_or_else(unknown)?;
         if state.inputs.len() != inspector.input_count {
             return Err(StateError::Corrupt(
-                "the operator's description is damaged".to_owned(),
+                "the operator's description is corrupt".to_owned(),
             ));
         }
         Ok(inspector)
@@ -102,7 +102,7 @@ pub fn stored_fields(kind: &str, state: &StateDescription) -> Result<Vec<Field>,
 /// Reads the key groups of `backend`.
 ///
 /// # Errors
-/// If the state is damaged, or the storage fails.
+/// If the state is corrupt, or the storage fails.
 pub fn stored_rows(
     kind: &str,
     state: &StateDescription,

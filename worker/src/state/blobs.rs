@@ -89,7 +89,7 @@ pub struct BlobTable {
     /// The times at which the blobs of the restored checkpoint expire. No other blob is looked for in snapshot storage.
     pub restored_times: BTreeSet<i64>,
     compaction: Compaction,
-    /// Bytes of the disk that are yet to be searched for expired blobs.
+    /// Bytes of the spill store that are yet to be searched for expired blobs.
     unswept_bytes: u64,
     /// By the worker's clock, the last search.
     swept_ms: u64,
@@ -129,7 +129,7 @@ impl BlobTable {
         self.encoded.store.bytes()
     }
 
-    /// Bytes that the operator may keep in memory beside it, if there is a disk for the rest.
+    /// Bytes that the operator may keep in memory beside it, if there is a spill store for the rest.
     #[must_use]
     pub fn working_bytes_max(&self) -> Option<usize> {
         self.encoded.store.memory_bytes_max().map(|bytes| bytes / 2)
@@ -201,7 +201,7 @@ impl BlobTable {
         if self.unswept_bytes == 0 {
             return Ok(());
         }
-        // Faster than blobs come, or expired ones would pile up on the disk.
+        // Faster than blobs come, or expired ones would pile up in the spill store.
         self.sweep(2 * (bytes + count * SWEPT_VALUE_BYTES))
     }
 

@@ -138,16 +138,16 @@ impl TableCapture {
             };
         if let [only] = layers.all()
             && stored.is_empty()
-            && !layers.is_on_disk
+            && !layers.is_spilled
         {
             return RecordIter(only.data()).try_for_each(|record| visit_live(&record));
         }
         let in_memory = layers.all().iter().map(|segment| segment.data());
         let inputs = stored.iter().map(|segment| segment.data()).chain(in_memory);
         let mut others = MergedRecords::new(inputs).peekable();
-        // The disk's records are newer than the stored ones and older than the segments. They are never in memory together.
-        if let Some(disk) = self.store.disk.as_mut().filter(|_| layers.is_on_disk) {
-            disk.visit_group(group, &mut |record| {
+        // The spill store's records are newer than the stored ones and older than the segments. They are never in memory together.
+        if let Some(spill) = self.store.spill.as_mut().filter(|_| layers.is_spilled) {
+            spill.visit_group(group, &mut |record| {
                 while let Some(other) = others.next_if(|other| other.order(record).is_lt()) {
                     visit_live(&other)?;
                 }

@@ -27,11 +27,13 @@ pub(super) struct EncodedTable {
 
 impl EncodedTable {
     pub fn new(kind: TableKind, backend: &StateBackend) -> Result<Self, StateError> {
-        let disk = backend.disk()?.map(|disk| Overflow::new(disk, backend.groups));
+        let spill = backend
+            .open_spill_store()?
+            .map(|spill| Overflow::new(spill, backend.groups));
         Ok(Self {
             kind,
             backend: backend.clone(),
-            store: RecordStore::new(backend.groups, &backend.owner.groups, disk),
+            store: RecordStore::new(backend.groups, &backend.owner.groups, spill),
             clock_ms: 0,
             ticked_ms: None,
             captured_ms: None,

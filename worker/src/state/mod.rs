@@ -144,11 +144,11 @@ impl StateBackend {
         })
     }
 
-    /// An empty disk for one table, if the backend has any.
+    /// An empty spill store for one table, if the backend has any.
     ///
     /// # Errors
     /// If it cannot be made.
-    pub fn disk(&self) -> Result<Option<Box<dyn SpillStore>>, StateError> {
+    pub fn open_spill_store(&self) -> Result<Option<Box<dyn SpillStore>>, StateError> {
         self.spill_stores
             .as_ref()
             .map(|spill_stores| spill_stores.open())

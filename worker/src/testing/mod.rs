@@ -44,7 +44,7 @@ pub type HarnessError = Box<dyn Error>;
 pub enum TestBackend {
     /// A value of `state.backend.type`.
     Named(&'static str),
-    /// Disks in memory, beside which a table may keep this many bytes.
+    /// Spill stores in memory, beside which a table may keep this many bytes.
     Spilling(usize),
 }
 

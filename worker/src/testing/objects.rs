@@ -137,7 +137,7 @@ impl ObjectReader for InMemoryObjects {
     }
 
     fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError {
-        StateError::Corrupt(format!("object '{}' is damaged: {reason}", object.path))
+        StateError::Corrupt(format!("object '{}' is corrupt: {reason}", object.path))
     }
 
     fn loading(&self) -> Loading {

@@ -20,7 +20,7 @@ impl SpillFile for Mutex<Vec<u8>> {
     }
 }
 
-/// Disks for tests, in memory. Their owners may keep this many bytes, so that few rows make them write and load.
+/// Spill stores for tests, in memory. Their owners may keep this many bytes, so that few rows make them write and load.
 pub struct InMemoryStoreFactory(pub usize);
 
 struct InMemoryStore {

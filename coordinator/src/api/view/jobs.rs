@@ -1,11 +1,11 @@
 //! `/v1/jobs…`: lists, details, configuration and exceptions of jobs.
 
+use super::blocked::blocked;
 use super::damage::damage;
 use super::memory::{self};
 use super::problems::slot_shortage;
 use super::stalls::{self};
 use super::standbys::standbys;
-use super::standstill::standstill;
 use super::tasks::{self};
 use super::{ClusterSnapshot, time_or_minus_one};
 use super::{progress, warnings};
@@ -132,7 +132,7 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
         row_warnings: graph
             .map(|g| warnings::warnings(cluster_snapshot, job, g, &vertices))
             .unwrap_or_default(),
-        blocked: standstill(cluster_snapshot, job),
+        blocked: blocked(cluster_snapshot, job),
         warnings: slot_shortage(cluster_snapshot, job)
             .into_iter()
             .chain(memory::of_job(cluster_snapshot, job))

@@ -2,6 +2,7 @@
 //!
 //! Nothing here blocks, does IO, or depends on HTTP or Raft.
 
+pub mod blocked;
 pub mod checkpoints;
 pub mod cluster;
 pub mod damage;
@@ -13,7 +14,6 @@ pub mod problems;
 pub mod progress;
 pub mod stalls;
 pub mod standbys;
-pub mod standstill;
 pub mod tasks;
 pub mod timeline;
 pub mod warnings;

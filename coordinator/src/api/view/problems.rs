@@ -131,7 +131,7 @@ fn damaged_object(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Pr
         .chain(&live.missing_object)
         .max_by_key(|repaired| repaired.at_ms)?;
     let message = format!(
-        "job '{}' replaces damaged checkpoints from its live state: {}",
+        "job '{}' replaces corrupt checkpoints from its live state: {}",
         job.name, repaired.error
     );
     let advice = "newer checkpoints are intact, older ones may not be; find out what deletes or changes objects in \
@@ -227,17 +227,13 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
         let message = format!("job '{name}' {}", damage.summary(OBJECTS_SHOWN));
         return Some(error("checkpoints-damaged", message, damage.advice));
     }
-    if let Some(standstill) = super::standstill::standstill(cluster_snapshot, job) {
-        let message = format!(
-            "job '{name}' is blocked {}: {}",
-            standstill.cause(),
-            standstill.error
-        );
-        let kind = match standstill.is_out_of_memory {
+    if let Some(blocked) = super::blocked::blocked(cluster_snapshot, job) {
+        let message = format!("job '{name}' is blocked {}: {}", blocked.cause(), blocked.error);
+        let kind = match blocked.is_out_of_memory {
             true => "job-out-of-memory",
             false => "job-blocked",
         };
-        return Some(error(kind, message, standstill.advice));
+        return Some(error(kind, message, blocked.advice));
     }
     let failure = job
         .exceptions

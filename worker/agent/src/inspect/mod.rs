@@ -21,7 +21,7 @@ pub enum InspectError {
     /// The savepoint cannot be opened.
     #[error(transparent)]
     Savepoint(#[from] SavepointError),
-    /// It is damaged, or does not have what was asked for.
+    /// It is corrupt, or does not have what was asked for.
     #[error("{0}")]
     Unreadable(String),
     /// The storage does not answer.
@@ -85,7 +85,7 @@ fn description_of(savepoint: &Savepoint) -> Result<JobDescription, InspectError>
     }
     JobDescription::decode(&manifest.description).map_err(|error| {
         InspectError::Unreadable(format!(
-            "the description in '{}' is damaged: {error}",
+            "the description in '{}' is corrupt: {error}",
             savepoint.url
         ))
     })

@@ -400,7 +400,7 @@ impl LocalCopies {
             tracing::warn!(
                 path,
                 reason,
-                "a local copy is damaged; reading the object from snapshot storage"
+                "a local copy is corrupt; reading the object from snapshot storage"
             );
         }
     }

@@ -101,7 +101,7 @@ impl ObjectVerifier {
             false => store.check_size(&object).await,
         };
         if let Err(error @ (StorageError::NotFound(_) | StorageError::Damaged { .. })) = outcome {
-            tracing::error!(%error, "a checkpoint's object is damaged; writing its state again");
+            tracing::error!(%error, "a checkpoint's object is corrupt; writing its state again");
             if self.damaged.lock().insert(object.path) {
                 self.unreported.lock().push(error.to_string());
             }

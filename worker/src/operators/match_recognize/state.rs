@@ -89,7 +89,7 @@ impl PartialEq for PatternRow {
 impl Eq for PatternRow {}
 
 pub fn damaged() -> StateError {
-    StateError::Corrupt("the state of a MATCH_RECOGNIZE is damaged".to_owned())
+    StateError::Corrupt("the state of a MATCH_RECOGNIZE is corrupt".to_owned())
 }
 
 /// The state of one key.

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 const CASES: u64 = 4;
 const INPUTS: usize = 40;
 const MEMORY: TestBackend = TestBackend::Named("hashmap");
-/// The second one writes to its disk after every batch, the last ones after some.
+/// The second one writes to its spill store after every batch, the last ones after some.
 const BACKENDS: &[TestBackend] = &[
     MEMORY,
     TestBackend::Spilling(0),

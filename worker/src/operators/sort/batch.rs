@@ -33,7 +33,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes of blocks that stay in memory if the state backend has no disk of its own.
+/// Bytes of blocks that stay in memory if the state backend has no spill store of its own.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// Blocks that one step deletes.
 const DELETED_BLOCKS_MAX: u32 = 256;

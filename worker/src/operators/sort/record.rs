@@ -40,7 +40,7 @@ impl<'a> SortRecord<'a> {
             let [partition, order, row] = [0, 1, 2].map(|index| SortRecord(bytes).number(index) as usize);
             if ![HEADER_BYTES, partition, order, row, bytes.len()].is_sorted() {
                 return Err(StateError::Corrupt(
-                    "a block of sorted rows is damaged".to_owned(),
+                    "a block of sorted rows is corrupt".to_owned(),
                 ));
             }
             bytes = &bytes[row..];

@@ -73,7 +73,7 @@ pub(super) struct SortedRuns {
 }
 
 impl SortedRuns {
-    /// The backend must have a disk.
+    /// The backend must have a spill store.
     pub fn new(spec: &BatchSortSpec, backend: &StateBackend) -> Result<Self, StateError> {
         let ascending = |column: &usize| SortKey {
             column: *column,

@@ -53,7 +53,7 @@ pub struct TemporalJoin {
     warnings: Arc<Warnings>,
 }
 
-/// The clock by which keys expire. It stops while event time stands still, or the rows that wait would expire with their keys.
+/// The clock by which keys expire. It stops while event time is stalled, or the rows that wait would expire with their keys.
 #[derive(Default)]
 struct TtlClock {
     now_ms: u64,

@@ -1,4 +1,4 @@
-//! Panes in a table of blobs: encoded in memory or on a disk, and in incremental checkpoints. Independent of when windows
+//! Panes in a table of blobs: encoded in memory or in a spill store, and in incremental checkpoints. Independent of when windows
 //! fire.
 //!
 //! Rows are stored as partial aggregates, in *chunks* of one pane and key group that never change. So a row needs no lookup,

@@ -17,12 +17,12 @@ pub type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, Stat
 /// Takes the index of a requested key, and its value.
 pub type LookupVisitor<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), StateError>;
 
-/// A disk's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on and
+/// A spill store's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on and
 /// before its second, in their order.
 pub type SpillSnapshot =
     Box<dyn FnMut(&[u8], Option<&[u8]>, EntryVisitor<'_>) -> Result<(), StateError> + Send>;
 
-/// Makes disks.
+/// Makes spill stores.
 pub trait SpillStoreFactory: Send + Sync {
     /// An empty one.
     fn open(&self) -> Result<Box<dyn SpillStore>, StateError>;
@@ -30,7 +30,7 @@ pub trait SpillStoreFactory: Send + Sync {
 
 /// Values by key. Every key begins with its key group, two bytes in big endian. An error fails the attempt.
 pub trait SpillStore: Send {
-    /// Bytes that the disk's owner may keep in memory beside it.
+    /// Bytes that the spill store's owner may keep in memory beside it.
     fn memory_bytes_max(&self) -> usize;
 
     /// The first write may come soon. It does not block.

@@ -1,12 +1,12 @@
-//! The backend `rocksdb`: a database for each disk, in a directory that ends with it. It has no write-ahead log and is never
+//! The backend `rocksdb`: a database for each spill store, in a directory that ends with it. It has no write-ahead log and is never
 //! opened again, since a restore reads snapshot storage.
 //!
-//! All disks of a process share `taskmanager.memory.managed.size`:
+//! All spill stores of a process share `taskmanager.memory.managed.size`:
 //!
 //! | share | holds | divided |
 //! |---|---|---|
-//! | a half | the working sets of the disks' owners | evenly among the open disks |
-//! | a quarter | write buffers, two a disk | evenly among the open disks |
+//! | a half | the working sets of the spill stores' owners | evenly among the open spill stores |
+//! | a quarter | write buffers, two a spill store | evenly among the open spill stores |
 //! | a quarter | filters, indexes and blocks | by use, in one cache |
 
 use super::scratch::{self, ScratchDir};
@@ -35,7 +35,7 @@ const DEFAULT_PART_OF_LIMIT: u64 = 4;
 const BUFFER_BYTES: (usize, usize) = (64 << 10, 64 << 20);
 /// Keys that are read together. Their blocks stay in memory meanwhile.
 const KEYS_AT_ONCE: usize = 128;
-/// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the disk's owner, and their
+/// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the spill store's owner, and their
 /// blocks would only displace those.
 const FILLS_CACHE_EVERY: u64 = 16;
 /// Bytes of frozen content that are read ahead at a time.
@@ -79,7 +79,7 @@ impl RocksBudget {
     }
 }
 
-/// What the disks of a process share.
+/// What the spill stores of a process share.
 struct RocksResources {
     budget: RocksBudget,
     cache: Cache,
@@ -91,7 +91,7 @@ impl RocksResources {
         bytes / self.open.load(Ordering::Relaxed).max(1)
     }
 
-    /// The size of each of a disk's two write buffers: one fills while the other is written.
+    /// The size of each of a spill store's two write buffers: one fills while the other is written.
     fn buffer_bytes(&self) -> usize {
         (self.share_of(self.budget.buffer_bytes) / 2).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1)
     }
@@ -189,7 +189,7 @@ impl SpillStoreFactory for RocksStoreFactory {
     }
 }
 
-/// Lives until its disk and all that was frozen of it are gone. The database closes before its directory is removed.
+/// Lives until its spill store and all that was frozen of it are gone. The database closes before its directory is removed.
 struct RocksDatabase {
     db: DB,
     _directory: Arc<ScratchDir>,
@@ -316,7 +316,7 @@ impl RocksStore {
         self.database.as_ref().and_then(value).unwrap_or(0)
     }
 
-    /// Follows the disk's share, which changes as others open and close.
+    /// Follows the spill store's share, which changes as others open and close.
     fn resize(&mut self, db: &DB) -> Result<(), StateError> {
         let wanted = self.shared.buffer_bytes();
         if std::mem::replace(&mut self.buffer_bytes, wanted) == wanted {

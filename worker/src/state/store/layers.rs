@@ -23,7 +23,7 @@ const GROWTH: usize = 2;
 /// Segments of a part, which a lookup may have to ask, beyond which the small ones are merged in any case.
 const PART_SEGMENTS_MAX: usize = 6;
 
-/// Changes that went to the state backend's disk before a checkpoint covered them.
+/// Changes that went to the state backend's spill store before a checkpoint covered them.
 #[derive(Debug, Clone)]
 pub struct Spilled {
     /// Their copy for the checkpoint. Without one, the checkpoint rewrites the key group.
@@ -42,8 +42,8 @@ pub struct Layers {
     sealed: usize,
     /// Oldest first; all are older than the segments.
     pub spilled: Vec<Spilled>,
-    /// The disk has records of this key group, which are older than the segments.
-    pub is_on_disk: bool,
+    /// The spill store has records of this key group, which are older than the segments.
+    pub is_spilled: bool,
     /// The restored checkpoint has records that are older than all those, and they are not loaded yet.
     pub is_in_storage: bool,
 }
@@ -78,7 +78,7 @@ impl Layers {
             .sum()
     }
 
-    /// Whether some of its changes are on the disk without a copy.
+    /// Whether some of its changes are in the spill store without a copy.
     pub fn must_be_rewritten(&self) -> bool {
         self.spilled.iter().any(|spilled| spilled.copy.is_none())
     }
@@ -129,12 +129,12 @@ impl Layers {
         self.sealed = self.confirmed;
     }
 
-    /// The oldest segments have been written to the disk.
-    pub fn moved_to_disk(&mut self, count: usize) {
+    /// The oldest segments have been written to the spill store.
+    pub fn moved_to_spill_store(&mut self, count: usize) {
         self.segments.drain(..count);
         self.confirmed = self.confirmed.saturating_sub(count);
         self.sealed = self.sealed.saturating_sub(count);
-        self.is_on_disk = true;
+        self.is_spilled = true;
     }
 
     /// The segments of one part that are due to be merged, or to lose their expired values.
@@ -197,7 +197,7 @@ impl Layers {
         let older = &self.segments[..due.start];
         let hides_record = |tombstone: &StateRecord<'_>| {
             let has_key = |segment: &Arc<Segment>| segment.get(tombstone.hash, tombstone.key).is_some();
-            self.is_on_disk || self.is_in_storage || older.iter().any(has_key)
+            self.is_spilled || self.is_in_storage || older.iter().any(has_key)
         };
         let mut expired_bytes = 0;
         let merged = Segment::merge(&self.segments[due.clone()], |record| {

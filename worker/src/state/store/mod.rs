@@ -1,7 +1,7 @@
 //! A table's state as encoded records: what its working set loads from and writes back to.
 //!
 //! A key's newest record is in the first of these that has one: the key group's segments ([`Layers`]), the state backend's
-//! disk ([`Overflow`]), the restored checkpoint while it is being loaded ([`StateLoader`]). With `hashmap` there is no disk.
+//! spill store ([`Overflow`]), the restored checkpoint while it is being loaded ([`StateLoader`]). With `hashmap` there is no spill store.
 
 pub mod layers;
 mod load;
@@ -49,7 +49,7 @@ pub struct BarrierMark {
 pub struct FrozenStore {
     pub first_group: u32,
     pub layers: Vec<Layers>,
-    pub disk: Option<FrozenOverflow>,
+    pub spill: Option<FrozenOverflow>,
     /// The restored checkpoint, while it is being loaded.
     pub stored: Option<Arc<RunSet>>,
     /// Bytes of the records that were deleted or have expired since the last capture.
@@ -68,9 +68,9 @@ pub struct RecordStore {
     bytes: usize,
     /// Key groups, counted from the first, whose segments may be due to be merged.
     unmerged: BTreeSet<usize>,
-    disk: Option<Overflow>,
+    spill: Option<Overflow>,
     loader: Option<StateLoader>,
-    /// Loaded key groups on their way to the disk, and how many bytes of the first are there.
+    /// Loaded key groups on their way to the spill store, and how many bytes of the first are there.
     arriving: VecDeque<LoadedGroup>,
     arrived_bytes: usize,
     /// Key groups that are not loaded yet.
@@ -93,14 +93,14 @@ pub struct RecordStore {
 
 impl RecordStore {
     /// An empty one for some of a job's `groups` key groups.
-    pub fn new(groups: u32, own: &Range<u32>, disk: Option<Overflow>) -> Self {
+    pub fn new(groups: u32, own: &Range<u32>, spill: Option<Overflow>) -> Self {
         Self {
             groups,
             first_group: own.start,
             layers: vec![Layers::default(); own.len()],
             bytes: 0,
             unmerged: BTreeSet::new(),
-            disk,
+            spill,
             loader: None,
             arriving: VecDeque::new(),
             arrived_bytes: 0,
@@ -123,7 +123,7 @@ impl RecordStore {
 
     /// The size of the state backend's files.
     pub fn disk_bytes(&self) -> u64 {
-        self.disk.as_ref().map_or(0, Overflow::disk_bytes)
+        self.spill.as_ref().map_or(0, Overflow::disk_bytes)
     }
 
     /// Its memory and its files together: freeing either takes time.
@@ -132,9 +132,9 @@ impl RecordStore {
             .saturating_add(usize::try_from(self.disk_bytes()).unwrap_or(usize::MAX))
     }
 
-    /// Bytes that the table may keep in memory, if there is a disk for the rest.
+    /// Bytes that the table may keep in memory, if there is a spill store for the rest.
     pub fn memory_bytes_max(&self) -> Option<usize> {
-        self.disk.as_ref().map(Overflow::memory_bytes_max)
+        self.spill.as_ref().map(Overflow::memory_bytes_max)
     }
 
     pub fn is_loading(&self) -> bool {
@@ -149,9 +149,9 @@ impl RecordStore {
                 .is_some_and(|loader| loader.runs.has_found_damage())
     }
 
-    /// Whether a lookup may have to wait for a disk or for snapshot storage, so that keys are best asked for together.
+    /// Whether a lookup may have to wait for a spill store or for snapshot storage, so that keys are best asked for together.
     pub fn is_slow(&self) -> bool {
-        self.disk.is_some() || self.is_loading()
+        self.spill.is_some() || self.is_loading()
     }
 
     fn index_of(&self, group: u32) -> Result<usize, StateError> {
@@ -170,7 +170,7 @@ impl RecordStore {
         );
         debug_assert_eq!(self.is_loading(), self.groups_in_storage > 0);
         debug_assert!(self.arriving.len() <= self.groups_in_storage);
-        debug_assert!(self.disk.is_some() || !groups().any(|group| group.is_on_disk));
+        debug_assert!(self.spill.is_some() || !groups().any(|group| group.is_spilled));
         debug_assert!(self.sealed.is_some() || groups().all(|group| group.sealed().is_empty()));
     }
 
@@ -189,7 +189,7 @@ impl RecordStore {
     fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Layers, Option<&mut Overflow>) -> T) -> T {
         let layers = &mut self.layers[index];
         self.bytes -= layers.bytes();
-        let changed = change(layers, self.disk.as_mut());
+        let changed = change(layers, self.spill.as_mut());
         self.bytes += layers.bytes();
         changed
     }
@@ -209,7 +209,7 @@ impl RecordStore {
         may_be_restored: &dyn Fn(usize) -> bool,
         found: LookupVisitor<'_>,
     ) -> Result<(), StateError> {
-        let (mut on_disk, mut in_storage) = (Vec::new(), Vec::new());
+        let (mut spilled, mut in_storage) = (Vec::new(), Vec::new());
         for (first, some) in (0..).step_by(PREFETCHED).zip(keys.chunks(PREFETCHED)) {
             let mut indexes = [0; PREFETCHED];
             for ((hash, _), index) in some.iter().zip(&mut indexes) {
@@ -235,17 +235,17 @@ impl RecordStore {
                 {
                     Some([]) => {}
                     Some(value) => found(at, value)?,
-                    None if layers.is_on_disk => on_disk.push((at, layers.is_in_storage)),
+                    None if layers.is_spilled => spilled.push((at, layers.is_in_storage)),
                     None if layers.is_in_storage => in_storage.push(at),
                     None => {}
                 }
             }
         }
-        if let Some(disk) = self.disk.as_mut().filter(|_| !on_disk.is_empty()) {
-            let wanted: Vec<_> = on_disk.iter().map(|(at, _)| keys[*at]).collect();
+        if let Some(spill) = self.spill.as_mut().filter(|_| !spilled.is_empty()) {
+            let wanted: Vec<_> = spilled.iter().map(|(at, _)| keys[*at]).collect();
             let was_broken = std::mem::replace(&mut self.is_broken, true);
-            disk.get(&wanted, &mut |nth, value| {
-                let (at, is_in_storage) = &mut on_disk[nth];
+            spill.get(&wanted, &mut |nth, value| {
+                let (at, is_in_storage) = &mut spilled[nth];
                 *is_in_storage = false;
                 if value.is_empty() {
                     Ok(())
@@ -255,7 +255,7 @@ impl RecordStore {
             })?;
             self.is_broken = was_broken;
             in_storage.extend(
-                on_disk
+                spilled
                     .iter()
                     .filter(|(_, is_in_storage)| *is_in_storage)
                     .map(|(at, _)| at),
@@ -327,18 +327,18 @@ impl RecordStore {
         Ok(true)
     }
 
-    /// The memory for segments, if there is a disk for the rest. The working set has the other half of the table's.
+    /// The memory for segments, if there is a spill store for the rest. The working set has the other half of the table's.
     fn segment_bytes_max(&self) -> Option<usize> {
         self.memory_bytes_max().map(|bytes| bytes / 2)
     }
 
-    /// Moves segments to the disk until the others fit, the largest key group's first. Confirmed ones go before the others,
+    /// Moves segments to the spill store until the others fit, the largest key group's first. Confirmed ones go before the others,
     /// since those are what a rollback drops.
     fn free_memory(&mut self) -> Result<(), StateError> {
         let Some(bytes_max) = self.segment_bytes_max().filter(|max| self.bytes > *max / 4) else {
             return Ok(());
         };
-        self.disk.iter_mut().try_for_each(Overflow::prepare)?;
+        self.spill.iter_mut().try_for_each(Overflow::prepare)?;
         if self.bytes <= bytes_max {
             return Ok(());
         }
@@ -359,9 +359,9 @@ impl RecordStore {
                 if self.bytes <= target_bytes {
                     return Ok(());
                 }
-                self.change(index, |layers, disk| match disk {
-                    Some(disk) if takes_all => disk.take_all(layers, copied_bytes_max),
-                    Some(disk) => disk.take_confirmed(layers),
+                self.change(index, |layers, spill| match spill {
+                    Some(spill) if takes_all => spill.take_all(layers, copied_bytes_max),
+                    Some(spill) => spill.take_confirmed(layers),
                     None => Ok(()),
                 })?;
             }
@@ -408,14 +408,14 @@ impl RecordStore {
         })
     }
 
-    /// Deletes expired values among the next `count` on the disk.
+    /// Deletes expired values among the next `count` in the spill store.
     pub fn sweep(&mut self, count: usize) -> Result<(), StateError> {
         let expired_ms = self.expired_ms();
         self.freed_bytes += self.guarded(|store| {
             store
-                .disk
+                .spill
                 .as_mut()
-                .map_or(Ok(0), |disk| disk.sweep(count, expired_ms))
+                .map_or(Ok(0), |spill| spill.sweep(count, expired_ms))
         })?;
         Ok(())
     }
@@ -471,14 +471,14 @@ impl RecordStore {
 
     /// Its records as they are now, without a barrier.
     pub fn share(&mut self) -> Result<FrozenStore, StateError> {
-        let uses_disk = self.layers.iter().any(|layers| layers.is_on_disk);
+        let has_spilled = self.layers.iter().any(|layers| layers.is_spilled);
         Ok(FrozenStore {
             first_group: self.first_group,
             layers: self.layers.clone(),
-            disk: self
-                .disk
+            spill: self
+                .spill
                 .as_mut()
-                .filter(|_| uses_disk)
+                .filter(|_| has_spilled)
                 .map(Overflow::freeze)
                 .transpose()?,
             stored: self.loader.as_ref().map(|loader| Arc::clone(&loader.runs)),
@@ -514,7 +514,7 @@ impl RecordStore {
     }
 
     /// Goes back to a complete checkpoint, if it is the last or the one of the last barrier, and no later change has gone to
-    /// the disk.
+    /// the spill store.
     pub fn rolled_back(mut self, checkpoint: CheckpointId) -> Result<Self, Box<Self>> {
         self.confirm(checkpoint);
         let is_possible = !self.is_broken

@@ -1,6 +1,6 @@
 //! Spills a table's segments to disk when the state backend has a spill store and memory is low.
 //!
-//! A record's key on the disk is its position, big-endian, then its key. A tombstone is stored as an empty value while older
+//! A record's key in the spill store is its position, big-endian, then its key. A tombstone is stored as an empty value while older
 //! records are still in snapshot storage. Spilled changes ([`Spilled`]) are copied to a file for each checkpoint.
 
 use super::layers::{Layers, Spilled};
@@ -18,7 +18,7 @@ const SWEPT_BYTES: usize = 4096;
 /// Bytes of a restored record that take as long to write as one more record.
 const RESTORED_RECORD_BYTES: usize = 512;
 
-/// The disk's keys of some records, in one buffer.
+/// The spill store's keys of some records, in one buffer.
 #[derive(Default)]
 struct SpillKeys {
     bytes: Vec<u8>,
@@ -48,7 +48,7 @@ impl SpillKeys {
 
 /// The spilled part of one table.
 pub struct Overflow {
-    disk: Box<dyn SpillStore>,
+    spill: Box<dyn SpillStore>,
     groups: u32,
     /// Takes the copies of changes until the next barrier.
     spill_file: Option<Arc<dyn SpillFile>>,
@@ -59,9 +59,9 @@ pub struct Overflow {
 }
 
 impl Overflow {
-    pub fn new(disk: Box<dyn SpillStore>, groups: u32) -> Self {
+    pub fn new(spill: Box<dyn SpillStore>, groups: u32) -> Self {
         Self {
-            disk,
+            spill,
             groups,
             spill_file: None,
             sweep_key: Vec::new(),
@@ -71,29 +71,29 @@ impl Overflow {
 
     /// The first segments may come soon.
     pub fn prepare(&mut self) -> Result<(), StateError> {
-        self.disk.prepare()
+        self.spill.prepare()
     }
 
     /// Whether further writes would soon have to wait.
     pub fn is_behind(&self) -> bool {
-        self.disk.is_behind()
+        self.spill.is_behind()
     }
 
     pub fn disk_bytes(&self) -> u64 {
-        self.disk.file_bytes()
+        self.spill.file_bytes()
     }
 
     /// Bytes that the table may keep in memory.
     pub fn memory_bytes_max(&self) -> usize {
-        self.disk.memory_bytes_max()
+        self.spill.memory_bytes_max()
     }
 
-    /// Reports the values of those keys, each given with its hash, that the disk has; an empty one for a tombstone.
+    /// Reports the values of those keys, each given with its hash, that the spill store has; an empty one for a tombstone.
     pub fn get(&mut self, keys: &[(u64, &[u8])], found: LookupVisitor<'_>) -> Result<(), StateError> {
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_unstable_by_key(|at| (position(keys[*at].0, self.groups), keys[*at].1));
         let sorted = SpillKeys::of(order.iter().map(|at| keys[*at]), self.groups);
-        self.disk
+        self.spill
             .get(&sorted.list(), &mut |at, value| found(order[at], value))
     }
 
@@ -105,18 +105,18 @@ impl Overflow {
         let values = records
             .iter()
             .map(|record| (keeps_tombstones || !record.is_tombstone()).then_some(record.value));
-        self.disk
+        self.spill
             .write(&keys.list().into_iter().zip(values).collect::<Vec<_>>())
     }
 
-    /// Moves a key group's confirmed segments to the disk.
+    /// Moves a key group's confirmed segments to the spill store.
     pub fn take_confirmed(&mut self, layers: &mut Layers) -> Result<(), StateError> {
         self.take(layers, layers.confirmed().len())
     }
 
-    /// Moves all of a key group's segments to the disk. It cannot be rolled back until a checkpoint has covered them.
+    /// Moves all of a key group's segments to the spill store. It cannot be rolled back until a checkpoint has covered them.
     ///
-    /// The disk keeps a copy of the changes for that checkpoint, up to `copied_bytes_max` in all. Beyond that it is cheaper to
+    /// The spill store keeps a copy of the changes for that checkpoint, up to `copied_bytes_max` in all. Beyond that it is cheaper to
     /// rewrite the key group, and keys that change again and again would fill the disk.
     pub fn take_all(&mut self, layers: &mut Layers, copied_bytes_max: usize) -> Result<(), StateError> {
         let has_no_copy = layers
@@ -149,7 +149,7 @@ impl Overflow {
             self.write(&batch, layers.is_in_storage)?;
         }
         drop(records);
-        layers.moved_to_disk(count);
+        layers.moved_to_spill_store(count);
         Ok(())
     }
 
@@ -167,7 +167,7 @@ impl Overflow {
         };
         let file = match &self.spill_file {
             Some(file) => file,
-            None => self.spill_file.insert(self.disk.spill_file()?),
+            None => self.spill_file.insert(self.spill.spill_file()?),
         };
         Ok(Some(Spilled {
             copy: Some(SpilledCopy::write(file, data)?),
@@ -189,7 +189,7 @@ impl Overflow {
         if has_newer {
             let keys = SpillKeys::of(batch.iter().map(|record| (record.hash, record.key)), self.groups);
             let mut is_replaced = vec![false; batch.len()];
-            self.disk.get(&keys.list(), &mut |at, _| {
+            self.spill.get(&keys.list(), &mut |at, _| {
                 is_replaced[at] = true;
                 Ok(())
             })?;
@@ -207,7 +207,7 @@ impl Overflow {
         if left == 0 {
             return Ok(0);
         }
-        self.disk
+        self.spill
             .scan(&std::mem::take(&mut self.sweep_key), &mut |key, value| {
                 let mut cost = 1 + value.len() / SWEPT_BYTES;
                 if changed_ms(value).is_some_and(|changed_ms| changed_ms <= expired_ms) {
@@ -223,7 +223,7 @@ impl Overflow {
                 }
                 Ok(left > 0)
             })?;
-        self.disk
+        self.spill
             .write(&expired.iter().map(|key| (&key[..], None)).collect::<Vec<_>>())?;
         Ok(bytes)
     }
@@ -231,11 +231,11 @@ impl Overflow {
     /// Keeps the content as it is now.
     pub fn freeze(&mut self) -> Result<FrozenOverflow, StateError> {
         self.spill_file = None;
-        self.disk.freeze().map(FrozenOverflow)
+        self.spill.freeze().map(FrozenOverflow)
     }
 }
 
-/// The disk's content at a barrier.
+/// The spill store's content at a barrier.
 pub struct FrozenOverflow(SpillSnapshot);
 
 impl FrozenOverflow {

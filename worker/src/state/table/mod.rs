@@ -48,7 +48,7 @@ pub trait StateValue: Default + Clone + Send + Sync + 'static {
     /// Whether the key can be forgotten.
     fn is_empty(&self) -> bool;
 
-    /// About how much memory it takes beside its own size. Over a disk it is asked after each batch that changes it.
+    /// About how much memory it takes beside its own size. With a spill store it is asked after each batch that changes it.
     fn heap_bytes(&self) -> usize;
 
     /// When [`StateTable::load_due`] is to bring it.
@@ -86,7 +86,7 @@ pub struct StateTable<V: StateValue> {
     is_in_batch: bool,
     /// By the worker's clock, the last search for unused values.
     shrunk_ms: Option<u64>,
-    /// By the table's clock, the last search for expired values on the disk.
+    /// By the table's clock, the last search for expired values in the spill store.
     swept_ms: i64,
 }
 
@@ -133,7 +133,7 @@ impl<V: StateValue> StateTable<V> {
         self.encoded.clock_ms
     }
 
-    /// Bytes that it keeps in memory, if it has a disk for the rest.
+    /// Bytes that it keeps in memory, if it has a spill store for the rest.
     #[must_use]
     pub fn memory_bytes_max(&self) -> Option<usize> {
         self.encoded.store.memory_bytes_max()
@@ -178,7 +178,7 @@ impl<V: StateValue> StateTable<V> {
     }
 
     /// As [`Self::load`], bit by bit: `slots` has those of the first keys, and afterwards at least `wanted` or all. Entries that
-    /// are used right after their loading are still in the processor's cache; a disk is asked for all keys at once.
+    /// are used right after their loading are still in the processor's cache; a spill store is asked for all keys at once.
     #[inline]
     pub fn load_ahead(
         &mut self,
@@ -296,10 +296,10 @@ impl<V: StateValue> StateTable<V> {
     pub fn end_batch(&mut self) -> Result<(), StateError> {
         self.is_in_batch = false;
         if self.expires() {
-            // Faster than keys come, or expired ones would pile up on the disk.
+            // Faster than keys come, or expired ones would pile up in the spill store.
             self.encoded.store.sweep(2 * self.working.open.len())?;
         }
-        // Over a disk, the store's segments have the other half.
+        // With a spill store, the store's segments have the other half.
         let budget = self.encoded.store.memory_bytes_max().map(|bytes| bytes / 2);
         let measures_all = budget.is_some() || self.encoded.backend.memory.measures_batch();
         self.working.close(&mut self.encoded.store, measures_all);

@@ -91,9 +91,9 @@ fn batch(keys: &[u32]) -> KeyBatch {
 }
 
 impl Subject {
-    fn new(disk_memory: Option<usize>, ttl_ms: Option<i64>) -> Self {
+    fn new(spill_memory: Option<usize>, ttl_ms: Option<i64>) -> Self {
         let backend = StateBackend {
-            spill_stores: disk_memory.map(|bytes| Arc::new(InMemoryStoreFactory(bytes)) as _),
+            spill_stores: spill_memory.map(|bytes| Arc::new(InMemoryStoreFactory(bytes)) as _),
             retained: Some(Arc::default()),
             owner: StateOwner {
                 groups: 0..GROUPS,
@@ -235,8 +235,8 @@ impl Subject {
     }
 
     /// Gives so many keys 90 bytes each, and takes a checkpoint.
-    fn filled(keys: u32, disk_memory: Option<usize>, ttl_ms: Option<i64>) -> Self {
-        let mut subject = Self::new(disk_memory, ttl_ms);
+    fn filled(keys: u32, spill_memory: Option<usize>, ttl_ms: Option<i64>) -> Self {
+        let mut subject = Self::new(spill_memory, ttl_ms);
         subject.update(&(0..keys).collect::<Vec<_>>(), Some(&value(1, 90, None)));
         subject.checkpoint(0, COMPLETE, |_| {});
         subject
@@ -300,10 +300,10 @@ proptest! {
     #[test]
     fn a_table_holds_what_a_map_holds(
         steps in prop::collection::vec(step(), 0..120),
-        disk_memory in prop_oneof![Just(None), Just(Some(0)), Just(Some(20_000))],
+        spill_memory in prop_oneof![Just(None), Just(Some(0)), Just(Some(20_000))],
         ttl_ms in prop::option::of(Just(3000_i64)),
     ) {
-        let mut subject = Subject::filled(KEYS, disk_memory, ttl_ms);
+        let mut subject = Subject::filled(KEYS, spill_memory, ttl_ms);
         for step in steps {
             match step {
                 Step::Update(keys, value) => subject.update(&keys, Some(&value)),
@@ -330,8 +330,8 @@ fn changed_keys(round: u32, count: u32, keys: u32) -> Vec<u32> {
 
 #[test]
 fn checkpoints_write_three_times_their_change_and_storage_stays_bounded() {
-    for disk_memory in [None, Some(100_000)] {
-        let mut subject = Subject::filled(10_000, disk_memory, None);
+    for spill_memory in [None, Some(100_000)] {
+        let mut subject = Subject::filled(10_000, spill_memory, None);
         let state_bytes = subject.take_bytes_written();
         for round in 0..150 {
             subject.update(
@@ -372,8 +372,8 @@ fn small_deltas_are_merged() {
 
 #[test]
 fn a_survivor_reads_nothing_and_a_replacement_only_what_it_needs() {
-    for disk_memory in [None, Some(100_000)] {
-        let mut subject = Subject::filled(10_000, disk_memory, None);
+    for spill_memory in [None, Some(100_000)] {
+        let mut subject = Subject::filled(10_000, spill_memory, None);
         let state_bytes = subject.take_bytes_written();
         subject.update(&[1, 2, 3], Some(&value(9, 9, None)));
         subject.checkpoint(

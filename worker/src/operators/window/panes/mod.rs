@@ -61,7 +61,7 @@ pub struct Panes {
     stored: Option<StoredPanes>,
     /// State beyond this size is checkpointed as runs; `None` if none is.
     inline_bytes_max: Option<usize>,
-    /// What the columns took when they were last measured and, with a disk, what they have grown by since.
+    /// What the columns took when they were last measured and, with a spill store, what they have grown by since.
     bytes: usize,
     /// When that was by the worker's clock, and whether they have changed since.
     measured_ms: u64,
@@ -129,7 +129,7 @@ impl Panes {
         }
     }
 
-    /// Bytes that the columns may take, if there is a disk for the rest.
+    /// Bytes that the columns may take, if there is a spill store for the rest.
     fn bytes_max(&self) -> Option<usize> {
         self.stored.as_ref()?.table.working_bytes_max()
     }

@@ -26,10 +26,10 @@ fn visited(limit: usize, run: impl FnOnce(EntryVisitor<'_>) -> Result<(), StateE
 
 /// Writes several times the memory, and returns all that is read on the way. What is frozen is read at the end.
 fn run_workload(spill_stores: &dyn SpillStoreFactory) -> Vec<Entries> {
-    let mut disk = spill_stores.open().unwrap();
+    let mut spill = spill_stores.open().unwrap();
     // The first one's write buffers shrink.
     let _other = spill_stores.open().unwrap();
-    let (mut read, mut frozen) = (Vec::new(), vec![disk.freeze().unwrap()]);
+    let (mut read, mut frozen) = (Vec::new(), vec![spill.freeze().unwrap()]);
     for round in 1..=12_u32 {
         let keys: Vec<[u8; 4]> = (0..6000)
             .step_by(round as usize % 3 + 1)
@@ -41,7 +41,7 @@ fn run_workload(spill_stores: &dyn SpillStoreFactory) -> Vec<Entries> {
             found.push((keys[at].to_vec(), value.to_vec()));
             Ok(())
         };
-        disk.get(&keys, &mut keep).unwrap();
+        spill.get(&keys, &mut keep).unwrap();
         read.push(found);
         let value = [round as u8; 700];
         let change = |at: usize| (at % 7 != round as usize % 7).then_some(&value[..at % 700]);
@@ -50,15 +50,15 @@ fn run_workload(spill_stores: &dyn SpillStoreFactory) -> Vec<Entries> {
             .enumerate()
             .map(|(at, key)| (*key, change(at)))
             .collect();
-        disk.write(&changes).unwrap();
+        spill.write(&changes).unwrap();
         read.push(visited(50, |visit| {
-            disk.scan(&(round * 499).to_be_bytes(), visit)
+            spill.scan(&(round * 499).to_be_bytes(), visit)
         }));
         if round % 4 == 0 {
-            frozen.push(disk.freeze().unwrap());
+            frozen.push(spill.freeze().unwrap());
         }
     }
-    drop(disk);
+    drop(spill);
     for mut frozen in frozen {
         let (first, end) = (100_u32.to_be_bytes(), 900_u32.to_be_bytes());
         read.push(visited(usize::MAX, |visit| frozen(&first, Some(&end), visit)));
@@ -87,7 +87,7 @@ fn attempts_share_the_memory_and_leave_no_files() {
     assert_eq!(first.memory_bytes_max(), 2 << 20);
     let second = spill_stores(root.path()).open().unwrap();
     assert_eq!(
-        [&first, &second].map(|disk| disk.memory_bytes_max()),
+        [&first, &second].map(|spill| spill.memory_bytes_max()),
         [1 << 20; 2]
     );
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 2);

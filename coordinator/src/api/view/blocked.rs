@@ -1,4 +1,4 @@
-//! The standstill of a job that is blocked by a permanent error or a lack of memory. The log records it, or a sink reports a
+//! Why a job is blocked: by a permanent error or a lack of memory. The log records it, or a sink reports a
 //! blocked row.
 
 use super::ClusterSnapshot;
@@ -14,7 +14,7 @@ const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no
 
 /// `None` if the job is not blocked.
 #[must_use]
-pub fn standstill(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<BlockedInfo> {
+pub fn blocked(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<BlockedInfo> {
     if !matches!(job.status, JobStatus::Running | JobStatus::Restarting) {
         return None;
     }
