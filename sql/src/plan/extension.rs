@@ -42,9 +42,7 @@ pub(crate) trait ExtensionNode: LogicalNode + DynEq + fmt::Debug + Send + Sync {
     fn added_columns(&self) -> &[QualifiedField];
 
     /// Whether it may fill the columns of an input with NULL.
-    fn pads_input(&self, _input: usize) -> bool {
-        false
-    }
+    fn pads_input(&self, input: usize) -> bool;
 
     /// Whether an input is read as a stream. Otherwise the node queries that table itself.
     fn streams_input(&self, _input: usize) -> bool {

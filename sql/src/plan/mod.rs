@@ -47,9 +47,7 @@ pub(crate) trait LogicalNode: Any {
     }
 
     /// Where the values of an output column come from.
-    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
-        ColumnLineage::SameName
-    }
+    fn column_lineage(&self, column: usize) -> ColumnLineage<'_>;
 }
 
 /// What a node does to the changelog of its inputs.

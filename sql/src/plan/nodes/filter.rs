@@ -1,7 +1,7 @@
 //! WHERE, HAVING and QUALIFY.
 
 use crate::columns::ColumnResolver;
-use crate::plan::{self, ChangelogMode, KeyContext, LogicalNode, TimeAttributes, UpsertKey};
+use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey};
 use datafusion_expr::Filter;
 
 impl LogicalNode for Filter {
@@ -26,5 +26,9 @@ impl LogicalNode for Filter {
 
     fn has_at_most_one_row(&self) -> bool {
         plan::has_at_most_one_row(&self.input)
+    }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
     }
 }

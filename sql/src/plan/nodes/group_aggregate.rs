@@ -111,6 +111,10 @@ impl ExtensionNode for LogicalGroupAggregate {
         &self.results
     }
 
+    fn pads_input(&self, _input: usize) -> bool {
+        false
+    }
+
     fn filter_pushdown(&self) -> FilterPushdown {
         FilterPushdown::Eager
     }

@@ -6,8 +6,8 @@ use crate::error::DataFusionResult;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
+    QualifiedField, TimeAttributes, UpsertKey,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use std::sync::Arc;
@@ -38,6 +38,10 @@ impl LogicalNode for LogicalLookupJoin {
 
     fn changelog_mode(&self) -> ChangelogMode {
         ChangelogMode::Inherited
+    }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
     }
 }
 

@@ -182,6 +182,10 @@ impl ExtensionNode for LogicalMatch {
         &self.added
     }
 
+    fn pads_input(&self, _input: usize) -> bool {
+        false
+    }
+
     fn filter_pushdown(&self) -> FilterPushdown {
         FilterPushdown::PassedColumns
     }

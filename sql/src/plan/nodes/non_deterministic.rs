@@ -9,8 +9,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, is_proctime_call};
 use crate::plan::{
-    self, ChangelogMode, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField, TimeAttributes,
-    UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
+    TimeAttributes, UpsertKey,
 };
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
@@ -71,6 +71,10 @@ impl LogicalNode for LogicalNonDeterministic {
     fn changelog_mode(&self) -> ChangelogMode {
         ChangelogMode::Inherited
     }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
+    }
 }
 
 impl ExtensionNode for LogicalNonDeterministic {
@@ -101,6 +105,10 @@ impl ExtensionNode for LogicalNonDeterministic {
 
     fn added_columns(&self) -> &[QualifiedField] {
         &self.results
+    }
+
+    fn pads_input(&self, _input: usize) -> bool {
+        false
     }
 
     fn filter_pushdown(&self) -> FilterPushdown {

@@ -122,6 +122,10 @@ impl ExtensionNode for LogicalOver {
         &self.results
     }
 
+    fn pads_input(&self, _input: usize) -> bool {
+        false
+    }
+
     fn filter_pushdown(&self) -> FilterPushdown {
         FilterPushdown::Late
     }

@@ -7,8 +7,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyedNode, LogicalNode,
-    QualifiedField, TimeAttributes, UpsertKey, WindowBound,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyedNode,
+    LogicalNode, QualifiedField, TimeAttributes, UpsertKey, WindowBound,
 };
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
@@ -133,6 +133,10 @@ impl LogicalNode for LogicalRank {
     fn has_at_most_one_row(&self) -> bool {
         self.keys.is_empty() && self.has_one_row_per_key()
     }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
+    }
 }
 
 impl ExtensionNode for LogicalRank {
@@ -171,6 +175,10 @@ impl ExtensionNode for LogicalRank {
 
     fn added_columns(&self) -> &[QualifiedField] {
         self.number.as_slice()
+    }
+
+    fn pads_input(&self, _input: usize) -> bool {
+        false
     }
 
     fn filter_pushdown(&self) -> FilterPushdown {

@@ -6,8 +6,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::FilterPushdown;
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField, TimeAttributes,
-    UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
+    TimeAttributes, UpsertKey,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use std::sync::Arc;
@@ -37,6 +37,10 @@ impl LogicalNode for LogicalSort {
 
     fn changelog_mode(&self) -> ChangelogMode {
         ChangelogMode::Inherited
+    }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
     }
 }
 
@@ -73,6 +77,10 @@ impl ExtensionNode for LogicalSort {
 
     fn added_columns(&self) -> &[QualifiedField] {
         &[]
+    }
+
+    fn pads_input(&self, _input: usize) -> bool {
+        false
     }
 
     fn filter_pushdown(&self) -> FilterPushdown {

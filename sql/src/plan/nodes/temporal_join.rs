@@ -11,8 +11,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField, TimeAttributes,
-    UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
+    TimeAttributes, UpsertKey,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use std::sync::Arc;
@@ -83,6 +83,10 @@ impl LogicalNode for LogicalTemporalJoin {
 
     fn changelog_mode(&self) -> ChangelogMode {
         ChangelogMode::Inherited
+    }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
     }
 }
 

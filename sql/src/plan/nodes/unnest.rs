@@ -117,6 +117,10 @@ impl ExtensionNode for LogicalUnnest {
         &self.element
     }
 
+    fn pads_input(&self, _input: usize) -> bool {
+        false
+    }
+
     fn filter_pushdown(&self) -> FilterPushdown {
         FilterPushdown::Eager
     }

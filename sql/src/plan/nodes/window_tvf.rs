@@ -6,8 +6,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::FilterPushdown;
 use crate::plan::time_attributes::AttachedWindow;
 use crate::plan::{
-    ChangelogMode, ExtensionNode, InputColumn, KeyContext, LogicalNode, LogicalWindow, QualifiedField,
-    TimeAttributes, UpsertKey, WindowBound, WindowLayout, window_types,
+    ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, LogicalWindow,
+    QualifiedField, TimeAttributes, UpsertKey, WindowBound, WindowLayout, window_types,
 };
 use crate::types;
 use arrow::datatypes::{DataType, Field};
@@ -122,6 +122,10 @@ impl LogicalNode for LogicalWindowTvf {
     fn changelog_mode(&self) -> ChangelogMode {
         ChangelogMode::Inherited
     }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
+    }
 }
 
 impl ExtensionNode for LogicalWindowTvf {
@@ -174,6 +178,10 @@ impl ExtensionNode for LogicalWindowTvf {
 
     fn added_columns(&self) -> &[QualifiedField] {
         &self.bounds
+    }
+
+    fn pads_input(&self, _input: usize) -> bool {
+        false
     }
 
     fn filter_pushdown(&self) -> FilterPushdown {

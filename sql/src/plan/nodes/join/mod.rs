@@ -11,8 +11,8 @@ use crate::plan::predicates::{conjuncts, is_never_true};
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
+    QualifiedField, TimeAttributes, UpsertKey,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::JoinKind;
@@ -173,6 +173,10 @@ impl LogicalNode for LogicalJoin {
             JoinKind::Inner | JoinKind::Semi => ChangelogMode::Inherited,
             JoinKind::Left | JoinKind::Right | JoinKind::Full | JoinKind::Anti => ChangelogMode::Updating,
         }
+    }
+
+    fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::SameName
     }
 }
 
