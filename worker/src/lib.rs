@@ -1,4 +1,5 @@
-//! A worker's data plane: runs the tasks of jobs on slot threads, and exchanges rows with other workers. `holdfast-agent` drives it.
+//! A worker's data plane: runs the tasks of jobs on slot threads, and exchanges rows with other workers. `holdfast-agent`
+//! drives it.
 //!
 //! Independent of the replicated log or the coordinators' code; the two sides meet in `proto` and `common`.
 

@@ -16,6 +16,8 @@ use holdfast_plan_cache::PlanCache;
 use holdfast_storage::{SnapshotStore, StorageError};
 use holdfast_worker::engine::{EngineConfig, EngineError, TaskEngine};
 use holdfast_worker::memory::ResidentMemory;
+use holdfast_worker::state::HAS_ROCKSDB;
+use holdfast_worker::state::spill::scratch;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -126,8 +128,8 @@ async fn run_until(
         path: tmp_dir.clone(),
         reason: error.to_string(),
     })?;
-    if cfg!(feature = "rocksdb") {
-        holdfast_worker::state::spill::scratch::sweep(&holdfast_worker::state::spill::scratch::root(config)?);
+    if HAS_ROCKSDB {
+        scratch::sweep(&scratch::root(config)?);
     }
     let url = config.get(&options::CHECKPOINT_DIR)?;
     let store = SnapshotStore::open(&url, config)

@@ -83,6 +83,8 @@ impl TableCapture {
         &self.store.layers[(group - self.store.first_group) as usize]
     }
 
+    /// Whether the table still reads from the checkpoint that it was restored from.
+    #[must_use]
     pub fn is_loading(&self) -> bool {
         self.store.stored.is_some()
     }
@@ -145,7 +147,8 @@ impl TableCapture {
         let in_memory = layers.all().iter().map(|segment| segment.data());
         let inputs = stored.iter().map(|segment| segment.data()).chain(in_memory);
         let mut others = MergedRecords::new(inputs).peekable();
-        // The spill store's records are newer than the stored ones and older than the segments. They are never in memory together.
+        // The spill store's records are newer than the stored ones and older than the segments. They are never in memory
+        // together.
         if let Some(spill) = self.store.spill.as_mut().filter(|_| layers.is_spilled) {
             spill.visit_group(group, &mut |record| {
                 while let Some(other) = others.next_if(|other| other.order(record).is_lt()) {

@@ -98,9 +98,12 @@ pub struct StateBackend {
     pub memory_bytes: Arc<AtomicU64>,
 }
 
+/// Whether this build has the backend `rocksdb`.
+pub const HAS_ROCKSDB: bool = cfg!(feature = "rocksdb");
+
 /// Lets this process's configuration take the backends that this build has. Comes before any is read.
 pub fn admit_backends() {
-    if cfg!(feature = "rocksdb") {
+    if HAS_ROCKSDB {
         holdfast_common::config::backends::admit_rocksdb();
     }
 }

@@ -22,7 +22,7 @@ use crate::aggregates::AggregateCall;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
 use crate::operators::{Collector, Operator, OperatorError, batch_of};
-use crate::state::{KeyedState, RestoredState, StateBackend};
+use crate::state::{KeyedState, RestoredState, StateBackend, StateError};
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};

@@ -17,8 +17,8 @@ pub type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, Stat
 /// Takes the index of a requested key, and its value.
 pub type LookupVisitor<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), StateError>;
 
-/// A spill store's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on and
-/// before its second, in their order.
+/// A spill store's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on
+/// and before its second, in their order.
 pub type SpillSnapshot =
     Box<dyn FnMut(&[u8], Option<&[u8]>, EntryVisitor<'_>) -> Result<(), StateError> + Send>;
 

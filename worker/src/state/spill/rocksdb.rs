@@ -1,5 +1,5 @@
-//! The backend `rocksdb`: a database for each spill store, in a directory that ends with it. It has no write-ahead log and is never
-//! opened again, since a restore reads snapshot storage.
+//! The backend `rocksdb`: a database for each spill store, in a directory that ends with it. It has no write-ahead log and is
+//! never opened again, since a restore reads snapshot storage.
 //!
 //! All spill stores of a process share `taskmanager.memory.managed.size`:
 //!
@@ -35,8 +35,8 @@ const DEFAULT_PART_OF_LIMIT: u64 = 4;
 const BUFFER_BYTES: (usize, usize) = (64 << 10, 64 << 20);
 /// Keys that are read together. Their blocks stay in memory meanwhile.
 const KEYS_AT_ONCE: usize = 128;
-/// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the spill store's owner, and their
-/// blocks would only displace those.
+/// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the spill store's owner, and
+/// their blocks would only displace those.
 const FILLS_CACHE_EVERY: u64 = 16;
 /// Bytes of frozen content that are read ahead at a time.
 const SCAN_BATCH_BYTES: usize = 1 << 20;

@@ -29,7 +29,8 @@ impl RecordStore {
         self.end_loading(index, loaded.timers)
     }
 
-    /// Writes the next few loaded records to the spill store. Until their key group is there whole, lookups also ask the checkpoint.
+    /// Writes the next few loaded records to the spill store. Until their key group is there whole, lookups also ask the
+    /// checkpoint.
     pub(super) fn write_arriving(&mut self) -> Result<(), StateError> {
         // A task that has started has better things to do than to wait for the spill store.
         let is_lazy = self.loader.as_ref().is_some_and(StateLoader::is_lazy);

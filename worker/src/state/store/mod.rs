@@ -1,7 +1,8 @@
 //! A table's state as encoded records: what its working set loads from and writes back to.
 //!
 //! A key's newest record is in the first of these that has one: the key group's segments ([`Layers`]), the state backend's
-//! spill store ([`Overflow`]), the restored checkpoint while it is being loaded ([`StateLoader`]). With `hashmap` there is no spill store.
+//! spill store ([`Overflow`]), the restored checkpoint while it is being loaded ([`StateLoader`]). With `hashmap` there is no
+//! spill store.
 
 pub mod layers;
 mod load;
@@ -332,8 +333,8 @@ impl RecordStore {
         self.memory_bytes_max().map(|bytes| bytes / 2)
     }
 
-    /// Moves segments to the spill store until the others fit, the largest key group's first. Confirmed ones go before the others,
-    /// since those are what a rollback drops.
+    /// Moves segments to the spill store until the others fit, the largest key group's first. Confirmed ones go before the
+    /// others, since those are what a rollback drops.
     fn free_memory(&mut self) -> Result<(), StateError> {
         let Some(bytes_max) = self.segment_bytes_max().filter(|max| self.bytes > *max / 4) else {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Spills a table's segments to disk when the state backend has a spill store and memory is low.
 //!
-//! A record's key in the spill store is its position, big-endian, then its key. A tombstone is stored as an empty value while older
-//! records are still in snapshot storage. Spilled changes ([`Spilled`]) are copied to a file for each checkpoint.
+//! A record's key in the spill store is its position, big-endian, then its key. A tombstone is stored as an empty value while
+//! older records are still in snapshot storage. Spilled changes ([`Spilled`]) are copied to a file for each checkpoint.
 
 use super::layers::{Layers, Spilled};
 use super::record::{RecordIter, StateRecord, changed_ms, first_position, hash_of, position};
@@ -116,8 +116,8 @@ impl Overflow {
 
     /// Moves all of a key group's segments to the spill store. It cannot be rolled back until a checkpoint has covered them.
     ///
-    /// The spill store keeps a copy of the changes for that checkpoint, up to `copied_bytes_max` in all. Beyond that it is cheaper to
-    /// rewrite the key group, and keys that change again and again would fill the disk.
+    /// The spill store keeps a copy of the changes for that checkpoint, up to `copied_bytes_max` in all. Beyond that it is
+    /// cheaper to rewrite the key group, and keys that change again and again would fill the disk.
     pub fn take_all(&mut self, layers: &mut Layers, copied_bytes_max: usize) -> Result<(), StateError> {
         let has_no_copy = layers
             .spilled
