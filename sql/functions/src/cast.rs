@@ -76,7 +76,7 @@ pub(crate) fn implicit(from: &DataType, to: &DataType) -> BoundFunction {
     cast(from, &to, false).with_kernel(parameters, evaluate)
 }
 
-/// Whether a function is [`implicit`].
+/// Whether a function is an implicit cast between nested types.
 pub fn is_implicit(function: &BoundFunction) -> bool {
     function
         .parameters::<CastParameters>()

@@ -4,7 +4,7 @@
 //! and example. Name lookup, suggestions, `SHOW FUNCTIONS` and docs/reference/functions.md all come from the [`registry`].
 //! [`operators`] and [`internal`] hold the kernels that no name refers to.
 //!
-//! This crate has all of SQL that runs for each row, and is optimised in every profile. Of planning it has only what a
+//! This crate has all of SQL that runs for each row, so the quick profile optimises it. Of planning it has only what a
 //! declaration needs: [`types`], their rules in [`typing`], and [`error`]. It knows no syntax, catalog or query.
 
 pub mod aggregate;

@@ -268,7 +268,7 @@ fn saturated(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
     Ok(Arc::new(scaled.with_data_type(to.clone())))
 }
 
-/// The CAST that replaces a call of [`saturate`] where its value is stored, as the key of a join is. It gives NULL for a
+/// The CAST that replaces a call of `saturate` where its value is stored, as the key of a join is. It gives NULL for a
 /// number that is too large. `None` if the expression is not such a call.
 pub fn saturated_as_cast(expr: &Expr) -> Option<Expr> {
     let (Expr::ScalarFunction(call), Some(function)) = (expr, BoundFunction::of(expr)) else {

@@ -51,7 +51,7 @@ pub(crate) fn count(interval: Typed) -> Typed {
     Typed::call(interval_value::to_count(), vec![interval], pos)
 }
 
-/// The reverse of [`count`].
+/// The interval of so many months or milliseconds.
 pub fn from_count(count: Typed, ty: DataType) -> Typed {
     let pos = count.pos;
     Typed::call(interval_value::from_count(ty), vec![count], pos)
