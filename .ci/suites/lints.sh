@@ -3,6 +3,7 @@
 compiles=true
 
 linters="$tools/linters/bin"
+export CARGO_PROFILE_DEV_DEBUG=false
 
 prepare() {
     install_conda "$tools/linters" cargo-deny=0.19 actionlint=1 shellcheck && with_deployment_tools true &&
@@ -20,7 +21,7 @@ check_web_syntax() {
 
 check_shell() {
     # Suites share variables with lib.sh and .ci/run.
-    "$linters/shellcheck" -x .ci/run .ci/suite && "$linters/shellcheck" -x -e SC2034,SC2154 .ci/*.sh .ci/suites/*.sh
+    "$linters/shellcheck" -x .ci/run .ci/suite docs/build && "$linters/shellcheck" -x -e SC2034,SC2154 .ci/*.sh .ci/suites/*.sh
 }
 
 # The files that are newer than release 0.3.0.
@@ -42,6 +43,6 @@ slice() {
     step "features of dependencies" python3 -B .ci/stable_features.py
     step "Helm chart and manifests" with_deployment_tools deploy/helm/check
     step "generated messages" cargo run -q --locked --manifest-path proto/generate/Cargo.toml -- --check
-    step "clippy" cargo clippy "${test_options[@]}" "${all_features[@]}" --all-targets --keep-going -- -D warnings
-    RUSTDOCFLAGS="-D warnings" step "cargo doc" cargo doc "${test_options[@]}" "${all_features[@]}" --lib --no-deps --keep-going
+    step "clippy" cargo clippy --workspace "${all_features[@]}" --all-targets --keep-going -- -D warnings
+    RUSTDOCFLAGS="-D warnings" step "cargo doc" cargo doc --workspace "${all_features[@]}" --lib --no-deps --keep-going
 }

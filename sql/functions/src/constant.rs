@@ -1,7 +1,8 @@
-//! Repeats a kernel's constant argument for each row. DataFusion's loop takes longer than most kernels, since its crate is
-//! compiled with little optimisation.
+//! Repeats a constant for each row. DataFusion's loop takes longer than most kernels, since the profile `release` does not
+//! optimise its crate.
 
-use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int32Array, Int64Array};
+use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int32Array, Int64Array, UInt32Array};
+use arrow::compute::take;
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::ColumnarValue;
 use std::sync::Arc;
@@ -17,6 +18,6 @@ pub(super) fn into_array(argument: ColumnarValue, rows: usize) -> Result<ArrayRe
         ScalarValue::Decimal128(Some(value), ..) => {
             Arc::new(Decimal128Array::from(vec![*value; rows]).with_data_type(scalar.data_type()))
         }
-        other => other.to_array_of_size(rows)?,
+        other => take(&other.to_array()?, &UInt32Array::from(vec![0; rows]), None)?,
     })
 }

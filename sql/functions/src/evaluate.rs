@@ -68,7 +68,7 @@ impl RowExpr for PlannedExpr {
         }
         self.physical
             .evaluate(batch)
-            .and_then(|value| value.into_array(batch.num_rows()))
+            .and_then(|value| crate::constant::into_array(value, batch.num_rows()))
             .map_err(|error| ExprError {
                 expression: self.text.clone(),
                 reason: reason(&error),
