@@ -12,7 +12,7 @@ impl CollectSink {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
         for field in table.schema.fields() {
             if texts(&arrow::array::new_empty_array(field.data_type())).is_err() {
-                return Err(ConnectorError::Definition(format!(
+                return Err(ConnectorError::definition(format!(
                     "column '{}' has a type that cannot be displayed; CAST it to another type",
                     field.name()
                 )));
@@ -28,7 +28,7 @@ impl Sink for CollectSink {
     }
 
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
-        Err(ConnectorError::Definition(
+        Err(ConnectorError::definition(
             "the results of a SELECT can be sent to a client only by a cluster's worker".to_owned(),
         ))
     }

@@ -56,7 +56,7 @@ impl ConnectorFactory for JdbcFactory {
 
 #[cfg(not(feature = "jdbc"))]
 pub(crate) fn not_built(table: &TableSpec) -> ConnectorError {
-    ConnectorError::Definition(format!(
+    ConnectorError::definition(format!(
         "table '{}': this binary has no connector '{}'; build it with `--features jdbc`",
         table.name, table.connector
     ))

@@ -185,7 +185,7 @@ fn with_placeholders(table: &TableSpec) -> ConnectorResult<Option<TableSpec>> {
     };
     let (mut planned, mut defers_security) = (table.clone(), false);
     for (key, value) in &mut planned.options {
-        let refuse = |reason: &ReferenceError| ConnectorError::Definition(option_error(table, key, reason));
+        let refuse = |reason: &ReferenceError| ConnectorError::definition(option_error(table, key, reason));
         let mut has_reference = false;
         let plain = substitute(value, |_| {
             has_reference = true;
@@ -264,21 +264,19 @@ impl ResolvedValues {
                 Ok(text)
             });
             // A commit is tried again after this kind, also on a worker that has the value.
-            *value = resolved.map_err(|reason| ConnectorError::Io(option_error(table, key, &reason)))?;
+            *value = resolved.map_err(|reason| ConnectorError::io(option_error(table, key, &reason)))?;
         }
         values.sort_by(|a, b| b.0.len().cmp(&a.0.len()).then_with(|| a.cmp(b)));
         values.dedup_by(|a, b| a.0 == b.0);
         Ok((real, Self(values)))
     }
 
-    fn redact<T>(&self, mut outcome: ConnectorResult<T>) -> ConnectorResult<T> {
-        use ConnectorError::{Conflict, Data, Definition, Io, Postponed, Sync};
-        if let Err(Conflict(text) | Data(text) | Definition(text) | Io(text) | Postponed(text) | Sync(text)) =
-            &mut outcome
-        {
-            self.redact_in(text);
-        }
-        outcome
+    /// The cause is dropped, because its text cannot be redacted.
+    fn redact<T>(&self, outcome: ConnectorResult<T>) -> ConnectorResult<T> {
+        outcome.map_err(|mut error| {
+            self.redact_in(&mut error.message);
+            ConnectorError::new(error.kind, error.message)
+        })
     }
 
     fn redact_in(&self, text: &mut String) {
@@ -556,7 +554,7 @@ mod tests {
         let (real, resolved) = ResolvedValues::table(&table("jdbc", &options)).unwrap();
         assert_eq!(real.options["url"], "x://h?password=hunter2");
         assert_eq!(real.options["username"], "a-holdfast-connectors");
-        let error = |text: &str| ConnectorResult::<()>::Err(ConnectorError::Io(text.to_owned()));
+        let error = |text: &str| ConnectorResult::<()>::Err(ConnectorError::io(text.to_owned()));
         let hidden = resolved.redact(error("x://h?password=****** refuses hunter2"));
         assert_eq!(hidden, error(&format!("{url} refuses ******")));
     }

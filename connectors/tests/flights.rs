@@ -5,9 +5,7 @@
 use arrow::array::{Array, AsArray};
 use arrow::compute::sum;
 use arrow::datatypes::{DataType, Field, Int32Type, Schema, TimeUnit};
-use holdfast_common::JobId;
-use holdfast_common::clock::SystemClock;
-use holdfast_dataflow::connector::{SourceContext, SourcePoll, Wake};
+use holdfast_dataflow::connector::SourcePoll;
 use holdfast_dataflow::graph::TableSpec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

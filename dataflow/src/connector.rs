@@ -5,6 +5,7 @@
 //! runs on another thread.
 
 use crate::catalog::{CatalogRequest, CatalogResponse};
+pub use crate::connector_error::{ConnectorError, ConnectorErrorKind};
 use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
 use crate::rejection::{Rejections, RowOrigins};
@@ -19,33 +20,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
-
-/// Why a connector rejects a table or fails. The variant decides what the job does next. The cause is rendered into the text,
-/// because the error is redacted, compared between attempts, and sent to the leader.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ConnectorError {
-    /// The table's definition is wrong: unknown connector or option, missing option, bad value, unsupported type. The
-    /// text names the table, the option and what is possible.
-    #[error("{0}")]
-    Definition(String),
-    /// A permanent error: the same input fails in the same way. The text names the position (file and line, or topic,
-    /// partition and offset) and the remedy, and has nothing that varies between attempts.
-    #[error("{0}")]
-    Data(String),
-    /// IO failed; trying again may help. The text names the object.
-    #[error("{0}")]
-    Io(String),
-    /// A sync failed: what it was to make durable may be gone, and a second sync would not tell. The process must end, and
-    /// another one repeat the work. The text names the object.
-    #[error("{0}")]
-    Sync(String),
-    /// Output could not be finished now, and nothing is lost: the writer hands it over with the next checkpoint.
-    #[error("{0}")]
-    Postponed(String),
-    /// What was prepared or recorded does not match what is there; trying again will not help.
-    #[error("{0}")]
-    Conflict(String),
-}
 
 /// The connector of a bare `SELECT`'s sink: its rows go to the client.
 pub const COLLECT: &str = "collect";
@@ -67,13 +41,13 @@ pub trait ConnectorRegistry: Send + Sync {
     /// Checks a source table: connector, options (every option of the WITH clause must be known), types.
     ///
     /// # Errors
-    /// [`ConnectorError::Definition`].
+    /// [`ConnectorError::definition`].
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError>;
 
     /// Checks a sink table.
     ///
     /// # Errors
-    /// [`ConnectorError::Definition`].
+    /// [`ConnectorError::definition`].
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError>;
 
     /// The options of a table's formats that those do not have. [`Self::source`] and [`Self::sink`] ignore them.
@@ -84,9 +58,9 @@ pub trait ConnectorRegistry: Send + Sync {
     /// Asks or changes an external catalog. It blocks until the catalog has answered.
     ///
     /// # Errors
-    /// [`ConnectorError::Io`] if the catalog cannot be reached; any other kind if it refuses.
+    /// [`ConnectorError::io`] if the catalog cannot be reached; any other kind if it refuses.
     fn catalog(&self, request: &CatalogRequest) -> Result<CatalogResponse, ConnectorError> {
-        Err(ConnectorError::Definition(format!(
+        Err(ConnectorError::definition(format!(
             "'{}': this connector registry has no external catalogs",
             request.name
         )))
@@ -97,7 +71,7 @@ pub trait ConnectorRegistry: Send + Sync {
     /// # Errors
     /// If a column's type has no text.
     fn cells(&self, _rows: &RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
-        Err(ConnectorError::Definition(
+        Err(ConnectorError::definition(
             "this connector registry cannot display rows".to_owned(),
         ))
     }
@@ -144,7 +118,7 @@ pub trait Source: Send + Sync {
     /// worker, and may block.
     ///
     /// # Errors
-    /// [`ConnectorError::Io`] is retried; anything else is logged.
+    /// [`ConnectorError::io`] is retried; anything else is logged.
     fn commit_offsets(&self, _splits: &[SplitState]) -> Result<(), ConnectorError> {
         Ok(())
     }
@@ -154,13 +128,13 @@ pub trait Source: Send + Sync {
     /// # Errors
     /// Why that is not so, or not certain.
     fn check_replay(&self, _replay: &Replay) -> Result<(), ConnectorError> {
-        Err(ConnectorError::Conflict("its rows may have changed".to_owned()))
+        Err(ConnectorError::conflict("its rows may have changed".to_owned()))
     }
 
     /// Whether it has [`Self::lookup`]. Planning asks this of the table of a lookup join.
     ///
     /// # Errors
-    /// [`ConnectorError::Definition`] if the table's options for lookups are wrong.
+    /// [`ConnectorError::definition`] if the table's options for lookups are wrong.
     fn has_lookup(&self) -> Result<bool, ConnectorError> {
         Ok(false)
     }
@@ -170,7 +144,7 @@ pub trait Source: Send + Sync {
     /// # Errors
     /// If the table cannot be asked.
     fn lookup(&self, _keys: &[usize], _context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
-        Err(ConnectorError::Definition(
+        Err(ConnectorError::definition(
             "this connector does not support lookup joins".to_owned(),
         ))
     }
@@ -181,7 +155,7 @@ pub trait Source: Send + Sync {
 pub struct Replay {
     /// The splits in the checkpoint that is restored; `None` if the job starts from nothing.
     pub from: Option<Vec<SplitState>>,
-    /// The splits in the newest checkpoint; `None` if they are among what is damaged.
+    /// The splits in the newest checkpoint; `None` if they are among what is corrupt.
     pub to: Option<Vec<SplitState>>,
 }
 
@@ -191,9 +165,9 @@ impl Replay {
     /// # Errors
     /// If they are unknown.
     pub fn known_end(&self) -> Result<&[SplitState], ConnectorError> {
-        let unknown = "the newest source positions are damaged too, so deleted input would go unnoticed";
+        let unknown = "the newest source positions are corrupt too, so deleted input would go unnoticed";
         let splits = self.to.as_deref();
-        splits.ok_or_else(|| ConnectorError::Conflict(unknown.to_owned()))
+        splits.ok_or_else(|| ConnectorError::conflict(unknown.to_owned()))
     }
 }
 
@@ -398,7 +372,7 @@ pub trait SourceReader: Send {
     /// Position of the next record to emit, for every split known, including finished ones.
     ///
     /// # Errors
-    /// The checkpoint is declined. [`ConnectorError::Postponed`] does not count as a failed checkpoint.
+    /// The checkpoint is declined. [`ConnectorError::postponed`] does not count as a failed checkpoint.
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError>;
 
     /// A checkpoint is complete in the log.
@@ -450,7 +424,7 @@ pub trait Sink: Send + Sync {
     /// log entry. May block (it runs on a thread for blocking work).
     ///
     /// # Errors
-    /// [`ConnectorError::Io`] is retried; anything else stops the job.
+    /// [`ConnectorError::io`] is retried; anything else stops the job.
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError>;
 
     /// Before tasks start from `restored` (or from nothing): removes what abandoned attempts left behind and makes
@@ -458,7 +432,7 @@ pub trait Sink: Send + Sync {
     /// committables were committed. `job` limits what may be touched to this job's output. May block.
     ///
     /// # Errors
-    /// As [`Self::commit`]; a sink that cannot undo a later commit returns [`ConnectorError::Conflict`].
+    /// As [`Self::commit`]; a sink that cannot undo a later commit returns [`ConnectorError::conflict`].
     fn recover(
         &self,
         job: JobId,
@@ -555,7 +529,7 @@ pub trait SinkWriter: Send {
     /// # Errors
     /// As [`Self::write`].
     fn write_changelog(&mut self, _rows: &RecordBatch, _kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        Err(ConnectorError::Definition("this sink is append-only".to_owned()))
+        Err(ConnectorError::definition("this sink is append-only".to_owned()))
     }
 
     /// Closes what was written before the barrier, so that it can become visible when the checkpoint completes. The

@@ -147,7 +147,7 @@ pub enum TableDirection {
 /// Checks that a registry has a table's connector, and that the connector works in this direction.
 ///
 /// # Errors
-/// [`ConnectorError::Definition`], which lists the connectors that would do.
+/// [`ConnectorError::definition`], which lists the connectors that would do.
 pub fn require_connector(
     registry: &dyn ConnectorRegistry,
     table: &TableSpec,
@@ -191,7 +191,7 @@ pub fn require_connector(
             )
         }
     };
-    Err(ConnectorError::Definition(format!(
+    Err(ConnectorError::definition(format!(
         "table '{}': {reason}",
         table.name
     )))

@@ -5,6 +5,7 @@ pub mod adopt;
 pub mod catalog;
 pub mod compatibility;
 pub mod connector;
+mod connector_error;
 pub mod dead_letter;
 pub mod descriptor;
 pub mod expr;

@@ -36,7 +36,7 @@ impl<'a> Options<'a> {
                 },
                 |name| format!("; did you mean '{name}'?"),
             );
-            return Err(ConnectorError::Definition(format!(
+            return Err(ConnectorError::definition(format!(
                 "table '{}': connector '{}' has no option '{key}'{hint}",
                 table.name, table.connector
             )));
@@ -100,7 +100,7 @@ impl<'a> Options<'a> {
     pub fn required(&self, key: &str, description: &str) -> Result<&'a str, ConnectorError> {
         match self.text(key).map(str::trim) {
             Some(text) if !text.is_empty() => Ok(text),
-            _ => Err(ConnectorError::Definition(format!(
+            _ => Err(ConnectorError::definition(format!(
                 "table '{}': connector '{}' needs the option '{}': {description}",
                 self.table.name,
                 self.table.connector,
@@ -137,7 +137,7 @@ impl<'a> Options<'a> {
 
     /// The error for an option whose value is invalid.
     pub fn invalid(&self, key: &str, reason: &str) -> ConnectorError {
-        ConnectorError::Definition(format!(
+        ConnectorError::definition(format!(
             "table '{}': option '{}' = '{}' {reason}",
             self.table.name,
             self.key(key),
@@ -147,7 +147,7 @@ impl<'a> Options<'a> {
 
     /// The error for a column that the connector does not support.
     pub fn invalid_column(&self, column: &str, reason: &str) -> ConnectorError {
-        ConnectorError::Definition(format!("table '{}': column '{column}' {reason}", self.table.name))
+        ConnectorError::definition(format!("table '{}': column '{column}' {reason}", self.table.name))
     }
 }
 

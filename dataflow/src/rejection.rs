@@ -59,7 +59,7 @@ pub struct Rejected {
 pub enum RejectionAction {
     /// The dead-letter table takes it: skip the record and continue.
     DeadLettered,
-    /// Return [`crate::connector::ConnectorError::Data`].
+    /// Return [`crate::connector::ConnectorError::data`].
     Fail,
     /// Sinks only. Keep the row, write nothing after it and try it again after [`BLOCKED_RETRY_INTERVAL`]. Call
     /// [`Rejections::resume`] once it is accepted.

@@ -166,11 +166,11 @@ pub enum FileError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// The content violates the format.
-    #[error("the file is damaged ({0}): restore it from a copy, or write it again")]
+    #[error("the file is corrupt ({0}): restore it from a copy, or write it again")]
     Corrupt(String),
     /// The library failed to decode the content, and does not say whether that is corrupt.
     #[error(
-        "the file is damaged, or uses a feature that is not supported ({detail}): restore it from a copy, or write it again"
+        "the file is corrupt, or uses a feature that is not supported ({detail}): restore it from a copy, or write it again"
     )]
     Undecodable {
         /// The library's text without its prefixes.

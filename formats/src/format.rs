@@ -85,5 +85,5 @@ pub(crate) fn owned_keys(keys: &[&str]) -> Vec<String> {
 
 /// The error for a table whose definition does not suit its format.
 pub(crate) fn invalid_table(table: &str, reason: impl std::fmt::Display) -> ConnectorError {
-    ConnectorError::Definition(format!("table '{table}': {reason}"))
+    ConnectorError::definition(format!("table '{table}': {reason}"))
 }

@@ -189,7 +189,7 @@ impl<'a> TextColumn<'a> {
                 ArrayValues::Nested(Box::new(NestedColumns::new(array)?))
             }
             other => {
-                return Err(ConnectorError::Definition(format!(
+                return Err(ConnectorError::definition(format!(
                     "columns of type {other} cannot be written as text"
                 )));
             }

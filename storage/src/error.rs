@@ -1,6 +1,8 @@
 //! Storage errors, in the few kinds that callers handle differently.
 
 use holdfast_common::error::Retry;
+use rustls::InvalidMessage::InvalidContentType;
+use std::error::Error;
 
 /// Why an operation on storage failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -9,7 +11,7 @@ pub enum StorageError {
     #[error("object '{0}' does not exist")]
     NotFound(String),
     /// The object is there, but not as it was written.
-    #[error("object '{path}' is damaged: {reason}")]
+    #[error("object '{path}' is corrupt: {reason}")]
     Damaged {
         /// The object.
         path: String,
@@ -41,9 +43,10 @@ impl StorageError {
     #[must_use]
     pub fn from_store(path: &str, action: &str, error: &object_store::Error) -> Self {
         use object_store::Error as E;
-        let text = with_advice(describe(error));
+        let refusal = StoreRefusal::of(error);
+        let text = describe(error) + refusal.map_or("", StoreRefusal::advice);
         match error {
-            _ if is_missing_bucket(error) => Self::Unavailable(format!(
+            _ if refusal == Some(StoreRefusal::NoSuchBucket) => Self::Unavailable(format!(
                 "cannot {action} '{path}': the bucket does not exist; create it, or correct the path ({text})"
             )),
             E::NotFound { .. } => Self::NotFound(path.to_owned()),
@@ -59,53 +62,76 @@ impl StorageError {
     }
 }
 
-/// Whether the store's response has one of these marks. `object_store` has one kind for every "not found" and passes S3's error
-/// code on only as text, so this is the one place that decides by that text.
-fn mentions(error: &object_store::Error, marks: &[&str]) -> bool {
-    let text = describe(error);
-    marks.iter().any(|mark| text.contains(mark))
+/// The reasons that `object_store` has no kind for. Its "not found" may come from a proxy, and pass: only these come from the
+/// store itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreRefusal {
+    /// The object does not exist.
+    NoSuchKey,
+    /// The bucket does not exist.
+    NoSuchBucket,
+    /// The store does not know the multipart upload.
+    NoSuchUpload,
+    /// The request's time is too far from the store's.
+    ClockSkew,
+    /// The store has answered a TLS handshake in plain text.
+    NoTls,
 }
 
-/// Whether "not found" comes from the store itself. Whatever precedes an object store may say so too, and that passes;
-/// only the store names its reason: S3's code, what the one in memory says, a file system's error.
-#[must_use]
-pub fn is_confirmed_not_found(error: &object_store::Error) -> bool {
-    mentions(error, &["NoSuchKey", "No data in memory", "os error"])
+impl StoreRefusal {
+    /// The reason among the causes of an error.
+    #[must_use]
+    pub fn of(error: &object_store::Error) -> Option<Self> {
+        let mut root: &(dyn Error + 'static) = error;
+        while let Some(inner) = cause(root) {
+            root = inner;
+        }
+        if let Some(rustls::Error::InvalidMessage(InvalidContentType)) = root.downcast_ref() {
+            return Some(Self::NoTls);
+        }
+        if let Some(io) = root.downcast_ref::<std::io::Error>() {
+            return (io.kind() == std::io::ErrorKind::NotFound).then_some(Self::NoSuchKey);
+        }
+        Self::parse(&root.to_string())
+    }
+
+    /// The library's types for S3's response and for the errors of its store in memory are private, so their text is parsed.
+    fn parse(reply: &str) -> Option<Self> {
+        let code = match reply.split_once("<Code>") {
+            Some((_, rest)) => rest.split_once("</Code>")?.0,
+            None => reply.split_once([':', '.'])?.0,
+        };
+        match code.trim() {
+            "NoSuchKey" | "No data in memory found" => Some(Self::NoSuchKey),
+            "NoSuchBucket" => Some(Self::NoSuchBucket),
+            "NoSuchUpload" | "MultipartUpload not found" => Some(Self::NoSuchUpload),
+            "RequestTimeTooSkewed" => Some(Self::ClockSkew),
+            _ => None,
+        }
+    }
+
+    /// What to do, where the store's text does not say it.
+    fn advice(self) -> &'static str {
+        match self {
+            Self::ClockSkew => {
+                "; this machine's clock and the store's are more than 15 minutes apart: set the clock"
+            }
+            Self::NoTls => "; the store does not use TLS: write http:// before 's3.endpoint'",
+            Self::NoSuchKey | Self::NoSuchBucket | Self::NoSuchUpload => "",
+        }
+    }
 }
 
-/// Whether S3 reports that the bucket does not exist.
-#[must_use]
-pub fn is_missing_bucket(error: &object_store::Error) -> bool {
-    mentions(error, &["NoSuchBucket"])
-}
-
-/// Whether the store does not know a multipart upload, now or ever: S3's code, or what the store in memory says. "Not found"
-/// alone may come from whatever precedes the store, and pass.
-#[must_use]
-pub fn is_missing_upload(error: &object_store::Error) -> bool {
-    mentions(error, &["NoSuchUpload", "MultipartUpload not found"])
-}
-
-/// The text of an error, with what to do where the text does not tell it.
-fn with_advice(text: String) -> String {
-    let hints = [
-        (
-            "RequestTimeTooSkewed",
-            "this machine's clock and the store's are more than 15 minutes apart: set the clock",
-        ),
-        (
-            "InvalidContentType",
-            "the store does not use TLS: write http:// before 's3.endpoint'",
-        ),
-    ];
-    match hints.iter().find(|(mark, _)| text.contains(mark)) {
-        Some((_, hint)) => format!("{text}; {hint}"),
-        None => text,
+/// The `source` of an IO error would skip the error that it wraps.
+fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+    match error.downcast_ref::<std::io::Error>() {
+        Some(io) => Some(io.get_ref()?),
+        None => error.source(),
     }
 }
 
 /// The error with its causes, except those that the outer message already contains.
-fn describe(error: &dyn std::error::Error) -> String {
+fn describe(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(inner) = cause {

@@ -19,7 +19,7 @@ mod store;
 mod takeover;
 
 pub use directory::{create_dirs_durably, sync_directory, sync_names};
-pub use error::{StorageError, is_confirmed_not_found, is_missing_bucket, is_missing_upload};
+pub use error::{StorageError, StoreRefusal};
 pub use location::{ObjectLocation, check};
 pub use manifest::{MANIFEST_VERSION, manifest_decode, manifest_encode, manifest_sha256};
 pub use s3::S3Settings;

@@ -1,7 +1,8 @@
 //! The snapshot store: create once, read checked, list, delete. Every call has a deadline. Knows no layout.
 
+use crate::StoreRefusal::{NoSuchBucket, NoSuchKey};
 use crate::location::ObjectLocation;
-use crate::{S3Settings, StorageError, fault_injection, is_confirmed_not_found, is_missing_bucket, staged};
+use crate::{S3Settings, StorageError, StoreRefusal, fault_injection, staged};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::Configuration;
@@ -13,7 +14,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Reads once more what came damaged: a proxy may have answered in the store's place, or a bit have flipped on the way. What
-/// is damaged in the store fails again. The second read matters because a discarded checkpoint never comes back.
+/// is corrupt in the store fails again. The second read matters because a discarded checkpoint never comes back.
 ///
 /// # Errors
 /// As `read`.
@@ -358,7 +359,7 @@ impl SnapshotStore {
         self.with_timeout(deadline(size_hint), "read", path, get)
             .await?
             .map_err(|e| match &e {
-                object_store::Error::NotFound { .. } if !is_confirmed_not_found(&e) && !is_missing_bucket(&e) => {
+                object_store::Error::NotFound { .. } if !matches!(StoreRefusal::of(&e), Some(NoSuchKey | NoSuchBucket)) => {
                     StorageError::Unavailable(format!(
                         "'{path}' was reported as not found, but by a proxy or gateway rather than by the store: \
                          {e}"

@@ -78,7 +78,7 @@ fn nested_texts(array: &ArrayRef) -> Result<Vec<Option<String>>, ConnectorError>
             )
         }
         other => {
-            return Err(ConnectorError::Definition(format!(
+            return Err(ConnectorError::definition(format!(
                 "columns of type {other} cannot be written as text"
             )));
         }

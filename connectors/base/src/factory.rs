@@ -62,7 +62,7 @@ pub trait ConnectorFactory: Sync {
 
 fn unsupported(table: &TableSpec, role: &str) -> ConnectorError {
     let TableSpec { name, connector, .. } = table;
-    ConnectorError::Definition(format!(
+    ConnectorError::definition(format!(
         "table '{name}': connector '{connector}' is not supported as {role}"
     ))
 }

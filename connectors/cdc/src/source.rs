@@ -7,8 +7,8 @@ use super::table::{CdcStartup, CdcTable};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
-    SplitState,
+    Changelog, ConnectorError, ConnectorErrorKind, Source, SourceBatch, SourceContext, SourceLag, SourcePoll,
+    SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_sql_client::SqlDialect;
@@ -51,7 +51,7 @@ impl Source for CdcSource {
                 is_bounded: self.bounded(),
             }));
         }
-        let conflict = |reason: &str| ConnectorError::Conflict(format!("table '{}': {reason}", table.name));
+        let conflict = |reason: &str| ConnectorError::conflict(format!("table '{}': {reason}", table.name));
         let position = restored
             .iter()
             .find(|state| state.split_id == SPLIT)
@@ -119,11 +119,14 @@ impl CdcReader {
     fn failure(&self) -> ConnectorError {
         let prefix = format!("change data capture from {}", self.table.access.database);
         let prefix = prefix.trim_end_matches('/');
-        match self.link.failure.get() {
-            Some(CdcError::Permanent(text)) => ConnectorError::Data(format!("{prefix}: {text}")),
-            Some(CdcError::Transient(text)) => ConnectorError::Io(format!("{prefix}: {text}")),
-            None => ConnectorError::Io(format!("{prefix} ended unexpectedly")),
-        }
+        let Some(error) = self.link.failure.get().cloned() else {
+            return ConnectorError::io(format!("{prefix} ended unexpectedly"));
+        };
+        let kind = match error {
+            CdcError::Permanent(_) => ConnectorErrorKind::Data,
+            CdcError::Transient(_) => ConnectorErrorKind::Io,
+        };
+        ConnectorError::new(kind, format!("{prefix}: {error}")).caused_by(error)
     }
 }
 
@@ -179,7 +182,7 @@ impl SourceReader for CdcReader {
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         let name = &self.table.name;
         let Some(position) = &self.position else {
-            return Err(ConnectorError::Postponed(format!(
+            return Err(ConnectorError::postponed(format!(
                 "table '{name}' is connecting, or reading the snapshot of a table without a key"
             )));
         };
@@ -191,7 +194,7 @@ impl SourceReader for CdcReader {
             split_id: SPLIT.to_owned(),
             position: position
                 .encode()
-                .map_err(|error| ConnectorError::Data(format!("table '{name}': {error}")))?,
+                .map_err(|error| ConnectorError::data(format!("table '{name}': {error}")).caused_by(error))?,
             finished: self.is_finished(),
         }])
     }

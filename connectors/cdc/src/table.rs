@@ -220,7 +220,7 @@ impl LogAccess {
         );
         let mut database = database.map_err(|reason| {
             let table = &options.table().name;
-            ConnectorError::Definition(format!(
+            ConnectorError::definition(format!(
                 "table '{table}': the connection of 'jdbc.properties.*' and 'debezium.database.*' {reason}"
             ))
         })?;

@@ -150,9 +150,9 @@ impl DocumentLayout {
             .key
             .iter()
             .map(|column| java_text_source(rows.column(*column)));
-        let key_arrays: Vec<ArrayRef> = key_arrays
-            .collect::<Result<_, _>>()
-            .map_err(|error| ConnectorError::Data(format!("cannot compute the id of a document: {error}")))?;
+        let key_arrays: Vec<ArrayRef> = key_arrays.collect::<Result<_, _>>().map_err(|error| {
+            ConnectorError::data(format!("cannot compute the id of a document: {error}")).caused_by(error)
+        })?;
         let key: Vec<TextColumn<'_>> = key_arrays.iter().map(TextColumn::new).collect::<Result<_, _>>()?;
         let action = |(row, index): (usize, String)| {
             let id = self.has_key().then(|| self.id(&key, row));

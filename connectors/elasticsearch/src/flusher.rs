@@ -57,7 +57,7 @@ pub(super) async fn run(
     };
     let client = match BulkClient::new(&table.endpoint, context.subtask).await {
         Ok(client) => client,
-        Err(error) => return fail(ConnectorError::Definition(format!("{table}: {error}"))),
+        Err(error) => return fail(ConnectorError::definition(format!("{table}: {error}")).caused_by(error)),
     };
     let mut flusher = BulkFlusher {
         table,
@@ -123,7 +123,7 @@ impl BulkFlusher<'_> {
             };
             let table = self.table;
             if retries >= table.retries_max {
-                return Err(ConnectorError::Io(format!(
+                return Err(ConnectorError::io(format!(
                     "{table}: a bulk request failed after {retries} retries: {reason}; check the server, or raise \
                      'sink.bulk-flush.backoff.max-retries'"
                 )));
@@ -299,7 +299,7 @@ impl BulkFlusher<'_> {
         });
         self.context.wake.wake();
         match verdict {
-            RejectionAction::Fail => Err(ConnectorError::Data(reason)),
+            RejectionAction::Fail => Err(ConnectorError::data(reason)),
             RejectionAction::DeadLettered => Ok(false),
             RejectionAction::Block => Ok(true),
         }

@@ -78,8 +78,9 @@ impl IndexPattern {
 
     /// The index of each row.
     pub(super) fn names(&self, rows: &RecordBatch, now_ms: u64) -> Result<Vec<String>, ConnectorError> {
-        let failed =
-            |error: ArrowError| ConnectorError::Data(format!("cannot compute the index of a row: {error}"));
+        let failed = |error: ArrowError| {
+            ConnectorError::data(format!("cannot compute the index of a row: {error}")).caused_by(error)
+        };
         let mut names = vec![String::new(); rows.num_rows()];
         for part in &self.parts {
             match part {

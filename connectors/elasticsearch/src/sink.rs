@@ -104,7 +104,7 @@ struct ElasticsearchWriter {
 }
 
 fn failure(table: &ElasticsearchTable, progress: &BulkProgress) -> ConnectorError {
-    let ended = || ConnectorError::Io(format!("{table}: the task that sends bulk requests has ended"));
+    let ended = || ConnectorError::io(format!("{table}: the task that sends bulk requests has ended"));
     progress.failure.get().cloned().unwrap_or_else(ended)
 }
 

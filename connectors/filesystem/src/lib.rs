@@ -25,6 +25,6 @@ use holdfast_dataflow::connector::ConnectorError;
 use std::path::Path;
 
 /// The error of an operation on a file.
-fn io_error(action: &str, path: &Path, error: &std::io::Error) -> ConnectorError {
-    ConnectorError::Io(format!("cannot {action} '{}': {error}", path.display()))
+fn io_error(action: &str, path: &Path, error: std::io::Error) -> ConnectorError {
+    ConnectorError::io(format!("cannot {action} '{}': {error}", path.display())).caused_by(error)
 }

@@ -58,7 +58,7 @@ impl TableOptions {
             |index: &usize| !table.partitioned_by.contains(index) && !table.metadata.contains_key(index);
         let stored: Vec<usize> = (0..table.schema.fields().len()).filter(is_stored).collect();
         if stored.is_empty() {
-            return Err(ConnectorError::Definition(format!(
+            return Err(ConnectorError::definition(format!(
                 "table '{}' has no columns that are stored in its files; it needs one besides partition and \
                  metadata columns",
                 table.name

@@ -103,7 +103,7 @@ impl PartitionColumns {
                     false => escape(&mut folder, &text),
                 }
                 if folder.len() - begin > NAME_BYTES_MAX {
-                    return Err(ConnectorError::Data(format!(
+                    return Err(ConnectorError::data(format!(
                         "column '{}': the partition directory '{:.60}…' has a name of more than {NAME_BYTES_MAX} \
                          bytes: partition by a shorter value",
                         level.name,

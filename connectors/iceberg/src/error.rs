@@ -1,7 +1,7 @@
 //! Why work on an Iceberg table fails.
 
 use super::options::IcebergOptions;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 
 /// A failure, by what the caller can do about it. The text does not name the table yet.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -22,11 +22,12 @@ pub(super) type Result<T> = std::result::Result<T, IcebergError>;
 impl IcebergError {
     pub(super) fn about(self, table: &IcebergOptions) -> ConnectorError {
         let text = format!("Iceberg '{}': {self}", table.spec.name);
-        match self {
-            Self::Unavailable(_) => ConnectorError::Io(text),
-            Self::Refused(_) => ConnectorError::Conflict(text),
-            Self::Row(_) => ConnectorError::Data(text),
-        }
+        let kind = match self {
+            Self::Unavailable(_) => ConnectorErrorKind::Io,
+            Self::Refused(_) => ConnectorErrorKind::Conflict,
+            Self::Row(_) => ConnectorErrorKind::Data,
+        };
+        ConnectorError::new(kind, text).caused_by(self)
     }
 }
 

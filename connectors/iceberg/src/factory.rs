@@ -53,9 +53,9 @@ impl ConnectorFactory for IcebergFactory {
         #[cfg(not(feature = "iceberg"))]
         Err(match (action, not_built(&table)) {
             // The planner asks for a definition before it knows whether the table is read or written.
-            (CatalogAction::DescribeTable, ConnectorError::Definition(text)) => ConnectorError::Definition(
-                format!("{text}, if the script writes this table; no build can read Iceberg tables"),
-            ),
+            (CatalogAction::DescribeTable, error) => ConnectorError::definition(format!(
+                "{error}, if the script writes this table; no build can read Iceberg tables"
+            )),
             (_, error) => error,
         })
     }
@@ -121,7 +121,7 @@ impl Sink for IcebergSink {
 
 #[cfg(not(feature = "iceberg"))]
 fn not_built(table: &IcebergOptions) -> ConnectorError {
-    ConnectorError::Definition(format!(
+    ConnectorError::definition(format!(
         "'{}': this binary was built without Iceberg; build it with `cargo build --release --features iceberg`, or install a \
          package or the image",
         table.spec.name

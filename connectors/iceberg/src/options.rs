@@ -139,7 +139,7 @@ impl IcebergOptions {
     }
 
     fn invalid(&self, reason: &str) -> ConnectorError {
-        ConnectorError::Definition(format!("table '{}': {reason}", self.spec.name))
+        ConnectorError::definition(format!("table '{}': {reason}", self.spec.name))
     }
 
     pub(super) fn text(&self, key: &str) -> Option<&str> {
@@ -181,7 +181,7 @@ fn address(options: &Options<'_>) -> Result<CatalogAddress, ConnectorError> {
         let text = format!(
             "table '{name}': its Iceberg catalog needs a 'catalog-type', whose default is 'hive'; {ADVICE}"
         );
-        return Err(ConnectorError::Definition(text));
+        return Err(ConnectorError::definition(text));
     };
     match options
         .text(key)
@@ -255,10 +255,11 @@ pub(super) fn database_url(spec: &TableSpec) -> Result<holdfast_sql_client::Data
     let url = format!("{address}?{}{parameters}", defaults.collect::<String>());
     holdfast_sql_client::DatabaseUrl::parse(&url, options.text("jdbc.user"), options.text("jdbc.password"))
         .map_err(|error| {
-            ConnectorError::Definition(format!(
+            ConnectorError::definition(format!(
                 "table '{}': the 'uri' of its JDBC catalog {error}",
                 spec.name
             ))
+            .caused_by(error)
         })
 }
 

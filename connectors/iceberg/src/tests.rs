@@ -10,7 +10,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, Sink, SinkContext};
+use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKind, Sink, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
 use iceberg::spec::TableMetadata;
 use serde_json::{Value, json};
@@ -119,13 +119,15 @@ fn a_job_neither_goes_back_past_its_commits_nor_commits_into_a_new_table() {
             .recover(job, AttemptId(2), Some(CheckpointId(checkpoint)))
     };
     assert_eq!((recover(JOB, 5), recover(JobId(8), 1)), (Ok(()), Ok(())));
-    assert!(matches!(recover(JOB, 4), Err(ConnectorError::Conflict(text)) if text.contains("checkpoint 5")));
+    assert!(
+        matches!(recover(JOB, 4), Err(e) if e.kind == ConnectorErrorKind::Conflict && e.message.contains("checkpoint 5"))
+    );
 
     std::fs::remove_dir_all(lake.metadata().location()).unwrap();
     lake.prepared(JobId(8), 0, 1);
     let refusal = lake.sink.commit(CheckpointId(5), &committed);
     assert!(
-        matches!(refusal, Err(ConnectorError::Conflict(text)) if text.contains("dropped and created again"))
+        matches!(refusal, Err(e) if e.kind == ConnectorErrorKind::Conflict && e.message.contains("dropped and created again"))
     );
 }
 

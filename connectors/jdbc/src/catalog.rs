@@ -17,7 +17,8 @@ pub fn respond(table: &TableSpec, action: &CatalogAction) -> Result<CatalogRespo
     let url = options.text("url").unwrap_or_default();
     let database =
         DatabaseUrl::parse(url, options.text("username"), options.text("password")).map_err(|reason| {
-            ConnectorError::Definition(format!("'{}': the catalog's 'base-url' {reason}", table.name))
+            ConnectorError::definition(format!("'{}': the catalog's 'base-url' {reason}", table.name))
+                .caused_by(reason)
         })?;
     let about = format!("'{}': the JDBC catalog at {database}", table.name);
     let name = options.text("table-name").unwrap_or_default().to_owned();
@@ -35,13 +36,13 @@ pub fn respond(table: &TableSpec, action: &CatalogAction) -> Result<CatalogRespo
             _ => None,
         })
     });
-    match response.map_err(|error| ConnectorError::Io(format!("{about}: {error}")))? {
+    match response.map_err(|error| ConnectorError::io(format!("{about}: {error}")).caused_by(error))? {
         Ok(Some(response)) => Ok(response),
-        Ok(None) => Err(ConnectorError::Definition(format!("{about} is read-only"))),
+        Ok(None) => Err(ConnectorError::definition(format!("{about} is read-only"))),
         Err(error) if error.kind.is_permanent() => {
-            Err(ConnectorError::Definition(format!("{about}: {error}")))
+            Err(ConnectorError::definition(format!("{about}: {error}")).caused_by(error))
         }
-        Err(error) => Err(ConnectorError::Io(format!("{about}: {error}"))),
+        Err(error) => Err(ConnectorError::io(format!("{about}: {error}")).caused_by(error)),
     }
 }
 

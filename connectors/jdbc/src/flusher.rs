@@ -318,7 +318,7 @@ impl JdbcFlusher<'_> {
         });
         self.progress.wake.wake();
         match verdict {
-            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::Fail => return Err(ConnectorError::data(reason)),
             RejectionAction::DeadLettered => {
                 self.next += 1;
                 self.resume();

@@ -142,7 +142,7 @@ impl Lookup for JdbcLookup {
             for column in keys {
                 let begin = key.len();
                 key_text(&mut key, column, row, table.remote.database.dialect)
-                    .map_err(|e| ConnectorError::Data(format!("{table}: {e}")))?;
+                    .map_err(|e| ConnectorError::data(format!("{table}: {e}")).caused_by(e))?;
                 texts.push(begin..key.len());
             }
             key.extend(texts.iter().skip(1).flat_map(|text| text.start.to_le_bytes()));

@@ -148,7 +148,7 @@ impl JdbcWriter {
                 text.clear();
                 if column.is_valid(row) {
                     encode::value(&mut text, column, row, table.remote.database.dialect)
-                        .map_err(|e| ConnectorError::Data(format!("{table}: {e}")))?;
+                        .map_err(|e| ConnectorError::data(format!("{table}: {e}")).caused_by(e))?;
                 }
                 self.buffer.rows.push(column.is_valid(row).then_some(&text));
             }
@@ -201,7 +201,7 @@ impl SinkWriter for JdbcWriter {
     fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         if self.sink.changelog() == Changelog::Append {
             let table = &self.sink.table;
-            return Err(ConnectorError::Definition(format!(
+            return Err(ConnectorError::definition(format!(
                 "{table} needs a PRIMARY KEY to accept updates"
             )));
         }

@@ -58,7 +58,7 @@ impl JdbcSource {
     /// Rows of the columns that are read, as the table's.
     pub(super) fn batch(&self, rows: &TextRows) -> Result<RecordBatch, ConnectorError> {
         self.decode(rows)
-            .map_err(|reason| ConnectorError::Data(format!("{}: {reason}", self.table)))
+            .map_err(|reason| ConnectorError::data(format!("{}: {reason}", self.table)).caused_by(reason))
     }
 
     fn decode(&self, rows: &TextRows) -> Result<RecordBatch, JdbcDecodeError> {
@@ -164,7 +164,7 @@ impl Source for JdbcSource {
                 ScanPosition::decode(&state.position)
             });
             let unknown = || {
-                ConnectorError::Conflict(format!(
+                ConnectorError::conflict(format!(
                     "{}: the position of {id} was written by a newer version",
                     self.table
                 ))

@@ -1,7 +1,7 @@
 //! What source and sink share: the options, the database's table, and how errors name it. Pure.
 
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_sql_client::{ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition};
@@ -50,7 +50,8 @@ impl JdbcTable {
         // Not `Options::wrong`, which quotes the value: a URL may hold a password.
         let mut database = DatabaseUrl::parse(url, options.text("username"), options.text("password"))
             .map_err(|reason| {
-                ConnectorError::Definition(format!("table '{}': option 'url' {reason}", spec.name))
+                ConnectorError::definition(format!("table '{}': option 'url' {reason}", spec.name))
+                    .caused_by(reason)
             })?;
         let key = "connection.max-retry-timeout";
         database.reconnect_timeout = options.value(key)?.unwrap_or(database.reconnect_timeout);
@@ -85,16 +86,16 @@ impl JdbcTable {
     }
 
     pub(super) fn failed(&self, error: &holdfast_sql_client::Error) -> ConnectorError {
-        let text = format!("{self}: {error}");
-        match error.kind.is_permanent() {
-            true => ConnectorError::Data(text),
-            false => ConnectorError::Io(text),
-        }
+        let kind = match error.kind.is_permanent() {
+            true => ConnectorErrorKind::Data,
+            false => ConnectorErrorKind::Io,
+        };
+        ConnectorError::new(kind, format!("{self}: {error}")).caused_by(error.clone())
     }
 
     /// For a task that is gone without saying why.
     pub(super) fn ended(&self) -> ConnectorError {
-        ConnectorError::Io(format!("{self}: the database task ended unexpectedly"))
+        ConnectorError::io(format!("{self}: the database task ended unexpectedly"))
     }
 }
 

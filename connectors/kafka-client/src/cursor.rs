@@ -52,7 +52,7 @@ impl RecordCursor {
     /// ones may precede the requested offset. Returns whether all were taken.
     ///
     /// # Errors
-    /// If a batch is damaged.
+    /// If a batch is corrupt.
     pub fn walk(
         &mut self,
         mut take: impl FnMut(&KafkaBatch, &KafkaRecord<'_>) -> bool,

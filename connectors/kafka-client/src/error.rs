@@ -25,7 +25,7 @@ pub enum Error {
     /// A request was not sent, since the broker would close the connection at its size.
     #[error("{0}")]
     TooLarge(String),
-    /// Bytes that are no Kafka, or damaged.
+    /// Bytes that are no Kafka, or corrupt.
     #[error("{0}")]
     Damaged(String),
 }

@@ -62,7 +62,7 @@ pub(crate) fn convert(mut bytes: &[u8]) -> Result<KafkaBatch, Error> {
     let last_offset = bytes
         .first_chunk()
         .map_or(0, |offset| i64::from_be_bytes(*offset));
-    let damaged = || Error::Damaged(format!("the message at offset {last_offset} is damaged"));
+    let damaged = || Error::Damaged(format!("the message at offset {last_offset} is corrupt"));
     let outer = next_message(&mut bytes).ok_or_else(damaged)?;
     let log_append_time = outer.version == 1 && outer.attributes & LOG_APPEND_TIME != 0;
     let outer_timestamp_ms = outer.timestamp_ms;
@@ -160,6 +160,6 @@ mod tests {
         let error = RecordCursor::new(bytes.into(), Vec::new())
             .walk(|_, _| true)
             .unwrap_err();
-        assert_eq!(error.to_string(), "the message at offset 5 is damaged");
+        assert_eq!(error.to_string(), "the message at offset 5 is corrupt");
     }
 }

@@ -179,7 +179,7 @@ impl KafkaBatch {
     /// Its records in at most `parts` new batches of equal length, in their order.
     ///
     /// # Errors
-    /// If they are damaged.
+    /// If they are corrupt.
     pub fn split(mut self, parts: usize) -> Result<Vec<BatchBuilder>, Error> {
         self.unpack()?;
         let mut builders: Vec<BatchBuilder> = Vec::new();
@@ -202,7 +202,7 @@ impl KafkaBatch {
     /// Decompresses the records, once.
     ///
     /// # Errors
-    /// If they are damaged.
+    /// If they are corrupt.
     pub fn unpack(&mut self) -> Result<(), Error> {
         if self.compression != Compression::None {
             self.records = self.compression.decompress(&self.records)?.into();
@@ -215,7 +215,7 @@ impl KafkaBatch {
     /// the last one.
     ///
     /// # Errors
-    /// If the record is damaged.
+    /// If the record is corrupt.
     #[inline]
     pub fn record(&self, at: usize) -> Result<Option<(KafkaRecord<'_>, usize)>, Error> {
         debug_assert!(self.compression == Compression::None, "unpack comes first");
@@ -225,7 +225,7 @@ impl KafkaBatch {
         let read = self.read_record(at);
         read.map(Some).ok_or_else(|| {
             Error::Damaged(format!(
-                "a record of the batch at offset {} is damaged",
+                "a record of the batch at offset {} is corrupt",
                 self.base_offset
             ))
         })
@@ -284,7 +284,7 @@ impl<'a> KafkaRecord<'a> {
         self.headers.0.len()
     }
 
-    /// Names and values of its headers, in their order; what is damaged ends the list.
+    /// Names and values of its headers, in their order; what is corrupt ends the list.
     pub fn headers(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone {
         let mut rest = self.headers.0;
         let count = varint(&mut rest)
@@ -312,7 +312,7 @@ fn varint(bytes: &mut &[u8]) -> Option<i64> {
     None
 }
 
-/// Bytes with their length before them; a length below zero means none. `None` if they are damaged.
+/// Bytes with their length before them; a length below zero means none. `None` if they are corrupt.
 #[allow(clippy::option_option)]
 #[inline]
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {

@@ -67,7 +67,8 @@ impl PreparedTransaction {
 
     pub(super) fn committable(&self, subtask: u32) -> Result<Committable, ConnectorError> {
         let data = serde_json::to_vec(self).map_err(|e| {
-            ConnectorError::Conflict(format!("failed to encode the committable of a transaction: {e}"))
+            ConnectorError::conflict(format!("failed to encode the committable of a transaction: {e}"))
+                .caused_by(e)
         })?;
         Ok(Committable {
             checkpoint: self.checkpoint(),
@@ -82,7 +83,7 @@ impl PreparedTransaction {
             Ok(other) => format!("it has version {}, this build supports {VERSION}", other.v),
             Err(error) => error.to_string(),
         };
-        Err(ConnectorError::Conflict(format!(
+        Err(ConnectorError::conflict(format!(
             "a prepared Kafka transaction cannot be read: {reason}"
         )))
     }
@@ -173,7 +174,7 @@ pub(super) fn commit(
     else {
         return Ok(());
     };
-    Err(ConnectorError::Conflict(format!(
+    Err(ConnectorError::conflict(format!(
         "rows are lost: Kafka has aborted transaction '{transaction}' of checkpoint {checkpoint} ({} of {} in all) before its commit, \
          as it does after 'properties.transaction.timeout.ms' ({} s). \
          Raise that above the longest outage, and submit the job again \
@@ -249,7 +250,7 @@ pub(super) fn recover(
     })?;
     match newest.filter(|_| newest > restored) {
         None => Ok(()),
-        Some(newest) => Err(ConnectorError::Conflict(format!(
+        Some(newest) => Err(ConnectorError::conflict(format!(
             "Kafka has the rows of checkpoint {newest}, which cannot be restored, and they cannot be retracted: \
              restoring an earlier checkpoint would write them twice. Submit the job again with 'scan.startup.mode' \
              = 'group-offsets'"

@@ -13,28 +13,29 @@ pub(super) fn wait<T: Send + 'static, F: Future<Output = Result<T, Error>> + 'st
     work: impl FnOnce() -> F + Send + 'static,
 ) -> Result<T, ConnectorError> {
     let result = io_pool::block_on(deadline, work)
-        .map_err(|e| ConnectorError::Io(format!("Kafka request failed: {e}")))?;
-    result.map_err(|e| ConnectorError::Io(with_advice(&e)))
+        .map_err(|e| ConnectorError::io(format!("Kafka request failed: {e}")).caused_by(e))?;
+    result.map_err(|e| ConnectorError::io(with_advice(&e)).caused_by(e))
 }
 
 /// What a failure of the client means for a reader or writer.
 pub(super) fn classify(error: &Error) -> ConnectorError {
     use ResponseError as Code;
     let text = with_advice(error);
-    match error {
-        Error::DataLoss(_) | Error::TooLarge(_) => ConnectorError::Data(text),
-        Error::Settings(_) => ConnectorError::Definition(text),
+    let failure = match error {
+        Error::DataLoss(_) | Error::TooLarge(_) => ConnectorError::data(text),
+        Error::Settings(_) => ConnectorError::definition(text),
         // These name the transaction, whose id differs at each attempt.
         Error::Refused {
             code: code @ (Code::InvalidTransactionTimeout | Code::TransactionalIdAuthorizationFailed),
             ..
-        } => ConnectorError::Definition(format!(
+        } => ConnectorError::definition(format!(
             "Kafka rejects the sink's transactions: {code:?}{}",
             advice(*code)
         )),
-        Error::Refused { code, .. } if is_permanent(*code) => ConnectorError::Definition(text),
-        _ => ConnectorError::Io(text),
-    }
+        Error::Refused { code, .. } if is_permanent(*code) => ConnectorError::definition(text),
+        _ => ConnectorError::io(text),
+    };
+    failure.caused_by(error.clone())
 }
 
 /// Whether only a change of the table or of Kafka's settings helps.

@@ -70,7 +70,7 @@ pub(super) fn commit_last(
     })?;
     // A missing right, or a group that has members, must not keep the job from ending.
     committed.map_err(|error| match error.is_retriable() {
-        true => ConnectorError::Io(error.to_string()),
-        false => ConnectorError::Conflict(error.to_string()),
+        true => ConnectorError::io(error.to_string()).caused_by(error),
+        false => ConnectorError::conflict(error.to_string()).caused_by(error),
     })
 }

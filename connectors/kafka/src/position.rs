@@ -137,8 +137,8 @@ impl PartitionPosition {
         let decode =
             |(topic_partition, split): (TopicPartition, &SplitState)| match Self::decode(&split.position) {
                 Some(position) => Ok((topic_partition, position)),
-                None => Err(ConnectorError::Conflict(format!(
-                    "position of split '{}': written by another version, or damaged",
+                None => Err(ConnectorError::conflict(format!(
+                    "position of split '{}': written by another version, or corrupt",
                     split.split_id
                 ))),
             };

@@ -64,7 +64,7 @@ pub(super) fn properties(keys: impl Iterator<Item = String>) -> Result<Vec<Strin
             strsim::damerau_levenshtein(name, known) <= 2 && names().all(|other| other != known)
         };
         if let Some(meant) = KNOWN.iter().find(|known| is_meant(known)) {
-            return Err(ConnectorError::Definition(format!(
+            return Err(ConnectorError::definition(format!(
                 "Kafka's client has no setting '{PREFIX}{name}'; did you mean '{PREFIX}{meant}'?"
             )));
         }

@@ -11,7 +11,8 @@ use super::table::Topics;
 use holdfast_common::CheckpointId;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{
-    ConnectorError, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState,
+    ConnectorError, ConnectorErrorKind, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
+    SplitState,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowOrigins};
 use holdfast_kafka_client::{KafkaCluster, KafkaRecord};
@@ -253,7 +254,10 @@ impl KafkaReader {
                 }
             }
             Ok(false) => {}
-            Err(error) => self.failure = Some(ConnectorError::Data(format!("{topic_partition}: {error}"))),
+            Err(error) => {
+                self.failure =
+                    Some(ConnectorError::data(format!("{topic_partition}: {error}")).caused_by(error))
+            }
         }
         self.lag.advance(split, *position);
         let (rows, kinds) = self.rows.flush(topic_partition, position.next, &self.context)?;
@@ -295,9 +299,10 @@ fn reject(
     error: ConnectorError,
 ) -> Result<(), ConnectorError> {
     // Any other error, such as a schema registry that is away, is not the record's fault.
-    let ConnectorError::Data(reason) = error else {
+    if error.kind != ConnectorErrorKind::Data {
         return Err(error);
-    };
+    }
+    let reason = error.to_string();
     let origin = format!("{topic_partition}, offset {}", record.offset);
     let message = format!("{origin}: {reason}");
     let verdict = context.rejections.reject(Rejected {
@@ -308,7 +313,7 @@ fn reject(
     });
     match verdict {
         RejectionAction::DeadLettered => Ok(()),
-        RejectionAction::Fail | RejectionAction::Block => Err(ConnectorError::Data(message)),
+        RejectionAction::Fail | RejectionAction::Block => Err(ConnectorError::data(message).caused_by(error)),
     }
 }
 
@@ -341,7 +346,7 @@ impl SourceReader for KafkaReader {
                     return Ok(SourcePoll::Pending(FALLBACK_POLL_INTERVAL));
                 }
                 Err(mpsc::error::TryRecvError::Disconnected) => {
-                    return Err(ConnectorError::Io(
+                    return Err(ConnectorError::io(
                         "the Kafka fetcher ended unexpectedly".to_owned(),
                     ));
                 }

@@ -33,7 +33,7 @@ pub(super) fn check(reading: &SourceConfig, replay: &Replay) -> Result<(), Conne
         }
         Ok(None)
     })?;
-    obstacle.map_or(Ok(()), |reason| Err(ConnectorError::Conflict(reason)))
+    obstacle.map_or(Ok(()), |reason| Err(ConnectorError::conflict(reason)))
 }
 
 /// Why a topic may lack records that were read, as the rest of a sentence about it.
@@ -78,11 +78,11 @@ fn starts(reading: &SourceConfig, replay: &Replay) -> Result<BTreeMap<String, To
         Some(_) => replay.to.as_deref().unwrap_or_default(),
         None if reading.begin != OffsetSpec::At(At::Earliest) => {
             let reason = "its 'scan.startup.mode' is not 'earliest-offset'";
-            return Err(ConnectorError::Conflict(reason.to_owned()));
+            return Err(ConnectorError::conflict(reason.to_owned()));
         }
         None if matches!(reading.end, Some(OffsetSpec::Group | OffsetSpec::At(At::Latest))) => {
             let reason = "its 'scan.bounded.mode' would end at other offsets";
-            return Err(ConnectorError::Conflict(reason.to_owned()));
+            return Err(ConnectorError::conflict(reason.to_owned()));
         }
         None => replay.known_end()?,
     };

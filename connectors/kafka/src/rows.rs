@@ -114,7 +114,7 @@ impl RowAssembler {
             false => self
                 .value
                 .decode(record.value)
-                .map_err(|error| ConnectorError::Data(error.to_string()))?,
+                .map_err(|error| ConnectorError::data(error.to_string()).caused_by(error))?,
         };
         if self.has_values_only() || values == 0 {
             self.offsets.extend(std::iter::repeat_n(record.offset, values));
@@ -124,7 +124,7 @@ impl RowAssembler {
             Some(key) => {
                 let keys = key
                     .decode(record.key)
-                    .map_err(|reason| ConnectorError::Data(format!("its key: {reason}")))?;
+                    .map_err(|reason| ConnectorError::data(format!("its key: {reason}")).caused_by(reason))?;
                 key.rows() - keys..key.rows()
             }
             None => 0..1,
@@ -132,12 +132,12 @@ impl RowAssembler {
         self.keyless += u64::from(key_rows.is_empty());
         let rows = values.saturating_mul(key_rows.len());
         if key_rows.len() > 1 && rows > PAIRS_MAX {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "its keys and values make {rows} rows, more than {PAIRS_MAX}"
             )));
         }
         if !self.headers.is_empty() && record.header_bytes().saturating_mul(rows) > HEADER_BYTES_MAX {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "the headers of its rows have more than {HEADER_BYTES_MAX} bytes"
             )));
         }
@@ -200,8 +200,9 @@ impl RowAssembler {
             || here("a table of connector 'kafka' without 'key.format' reads them"),
         );
         let rows = self.assemble(keys.as_ref(), &values, topic_partition);
-        let rows =
-            rows.map_err(|e| ConnectorError::Data(here(&format!("metadata do not fit their column: {e}"))));
+        let rows = rows.map_err(|e| {
+            ConnectorError::data(here(&format!("metadata do not fit their column: {e}"))).caused_by(e)
+        });
         let kind = |origin: RowSource| match (self.layout.changelog, origin.value_row) {
             (Changelog::Append, _) => None,
             (_, None) => Some(RowKind::Delete),

@@ -146,7 +146,7 @@ impl SenderStatus {
                 break;
             }
             if state.last_blocked(Instant::now()) < Some(began) {
-                return Err(ConnectorError::Postponed(format!(
+                return Err(ConnectorError::postponed(format!(
                     "timed out after {} s waiting for Kafka to acknowledge all rows",
                     CHECKPOINT_FLUSH_TIMEOUT.as_secs()
                 )));

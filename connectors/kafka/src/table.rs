@@ -49,7 +49,7 @@ pub(super) fn is_upsert(table: &TableSpec) -> bool {
 }
 
 pub(super) fn refuse(table: &TableSpec, reason: &str) -> ConnectorError {
-    ConnectorError::Definition(format!("table '{}': {reason}", table.name))
+    ConnectorError::definition(format!("table '{}': {reason}", table.name))
 }
 
 /// How the values' options begin: `value.format` has `value.json.…` beside it.

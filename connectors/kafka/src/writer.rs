@@ -13,7 +13,7 @@ use arrow::datatypes::TimestampMillisecondType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
+    Changelog, ConnectorError, ConnectorErrorKind, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
 use holdfast_formats::{MessageBatch, MessageEncoder};
@@ -133,10 +133,11 @@ impl KafkaWriter {
     ) -> Result<Option<ArrayRef>, ConnectorError> {
         let own = |column| {
             cast(rows.column(column), &metadata.data_type()).map_err(|e| {
-                ConnectorError::Data(format!(
+                ConnectorError::data(format!(
                     "column '{}': {e}",
                     self.layout.schema.field(column).name()
                 ))
+                .caused_by(e)
             })
         };
         self.layout.column_of(metadata).map(own).transpose()
@@ -151,17 +152,17 @@ impl KafkaWriter {
             return Ok(Vec::new());
         };
         let number = |name: Option<&str>| {
-            let name = name.ok_or_else(|| ConnectorError::Data("a row's topic is NULL".to_owned()))?;
+            let name = name.ok_or_else(|| ConnectorError::data("a row's topic is NULL".to_owned()))?;
             if let Some(number) = self.topics.get(name) {
                 return Ok(*number);
             }
             if !self.target.topics.contains(name) {
-                return Err(ConnectorError::Data(format!(
+                return Err(ConnectorError::data(format!(
                     "a row's topic '{name:.250}' is not among the table's 'topic' or 'topic-pattern'"
                 )));
             }
             if self.topics.len() >= TOPICS_MAX {
-                return Err(ConnectorError::Data(format!(
+                return Err(ConnectorError::data(format!(
                     "rows name more than {TOPICS_MAX} topics, the last is '{name}'"
                 )));
             }
@@ -188,7 +189,7 @@ impl KafkaWriter {
             .or(self.metadata(rows, KafkaMetadata::HeaderList)?);
         let project = |part: &RecordPart| {
             rows.project(&part.columns)
-                .map_err(|e| ConnectorError::Data(e.to_string()))
+                .map_err(|e| ConnectorError::data(e.to_string()).caused_by(e))
         };
         let (key_rows, value_rows) = (
             self.layout.key.as_ref().map(project).transpose()?,
@@ -219,7 +220,7 @@ impl KafkaWriter {
                 .filter(|times| times.is_valid(row))
                 .map_or(now_ms.cast_signed(), |times| times.value(row));
             if timestamp_ms < 0 {
-                return Err(ConnectorError::Data(format!(
+                return Err(ConnectorError::data(format!(
                     "a row's timestamp is before 1970 ({timestamp_ms} ms), which Kafka does not accept"
                 )));
             }
@@ -269,7 +270,7 @@ impl KafkaWriter {
         };
         self.rows += count as u64;
         match self.status.reject(rejected, &mut self.is_blocked) {
-            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::Fail => return Err(ConnectorError::data(reason)),
             RejectionAction::Block => self.flush_buffer(),
             RejectionAction::DeadLettered => {}
         }
@@ -345,7 +346,9 @@ impl SinkWriter for KafkaWriter {
         }
         let now_ms = self.context.clock.now_ms();
         let records = match self.encode(rows, kinds, now_ms) {
-            Err(ConnectorError::Data(reason)) => return self.find_bad_row(rows, kinds, reason),
+            Err(error) if error.kind == ConnectorErrorKind::Data => {
+                return self.find_bad_row(rows, kinds, error.message);
+            }
             encoded => encoded?,
         };
         self.rows += rows.num_rows() as u64;

@@ -4,6 +4,7 @@
 //! to keep a key's order, so it routes here, over the library's plain connections.
 
 use super::layout::RedisWrite;
+use super::refusal::RedisRefusal;
 use redis::aio::MultiplexedConnection;
 use redis::cluster_routing::Slot;
 use redis::{
@@ -288,25 +289,22 @@ impl<'a> RedisClient<'a> {
     }
 
     fn refusal(&self, (host, port): &RedisAddress, error: &ServerError, write: &RedisWrite) -> RedisOutcome {
-        /// Redis has the one code `ERR` for a bad number and for much that is no row's fault, such as too many clients.
-        const OF_VALUES: [&str; 5] = ["not an integer", "float", "overflow", "NaN", "out of range"];
         let details = error.details().unwrap_or_default();
         let reason = format!("{host}:{port}: {} {details}", error.code());
-        match error.code() {
-            "MOVED" if !matches!(self.endpoint.mode, RedisMode::Cluster) => {
+        match RedisRefusal::parse(error.code(), details) {
+            Some(RedisRefusal::Moved) if !matches!(self.endpoint.mode, RedisMode::Cluster) => {
                 RedisOutcome::BadTable(format!("{reason}; set 'redis-mode' = 'cluster'"))
             }
-            "NOAUTH" | "NOPERM" | "DENIED" => {
+            Some(RedisRefusal::Unauthorized) => {
                 RedisOutcome::BadTable(format!("{reason}; check 'username' and 'password'"))
             }
-            "ERR" if write.name == "EXPIRE" && details.contains("arguments") => {
+            Some(RedisRefusal::WrongArity) if write.name == "EXPIRE" => {
                 RedisOutcome::BadTable(format!("{reason}; 'ttl.key.not.absent' needs Redis 7"))
             }
-            "ERR" if details.starts_with("unknown command") => {
+            Some(RedisRefusal::UnknownCommand) => {
                 RedisOutcome::BadTable(format!("{reason}; check 'redis-mode'"))
             }
-            "ERR" if OF_VALUES.iter().any(|words| details.contains(words)) => RedisOutcome::BadRow(reason),
-            "WRONGTYPE" => RedisOutcome::BadRow(reason),
+            Some(RedisRefusal::BadValue) => RedisOutcome::BadRow(reason),
             _ => RedisOutcome::Retriable(reason),
         }
     }
@@ -344,9 +342,11 @@ fn importing_server(error: &ServerError, asked: &RedisAddress) -> Option<RedisAd
 /// The outcome of the commands whose connection has failed.
 fn failure((host, port): &RedisAddress, error: &RedisError) -> RedisOutcome {
     let reason = format!("{host}:{port}: {error}");
+    let reply = error.code().zip(error.detail());
+    let refusal = reply.and_then(|(code, details)| RedisRefusal::parse(code, details));
     match (error.kind(), error.code()) {
-        // Redis has no code for it, and says it in reply to the login.
-        _ if reason.contains("max number of clients") => RedisOutcome::Retriable(reason),
+        // Redis says it in reply to the login.
+        _ if refusal == Some(RedisRefusal::TooManyClients) => RedisOutcome::Retriable(reason),
         (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "NOPERM" | "WRONGPASS")) => {
             RedisOutcome::BadTable(format!("{reason}; check 'username' and the passwords"))
         }

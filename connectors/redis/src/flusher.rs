@@ -109,7 +109,7 @@ impl RedisFlusher<'_> {
                 continue;
             };
             if retries >= table.retries_max {
-                return Err(ConnectorError::Io(format!(
+                return Err(ConnectorError::io(format!(
                     "{table}: writing to Redis failed after {retries} retries: {reason}; check the server, or raise 'max.retries'"
                 )));
             }
@@ -128,7 +128,7 @@ impl RedisFlusher<'_> {
         let Some((host, port)) = self.client.replaced_master().await else {
             return Ok(());
         };
-        Err(ConnectorError::Io(format!(
+        Err(ConnectorError::io(format!(
             "{}: a sentinel failover has replaced the master {host}:{port}; a restart writes its latest rows again",
             self.table
         )))
@@ -143,7 +143,7 @@ impl RedisFlusher<'_> {
         });
         self.context.wake.wake();
         match verdict {
-            RejectionAction::Fail => Err(ConnectorError::Data(reason)),
+            RejectionAction::Fail => Err(ConnectorError::data(reason)),
             RejectionAction::DeadLettered => Ok(false),
             RejectionAction::Block => Ok(true),
         }

@@ -141,7 +141,7 @@ impl CommandLayout {
             .iter()
             .map(times_as_numbers)
             .collect();
-        let arrays = arrays.map_err(|error| ConnectorError::Data(error.to_string()))?;
+        let arrays = arrays.map_err(|error| ConnectorError::data(error.to_string()).caused_by(error))?;
         let columns = arrays
             .iter()
             .map(TextColumn::new)

@@ -7,6 +7,7 @@ mod command;
 mod flusher;
 mod layout;
 mod options;
+mod refusal;
 mod sink;
 #[cfg(test)]
 mod tests;

@@ -80,7 +80,7 @@ struct RedisWriter {
 }
 
 fn failure(table: &RedisTable, progress: &RedisProgress) -> ConnectorError {
-    let ended = || ConnectorError::Io(format!("{table}: the task that writes to Redis has ended"));
+    let ended = || ConnectorError::io(format!("{table}: the task that writes to Redis has ended"));
     progress.failure.get().cloned().unwrap_or_else(ended)
 }
 

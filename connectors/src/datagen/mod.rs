@@ -173,6 +173,6 @@ impl Generator for Datagen {
         let arrays: Result<_, _> = self.columns.iter().map(|rule| rule.array(&numbers, 0)).collect();
         arrays
             .and_then(|arrays| RecordBatch::try_new(self.schema.clone(), arrays))
-            .map_err(|e| ConnectorError::Data(format!("cannot build generated rows: {e}")))
+            .map_err(|e| ConnectorError::data(format!("cannot build generated rows: {e}")).caused_by(e))
     }
 }

@@ -49,7 +49,9 @@ impl Lookup for FakerLookup {
             .iter()
             .map(|key| arrow::compute::filter(key, &is_found))
             .collect::<Result<_, _>>()
-            .map_err(|error| ConnectorError::Data(format!("table '{}': {error}", self.faker.name)))?;
+            .map_err(|error| {
+                ConnectorError::data(format!("table '{}': {error}", self.faker.name)).caused_by(error)
+            })?;
         let key_of = |column: usize| {
             let index = self.key_columns.iter().position(|key| *key == column)?;
             found_keys.get(index).cloned()

@@ -114,7 +114,7 @@ impl Faker {
         given: impl Fn(usize) -> Option<ArrayRef>,
     ) -> Result<RecordBatch, ConnectorError> {
         let failed =
-            |reason: &dyn std::fmt::Display| ConnectorError::Data(format!("table '{}': {reason}", self.name));
+            |reason: &dyn std::fmt::Display| ConnectorError::data(format!("table '{}': {reason}", self.name));
         let columns = self.columns.iter().enumerate();
         let arrays = columns
             .map(|(index, column)| {
@@ -178,7 +178,7 @@ impl Source for FakerSource {
 
     fn check_replay(&self, _: &Replay) -> Result<(), ConnectorError> {
         match self.0.reads_clock {
-            true => Err(ConnectorError::Conflict(
+            true => Err(ConnectorError::conflict(
                 "its expressions read the clock, so its rows would have other times".to_owned(),
             )),
             false => Ok(()),

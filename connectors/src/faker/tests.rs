@@ -8,7 +8,7 @@ use crate::generator::tests::{lines, read_rescaled};
 use arrow::array::Int32Array;
 use arrow::datatypes::{DataType, TimeUnit};
 use holdfast_base::testing::{clock, test_table};
-use holdfast_dataflow::connector::Wake;
+use holdfast_dataflow::connector::{ConnectorErrorKind, Wake};
 use holdfast_dataflow::nested;
 use regex::Regex;
 use std::collections::BTreeSet;
@@ -158,7 +158,10 @@ fn texts_become_values_of_the_declared_type() {
     }
     let error = one_column("300", DataType::Int8).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Data(text) if text.contains("gives '300', which is not a value of type TINYINT")),
+        error.kind == ConnectorErrorKind::Data
+            && error
+                .message
+                .contains("gives '300', which is not a value of type TINYINT"),
         "{error}"
     );
 }
@@ -258,7 +261,7 @@ fn mistakes_are_named() {
     ] {
         let error = one_column(expression, DataType::Utf8).unwrap_err();
         assert!(
-            matches!(&error, ConnectorError::Definition(text) if text.contains(expected)),
+            error.kind == ConnectorErrorKind::Definition && error.message.contains(expected),
             "{error}"
         );
     }

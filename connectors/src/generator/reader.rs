@@ -129,7 +129,7 @@ fn encode(splits: u32, next: u64) -> Vec<u8> {
 
 fn decode(state: &SplitState, splits: u32) -> Result<(u32, u64), ConnectorError> {
     let wrong = |reason: String| {
-        ConnectorError::Conflict(format!("position of split '{}': {reason}", state.split_id))
+        ConnectorError::conflict(format!("position of split '{}': {reason}", state.split_id))
     };
     let bytes = state.position.as_slice();
     if bytes.first() != Some(&VERSION) || bytes.len() != 13 {

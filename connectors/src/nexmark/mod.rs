@@ -258,7 +258,9 @@ impl Generator for Nexmark {
             .collect();
         arrays
             .and_then(|arrays| RecordBatch::try_new(self.schema.clone(), arrays))
-            .map_err(|error| ConnectorError::Data(format!("cannot build generated rows: {error}")))
+            .map_err(|error| {
+                ConnectorError::data(format!("cannot build generated rows: {error}")).caused_by(error)
+            })
     }
 }
 

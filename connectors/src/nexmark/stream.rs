@@ -229,6 +229,8 @@ impl Generator for NexmarkStream {
             .collect();
         arrays
             .and_then(|arrays| RecordBatch::try_new(self.schema.clone(), arrays))
-            .map_err(|error| ConnectorError::Data(format!("cannot build generated rows: {error}")))
+            .map_err(|error| {
+                ConnectorError::data(format!("cannot build generated rows: {error}")).caused_by(error)
+            })
     }
 }

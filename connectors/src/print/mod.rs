@@ -133,7 +133,7 @@ impl SinkWriter for PrintWriter {
             let mut out = std::io::stdout().lock();
             out.write_all(&text).and_then(|()| out.flush())
         };
-        result.map_err(|e| ConnectorError::Io(format!("cannot print rows: {e}")))
+        result.map_err(|e| ConnectorError::io(format!("cannot print rows: {e}")).caused_by(e))
     }
 
     fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {

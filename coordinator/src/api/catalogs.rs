@@ -96,7 +96,7 @@ mod tests {
                 names += &change.name;
                 (change.name != failing)
                     .then_some(())
-                    .ok_or(ConnectorError::Io(String::new()))
+                    .ok_or(ConnectorError::io(String::new()))
             });
             names
         };

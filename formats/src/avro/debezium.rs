@@ -142,7 +142,7 @@ impl EncodeMessages for DebeziumAvroEncoder {
 }
 
 fn in_envelope(error: ArrowError) -> ConnectorError {
-    ConnectorError::Data(format!("a row of {NAME} does not fit the table: {error}"))
+    ConnectorError::data(format!("a row of {NAME} does not fit the table: {error}")).caused_by(error)
 }
 
 /// The envelope around a table's rows.

@@ -298,7 +298,7 @@ impl AvroEncoder {
     }
 
     fn failed(&self, reason: impl std::fmt::Display) -> ConnectorError {
-        ConnectorError::Data(format!("table '{}': {reason}", self.format.table))
+        ConnectorError::data(format!("table '{}': {reason}", self.format.table))
     }
 }
 

@@ -84,7 +84,7 @@ fn bearer_headers(options: &Options<'_>) -> Result<HeaderMap, ConnectorError> {
         if let Some(value) = setting(options, name) {
             let key = options.key(&format!("avro-confluent.properties.{name}"));
             let invalid =
-                |_| ConnectorError::Definition(format!("option '{key}' is not a valid HTTP header value"));
+                |_| ConnectorError::definition(format!("option '{key}' is not a valid HTTP header value"));
             headers.insert(header, HeaderValue::from_str(value.trim()).map_err(invalid)?);
         }
     }
@@ -142,7 +142,7 @@ impl SchemaRegistry {
             )
         };
         Ok(Self {
-            urls: urls.ok_or_else(|| ConnectorError::Definition(invalid()))?,
+            urls: urls.ok_or_else(|| ConnectorError::definition(invalid()))?,
             credentials: RegistryCredentials::new(options)?,
             headers: bearer_headers(options)?,
             tls: tls(options),
@@ -205,7 +205,7 @@ impl SchemaRegistry {
                     })
                     .await
                 }
-                Err(reason) => Err(ConnectorError::Definition(format!(
+                Err(reason) => Err(ConnectorError::definition(format!(
                     "failed to set up TLS for {registry}: {reason}"
                 ))),
             };
@@ -289,7 +289,7 @@ impl<T> RegistryCall<T> {
         match self.reply.try_recv() {
             Ok(result) => result.map(Some),
             Err(TryRecvError::Empty) => Ok(None),
-            Err(TryRecvError::Closed) => Err(ConnectorError::Io(
+            Err(TryRecvError::Closed) => Err(ConnectorError::io(
                 "the request to the schema registry was cancelled".to_owned(),
             )),
         }
@@ -327,7 +327,7 @@ impl RegistrySession {
             }
             if Instant::now() >= self.until {
                 let seconds = registry.deadline.as_secs();
-                return Err(ConnectorError::Io(format!(
+                return Err(ConnectorError::io(format!(
                     "{registry} was not available for {seconds} s: {last_error}; check that it is running and that \
                      '{}.url' is correct",
                     registry.options
@@ -392,14 +392,14 @@ impl RegistrySession {
             .as_str()
             .unwrap_or("no reason given")
             .replace(char::is_control, " ");
-        Err(ConnectorError::Definition(format!(
+        Err(ConnectorError::definition(format!(
             "{} rejected {what} with {status}: {detail:.1000}; {advice}",
             self.registry
         )))
     }
 
     fn unexpected_response(&self) -> ConnectorError {
-        ConnectorError::Definition(format!(
+        ConnectorError::definition(format!(
             "{} returned a response that is not from a schema registry; check '{}.url'",
             self.registry, self.registry.options
         ))

@@ -15,13 +15,13 @@ use holdfast_dataflow::connector::{ConnectorError, RowKind};
 /// Rejects columns of types that the text formats do not have.
 pub fn check_schema(table: &str, schema: &Schema) -> Result<(), ConnectorError> {
     if schema.fields().is_empty() {
-        return Err(ConnectorError::Definition(format!(
+        return Err(ConnectorError::definition(format!(
             "table '{table}' has no columns"
         )));
     }
     for field in schema.fields() {
         if !supported(field.data_type()) {
-            return Err(ConnectorError::Definition(format!(
+            return Err(ConnectorError::definition(format!(
                 "table '{table}': column '{}' has type {}, which text formats do not support",
                 field.name(),
                 field.data_type()
@@ -242,8 +242,9 @@ impl RowBatchBuilder {
 
     /// The buffered rows, and the number of records whose errors were ignored.
     pub(crate) fn finish(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
-        self.try_finish()
-            .map_err(|error| ConnectorError::Data(format!("failed to build a batch: {error}")))
+        self.try_finish().map_err(|error| {
+            ConnectorError::data(format!("failed to build a batch: {error}")).caused_by(error)
+        })
     }
 
     /// [`Self::finish`] with Arrow's error.

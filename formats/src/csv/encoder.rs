@@ -116,7 +116,7 @@ impl<'o> CsvEncoder<'o> {
                 .any(|at| self.options.is_delimiter_at(text, at) || matches!(text[at], b'\n' | b'\r'))
             {
                 let shown: String = String::from_utf8_lossy(text).chars().take(80).collect();
-                return Err(ConnectorError::Data(format!(
+                return Err(ConnectorError::data(format!(
                     "'{shown}' cannot be written as a CSV field without a quote or escape character: unset 'csv.disable-quote-character' or set 'csv.escape-character'"
                 )));
             }

@@ -81,7 +81,7 @@ impl RawCharset {
                 for character in text.chars() {
                     let byte = u8::try_from(character).ok().filter(|byte| *byte <= last);
                     out.push(byte.ok_or_else(|| {
-                        ConnectorError::Data(format!(
+                        ConnectorError::data(format!(
                             "character {character:?} cannot be encoded in the table's 'raw.charset'; use UTF-8"
                         ))
                     })?);

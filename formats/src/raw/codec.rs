@@ -128,7 +128,7 @@ impl RawOptions {
             V::I64(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
             V::F32(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
             V::F64(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
-            _ => return Err(ConnectorError::Definition(OTHER_TYPE.to_owned())),
+            _ => return Err(ConnectorError::definition(OTHER_TYPE.to_owned())),
         }
         self.charset
             .encode(out, self.delimiter.as_deref().unwrap_or_default())?;
@@ -145,7 +145,7 @@ impl RawOptions {
         let reason = "format 'raw' cannot write NULL to a file: filter such rows with WHERE, or use COALESCE";
         match self.message(out, column, row)? {
             true => Ok(()),
-            false => Err(ConnectorError::Data(reason.to_owned())),
+            false => Err(ConnectorError::data(reason.to_owned())),
         }
     }
 }

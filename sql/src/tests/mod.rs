@@ -41,7 +41,7 @@ struct FakeTable(Changelog, bool);
 
 fn check(table: &TableSpec) -> Result<(), ConnectorError> {
     let refuse = |what: &str| {
-        Err(ConnectorError::Definition(format!(
+        Err(ConnectorError::definition(format!(
             "table '{}': {what}",
             table.name
         )))
@@ -106,7 +106,7 @@ fn changelog(connector: &str) -> Changelog {
 }
 
 fn never<T>() -> Result<T, ConnectorError> {
-    Err(ConnectorError::Io("planning never runs a table".into()))
+    Err(ConnectorError::io("planning never runs a table".into()))
 }
 
 impl Source for FakeTable {

@@ -191,3 +191,27 @@ fn a_check_reaches_nothing_and_finds_what_cannot_be() {
     assert_eq!(check(&[("execution.checkpointing.dir", nowhere)]), Ok(()));
     assert!(ObjectLocation::open("file:///proc/nonexistent", &S3Settings::default()).is_err());
 }
+
+#[tokio::test]
+async fn a_path_is_not_taken_for_the_stores_error_code() {
+    let (address, _) = store(|_, _| (404, "NoRoute")).await;
+    let config = settings(&[("s3.endpoint", &format!("http://{address}"))]);
+    let store = SnapshotStore::open("s3://mybucket/chk", &config).unwrap();
+    let error = store.read_unchecked("NoSuchKey", 1).await.unwrap_err();
+    assert!(error.to_string().contains("by a proxy or gateway"), "{error}");
+}
+
+#[tokio::test]
+async fn a_store_without_tls_is_named() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = settings(&[("s3.endpoint", &listener.local_addr().unwrap().to_string())]);
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            stream.write_all(b"HTTP/1.1 400 x\r\n\r\n").await.unwrap();
+            let _ = stream.read_to_end(&mut Vec::new()).await;
+        }
+    });
+    let store = SnapshotStore::open("s3://mybucket/chk", &config).unwrap();
+    let error = store.read_unchecked("x", 1).await.unwrap_err();
+    assert!(error.to_string().contains("does not use TLS"), "{error}");
+}

@@ -127,7 +127,7 @@ async fn copy(
 /// Writes a committed checkpoint of snapshot storage as a savepoint at `url`.
 ///
 /// # Errors
-/// If the checkpoint is damaged, or a store refuses.
+/// If the checkpoint is corrupt, or a store refuses.
 pub async fn export(
     store: &SnapshotStore,
     checkpoint: &Manifest,
@@ -159,7 +159,7 @@ pub async fn export(
 /// number, since runs are ordered by the numbers of their checkpoints. The answer is the new manifest and its digest.
 ///
 /// # Errors
-/// If the savepoint is damaged, or a store refuses.
+/// If the savepoint is corrupt, or a store refuses.
 pub async fn import(
     savepoint: &Savepoint,
     store: &SnapshotStore,

@@ -17,7 +17,7 @@ pub enum SavepointError {
     )]
     Missing(String),
     /// An object is not as it was written.
-    #[error("'{object}' is damaged: {reason}; use another copy or another savepoint")]
+    #[error("'{object}' is corrupt: {reason}; use another copy or another savepoint")]
     Damaged {
         /// Its URL.
         object: String,

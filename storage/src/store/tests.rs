@@ -62,7 +62,7 @@ async fn a_read_that_is_damaged_in_transit_is_retried() {
     };
     assert_eq!(whole_from(2).await, Ok(()));
     assert_eq!(whole_from(3).await, Err(damaged()));
-    assert_eq!(reads.get(), 2, "a checkpoint that is damaged is given up soon");
+    assert_eq!(reads.get(), 2, "a checkpoint that is corrupt is given up soon");
 }
 
 #[tokio::test]

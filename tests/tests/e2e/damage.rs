@@ -250,7 +250,10 @@ fn an_idle_job_with_a_long_interval_replaces_a_missing_object() {
         cluster.up()?;
         cluster.wait_running(&counting.job)?;
         let exceptions = cluster.exceptions(&counting.job)?.to_string();
-        ensure!(!exceptions.contains("damaged"), "{exceptions}");
+        ensure!(
+            !exceptions.contains("damaged") && !exceptions.contains("corrupt"),
+            "{exceptions}"
+        );
         Ok(())
     });
 }

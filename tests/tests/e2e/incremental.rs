@@ -100,7 +100,10 @@ fn a_lost_object_is_written_again_and_no_key_is_lost() {
         disturb(cluster, &job)?;
         feed(cluster, &job, "again.csv", 1)?;
         let exceptions = cluster.exceptions(&job)?.to_string();
-        ensure!(!exceptions.contains("damaged"), "{exceptions}");
+        ensure!(
+            !exceptions.contains("damaged") && !exceptions.contains("corrupt"),
+            "{exceptions}"
+        );
         let mut counts: BTreeMap<[Option<u64>; 2], i64> = BTreeMap::new();
         for line in visible_lines(&output)? {
             let change: Value = serde_json::from_str(&line)?;

@@ -4,7 +4,7 @@ use crate::jdbc_steps::{context, put, refused, rows, run, table};
 use anyhow::Result;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{self, Delete, Insert, UpdateAfter};
-use holdfast_dataflow::connector::{ConnectorError, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::sync::Arc;
@@ -270,7 +270,7 @@ fn rejected_rows_are_dead_lettered_alone(server: &mut Server) -> Result<()> {
     let mut failing = Sink::new(server, "log", &[], RejectionPolicy::default())?;
     let error = put(&mut failing.writer, &[(-2, "ok"), (-3, "lengthy"), (-4, "ok")]).unwrap_err();
     assert!(
-        matches!(error.downcast_ref(), Some(ConnectorError::Data(_))),
+        error.downcast_ref().map(|error: &ConnectorError| error.kind) == Some(ConnectorErrorKind::Data),
         "{error}"
     );
     assert_eq!(failing.context.rejections.failed(), Some(RecordOrigin::Row(1)));

@@ -161,7 +161,7 @@ fn a_job_is_stopped_and_continued_from_its_savepoint() {
         }
         let damaged = cluster.cli(&["run", "-d", "job.sql", "-s", &last])?;
         ensure!(damaged.code != Some(0), "{damaged}");
-        damaged.expect_text("damaged")
+        damaged.expect_text("corrupt")
     });
 }
 

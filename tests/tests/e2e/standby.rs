@@ -76,7 +76,10 @@ impl Counting {
             Ok(true)
         })?;
         let exceptions = cluster.exceptions(&self.id)?.to_string();
-        ensure!(!exceptions.contains("damaged"), "{exceptions}");
+        ensure!(
+            !exceptions.contains("damaged") && !exceptions.contains("corrupt"),
+            "{exceptions}"
+        );
         Ok(())
     }
 

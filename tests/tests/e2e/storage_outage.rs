@@ -98,7 +98,9 @@ fn a_worker_dies_while_the_storage_is_not_mounted() {
         cluster.wait_checkpoints(&running.id, 2)?;
         let exceptions = cluster.exceptions(&running.id)?.to_string();
         ensure!(
-            exceptions.contains("is the disk mounted here") && !exceptions.contains("damaged"),
+            exceptions.contains("is the disk mounted here")
+                && !exceptions.contains("damaged")
+                && !exceptions.contains("corrupt"),
             "{exceptions}"
         );
         ensure!(running.finish(cluster)?.restarts > 0, "it was not restarted");

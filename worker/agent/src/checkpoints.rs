@@ -4,7 +4,7 @@ use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
 use holdfast_common::ClusterId;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::COMMITTABLES_TASK_BYTES_MAX;
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob};
+use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKind, PrepareJob};
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Ack, Declined};
 use holdfast_proto::snapshot::{self, SinkCommittables};
@@ -156,7 +156,7 @@ fn check_size(sinks: &[SinkCommittables]) -> Result<(), TooManyCommittables> {
 }
 
 fn injected(error: std::io::Error) -> ConnectorError {
-    ConnectorError::Io(error.to_string())
+    ConnectorError::io(error.to_string()).caused_by(error)
 }
 
 /// Runs the sinks' prepare jobs and reports each result. Returns a reason if some output is deferred to the next checkpoint;
@@ -170,7 +170,7 @@ async fn prepare_all(
     for (uid, prepare) in prepares {
         match run_prepare(prepare, &is_retrying_row).await {
             Ok(committables) => report(uid, committables),
-            Err(ConnectorError::Postponed(reason)) => {
+            Err(reason) if reason.kind == ConnectorErrorKind::Postponed => {
                 report(uid, Vec::new());
                 waits = Some(format!(
                     "a sink deferred its output to the next checkpoint: {reason}"
@@ -202,8 +202,8 @@ async fn run_prepare(
     };
     match outcome {
         Ok(Ok(result)) => result,
-        Ok(Err(panic)) => Err(ConnectorError::Io(format!("it panicked: {panic}"))),
-        Err(_) => Err(ConnectorError::Io(format!(
+        Ok(Err(panic)) => Err(ConnectorError::io(format!("it panicked: {panic}"))),
+        Err(_) => Err(ConnectorError::io(format!(
             "it timed out after {} s",
             PREPARE_DEADLINE.as_secs()
         ))),
@@ -266,7 +266,7 @@ mod tests {
             subtask: 0,
             data: Vec::new(),
         };
-        let late: PrepareJob = Box::new(|| Err(ConnectorError::Postponed("no answer".to_owned())));
+        let late: PrepareJob = Box::new(|| Err(ConnectorError::postponed("no answer".to_owned())));
         let fine: PrepareJob = Box::new(move || Ok(vec![committable]));
         let mut reported = Vec::new();
         let prepares = vec![("a".to_owned(), late), ("b".to_owned(), fine)];

@@ -3,7 +3,9 @@
 
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorRegistry, Sink};
+use holdfast_dataflow::connector::{
+    Committable, ConnectorError, ConnectorErrorKind, ConnectorRegistry, Sink,
+};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_proto::snapshot::SinkCommittables;
 use std::collections::BTreeMap;
@@ -65,8 +67,10 @@ impl CommitError {
     pub fn is_retriable(&self) -> bool {
         match self {
             Self::Plan(_) => true,
-            Self::Sink { source, .. } => matches!(source, ConnectorError::Io(_) | ConnectorError::Sync(_)),
-            Self::Offsets { source, .. } => matches!(source, ConnectorError::Io(_)),
+            Self::Sink { source, .. } => {
+                matches!(source.kind, ConnectorErrorKind::Io | ConnectorErrorKind::Sync)
+            }
+            Self::Offsets { source, .. } => source.kind == ConnectorErrorKind::Io,
             Self::UnknownSink(_) | Self::Panic(_) => false,
         }
     }
@@ -77,9 +81,7 @@ impl CommitError {
         matches!(
             self,
             Self::Sink {
-                source: ConnectorError::Sync(_),
-                ..
-            }
+                source, .. } if source.kind == ConnectorErrorKind::Sync
         )
     }
 }
@@ -152,7 +154,7 @@ fn commit_blocking(
             .collect();
         match sink.commit(work.checkpoint.unwrap_or_default(), &committables) {
             // It would not go away, and what the other sinks have to commit would be lost with it.
-            Err(error @ ConnectorError::Conflict(_)) => {
+            Err(error) if error.kind == ConnectorErrorKind::Conflict => {
                 conflict.get_or_insert_with(|| failed(name, error));
             }
             other => other.map_err(|e| failed(name, e))?,
@@ -172,7 +174,7 @@ fn commit_blocking(
 
 /// An injected error simulates output that could not be reached.
 fn crash_point(name: &'static str) -> Result<(), CommitError> {
-    inject::point(name).map_err(|e| failed("any", ConnectorError::Io(e.to_string())))
+    inject::point(name).map_err(|e| failed("any", ConnectorError::io(e.to_string()).caused_by(e)))
 }
 
 fn failed(table: &str, source: ConnectorError) -> CommitError {
@@ -204,7 +206,7 @@ mod tests {
 
     impl Sink for RecordingSink {
         fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
-            Err(ConnectorError::Definition("not written here".into()))
+            Err(ConnectorError::definition("not written here".into()))
         }
         fn commits(&self) -> bool {
             true
@@ -237,7 +239,7 @@ mod tests {
         }
 
         fn source(&self, _: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-            Err(ConnectorError::Definition("no sources here".into()))
+            Err(ConnectorError::definition("no sources here".into()))
         }
         fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
             Ok(Arc::new(RecordingSink(Arc::clone(&self.0), table.name.clone())))
@@ -326,11 +328,11 @@ mod tests {
         let recorder = Arc::<Recorder>::default();
         let registry: Arc<dyn ConnectorRegistry> = Arc::new(Registry(Arc::clone(&recorder)));
         for (error, retryable) in [
-            (ConnectorError::Io("disk full".into()), true),
-            (ConnectorError::Sync("the directory".into()), true),
-            (ConnectorError::Conflict("other content".into()), false),
+            (ConnectorError::io("disk full".into()), true),
+            (ConnectorError::sync("the directory".into()), true),
+            (ConnectorError::conflict("other content".into()), false),
         ] {
-            let synced = !matches!(error, ConnectorError::Sync(_));
+            let synced = error.kind != ConnectorErrorKind::Sync;
             *recorder.fails.lock().unwrap() = Some(error);
             let failed = commit(graph(), Arc::clone(&registry), work("a", false))
                 .await

@@ -42,7 +42,7 @@ fn values(array: &ArrayRef, registry: &dyn ConnectorRegistry) -> Result<Vec<Valu
         rows
     } else {
         let column = RecordBatch::try_from_iter([("value", Arc::clone(array))])
-            .map_err(|error| ConnectorError::Data(error.to_string()))?;
+            .map_err(|error| ConnectorError::data(error.to_string()).caused_by(error))?;
         return Ok(registry
             .cells(&column)?
             .into_iter()

@@ -39,10 +39,12 @@ pub(super) async fn commit_offsets(
                 let splits: Vec<SplitState> = splits.collect();
                 holdfast_runtime::blocking(move || registry.source(&table)?.commit_offsets(&splits))
                     .await
-                    .unwrap_or_else(|panic| Err(ConnectorError::Conflict(format!("it panicked: {panic}"))))
+                    .unwrap_or_else(|panic| Err(ConnectorError::conflict(format!("it panicked: {panic}"))))
             }
-            Err(error) if error.is_damaged() => Err(ConnectorError::Conflict(error.to_string())),
-            Err(error) => Err(ConnectorError::Io(error.to_string())),
+            Err(error) if error.is_damaged() => {
+                Err(ConnectorError::conflict(error.to_string()).caused_by(error))
+            }
+            Err(error) => Err(ConnectorError::io(error.to_string()).caused_by(error)),
         };
         let Err(source) = committed else { continue };
         let error = CommitError::Offsets { table: name, source };

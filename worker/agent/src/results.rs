@@ -132,7 +132,7 @@ impl ResultBuffer {
         }
         let bytes = bytes_of(&row);
         if bytes > RESULT_ROW_BYTES_MAX {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "a row of the query has {bytes} bytes, and at most {RESULT_ROW_BYTES_MAX} can be shown: select fewer \
                  columns, or a SUBSTRING"
             )));
@@ -181,7 +181,7 @@ impl ResultBuffer {
                 .wait_timeout_while(self.lock(), CHECKPOINT_WAIT, waits);
             match end.saturating_sub(waited.unwrap_or_else(PoisonError::into_inner).0.first) {
                 0 => Ok(Vec::new()),
-                rows => Err(ConnectorError::Postponed(format!(
+                rows => Err(ConnectorError::postponed(format!(
                     "the query's client has yet to read {rows} rows"
                 ))),
             }
@@ -286,6 +286,7 @@ async fn offer_with_retries(outbox: &ResultBuffer, context: &SinkContext, addr: 
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use holdfast_dataflow::connector::ConnectorErrorKind;
 
     fn row(bytes: usize) -> QueryRow {
         QueryRow {
@@ -316,7 +317,7 @@ mod tests {
         let outbox = Arc::<ResultBuffer>::default();
         outbox.push(row(1)).unwrap();
         let [older, newer] = [1, 2].map(|id| Arc::clone(&outbox).prepare(CheckpointId(id)));
-        assert!(matches!(older(), Err(ConnectorError::Postponed(_))));
+        assert!(matches!(older(), Err(ref e) if e.kind == ConnectorErrorKind::Postponed));
         let waiting = std::thread::spawn(newer);
         outbox.push(row(1)).unwrap();
         outbox.confirm(1);

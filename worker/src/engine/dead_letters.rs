@@ -76,7 +76,7 @@ impl DeadLetterRows {
         let now_ms = i64::try_from(self.clock.now_ms()).unwrap_or(i64::MAX);
         let rows = dead_letter::rows(&self.schema, &self.table_name, &letters, now_ms);
         rows.map(Some)
-            .map_err(|error| ConnectorError::Data(error.to_string()))
+            .map_err(|error| ConnectorError::data(error.to_string()).caused_by(error))
     }
 }
 
@@ -111,14 +111,14 @@ impl SinkWriter for DeadLetterWriter {
     }
 
     fn write(&mut self, _rows: &RecordBatch) -> Result<(), ConnectorError> {
-        Err(ConnectorError::Definition(
+        Err(ConnectorError::definition(
             "a dead-letter writer has no input".to_owned(),
         ))
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         let shared = Arc::clone(&self.0);
-        let busy = || ConnectorError::Io("the dead-letter table is still preparing a checkpoint".to_owned());
+        let busy = || ConnectorError::io("the dead-letter table is still preparing a checkpoint".to_owned());
         let mut writer = shared.writer.lock().take().ok_or_else(busy)?;
         // A source's dead letters are taken now: those that come later belong to the next checkpoint.
         if let Some(batch) = shared.rows.take(0)? {

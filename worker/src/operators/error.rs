@@ -2,7 +2,7 @@
 
 use crate::state::StateError;
 use arrow::error::ArrowError;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_dataflow::expr::ExprError;
 use std::error::Error;
 use std::fmt;
@@ -77,11 +77,11 @@ impl OperatorFailure {
             | Self::Expression(_)
             | Self::PartialDelete(_)
             | Self::Arrow(_) => ErrorKind::Permanent,
-            Self::Connector { source, .. } => match source {
-                ConnectorError::Data(_) | ConnectorError::Definition(_) | ConnectorError::Conflict(_) => {
+            Self::Connector { source, .. } => match source.kind {
+                ConnectorErrorKind::Data | ConnectorErrorKind::Definition | ConnectorErrorKind::Conflict => {
                     ErrorKind::Permanent
                 }
-                ConnectorError::Io(_) | ConnectorError::Sync(_) | ConnectorError::Postponed(_) => {
+                ConnectorErrorKind::Io | ConnectorErrorKind::Sync | ConnectorErrorKind::Postponed => {
                     ErrorKind::Retriable
                 }
             },

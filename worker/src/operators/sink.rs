@@ -285,7 +285,7 @@ mod tests {
         }
 
         fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
-            Err(ConnectorError::Io("the disk is full".to_owned()))
+            Err(ConnectorError::io("the disk is full".to_owned()))
         }
     }
 

@@ -198,7 +198,7 @@ fn texts(column: &ArrayRef) -> Result<Vec<String>, ArrowError> {
 }
 
 fn bad(error: ArrowError) -> ConnectorError {
-    ConnectorError::Data(error.to_string())
+    ConnectorError::data(error.to_string()).caused_by(error)
 }
 
 /// The connectors of the harness.

@@ -8,7 +8,9 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::clock;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, Readiness, RowKind, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    ConnectorError, ConnectorErrorKind, Readiness, RowKind, SinkContext, SinkWriter,
+};
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,7 +180,7 @@ fn a_checkpoint_fails_when_the_retries_are_used_up() {
     let mut sink = TestWriter::keyed(&server, &[("sink.bulk-flush.backoff.max-retries", "2")]);
     let error = sink.write("+1=a").checkpoint().unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Io(text) if text.contains("2 retries: HTTP status 429")),
+        error.kind == ConnectorErrorKind::Io && error.message.contains("2 retries: HTTP status 429"),
         "{error}"
     );
     assert_eq!(sink.writer.poll(0), Err(error));
@@ -252,7 +254,7 @@ fn a_rejected_row_fails_the_attempt_unless_it_is_ignored() {
     let mut failing = TestWriter::new(&server.url(), 0, &[], RejectionPolicy::default());
     let error = failing.write("+1=a").checkpoint().unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Data(text) if !text.contains("chosen")),
+        error.kind == ConnectorErrorKind::Data && !error.message.contains("chosen"),
         "{error}"
     );
     let mut ignoring = TestWriter::keyed(&server, &[("failure-handler", "ignore")]);

@@ -157,7 +157,7 @@ impl Extractor {
             text = text.replace(&variable, &value);
         }
         let Some(local) = self.formats.iter().find_map(|format| parse(&text, format)) else {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "partition '{folder}': '{}' is not a valid partition time; '{PATTERN}' must give yyyy-MM-dd \
                  HH:mm:ss, yyyy-MM-dd, or the form that '{FORMATTER}' names",
                 text.escape_debug()

@@ -11,7 +11,8 @@ use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+    Changelog, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext,
+    SinkWriter,
 };
 use rustix::fs::{CWD, RenameFlags};
 use serde::{Deserialize, Serialize};
@@ -31,8 +32,8 @@ pub(super) type SyncDirectory = fn(&File) -> std::io::Result<()>;
 /// Makes a directory's names durable. Only what the sync itself reports is a failed sync, after which a worker ends: a
 /// directory that cannot be opened is tried again.
 fn sync_directory(sync: SyncDirectory, directory: &Path) -> Result<(), ConnectorError> {
-    let opened = File::open(directory).map_err(|e| io_error("open", directory, &e))?;
-    holdfast_storage::sync_names(&opened, sync).map_err(|e| sync_error(directory, &e))
+    let opened = File::open(directory).map_err(|e| io_error("open", directory, e))?;
+    holdfast_storage::sync_names(&opened, sync).map_err(|e| sync_error(directory, e))
 }
 
 /// The directory of a partition.
@@ -91,7 +92,7 @@ impl LocalSink {
         let (mut paths, mut folders) = (Vec::new(), vec![(String::new(), 0)]);
         while let Some((folder, depth)) = folders.pop() {
             let directory = below(&self.directory, &folder);
-            let failed = |e: std::io::Error| io_error("list", &directory, &e);
+            let failed = |e: std::io::Error| io_error("list", &directory, e);
             let entries = match std::fs::read_dir(&directory) {
                 Err(e) if e.kind() == NotFound || (depth > 0 && e.kind() == NotADirectory) => continue,
                 other => other.map_err(failed)?,
@@ -144,13 +145,13 @@ impl LocalSink {
                 let path = self.directory.join(name);
                 match std::fs::remove_file(&path) {
                     Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                        return Err(io_error("remove", &path, &e));
+                        return Err(io_error("remove", &path, e));
                     }
                     _ => {}
                 }
             }
         }
-        Err(ConnectorError::Io(format!(
+        Err(ConnectorError::io(format!(
             "'{}' keeps receiving files of earlier attempts; check whether a stale worker still writes there",
             self.directory.display()
         )))
@@ -164,7 +165,7 @@ impl Sink for LocalSink {
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         holdfast_storage::create_dirs_durably(&self.directory)
-            .map_err(|e| io_error("create the directory", &self.directory, &e))?;
+            .map_err(|e| io_error("create the directory", &self.directory, e))?;
         let names = WriterNames::new(
             context.job,
             &context.uid,
@@ -195,12 +196,12 @@ impl Sink for LocalSink {
         for (index, committable) in committables.iter().enumerate() {
             if index > 0 {
                 inject::point(points::WORKER_COMMIT_BETWEEN)
-                    .map_err(|e| io_error("commit to", &self.directory, &e))?;
+                    .map_err(|e| io_error("commit to", &self.directory, e))?;
             }
             let prepared = decode(&committable.data)?;
             match publish(&prepared) {
                 // It would not go away, and the others would be lost with it. Its directory may not even be there.
-                Err(error @ ConnectorError::Conflict(_)) => {
+                Err(error) if error.kind == ConnectorErrorKind::Conflict => {
                     conflict.get_or_insert(error);
                 }
                 other => {
@@ -238,7 +239,7 @@ impl Sink for LocalSink {
 }
 
 fn decode(data: &[u8]) -> Result<PreparedFile, ConnectorError> {
-    let wrong = |reason: String| ConnectorError::Conflict(format!("invalid committable of a file: {reason}"));
+    let wrong = |reason: String| ConnectorError::conflict(format!("invalid committable of a file: {reason}"));
     let prepared: PreparedFile = serde_json::from_slice(data).map_err(|e| wrong(e.to_string()))?;
     if prepared.v != VERSION {
         return Err(wrong(format!(
@@ -255,14 +256,14 @@ fn publish(prepared: &PreparedFile) -> Result<(), ConnectorError> {
     let name = prepared.dir.join(&prepared.name);
     match std::fs::metadata(&tmp) {
         Ok(found) if found.len() != prepared.size => {
-            return Err(ConnectorError::Conflict(format!(
+            return Err(ConnectorError::conflict(format!(
                 "prepared file '{}' has {} bytes instead of {}",
                 tmp.display(),
                 found.len(),
                 prepared.size
             )));
         }
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(io_error("read", &tmp, &e)),
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(io_error("read", &tmp, e)),
         _ => {}
     }
     match rename_noreplace(&tmp, &name) {
@@ -270,10 +271,10 @@ fn publish(prepared: &PreparedFile) -> Result<(), ConnectorError> {
         Err(_) if name.exists() && inject::bug(bugs::COMMIT_NOT_IDEMPOTENT) => write_again(&name),
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
             check_published(prepared, &tmp, &name)?;
-            std::fs::remove_file(&tmp).map_err(|e| io_error("remove", &tmp, &e))
+            std::fs::remove_file(&tmp).map_err(|e| io_error("remove", &tmp, e))
         }
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => check_published(prepared, &tmp, &name),
-        Err(e) => Err(io_error("rename", &tmp, &e)),
+        Err(e) => Err(io_error("rename", &tmp, e)),
     }
 }
 
@@ -281,7 +282,7 @@ fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(
     let found = match checksum(name) {
         Ok(found) => found,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            return Err(ConnectorError::Conflict(format!(
+            return Err(ConnectorError::conflict(format!(
                 "neither the prepared file '{}' nor the committed file '{}' exists: {} {COMMITTED_ROWS_LOST}. One \
                  worker commits the files of all subtasks: if workers run on several machines, '{}' must be a \
                  directory that all of them share",
@@ -291,12 +292,12 @@ fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(
                 prepared.dir.display()
             )));
         }
-        Err(e) => return Err(io_error("read", name, &e)),
+        Err(e) => return Err(io_error("read", name, e)),
     };
     if found == (prepared.size, prepared.crc32c) {
         return Ok(());
     }
-    Err(ConnectorError::Conflict(format!(
+    Err(ConnectorError::conflict(format!(
         "'{}' exists and its content differs from '{}' ({} bytes, checksum {:08x}; expected {}, {:08x})",
         name.display(),
         tmp.display(),
@@ -320,8 +321,8 @@ fn rename_noreplace(from: &Path, to: &Path) -> std::io::Result<()> {
     }
 }
 
-fn sync_error(path: &Path, error: &std::io::Error) -> ConnectorError {
-    ConnectorError::Sync(io_error("sync", path, error).to_string())
+fn sync_error(path: &Path, error: std::io::Error) -> ConnectorError {
+    io_error("sync", path, error).with_kind(ConnectorErrorKind::Sync)
 }
 
 /// A seeded bug: the rows of a committed file once more, under another name.
@@ -330,7 +331,7 @@ fn write_again(name: &Path) -> Result<(), ConnectorError> {
     let again = name.with_extension(format!("again.{extension}"));
     std::fs::copy(name, &again)
         .map(|_| ())
-        .map_err(|e| io_error("copy", name, &e))
+        .map_err(|e| io_error("copy", name, e))
 }
 
 struct LocalWriter {
@@ -398,20 +399,19 @@ impl PrepareTask {
             let path = part.temp.path();
             if synced {
                 // The rows come back by replay into another file: this one is never synced again.
-                part.with_file(File::sync_all)?
-                    .map_err(|e| sync_error(path, &e))?;
+                part.with_file(File::sync_all)?.map_err(|e| sync_error(path, e))?;
             }
             part.verify()?;
             let dir = below(&self.directory, &part.folder);
             if !part.folder.is_empty() {
-                std::fs::create_dir_all(&dir).map_err(|e| io_error("create the directory", &dir, &e))?;
+                std::fs::create_dir_all(&dir).map_err(|e| io_error("create the directory", &dir, e))?;
             }
             // Also folders that were there: the process that made them may have died before its sync.
             let within = dir
                 .ancestors()
                 .take_while(|above| above.starts_with(&self.directory));
             touched.extend(within.map(Path::to_owned));
-            rename_noreplace(path, &dir.join(&tmp)).map_err(|e| io_error("rename", path, &e))?;
+            rename_noreplace(path, &dir.join(&tmp)).map_err(|e| io_error("rename", path, e))?;
             part.temp.keep();
             let prepared = PreparedFile {
                 v: VERSION,
@@ -430,7 +430,8 @@ impl PrepareTask {
                 checkpoint: self.checkpoint,
                 subtask: self.subtask,
                 data: serde_json::to_vec(&prepared).map_err(|e| {
-                    ConnectorError::Definition(format!("the sink's path is not valid UTF-8: {e}"))
+                    ConnectorError::definition(format!("the sink's path is not valid UTF-8: {e}"))
+                        .caused_by(e)
                 })?,
             });
         }
@@ -447,7 +448,7 @@ impl PrepareTask {
 impl Drop for PrepareTask {
     fn drop(&mut self) {
         if !self.parts.is_empty() {
-            self.failure.set(&ConnectorError::Io(format!(
+            self.failure.set(&ConnectorError::io(format!(
                 "rows prepared for checkpoint {} in '{}' were dropped before they were durable",
                 self.checkpoint,
                 self.directory.display()
@@ -468,10 +469,18 @@ mod tests {
         let has_no_sync = |_: &File| Err(rustix::io::Errno::INVAL.into());
         assert_eq!(sync_directory(has_no_sync, here.path()), Ok(()));
         let gone = sync_directory(File::sync_all, &here.path().join("gone"));
-        assert!(matches!(gone, Err(ConnectorError::Io(_))), "{gone:?}");
+        assert!(
+            matches!(gone, Err(ref e) if e.kind == ConnectorErrorKind::Io),
+            "{gone:?}"
+        );
+        let cause = gone.as_ref().err().and_then(std::error::Error::source);
+        assert!(cause.is_some_and(|cause| cause.is::<std::io::Error>()));
         let broken = |_: &File| Err(rustix::io::Errno::IO.into());
         let broken = sync_directory(broken, here.path());
-        assert!(matches!(broken, Err(ConnectorError::Sync(_))), "{broken:?}");
+        assert!(
+            matches!(broken, Err(ref e) if e.kind == ConnectorErrorKind::Sync),
+            "{broken:?}"
+        );
     }
 
     #[test]
@@ -488,7 +497,7 @@ mod tests {
         };
         let error = publish(&prepared).unwrap_err();
         let text = error.to_string();
-        assert!(matches!(error, ConnectorError::Conflict(_)), "{text}");
+        assert!(error.kind == ConnectorErrorKind::Conflict, "{text}");
         assert!(text.contains("3 committed rows are lost"), "{text}");
         assert!(
             text.contains("'/nonexistent/out' must be a directory that all of them share"),

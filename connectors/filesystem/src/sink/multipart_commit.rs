@@ -5,7 +5,8 @@
 use super::object::{ObjectTarget, PreparedUpload, wait};
 use holdfast_common::limits::{STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::markers::COMMITTED_ROWS_LOST;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
+use holdfast_storage::StoreRefusal;
 use holdfast_storage::object_store::multipart::PartId;
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStoreExt as _};
@@ -53,7 +54,7 @@ fn deadline(upload: &PreparedUpload) -> Duration {
 /// Completes uploads; those that are complete already are skipped.
 ///
 /// # Errors
-/// [`ConnectorError::Io`] as soon as the store is unreachable. A conflict is returned when all others are complete: it would not
+/// [`ConnectorError::io`] as soon as the store is unreachable. A conflict is returned when all others are complete: it would not
 /// go away, and they would be lost with it.
 pub(super) fn complete_all(
     target: &Arc<ObjectTarget>,
@@ -77,15 +78,17 @@ pub(super) fn complete_all(
                 // What may still be made is waited for first.
                 None => return later.or(conflict).map_or(Ok(()), Err),
                 Some(Ok(Ok(()))) => {}
-                Some(Ok(Err(error @ ConnectorError::Conflict(_)))) => {
+                Some(Ok(Err(error))) if error.kind == ConnectorErrorKind::Conflict => {
                     conflict.get_or_insert(error);
                 }
-                Some(Ok(Err(ConnectorError::Postponed(reason)))) => {
-                    later.get_or_insert(ConnectorError::Io(reason));
+                Some(Ok(Err(error))) if error.kind == ConnectorErrorKind::Postponed => {
+                    later.get_or_insert(error.with_kind(ConnectorErrorKind::Io));
                 }
                 Some(Ok(Err(error))) => return Err(error),
                 Some(Err(error)) => {
-                    return Err(ConnectorError::Io(format!("a commit was interrupted: {error}")));
+                    return Err(
+                        ConnectorError::io(format!("a commit was interrupted: {error}")).caused_by(error)
+                    );
                 }
             }
         }
@@ -113,7 +116,7 @@ impl ObjectTarget {
         }
         match reason {
             Some(error)
-                if holdfast_storage::is_missing_upload(&error)
+                if StoreRefusal::of(&error) == Some(StoreRefusal::NoSuchUpload)
                     && self.is_missing(&path, prepared).await? =>
             {
                 let gone = format!(
@@ -122,17 +125,17 @@ impl ObjectTarget {
                 );
                 // The store in memory is never in between.
                 if !self.location.url.starts_with("memory://") && gone_for(&prepared.upload) < GONE_FOR {
-                    return Err(ConnectorError::Postponed(format!(
+                    return Err(ConnectorError::postponed(format!(
                         "{gone}: the store may still be completing it; retrying"
                     )));
                 }
                 let rows = prepared.rows;
-                Err(ConnectorError::Conflict(format!(
+                Err(ConnectorError::conflict(format!(
                     "{gone}: {rows} {COMMITTED_ROWS_LOST}"
                 )))
             }
             Some(error) => Err(self.failed("complete", &prepared.name, &error)),
-            None => Err(ConnectorError::Io(format!(
+            None => Err(ConnectorError::io(format!(
                 "failed to complete the upload of {}/{}: timed out after {} s",
                 self.location.url,
                 prepared.name,
@@ -149,14 +152,14 @@ impl ObjectTarget {
         let looking = self.location.store.head(path);
         let found = tokio::time::timeout(STORAGE_DEADLINE, looking).await;
         let late = |_| {
-            ConnectorError::Io(format!(
+            ConnectorError::io(format!(
                 "{}/{}: the HEAD request timed out",
                 self.location.url, prepared.name
             ))
         };
         match found.map_err(late)? {
             Ok(meta) if meta.size == prepared.size => Ok(true),
-            Ok(meta) => Err(ConnectorError::Conflict(format!(
+            Ok(meta) => Err(ConnectorError::conflict(format!(
                 "{}/{} exists with {} bytes instead of {}",
                 self.location.url, prepared.name, meta.size, prepared.size
             ))),
@@ -173,12 +176,12 @@ impl ObjectTarget {
         let asked = tokio::time::timeout(STORAGE_DEADLINE, self.location.store.get(path)).await;
         match asked {
             Ok(Err(error @ object_store::Error::NotFound { .. }))
-                if holdfast_storage::is_confirmed_not_found(&error) =>
+                if StoreRefusal::of(&error) == Some(StoreRefusal::NoSuchKey) =>
             {
                 Ok(true)
             }
             Ok(Err(error)) => Err(self.failed("read", &prepared.name, &error)),
-            Ok(Ok(_)) | Err(_) => Err(ConnectorError::Io(format!(
+            Ok(Ok(_)) | Err(_) => Err(ConnectorError::io(format!(
                 "{}/{}: the store's responses are inconsistent, or the request timed out",
                 self.location.url, prepared.name
             ))),

@@ -15,7 +15,8 @@ use futures::future::join_all;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+    Changelog, Committable, ConnectorError, ConnectorErrorKind, PrepareJob, RowKind, Sink, SinkContext,
+    SinkWriter,
 };
 use holdfast_dataflow::options::Options;
 use holdfast_runtime::io_pool::{self, IoPoolError};
@@ -23,7 +24,7 @@ use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::multipart::MultipartStore;
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, MultipartId, ObjectStore as _, ObjectStoreExt as _, PutPayload};
-use holdfast_storage::{ObjectLocation, S3Settings, StorageError};
+use holdfast_storage::{ObjectLocation, S3Settings, StorageError, StoreRefusal};
 use serde::{Deserialize, Serialize};
 use std::future::{Future, poll_fn};
 use std::os::unix::fs::FileExt;
@@ -68,7 +69,7 @@ pub(super) struct PreparedUpload {
 
 fn decode(data: &[u8]) -> Result<PreparedUpload, ConnectorError> {
     let wrong =
-        |reason: String| ConnectorError::Conflict(format!("invalid committable of an upload: {reason}"));
+        |reason: String| ConnectorError::conflict(format!("invalid committable of an upload: {reason}"));
     let prepared: PreparedUpload = serde_json::from_slice(data).map_err(|e| wrong(e.to_string()))?;
     match prepared.v {
         VERSION => Ok(prepared),
@@ -105,7 +106,7 @@ impl Sink for ObjectSink {
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         std::fs::create_dir_all(&context.tmp_dir)
-            .map_err(|e| io_error("create the directory", &context.tmp_dir, &e))?;
+            .map_err(|e| io_error("create the directory", &context.tmp_dir, e))?;
         let names = WriterNames::new(
             context.job,
             &context.uid,
@@ -154,12 +155,13 @@ impl ObjectTarget {
     pub(super) fn path(&self, name: &str) -> Result<ObjectPath, ConnectorError> {
         self.location
             .join(name)
-            .map_err(|e| ConnectorError::Conflict(e.to_string()))
+            .map_err(|e| ConnectorError::conflict(e.to_string()).caused_by(e))
     }
 
     pub(super) fn failed(&self, action: &str, name: &str, error: &object_store::Error) -> ConnectorError {
         let full = format!("{}/{name}", self.location.url);
-        ConnectorError::Io(StorageError::from_store(&full, action, error).to_string())
+        let error = StorageError::from_store(&full, action, error);
+        ConnectorError::io(error.to_string()).caused_by(error)
     }
 
     fn remove_abandoned(
@@ -275,12 +277,13 @@ impl ObjectTarget {
         let is_retriable = match error {
             E::Generic { .. } | E::JoinError { .. } | E::AlreadyExists { .. } => true,
             // From whatever precedes the store, unless it says that there is no such bucket.
-            E::NotFound { .. } => !holdfast_storage::is_missing_bucket(error),
+            E::NotFound { .. } => StoreRefusal::of(error) != Some(StoreRefusal::NoSuchBucket),
             _ => false,
         };
-        match self.failed(action, name, error) {
-            ConnectorError::Io(reason) if is_retriable => ConnectorError::Postponed(reason),
-            other => other,
+        let failure = self.failed(action, name, error);
+        match is_retriable {
+            true => failure.with_kind(ConnectorErrorKind::Postponed),
+            false => failure,
         }
     }
 
@@ -296,7 +299,8 @@ impl ObjectTarget {
         })?;
         let records = uploads.into_iter().map(|prepared| {
             serde_json::to_vec(&prepared?).map_err(|e| {
-                ConnectorError::Conflict(format!("failed to encode the committable of an upload: {e}"))
+                ConnectorError::conflict(format!("failed to encode the committable of an upload: {e}"))
+                    .caused_by(e)
             })
         });
         Ok(records.collect())
@@ -356,11 +360,11 @@ async fn read_range(part: Arc<PartFile>, offset: u64, length: u64) -> Result<Byt
     let read = holdfast_runtime::blocking(move || {
         let mut body = vec![0; usize::try_from(length).unwrap_or(SINK_PART_BYTES)];
         part.with_file(|file| file.read_exact_at(&mut body, offset))?
-            .map_err(|e| io_error("read", part.temp.path(), &e))?;
+            .map_err(|e| io_error("read", part.temp.path(), e))?;
         Ok(Bytes::from(body))
     });
     read.await
-        .map_err(|e| ConnectorError::Io(format!("an upload was interrupted: {e}")))?
+        .map_err(|e| ConnectorError::io(format!("an upload was interrupted: {e}")).caused_by(e))?
 }
 
 /// A file to be uploaded, with its checkpoint and its name in the store.
@@ -434,7 +438,7 @@ impl PendingUploads {
         while !waiting.closed.is_empty() {
             if begun.elapsed() >= UPLOAD_TIME_PER_CHECKPOINT {
                 let left = waiting.closed.len();
-                return Err(ConnectorError::Postponed(format!(
+                return Err(ConnectorError::postponed(format!(
                     "{left} files are still to be uploaded after {} s",
                     UPLOAD_TIME_PER_CHECKPOINT.as_secs()
                 )));
@@ -478,13 +482,13 @@ pub(super) fn wait<T: Send + 'static>(
     deadline: Duration,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, ConnectorError> {
-    io_pool::block_on(deadline, move || work).map_err(|e| ConnectorError::Io(request_failed(e)))
+    io_pool::block_on(deadline, move || work).map_err(|e| ConnectorError::io(request_failed(e)))
 }
 
 /// A step of an upload. After a timeout the next checkpoint repeats the upload.
 async fn upload_step<T>(timeout: Duration, request: impl Future<Output = T>) -> Result<T, ConnectorError> {
     let result = tokio::time::timeout(timeout, request).await;
-    result.map_err(|_| ConnectorError::Postponed(request_failed(IoPoolError::TimedOut(timeout))))
+    result.map_err(|_| ConnectorError::postponed(request_failed(IoPoolError::TimedOut(timeout))))
 }
 
 fn request_failed(error: IoPoolError) -> String {

@@ -78,18 +78,18 @@ impl PartFile {
             return Ok(work(file));
         }
         let opened = OpenOptions::new().read(true).append(true).open(&self.temp.path);
-        Ok(work(&opened.map_err(|e| io_error("open", &self.temp.path, &e))?))
+        Ok(work(&opened.map_err(|e| io_error("open", &self.temp.path, e))?))
     }
 
     /// Reads a file again that was closed in between: the kernel may have forgotten that writing it back has failed.
     pub(super) fn verify(&self) -> Result<(), ConnectorError> {
         let path = &self.temp.path;
         if self.file.is_some()
-            || checksum(path).map_err(|e| io_error("read", path, &e))? == (self.size, self.crc32c)
+            || checksum(path).map_err(|e| io_error("read", path, e))? == (self.size, self.crc32c)
         {
             return Ok(());
         }
-        Err(ConnectorError::Io(format!(
+        Err(ConnectorError::io(format!(
             "'{}' does not contain what was written to it",
             path.display()
         )))
@@ -291,7 +291,7 @@ impl PartWriter {
         let number = self.next_number;
         self.next_number += 1;
         let path = self.directory.join(self.names.in_progress(number));
-        let file = File::create_new(&path).map_err(|e| io_error("create", &path, &e))?;
+        let file = File::create_new(&path).map_err(|e| io_error("create", &path, e))?;
         let part = PartFile {
             temp: TempFile { path, keep: false },
             file: (folder.is_empty() || count < KEPT_OPEN_MAX).then_some(file),
@@ -317,7 +317,7 @@ fn check_count(files: usize, folder: &str) -> Result<(), ConnectorError> {
     if files < FILES_MAX {
         return Ok(());
     }
-    Err(ConnectorError::Data(format!(
+    Err(ConnectorError::data(format!(
         "partition '{folder}' needs another file, but the subtask has reached its limit of {FILES_MAX} files \
          since the last checkpoint: partition by columns with fewer values, or shorten \
          'execution.checkpointing.interval'"
@@ -325,11 +325,11 @@ fn check_count(files: usize, folder: &str) -> Result<(), ConnectorError> {
 }
 
 fn partitioning_error(error: ArrowError) -> ConnectorError {
-    ConnectorError::Data(format!("failed to assign rows to partitions: {error}"))
+    ConnectorError::data(format!("failed to assign rows to partitions: {error}")).caused_by(error)
 }
 
 fn encoding_error(reason: FileError) -> ConnectorError {
-    ConnectorError::Data(format!("cannot encode rows: {reason}"))
+    ConnectorError::data(format!("cannot encode rows: {reason}"))
 }
 
 enum PartEncoder {
@@ -413,7 +413,7 @@ impl OpenPart {
             return Ok(());
         }
         let written = part.with_file(|mut file| file.write_all(buffer))?;
-        written.map_err(|e| io_error("write", &part.temp.path, &e))?;
+        written.map_err(|e| io_error("write", &part.temp.path, e))?;
         part.size += buffer.len() as u64;
         part.crc32c = crc32c::crc32c_append(part.crc32c, buffer);
         buffer.clear();

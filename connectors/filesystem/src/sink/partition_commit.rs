@@ -98,8 +98,8 @@ impl Sink for PartitionCommitSink {
         let Some((waiting, parallelism)) = sink else {
             return Ok(());
         };
-        let location =
-            ObjectLocation::open(&self.url, &self.s3).map_err(|e| ConnectorError::Io(e.to_string()))?;
+        let location = ObjectLocation::open(&self.url, &self.s3)
+            .map_err(|e| ConnectorError::io(e.to_string()).caused_by(e))?;
         let marking = PartitionCommit {
             location,
             waiting,
@@ -125,7 +125,7 @@ impl Sink for PartitionCommitSink {
 }
 
 fn wrong_record(error: serde_json::Error) -> ConnectorError {
-    ConnectorError::Conflict(format!("invalid committable of partitions: {error}"))
+    ConnectorError::conflict(format!("invalid committable of partitions: {error}")).caused_by(error)
 }
 
 struct ReportingWriter {
@@ -257,7 +257,7 @@ impl PartitionCommit<'_> {
         let path = self
             .location
             .join(name)
-            .map_err(|e| ConnectorError::Conflict(e.to_string()))?;
+            .map_err(|e| ConnectorError::conflict(e.to_string()).caused_by(e))?;
         Ok((self.location.store.clone(), path))
     }
 
@@ -302,7 +302,7 @@ impl PartitionCommit<'_> {
                 return Ok(texts);
             }
             let answers = wait(STORAGE_DEADLINE, try_join_all(round))?.map_err(|e| {
-                ConnectorError::Io(
+                ConnectorError::io(
                     StorageError::from_store(&self.location.url, "write success files in", &e).to_string(),
                 )
             })?;

@@ -174,7 +174,7 @@ impl TextFileReader {
 
     /// The error for a file that is gone and was not read to its end.
     pub(super) fn missing(&self, name: &str, position: &FilePosition) -> ConnectorError {
-        ConnectorError::Data(format!(
+        ConnectorError::data(format!(
             "file '{name}' in '{}' is gone; the job had read it up to {}. Is its file system mounted here? If it was \
              removed on purpose, {SKIP_FILE}",
             self.table.root.display(),

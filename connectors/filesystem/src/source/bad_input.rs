@@ -14,7 +14,7 @@ pub(super) fn reject(
     reason: String,
     record: &[u8],
 ) -> Result<(), ConnectorError> {
-    let error = ConnectorError::Data(format!("{origin}: {reason}"));
+    let error = ConnectorError::data(format!("{origin}: {reason}"));
     let rejected = Rejected {
         reason,
         origin: RecordOrigin::Position(origin),

@@ -98,13 +98,13 @@ impl BinarySplit {
 fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, FileError>) -> Result<T, ConnectorError> {
     let result = catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|_| Err(FileError::corrupt("it cannot be decoded")));
-    result.map_err(|reason| match &reason {
-        FileError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::Io(format!(
+    result.map_err(|reason| match reason {
+        FileError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::io(format!(
             "file '{}' is gone. Is its file system mounted here? If it was removed on purpose, {SKIP_FILE}",
             path.display()
         )),
         FileError::Io(error) => io_error("read", path, error),
-        _ => ConnectorError::Data(format!("{}: {reason}", path.display())),
+        _ => ConnectorError::data(format!("{}: {reason}", path.display())).caused_by(reason),
     })
 }
 
@@ -323,7 +323,7 @@ fn open(
     }
     let first_line = fingerprint.ok_or_else(|| {
         let reason =
-            "it is incomplete: truncated, damaged, or still being written; copy it again once it is complete";
+            "it is incomplete: truncated, corrupt, or still being written; copy it again once it is complete";
         FileError::Incomplete(reason.to_owned())
     })?;
     position.identity = Some(FileIdentity {
@@ -460,7 +460,7 @@ impl BinaryReader {
                 self.finish(number);
             }
             Some(None) if replacement.is_none() && !was_removed(&split.path, split.position.mtime_ns) => {
-                return Err(ConnectorError::Data(format!(
+                return Err(ConnectorError::data(format!(
                     "file '{}' is gone; the job had read {} rows of it. Is its file system mounted here? If it was removed on \
                      purpose, {SKIP_FILE}",
                     split.path.display(),

@@ -151,7 +151,7 @@ impl ColumnSources {
             .and_then(|columns| {
                 RecordBatch::try_new(self.schema.clone(), columns).map_err(ColumnError::Batch)
             })
-            .map_err(|reason| ConnectorError::Data(format!("{path}: {reason}")))
+            .map_err(|reason| ConnectorError::data(format!("{path}: {reason}")).caused_by(reason))
     }
 
     fn of_folder(&self, folders: &str, field: &Field) -> Result<ArrayRef, ColumnError> {

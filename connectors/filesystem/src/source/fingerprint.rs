@@ -78,7 +78,7 @@ fn bytes_before(path: &Path, offset: u64) -> Result<Option<Vec<u8>>, ConnectorEr
     match read {
         Ok(()) => Ok(Some(bytes)),
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => Ok(None),
-        Err(e) => Err(io_error("read", path, &e)),
+        Err(e) => Err(io_error("read", path, e)),
     }
 }
 

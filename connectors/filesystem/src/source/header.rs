@@ -105,5 +105,5 @@ pub(super) fn report_warning(task_warnings: &Warnings, split: &FileSplit, warnin
 
 /// The error of a record that cannot be read.
 pub(super) fn failure(split: &FileSplit, failure: &ParseFailure) -> ConnectorError {
-    ConnectorError::Data(format!("{}: {}", split.location(failure.line), failure.reason))
+    ConnectorError::data(format!("{}: {}", split.location(failure.line), failure.reason))
 }

@@ -206,7 +206,7 @@ impl TextFileReader {
             return Ok(());
         }
         if position.mid_line && !is_resumed {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes, now {}): its last line had no line end and \
                  was taken as a record; append whole lines",
                 split.path.display(),
@@ -250,7 +250,7 @@ impl TextFileReader {
         }
         let is_coded = position.tail.is_none();
         if is_coded && is_replaced && first_line(&split.path, &*self.decoder)? == position.first_line() {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
                  be complete when they appear",
                 split.path.display(),

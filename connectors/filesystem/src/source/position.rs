@@ -154,7 +154,7 @@ impl FilePosition {
 
     /// Reads [`Self::encode`]'s form.
     pub(super) fn decode(split: &str, bytes: &[u8]) -> Result<Self, ConnectorError> {
-        let wrong = |reason: &str| ConnectorError::Conflict(format!("position of split '{split}': {reason}"));
+        let wrong = |reason: &str| ConnectorError::conflict(format!("position of split '{split}': {reason}"));
         let Some((&version, mut rest)) = bytes.split_first() else {
             return Err(wrong("it is empty"));
         };

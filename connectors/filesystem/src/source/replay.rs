@@ -29,7 +29,7 @@ pub(super) fn check(table: &FileTable, replay: &Replay) -> Result<(), ConnectorE
         .iter()
         .filter(|(name, file)| file.is_wanted && !known.contains(name.as_str()));
     match added.next().filter(|_| !is_watched) {
-        Some((name, _)) => Err(ConnectorError::Conflict(format!(
+        Some((name, _)) => Err(ConnectorError::conflict(format!(
             "file '{name}' was added after the job's start"
         ))),
         None => Ok(()),
@@ -51,7 +51,7 @@ fn check_file(files: &FileListing, split: &SplitState) -> Result<(), ConnectorEr
     let position = FilePosition::decode(&split.split_id, &split.position)?;
     let name = position.moved_to.as_deref().unwrap_or(file_of(&split.split_id));
     let Some(file) = files.get(name) else {
-        return Err(ConnectorError::Conflict(format!("file '{name}' is gone")));
+        return Err(ConnectorError::conflict(format!("file '{name}' is gone")));
     };
     let stat = &file.stat;
     let is_same = stat.size == position.size && stat.mtime_ns == position.mtime_ns;
@@ -62,6 +62,6 @@ fn check_file(files: &FileListing, split: &SplitState) -> Result<(), ConnectorEr
     let was_never_opened = position.mtime_ns == 0 && position.offset == 0;
     match is_same || has_grown || was_never_opened {
         true => Ok(()),
-        false => Err(ConnectorError::Conflict(format!("file '{name}' has changed"))),
+        false => Err(ConnectorError::conflict(format!("file '{name}' has changed"))),
     }
 }

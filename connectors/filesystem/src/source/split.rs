@@ -228,7 +228,7 @@ impl FileSplit {
     }
 
     fn first_record(&self, cut: u64, format: &dyn TextCodec) -> Result<Option<u64>, ConnectorError> {
-        let failed = |e: std::io::Error| io_error("read", &self.path, &e);
+        let failed = |e: std::io::Error| io_error("read", &self.path, e);
         let file = File::open(&self.path).map_err(failed)?;
         first_record(&file, cut, format).map_err(failed)
     }

@@ -59,7 +59,7 @@ pub(super) struct FileStat {
 /// What the beginning of an open file says of it.
 pub(super) fn coding_of(path: &Path, file: &File) -> Result<FileEncoding, ConnectorError> {
     let mut head = [0; HEAD_BYTES];
-    let length = read_head(file, &mut head).map_err(|e| io_error("read", path, &e))?;
+    let length = read_head(file, &mut head).map_err(|e| io_error("read", path, e))?;
     detect_encoding(&head[..length]).map_err(|foreign| unreadable(path, foreign))
 }
 
@@ -77,7 +77,7 @@ fn read_head(file: &File, head: &mut [u8]) -> std::io::Result<usize> {
 }
 
 fn unreadable(path: &Path, foreign: UnsupportedContent) -> ConnectorError {
-    ConnectorError::Data(format!(
+    ConnectorError::data(format!(
         "{} is {}: {}, or exclude it with 'source.path.regex-pattern'",
         path.display(),
         foreign.what,
@@ -93,9 +93,10 @@ fn decode_content(
 ) -> Result<Box<dyn Read + Send>, ConnectorError> {
     let damaged = |e: std::io::Error| {
         let path = path.display();
-        ConnectorError::Data(format!(
-            "{path}: the compressed content is damaged at its beginning: {e}"
+        ConnectorError::data(format!(
+            "{path}: the compressed content is corrupt at its beginning: {e}"
         ))
+        .caused_by(e)
     };
     let file = BufReader::with_capacity(SOURCE_CHUNK_BYTES / 4, file);
     let mut decompressed: Box<dyn Read + Send> = match coding {
@@ -128,7 +129,7 @@ fn decode_content(
 pub(super) fn beginning_of(path: &Path) -> Result<Option<(Vec<u8>, bool)>, ConnectorError> {
     let file = match File::open(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        file => file.map_err(|e| io_error("open", path, &e))?,
+        file => file.map_err(|e| io_error("open", path, e))?,
     };
     let mut head = Vec::new();
     let read = match coding_of(path, &file)? {
@@ -178,13 +179,13 @@ pub(super) fn checksum(tail: &[u8]) -> (u16, u32) {
 impl TextStream {
     /// Opens a file at a position, after checking that it is still the file that the position is of.
     pub(super) fn open(path: &Path, position: &FilePosition) -> Result<(Self, FileStat), ConnectorError> {
-        let mut file = File::open(path).map_err(|e| io_error("open", path, &e))?;
-        let stat = stat_of(&file.metadata().map_err(|e| io_error("read", path, &e))?);
+        let mut file = File::open(path).map_err(|e| io_error("open", path, e))?;
+        let stat = stat_of(&file.metadata().map_err(|e| io_error("read", path, e))?);
         let coding = coding_of(path, &file)?;
         let mut tail = Vec::new();
         let (input, to_skip) = match coding {
             FileEncoding::Plain => {
-                let failed = |e: std::io::Error| io_error("read", path, &e);
+                let failed = |e: std::io::Error| io_error("read", path, e);
                 if stat.size >= position.offset {
                     tail = read_tail(&file, position.offset).map_err(failed)?;
                 }
@@ -296,7 +297,7 @@ impl TextStream {
     /// Reads one chunk more; returns how many bytes that was. `location`: file and line of the window, for an error.
     pub(super) fn fill(&mut self, location: impl FnOnce() -> String) -> Result<usize, ConnectorError> {
         if self.is_full() {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "{}: {}",
                 location(),
                 self.too_long()
@@ -361,13 +362,14 @@ impl TextStream {
                 Ok(read) => return Ok(read),
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(e) if !self.is_plain() => {
-                    return Err(ConnectorError::Data(format!(
-                        "{}: the compressed content is damaged after byte {}: {e}",
+                    return Err(ConnectorError::data(format!(
+                        "{}: the compressed content is corrupt after byte {}: {e}",
                         self.path.display(),
                         self.offset
-                    )));
+                    ))
+                    .caused_by(e));
                 }
-                Err(e) => return Err(io_error("read", &self.path, &e)),
+                Err(e) => return Err(io_error("read", &self.path, e)),
             }
         }
     }
@@ -377,13 +379,13 @@ impl TextStream {
         let reached = self.offset + (self.end - self.start) as u64;
         let short = match &self.input {
             StreamInput::Plain(file) => {
-                let metadata = file.metadata().map_err(|e| io_error("read", &self.path, &e))?;
+                let metadata = file.metadata().map_err(|e| io_error("read", &self.path, e))?;
                 metadata.size() < reached && !self.may_shrink
             }
             StreamInput::Encoded(..) | StreamInput::Decoded(_) => self.to_skip > 0,
         };
         if short {
-            return Err(ConnectorError::Data(format!(
+            return Err(ConnectorError::data(format!(
                 "file '{}' became shorter while it was read: byte {reached} is no longer there",
                 self.path.display()
             )));
@@ -438,7 +440,7 @@ fn check_same(
     };
     match reason {
         None => Ok(()),
-        Some(reason) => Err(ConnectorError::Data(format!(
+        Some(reason) => Err(ConnectorError::data(format!(
             "file '{}' was changed after it had been read up to {}: {reason}; {remedy}. Undo the change, or else {SKIP_FILE}",
             path.display(),
             position.location()

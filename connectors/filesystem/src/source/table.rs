@@ -149,7 +149,7 @@ impl FileTable {
     /// All files that are there.
     pub(super) fn files(&self) -> Result<FileListing, ConnectorError> {
         let mut all = DirectoryWalk::default();
-        let metadata = std::fs::metadata(&self.root).map_err(|e| io_error("read", &self.root, &e))?;
+        let metadata = std::fs::metadata(&self.root).map_err(|e| io_error("read", &self.root, e))?;
         if metadata.is_dir() {
             self.walk(&self.root, "", 0, &mut all)?;
         } else if metadata.is_file() {
@@ -162,7 +162,7 @@ impl FileTable {
         } else {
             // Opening a pipe blocks until it has a writer.
             let reason = std::io::Error::other("not a regular file or a directory");
-            return Err(io_error("read", &self.root, &reason));
+            return Err(io_error("read", &self.root, reason));
         }
         Ok(all.files)
     }
@@ -199,12 +199,12 @@ impl FileTable {
         all: &mut DirectoryWalk,
     ) -> Result<(), ConnectorError> {
         if depth > DEPTH_MAX {
-            return Err(ConnectorError::Io(format!(
+            return Err(ConnectorError::io(format!(
                 "'{}' is more than {DEPTH_MAX} directories deep; check for a loop of symbolic links",
                 directory.display()
             )));
         }
-        let failed = |e: std::io::Error| io_error("list", directory, &e);
+        let failed = |e: std::io::Error| io_error("list", directory, e);
         let entries = match std::fs::read_dir(directory) {
             // So may a directory below the table's.
             Err(e) if depth > 0 && e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -240,10 +240,10 @@ impl FileTable {
                 // A file that vanished between the listing and now was never there.
                 Ok(_) => {}
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-                Err(e) => return Err(io_error("read", &path, &e)),
+                Err(e) => return Err(io_error("read", &path, e)),
             }
             if all.wanted > SOURCE_FILES_MAX {
-                return Err(ConnectorError::Io(format!(
+                return Err(ConnectorError::io(format!(
                     "'{}' contains more than {SOURCE_FILES_MAX} files, the limit of a source table",
                     self.root.display()
                 )));

@@ -173,7 +173,7 @@ fn files_that_are_cut_off_foreign_or_changed_are_named() {
             let count_at = memchr::memmem::find(&whole, &whole[whole.len() - 16..]).unwrap() + 16;
             let mut miscounted = whole.clone();
             miscounted[count_at] = 2;
-            cases.push((miscounted, Vec::new(), "is damaged"));
+            cases.push((miscounted, Vec::new(), "is corrupt"));
         }
         for (bytes, states, reason) in cases {
             std::fs::write(&path, bytes).unwrap();

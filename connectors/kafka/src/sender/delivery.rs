@@ -41,7 +41,7 @@ impl KafkaSender {
                         .map_or(pending.since, |held| held.max(pending.since))
                         .min(now);
                 if (is_stuck || !may_send) && waited > self.target.delivery_timeout {
-                    return Err(ConnectorError::Io(format!(
+                    return Err(ConnectorError::io(format!(
                         "topic '{}', partition {partition} has not accepted writes for {} s \
                          ('properties.delivery.timeout.ms'): {}",
                         topic_queues.topic,
@@ -321,7 +321,7 @@ impl KafkaSender {
             value,
         };
         match self.status.reject(rejected, &mut partition_queue.is_blocked) {
-            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::Fail => return Err(ConnectorError::data(reason)),
             RejectionAction::Block => partition_queue.retry_at = Some(now + BLOCKED_RETRY_INTERVAL),
             RejectionAction::DeadLettered => {
                 self.status.resume(&mut partition_queue.is_blocked);

@@ -18,7 +18,7 @@ use super::transactional_ids::TransactionalIds;
 use futures::future::{LocalBoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, SinkContext};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
 use holdfast_kafka_client::{Error, KafkaCluster, ProducerIdentity, TopicConfig, TopicMetadata};
 use queues::TopicQueues;
@@ -446,7 +446,7 @@ impl KafkaSender {
         };
         let before = topic_queues.queues.len();
         if topic.id != topic_queues.topic_id && topic.partitions.len() < before {
-            return Err(ConnectorError::Io(format!(
+            return Err(ConnectorError::io(format!(
                 "topic '{}' was recreated with fewer partitions",
                 topic.name
             )));
@@ -474,11 +474,9 @@ impl Drop for KafkaSender {
 
 /// The error as a rejection, if it is permanent and no row's fault.
 fn table_rejection(error: &Error) -> Option<Rejected> {
-    let ConnectorError::Definition(reason) = classify(error) else {
-        return None;
-    };
-    Some(Rejected {
-        reason,
+    let error = classify(error);
+    (error.kind == ConnectorErrorKind::Definition).then_some(Rejected {
+        reason: error.message,
         origin: RecordOrigin::Table,
         key: None,
         value: None,
@@ -486,5 +484,5 @@ fn table_rejection(error: &Error) -> Option<Rejected> {
 }
 
 fn ended() -> ConnectorError {
-    ConnectorError::Io("the Kafka sender ended unexpectedly".to_owned())
+    ConnectorError::io("the Kafka sender ended unexpectedly".to_owned())
 }

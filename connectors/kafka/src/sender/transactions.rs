@@ -160,7 +160,7 @@ impl KafkaSender {
                 self.target.transaction_timeout,
             );
             if age > timeout / 10 * 9 {
-                return Err(ConnectorError::Io(format!(
+                return Err(ConnectorError::io(format!(
                     "a transaction has waited {} s for a complete checkpoint, and Kafka aborts it after {} s; its \
                      rows are written again. 'properties.transaction.timeout.ms' must be well above \
                      'execution.checkpointing.interval'",
@@ -196,7 +196,7 @@ fn do_without_marks(error: Error) -> Result<(), Error> {
     ) {
         return Err(error);
     }
-    tracing::warn!(%error, "not authorized to record checkpoint ids in transactions; recovery from a damaged checkpoint would duplicate \
+    tracing::warn!(%error, "not authorized to record checkpoint ids in transactions; recovery from a corrupt checkpoint would duplicate \
          rows");
     Ok(())
 }

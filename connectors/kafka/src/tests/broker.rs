@@ -7,7 +7,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_dataflow::connector::{ConnectorError, RowKind, Sink, Source, SourcePoll};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, RowKind, Sink, Source, SourcePoll};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_kafka_client::{CommittedOffset, Error, KafkaCluster, TopicId};
 use std::sync::Arc;
@@ -113,7 +113,7 @@ fn a_late_commit_is_no_loss_and_ends_no_later_transaction() {
     harness.expect_committed(&[1, 2, 3, 4, 5, 6]);
     let doubling = sink.recover(harness.job, AttemptId(3), Some(CheckpointId(5)));
     assert!(
-        matches!(doubling, Err(ConnectorError::Conflict(_))),
+        matches!(doubling, Err(ref e) if e.kind == ConnectorErrorKind::Conflict),
         "{doubling:?}"
     );
 }
@@ -130,7 +130,7 @@ fn a_lost_transaction_is_reported_although_a_later_one_is_committed() {
     prepared.extend(prepare(&mut writer, 2, &[2]));
     let error = sink.commit(CheckpointId(2), &prepared).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Conflict(text) if text.contains("checkpoint 1 (1 of 2")),
+        error.kind == ConnectorErrorKind::Conflict && error.message.contains("checkpoint 1 (1 of 2"),
         "{error}"
     );
     harness.expect_committed(&[2]);

@@ -5,7 +5,9 @@ use super::harness::{KafkaHarness, until};
 use super::mock::{Log, Mock};
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
-use holdfast_dataflow::connector::{ConnectorError, Replay, Source, SourcePoll, SourceReader, SplitState};
+use holdfast_dataflow::connector::{
+    ConnectorError, ConnectorErrorKind, Replay, Source, SourcePoll, SourceReader, SplitState,
+};
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_dataflow::retractions::RepeatedRows;
 use holdfast_kafka_client::ResponseError;
@@ -33,7 +35,12 @@ fn failure(reader: &mut Box<dyn SourceReader>) -> String {
         error = reader.poll(100).err();
         error.is_some()
     });
-    let Some(ConnectorError::Data(text)) = error else {
+    let Some(ConnectorError {
+        kind: ConnectorErrorKind::Data,
+        message: text,
+        ..
+    }) = error
+    else {
         panic!("{error:?} is not permanent");
     };
     text

@@ -4,7 +4,7 @@ use super::harness::{KafkaHarness, prepare, rows, until};
 use super::mock::Mock;
 use super::{KafkaSink, upsert};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, Readiness, RowKind};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, Readiness, RowKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_kafka_client::ResponseError;
@@ -61,7 +61,7 @@ fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
     writer.write(&rows(&[1, LARGE, 3])).unwrap();
     let error = writer.prepare(CheckpointId(1)).unwrap()().unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Data(text) if text.contains("max.message.bytes")),
+        error.kind == ConnectorErrorKind::Data && error.message.contains("max.message.bytes"),
         "{error}"
     );
 

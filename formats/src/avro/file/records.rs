@@ -116,7 +116,7 @@ impl RecordStream {
         }
         if self.window.len() - self.consumed >= FILE_LINE_BYTES_MAX {
             return Err(FileError::Unsupported(format!(
-                "the block at byte {} is damaged, or has a record of more than {} MB: write the file again with \
+                "the block at byte {} is corrupt, or has a record of more than {} MB: write the file again with \
                  smaller records",
                 self.block_start,
                 FILE_LINE_BYTES_MAX >> 20

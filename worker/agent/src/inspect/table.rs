@@ -89,7 +89,7 @@ impl ConnectorRegistry for SavepointRegistry {
 }
 
 fn invalid(table: &TableSpec, reason: &str) -> ConnectorError {
-    ConnectorError::Definition(format!("table '{}': {reason}", table.name))
+    ConnectorError::definition(format!("table '{}': {reason}", table.name))
 }
 
 #[derive(Clone)]
@@ -289,7 +289,8 @@ impl Source for SavepointTable {
             .name("savepoint-reader".to_owned())
             .spawn(read);
         spawned.map_err(|error| {
-            ConnectorError::Io(format!("cannot start a thread to read '{}': {error}", self.url))
+            ConnectorError::io(format!("cannot start a thread to read '{}': {error}", self.url))
+                .caused_by(error)
         })?;
         Ok(Box::new(SavepointReader {
             table: self.name.clone(),
@@ -336,9 +337,9 @@ impl SourceReader for SavepointReader {
             let text = format!("table '{}': {error}", self.table);
             match error {
                 InspectError::Unavailable(_) | InspectError::Savepoint(SavepointError::Unavailable(_)) => {
-                    ConnectorError::Io(text)
+                    ConnectorError::io(text)
                 }
-                _ => ConnectorError::Data(text),
+                _ => ConnectorError::data(text),
             }
         })?;
         let Some(batch) = batch else {

@@ -7,7 +7,7 @@ use crate::flow::event::Barrier;
 use crate::operators::{NO_WATERMARK, OperatorError, OperatorFailure, SnapshotError};
 use holdfast_common::inject::points;
 use holdfast_common::{CheckpointId, inject};
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob};
+use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKind, PrepareJob};
 use std::time::Instant;
 
 /// Bytes of rows that a task takes on its way to barriers while the same results are due. Each checkpoint lets in what the
@@ -157,8 +157,8 @@ impl StreamTask {
                 uid: uid.clone(),
                 keyed: None,
                 operator: Vec::new(),
-                splits: head.snapshot().map_err(|error| match error {
-                    ConnectorError::Postponed(reason) => SnapshotError::Busy(reason),
+                splits: head.snapshot().map_err(|error| match error.kind {
+                    ConnectorErrorKind::Postponed => SnapshotError::Busy(error.message),
                     _ => {
                         SnapshotError::Declined(format!("the source failed to snapshot its splits: {error}"))
                     }

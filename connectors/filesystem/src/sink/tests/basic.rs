@@ -1,6 +1,7 @@
 //! What is visible when, on a local directory and on an in-memory object store.
 
 use super::*;
+use holdfast_dataflow::connector::ConnectorErrorKind;
 
 #[test]
 fn nothing_is_visible_before_the_commit_and_a_commit_may_be_repeated() {
@@ -56,14 +57,14 @@ fn a_prepared_file_that_is_gone_is_a_conflict_that_names_both() {
     std::fs::write(&pending_path, "0,\n").unwrap();
     let error = harness.sink.commit(CheckpointId(3), &committables).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Conflict(m) if m.contains("3 bytes instead of 8")),
+        error.kind == ConnectorErrorKind::Conflict && error.message.contains("3 bytes instead of 8"),
         "{error}"
     );
     std::fs::remove_file(&pending_path).unwrap();
     let error = harness.sink.commit(CheckpointId(3), &committables).unwrap_err();
     let text = error.to_string();
     assert!(
-        matches!(error, ConnectorError::Conflict(_))
+        error.kind == ConnectorErrorKind::Conflict
             && text.contains(&pending)
             && text.contains("-00000003-1-0-0.csv"),
         "{text}"
@@ -78,7 +79,7 @@ fn a_prepared_file_that_is_gone_is_a_conflict_that_names_both() {
     std::fs::write(std::path::Path::new(&harness.path).join(name), "0,\"b,0\"\n").unwrap();
     let error = harness.sink.commit(CheckpointId(3), &committables).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Conflict(m) if m.contains("its content differs")),
+        error.kind == ConnectorErrorKind::Conflict && error.message.contains("its content differs"),
         "{error}"
     );
 }
@@ -197,7 +198,7 @@ fn a_cancelled_writer_leaves_nothing_and_failures_stick() {
     std::fs::remove_dir_all(&harness.path).unwrap();
     let error = writer.write(&rows(0..1)).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Io(m) if m.contains(".inprogress")),
+        error.kind == ConnectorErrorKind::Io && error.message.contains(".inprogress"),
         "{error}"
     );
     assert_eq!(writer.prepare(CheckpointId(2)).err(), Some(error));
@@ -233,7 +234,7 @@ fn an_upload_that_no_longer_exists_is_a_conflict() {
     harness.recover(2, None);
     let error = harness.sink.commit(CheckpointId(1), &committables).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Conflict(m) if m.contains("no longer exists")),
+        error.kind == ConnectorErrorKind::Conflict && error.message.contains("no longer exists"),
         "{error}"
     );
 }
@@ -252,7 +253,7 @@ fn json_lines_and_damaged_records() {
     committables[0].data = b"{\"v\":2}".to_vec();
     assert!(matches!(
         harness.sink.commit(CheckpointId(1), &committables),
-        Err(ConnectorError::Conflict(_))
+        Err(ref e) if e.kind == ConnectorErrorKind::Conflict
     ));
     assert_eq!(harness.sink.location(), Some(harness.path.clone()));
 }
@@ -277,7 +278,7 @@ fn a_failed_directory_sync_is_not_retriable() {
     ] {
         let error = result.unwrap_err();
         assert!(
-            matches!(&error, ConnectorError::Sync(m) if m.contains("the disk is gone")),
+            error.kind == ConnectorErrorKind::Sync && error.message.contains("the disk is gone"),
             "{error}"
         );
     }
@@ -293,7 +294,7 @@ fn a_failed_directory_sync_is_not_retriable() {
     writer.write(&rows(1..2)).unwrap();
     assert!(matches!(
         writer.prepare(CheckpointId(2)).unwrap()(),
-        Err(ConnectorError::Sync(_))
+        Err(ref e) if e.kind == ConnectorErrorKind::Sync
     ));
     assert!(writer.write(&rows(2..3)).is_err());
     assert!(writer.prepare(CheckpointId(3)).is_err());
@@ -349,7 +350,7 @@ fn a_commit_that_still_runs_cannot_bring_back_what_recovery_undoes() {
     // And what it does later fails.
     assert!(matches!(
         harness.sink.commit(CheckpointId(4), &committables[1]),
-        Err(ConnectorError::Conflict(_))
+        Err(ref e) if e.kind == ConnectorErrorKind::Conflict
     ));
     assert_eq!(harness.content(), "3,\n");
 }

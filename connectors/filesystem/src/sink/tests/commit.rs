@@ -3,7 +3,7 @@
 
 use super::{SinkHarness, prepare, rows};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 
 /// A consumer has removed a committed file before the commit is repeated: the other files still become visible.
 #[test]
@@ -22,7 +22,7 @@ fn a_removed_file_does_not_block_the_commit_of_the_others() {
             Some(_) => harness.recover(2, None),
         }
         let error = harness.sink.commit(CheckpointId(1), &committables).unwrap_err();
-        assert!(matches!(error, ConnectorError::Conflict(_)), "{error}");
+        assert!(error.kind == ConnectorErrorKind::Conflict, "{error}");
         assert_eq!(harness.visible().len(), rest.len());
     }
 }

@@ -5,7 +5,7 @@ use super::{COLUMNS, JOB, SinkHarness, prepare, rows};
 use holdfast_base::testing::test_table;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_dataflow::connector::{ConnectorError, Sink};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, Sink};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ fn an_upload_that_the_store_is_still_completing_is_not_called_lost() {
     );
     let error = sink.commit(CheckpointId(1), &committables).unwrap_err();
     assert!(
-        matches!(&error, ConnectorError::Io(text) if text.contains("may still be completing it")),
+        error.kind == ConnectorErrorKind::Io && error.message.contains("may still be completing it"),
         "{error}"
     );
     MADE.store(true, Ordering::SeqCst);

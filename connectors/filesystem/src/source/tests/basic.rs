@@ -164,7 +164,7 @@ fn a_compressed_file_goes_on_in_the_middle() {
     let whole = std::fs::read(&path).unwrap();
     std::fs::write(&path, &whole[..whole.len() / 2]).unwrap();
     let error = restart(&harness, &source, &[]).unwrap_err().to_string();
-    assert!(error.contains("compressed content is damaged"), "{error}");
+    assert!(error.contains("compressed content is corrupt"), "{error}");
 }
 
 #[test]

@@ -172,7 +172,7 @@ fn a_page_with_a_wrong_checksum_is_refused() {
     assert_eq!(read(&bytes).unwrap(), ["72340172838076673", "2"]);
     let value = memchr::memmem::find(&bytes, &[1; 8]).unwrap();
     bytes[value + 4] = 0;
-    assert_refused(read(&bytes), &["damaged", "checksum", "write it again"]);
+    assert_refused(read(&bytes), &["corrupt", "checksum", "write it again"]);
 }
 
 #[test]
