@@ -51,8 +51,6 @@ impl ConnectorFactory for ElasticsearchFactory {
     }
 
     fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
-        Ok(Arc::new(sink::ElasticsearchSink(Arc::new(
-            options::ElasticsearchTable::new(table)?,
-        ))))
+        options::ElasticsearchTable::new(table).map(holdfast_base::async_sink::sink)
     }
 }

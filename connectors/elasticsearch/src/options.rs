@@ -2,6 +2,7 @@
 
 use super::client::BulkEndpoint;
 use super::document::DocumentLayout;
+use holdfast_base::async_sink::FlushPolicy;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::config::{ConfigValue, MemorySize};
 use holdfast_dataflow::connector::ConnectorError;
@@ -61,9 +62,7 @@ pub(super) struct ElasticsearchTable {
     name: String,
     pub endpoint: BulkEndpoint,
     pub layout: DocumentLayout,
-    pub flush_actions: usize,
-    pub flush_bytes: usize,
-    pub flush_interval: Option<Duration>,
+    pub flush: FlushPolicy,
     pub backoff: Backoff,
     pub retries_max: u32,
     /// Documents that the server rejects are counted and skipped.
@@ -82,6 +81,7 @@ impl ElasticsearchTable {
         let options = Options::new(&spec, &keys)?;
         check_guarantee(&options)?;
         let actions = limit(&options, "sink.bulk-flush.max-actions", 1000)?.unwrap_or(u32::MAX);
+        let actions = actions.clamp(1, REQUEST_ACTIONS_MAX) as usize;
         let bytes =
             limit(&options, "sink.bulk-flush.max-size", MemorySize(2 << 20))?.map_or(u64::MAX, |size| size.0);
         let interval = limit(&options, "sink.bulk-flush.interval", Duration::from_secs(1))?;
@@ -94,9 +94,14 @@ impl ElasticsearchTable {
             name: spec.name.clone(),
             endpoint: endpoint(&options)?,
             layout: DocumentLayout::new(&options)?,
-            flush_actions: actions.clamp(1, REQUEST_ACTIONS_MAX) as usize,
-            flush_bytes: bytes.min(REQUEST_BYTES_MAX) as usize,
-            flush_interval: interval.filter(|interval| !interval.is_zero()),
+            flush: FlushPolicy {
+                rows: actions,
+                interval: interval.filter(|interval| !interval.is_zero()),
+                rows_max: actions,
+                bytes_max: bytes.min(REQUEST_BYTES_MAX) as usize,
+                flushes_max: 1,
+                debloats: false,
+            },
             backoff,
             retries_max,
             ignores_failures: handler == "ignore",

@@ -31,5 +31,5 @@ pub fn source(table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
 
 /// Validates a table that is written.
 pub fn sink(table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
-    Ok(Arc::new(JdbcSink::new(table)?))
+    JdbcSink::new(table).map(holdfast_base::async_sink::sink)
 }

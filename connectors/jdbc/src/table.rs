@@ -37,6 +37,8 @@ pub(super) const KEYS: &[&str] = &[
     "lookup.partial-cache.cache-missing-key",
 ];
 
+pub(super) const TASK_ENDED: &str = "the database task ended unexpectedly";
+
 pub(super) struct JdbcTable {
     /// Its name in the script.
     name: String,
@@ -95,7 +97,7 @@ impl JdbcTable {
 
     /// For a task that is gone without saying why.
     pub(super) fn ended(&self) -> ConnectorError {
-        ConnectorError::io(format!("{self}: the database task ended unexpectedly"))
+        ConnectorError::io(format!("{self}: {TASK_ENDED}"))
     }
 }
 

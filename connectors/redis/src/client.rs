@@ -5,6 +5,7 @@
 
 use super::layout::RedisWrite;
 use super::refusal::RedisRefusal;
+use holdfast_base::async_sink::pipeline::ItemOutcome;
 use redis::aio::MultiplexedConnection;
 use redis::cluster_routing::Slot;
 use redis::{
@@ -37,17 +38,6 @@ pub(super) struct RedisEndpoint {
     pub seeds: Vec<RedisAddress>,
     pub login: RedisConnectionInfo,
     pub timeout: Duration,
-}
-
-/// What became of a command.
-#[derive(Clone)]
-pub(super) enum RedisOutcome {
-    Written,
-    Retriable(String),
-    /// The row is at fault.
-    BadRow(String),
-    /// No row is at fault: the login, or the table's options.
-    BadTable(String),
 }
 
 /// The server of each key.
@@ -93,16 +83,16 @@ impl<'a> RedisClient<'a> {
     }
 
     /// Sends one pipeline to each server, and returns the outcome of each command.
-    pub(super) async fn send(&mut self, writes: &[RedisWrite]) -> Vec<RedisOutcome> {
+    pub(super) async fn send(&mut self, writes: &[RedisWrite]) -> Vec<ItemOutcome> {
         let routes = match self.take_routes().await {
             Ok(routes) => routes,
             Err(outcome) => return vec![outcome; writes.len()],
         };
-        let mut outcomes = vec![RedisOutcome::Written; writes.len()];
+        let mut outcomes = vec![ItemOutcome::Written; writes.len()];
         let mut by_server: BTreeMap<&RedisAddress, Vec<usize>> = BTreeMap::new();
         for (index, write) in writes.iter().enumerate() {
             if let Some(role) = write.missing {
-                outcomes[index] = RedisOutcome::BadRow(format!("its {} is NULL", role.name()));
+                outcomes[index] = ItemOutcome::BadRow(format!("its {} is NULL", role.name()));
                 continue;
             }
             let owner = routes.slots.get(&Slot::for_key(write.key()));
@@ -128,7 +118,7 @@ impl<'a> RedisClient<'a> {
         is_importing: bool,
         indexes: &[usize],
         writes: &[RedisWrite],
-        outcomes: &mut [RedisOutcome],
+        outcomes: &mut [ItemOutcome],
     ) -> BTreeMap<RedisAddress, Vec<usize>> {
         let mut pipeline = redis::Pipeline::with_capacity(indexes.len());
         for write in indexes.iter().map(|index| &writes[*index]) {
@@ -148,14 +138,14 @@ impl<'a> RedisClient<'a> {
                     }
                     self.refusal(server, error, &writes[index])
                 }
-                Ok(Some(_)) => RedisOutcome::Written,
-                Ok(None) => RedisOutcome::Retriable("a reply is missing".to_owned()),
+                Ok(Some(_)) => ItemOutcome::Written,
+                Ok(None) => ItemOutcome::Retriable("a reply is missing".to_owned()),
                 Err(error) => failure(server, error),
             };
         }
         if indexes
             .iter()
-            .any(|index| matches!(outcomes[*index], RedisOutcome::Written))
+            .any(|index| matches!(outcomes[*index], ItemOutcome::Written))
         {
             self.written.insert(server.clone());
         }
@@ -242,11 +232,11 @@ impl<'a> RedisClient<'a> {
     }
 
     /// The known routes, or those of the first seed that answers.
-    async fn take_routes(&mut self) -> Result<RedisRoutes, RedisOutcome> {
+    async fn take_routes(&mut self) -> Result<RedisRoutes, ItemOutcome> {
         let mut routes = self
             .routes
             .take()
-            .ok_or_else(|| RedisOutcome::Retriable("no server is known".to_owned()));
+            .ok_or_else(|| ItemOutcome::Retriable("no server is known".to_owned()));
         for seed in &self.seeds {
             if routes.is_err() {
                 routes = self.discover(seed).await.map_err(|error| failure(seed, &error));
@@ -288,24 +278,24 @@ impl<'a> RedisClient<'a> {
         Ok(routes)
     }
 
-    fn refusal(&self, (host, port): &RedisAddress, error: &ServerError, write: &RedisWrite) -> RedisOutcome {
+    fn refusal(&self, (host, port): &RedisAddress, error: &ServerError, write: &RedisWrite) -> ItemOutcome {
         let details = error.details().unwrap_or_default();
         let reason = format!("{host}:{port}: {} {details}", error.code());
         match RedisRefusal::parse(error.code(), details) {
             Some(RedisRefusal::Moved) if !matches!(self.endpoint.mode, RedisMode::Cluster) => {
-                RedisOutcome::BadTable(format!("{reason}; set 'redis-mode' = 'cluster'"))
+                ItemOutcome::BadTable(format!("{reason}; set 'redis-mode' = 'cluster'"))
             }
             Some(RedisRefusal::Unauthorized) => {
-                RedisOutcome::BadTable(format!("{reason}; check 'username' and 'password'"))
+                ItemOutcome::BadTable(format!("{reason}; check 'username' and 'password'"))
             }
             Some(RedisRefusal::WrongArity) if write.name == "EXPIRE" => {
-                RedisOutcome::BadTable(format!("{reason}; 'ttl.key.not.absent' needs Redis 7"))
+                ItemOutcome::BadTable(format!("{reason}; 'ttl.key.not.absent' needs Redis 7"))
             }
             Some(RedisRefusal::UnknownCommand) => {
-                RedisOutcome::BadTable(format!("{reason}; check 'redis-mode'"))
+                ItemOutcome::BadTable(format!("{reason}; check 'redis-mode'"))
             }
-            Some(RedisRefusal::BadValue) => RedisOutcome::BadRow(reason),
-            _ => RedisOutcome::Retriable(reason),
+            Some(RedisRefusal::BadValue) => ItemOutcome::BadRow(reason),
+            _ => ItemOutcome::Retriable(reason),
         }
     }
 }
@@ -340,19 +330,19 @@ fn importing_server(error: &ServerError, asked: &RedisAddress) -> Option<RedisAd
 }
 
 /// The outcome of the commands whose connection has failed.
-fn failure((host, port): &RedisAddress, error: &RedisError) -> RedisOutcome {
+fn failure((host, port): &RedisAddress, error: &RedisError) -> ItemOutcome {
     let reason = format!("{host}:{port}: {error}");
     let reply = error.code().zip(error.detail());
     let refusal = reply.and_then(|(code, details)| RedisRefusal::parse(code, details));
     match (error.kind(), error.code()) {
         // Redis says it in reply to the login.
-        _ if refusal == Some(RedisRefusal::TooManyClients) => RedisOutcome::Retriable(reason),
+        _ if refusal == Some(RedisRefusal::TooManyClients) => ItemOutcome::Retriable(reason),
         (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "NOPERM" | "WRONGPASS")) => {
-            RedisOutcome::BadTable(format!("{reason}; check 'username' and the passwords"))
+            ItemOutcome::BadTable(format!("{reason}; check 'username' and the passwords"))
         }
         (ErrorKind::InvalidClientConfig, _) | (_, Some("ERR")) => {
-            RedisOutcome::BadTable(format!("{reason}; check the table's options"))
+            ItemOutcome::BadTable(format!("{reason}; check the table's options"))
         }
-        _ => RedisOutcome::Retriable(reason),
+        _ => ItemOutcome::Retriable(reason),
     }
 }

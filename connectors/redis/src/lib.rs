@@ -34,8 +34,6 @@ impl ConnectorFactory for RedisFactory {
     }
 
     fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
-        Ok(Arc::new(sink::RedisSink(Arc::new(options::RedisTable::new(
-            table,
-        )?))))
+        options::RedisTable::new(table).map(holdfast_base::async_sink::sink)
     }
 }

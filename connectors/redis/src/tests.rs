@@ -1,13 +1,13 @@
 //! Options, commands and the order of retries. The end-to-end tests `redis` use real servers.
 #![allow(clippy::unwrap_used)]
 
-use super::client::RedisOutcome;
-use super::flusher::sort_out;
+use super::flusher::settle;
 use super::layout::RedisWrite;
 use super::options::{KEYS, RedisTable};
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::DataType;
-use holdfast_base::testing::test_table;
+use holdfast_base::async_sink::pipeline::ItemOutcome;
+use holdfast_base::testing::{sink_context, test_table};
 use holdfast_dataflow::connector::{ConnectorError, RowKind};
 use std::sync::Arc;
 
@@ -81,11 +81,11 @@ fn a_retry_keeps_the_order_of_upserts_and_repeats_no_applied_increment() {
         let sent = ["k f 1", "j f 2", "k f 3", "j f 4"]
             .into_iter()
             .flat_map(|row| writes(&table, row, RowKind::Insert));
-        let mut outcomes = vec![RedisOutcome::Written; 4];
-        outcomes[0] = RedisOutcome::Retriable("OOM".to_owned());
-        let remainder = sort_out(&table.layout, sent.zip(outcomes), |_| Ok(false)).unwrap();
-        assert_eq!(text(&remainder.repeated), repeated);
-        assert_eq!(text(&remainder.expiries), expiries);
+        let mut outcomes = vec![ItemOutcome::Written; 4];
+        outcomes[0] = ItemOutcome::Retriable("OOM".to_owned());
+        let mut pending = sent.collect();
+        settle(&table, &sink_context(), &mut pending, outcomes).unwrap();
+        assert_eq!(text(pending.make_contiguous()), format!("{expiries};{repeated}"));
     }
 }
 

@@ -1,0 +1,127 @@
+//! The at-least-once sink for a server, like Flink's `AsyncSinkBase`. A connector implements [`AsyncTable`] and [`Flusher`].
+//!
+//! The `writer` buffers rows on the slot thread. A task on the IO pool takes the buffers from a `queue` and writes them in order.
+//! A checkpoint waits until the server has acknowledged all rows before its barrier, so there is nothing to commit afterwards.
+
+pub mod pipeline;
+mod queue;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use queue::{FlushQueue, Flusher, SinkRetries, WriteObstacle, WriteReport, reject, resume};
+
+use arrow::record_batch::RecordBatch;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkWriter,
+};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// When a buffer is flushed, apart from checkpoints.
+#[derive(Debug, Clone, Copy)]
+pub struct FlushPolicy {
+    /// So many rows start a flush.
+    pub rows: usize,
+    /// A row waits at most this long for more rows.
+    pub interval: Option<Duration>,
+    /// While the server is busy, the buffer grows to so many rows. Then the sink is backpressured.
+    pub rows_max: usize,
+    /// The same limit in bytes.
+    pub bytes_max: usize,
+    /// With so many unfinished flushes the server counts as busy. They are still written one at a time.
+    pub flushes_max: usize,
+    /// Whether buffer debloating may lower `rows_max`.
+    pub debloats: bool,
+}
+
+/// How much a buffer holds.
+#[derive(Debug, Clone, Copy)]
+pub struct BufferFill {
+    /// Rows, or the items that they have become.
+    pub rows: usize,
+    /// About their memory.
+    pub bytes: usize,
+}
+
+/// A validated table on a server. Its `Display` names it in messages.
+pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
+    /// The encoded rows of one flush.
+    type Buffer: Send;
+    /// The message for a task that has ended without an error, as after a panic.
+    const TASK_ENDED: &str;
+
+    /// See [`Sink::changelog`].
+    fn changelog(&self) -> Changelog;
+
+    /// See [`Sink::own_key`].
+    fn own_key(&self) -> Option<Vec<usize>>;
+
+    /// When its buffers are flushed.
+    fn flush_policy(&self) -> FlushPolicy;
+
+    /// An empty buffer.
+    fn buffer(&self) -> Self::Buffer;
+
+    /// How much a buffer holds.
+    fn fill(buffer: &Self::Buffer) -> BufferFill;
+
+    /// Appends rows, on the slot thread. Without `kinds`, all are insertions. The writer was given `ordinal` rows before them.
+    fn encode(
+        &self,
+        buffer: &mut Self::Buffer,
+        rows: &RecordBatch,
+        kinds: &[RowKind],
+        ordinal: u64,
+        context: &SinkContext,
+    ) -> Result<(), ConnectorError>;
+
+    /// The task of one subtask: makes a [`Flusher`] and passes it to [`FlushQueue::serve`]. An error fails the attempt.
+    fn run(
+        &self,
+        context: &SinkContext,
+        queue: &mut FlushQueue<Self::Buffer>,
+    ) -> impl Future<Output = Result<(), ConnectorError>>;
+}
+
+/// The sink that writes a table.
+pub fn sink(table: impl AsyncTable) -> Arc<dyn Sink> {
+    Arc::new(AsyncSink(Arc::new(table)))
+}
+
+struct AsyncSink<T>(Arc<T>);
+
+impl<T: AsyncTable> Sink for AsyncSink<T> {
+    fn changelog(&self) -> Changelog {
+        self.0.changelog()
+    }
+
+    fn own_key(&self) -> Option<Vec<usize>> {
+        self.0.own_key()
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        Ok(Box::new(writer::AsyncWriter::start(self.0.clone(), context)))
+    }
+
+    fn rejects_rows(&self) -> bool {
+        true
+    }
+
+    fn writes_to_server(&self) -> bool {
+        true
+    }
+
+    fn commits(&self) -> bool {
+        false
+    }
+
+    fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,121 @@
+//! The side of the slot thread: buffers rows, decides when they are flushed, and applies backpressure. It never waits.
+
+use super::queue::{FlushProgress, FlushQueue, QueuedBarrier, QueuedFlush};
+use super::{AsyncTable, BufferFill};
+use crate::buffer_limit::BufferLimit;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::{ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+pub(super) struct AsyncWriter<T: AsyncTable> {
+    table: Arc<T>,
+    context: SinkContext,
+    buffer: T::Buffer,
+    waiting_since_ms: Option<u64>,
+    /// How many rows it was given.
+    rows: u64,
+    /// `poll` bounds it.
+    flushes: mpsc::UnboundedSender<QueuedFlush<T::Buffer>>,
+    progress: Arc<FlushProgress>,
+    _task: AbortOnDropHandle<()>,
+}
+
+fn failure<T: AsyncTable>(table: &T, progress: &FlushProgress) -> ConnectorError {
+    let ended = || ConnectorError::io(format!("{table}: {}", T::TASK_ENDED));
+    progress.failure.get().cloned().unwrap_or_else(ended)
+}
+
+impl<T: AsyncTable> AsyncWriter<T> {
+    pub(super) fn start(table: Arc<T>, context: SinkContext) -> Self {
+        let progress = Arc::new(FlushProgress::default());
+        let (flushes, waiting) = mpsc::unbounded_channel();
+        let mut queue = FlushQueue::new(table.to_string(), context.clone(), waiting, progress.clone());
+        Self {
+            table: table.clone(),
+            context: context.clone(),
+            buffer: table.buffer(),
+            waiting_since_ms: None,
+            rows: 0,
+            flushes,
+            progress: progress.clone(),
+            _task: holdfast_runtime::io_pool::spawn_owned(move || async move {
+                // The failure is set before the queue drops its barriers, whose receivers then read it.
+                if let Err(error) = table.run(&context, &mut queue).await {
+                    progress.failure.get_or_init(|| error);
+                    context.wake.wake();
+                }
+            }),
+        }
+    }
+
+    fn flush(&mut self, barrier: Option<QueuedBarrier>) -> Result<(), ConnectorError> {
+        let buffer = std::mem::replace(&mut self.buffer, self.table.buffer());
+        self.waiting_since_ms = None;
+        self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
+        let sent = self.flushes.send(QueuedFlush { buffer, barrier });
+        sent.map_err(|_| failure(&*self.table, &self.progress))
+    }
+}
+
+impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
+    fn debloat(&mut self, target: Duration) {
+        let policy = self.table.flush_policy();
+        if policy.debloats {
+            *self.progress.limit() = Some(BufferLimit::new(target, policy.rows, 1..=policy.rows_max));
+        }
+    }
+
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
+        if self.progress.failure.get().is_some() || self.flushes.is_closed() {
+            return Err(failure(&*self.table, &self.progress));
+        }
+        let BufferFill { rows, bytes } = T::fill(&self.buffer);
+        if rows == 0 {
+            return Ok(Readiness::Ready(None));
+        }
+        let policy = self.table.flush_policy();
+        // A clock that was set back flushes early, never late.
+        let waited = Duration::from_millis(now_ms.abs_diff(*self.waiting_since_ms.get_or_insert(now_ms)));
+        let left = policy.interval.map(|interval| interval.saturating_sub(waited));
+        let limit = self.progress.limit().as_ref().map(BufferLimit::get);
+        let is_full = rows >= limit.unwrap_or(policy.rows_max) || bytes >= policy.bytes_max;
+        let is_due = is_full || rows >= policy.rows || left == Some(Duration::ZERO);
+        let in_flight = self.progress.in_flight.load(Ordering::SeqCst);
+        match in_flight.checked_sub(policy.flushes_max) {
+            None if is_due => self.flush(None).map(|()| Readiness::Ready(None)),
+            None => Ok(Readiness::Ready(left)),
+            // While the server works the next flush grows, so a slow server gets fewer requests.
+            Some(0) if !is_full => Ok(Readiness::Ready(None)),
+            Some(_) => Ok(Readiness::Full),
+        }
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.write_changelog(rows, &[])
+    }
+
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.table
+            .encode(&mut self.buffer, rows, kinds, self.rows, &self.context)?;
+        self.rows += rows.num_rows() as u64;
+        Ok(())
+    }
+
+    fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        let (passed, waiting) = std::sync::mpsc::channel();
+        let rows_before = self.rows;
+        self.flush(Some(QueuedBarrier { rows_before, passed }))?;
+        let table = self.table.clone();
+        let progress = self.progress.clone();
+        // The wait ends: each request has a deadline, and a task that ends drops the barrier.
+        Ok(Box::new(move || {
+            waiting.recv().map_err(|_| failure(&*table, &progress))?;
+            Ok(Vec::new())
+        }))
+    }
+}
