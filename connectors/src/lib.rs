@@ -13,6 +13,8 @@ mod faker;
 mod generator;
 mod jdbc;
 mod nexmark;
+#[cfg(all(test, feature = "jdbc"))]
+mod option_tests;
 mod print;
 mod references;
 mod registry;

@@ -196,44 +196,4 @@ mod tests {
             assert_eq!(declared, (locations, database, splits), "{connector}");
         }
     }
-
-    #[test]
-    fn the_reference_names_every_option() {
-        let page = concat!(
-            include_str!("../../docs/reference/connectors/README.md"),
-            include_str!("../../docs/reference/connectors/filesystem.md"),
-            include_str!("../../docs/reference/connectors/datagen.md"),
-            include_str!("../../docs/reference/connectors/nexmark.md"),
-            include_str!("../../docs/reference/connectors/print.md"),
-            include_str!("../../docs/reference/formats/csv.md"),
-            include_str!("../../docs/reference/formats/json.md"),
-            include_str!("../../docs/reference/formats/avro.md"),
-            include_str!("../../docs/reference/formats/parquet.md")
-        );
-        let registry = registry();
-        let columns = [("COLUMN", arrow::datatypes::DataType::Int64)];
-        for (connector, format) in [
-            ("filesystem", "csv"),
-            ("filesystem", "json"),
-            ("filesystem", "avro"),
-            #[cfg(feature = "parquet")]
-            ("filesystem", "parquet"),
-            ("datagen", ""),
-            ("nexmark", ""),
-            ("print", ""),
-        ] {
-            // Like no option, so that the refusal names them all.
-            let mut options = vec![("~", "")];
-            options.extend((!format.is_empty()).then_some(("format", format)));
-            let table = test_table(connector, &options, &columns);
-            let refusal = match factory_of(&table).unwrap().descriptor().is_source {
-                true => registry.source(&table).err().unwrap().to_string(),
-                false => registry.sink(&table).err().unwrap().to_string(),
-            };
-            let (_, known) = refusal.split_once("; it has ").unwrap();
-            for option in known.split(", ") {
-                assert!(page.contains(&format!("`{option}`")), "the manual lacks {option}");
-            }
-        }
-    }
 }

@@ -13,6 +13,7 @@ pub mod graph;
 pub mod identity;
 pub mod nested;
 pub mod operator;
+pub mod option_table;
 pub mod options;
 pub mod rejection;
 pub mod replay;

@@ -31,7 +31,9 @@ impl<'a> Options<'a> {
             }
             let hint = nearest(key, known.iter().map(AsRef::as_ref)).map_or_else(
                 || {
-                    let all: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
+                    let mut all: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
+                    let mut seen = std::collections::HashSet::new();
+                    all.retain(|key| seen.insert(*key));
                     format!("; it has {}", all.join(", "))
                 },
                 |name| format!("; did you mean '{name}'?"),

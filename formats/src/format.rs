@@ -5,6 +5,7 @@ use crate::file::binary::BinaryCodec;
 use crate::message::{MessageFactory, MessageSpec};
 use arrow::datatypes::Schema;
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::variant::has_variant;
 use std::sync::Arc;
@@ -79,8 +80,8 @@ pub(crate) fn check_variants(
 }
 
 /// Keys for [`Format::option_keys`].
-pub(crate) fn owned_keys(keys: &[&str]) -> Vec<String> {
-    keys.iter().map(|key| (*key).to_owned()).collect()
+pub(crate) fn owned_keys(options: OptionTable) -> Vec<String> {
+    options.keys().map(str::to_owned).collect()
 }
 
 /// The error for a table whose definition does not suit its format.

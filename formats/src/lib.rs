@@ -43,4 +43,5 @@ pub use file::text::{BadRecord, Consumed, LineBatch, ParseFailure, TextCodec, Te
 pub use format::{Format, Medium};
 pub use message::{MessageBatch, MessageCodec, MessageDecoder, MessageEncoder};
 pub use print::{TextColumn, TextStyle};
+pub use registry::OPTION_TABLES;
 pub use registry::formats;

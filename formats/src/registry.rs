@@ -10,6 +10,7 @@ use crate::message::{DecodeMessage, WriteMessage};
 use crate::{avro, cdc, csv, json, parquet, raw};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{ConnectorError, RowKind};
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 
 /// Each line is a format. `=> Variant(decoder, writer)` follows if the format brings its own types for messages.
@@ -99,6 +100,18 @@ pub(crate) fn select(medium: Medium, options: &Options<'_>) -> Result<&'static d
     options.required("format", &format!("one of {}", identifiers.join(", ")))?;
     Ok(candidates[options.choice_index("format", &identifiers)?])
 }
+
+/// The declarations of all formats' options.
+pub const OPTION_TABLES: &[OptionTable] = &[
+    crate::avro::CONFLUENT_OPTIONS,
+    crate::avro::FILE_OPTIONS,
+    crate::avro::MESSAGE_OPTIONS,
+    crate::cdc::OPTIONS,
+    crate::csv::options::OPTIONS,
+    crate::json::options::OPTIONS,
+    crate::parquet::OPTIONS,
+    crate::raw::codec::OPTIONS,
+];
 
 #[cfg(test)]
 mod tests {

@@ -14,6 +14,7 @@ mod error;
 mod feed;
 mod hub;
 mod mysql;
+mod option_tables;
 mod position;
 mod postgres;
 mod rows;
@@ -27,6 +28,7 @@ mod tests;
 use holdfast_dataflow::connector::{ConnectorError, Source};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_sql_client::SqlDialect;
+pub use option_tables::OPTION_TABLES;
 use std::sync::Arc;
 
 /// Validates a table of `postgres-cdc`.

@@ -2,78 +2,16 @@
 
 use super::mysql::gtid::GtidSet;
 use super::shape::SourceTableName;
+use crate::option_tables::{COMMON, MYSQL, OPTION_TABLES, POSTGRES};
 use arrow::datatypes::{DataType, SchemaRef};
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{DatabaseUrl, SqlDialect};
 use regex::{Regex, RegexBuilder};
 
-pub(super) const COMMON_KEYS: &[&str] = &[
-    "hostname",
-    "port",
-    "username",
-    "password",
-    "database-name",
-    "table-name",
-    "connect.timeout",
-    "scan.startup.mode",
-    "scan.incremental.snapshot.chunk.size",
-    "scan.read-changelog-as-append-only.enabled",
-];
-pub(super) const POSTGRES_KEYS: &[&str] = &[
-    "schema-name",
-    "slot.name",
-    "decoding.plugin.name",
-    "changelog-mode",
-    "scan.lsn-commit.checkpoints-num-delay",
-];
-pub(super) const MYSQL_KEYS: &[&str] = &[
-    "server-id",
-    "server-time-zone",
-    "scan.startup.timestamp-millis",
-    "scan.startup.specific-offset.file",
-    "scan.startup.specific-offset.pos",
-    "scan.startup.specific-offset.gtid-set",
-    "scan.startup.specific-offset.skip-events",
-    "scan.startup.specific-offset.skip-rows",
-];
-/// They tune parts of Flink CDC that have no counterpart here.
-const KEYS_WITHOUT_EFFECT: &[&str] = &[
-    "chunk-key.even-distribution.factor.lower-bound",
-    "chunk-key.even-distribution.factor.upper-bound",
-    "chunk-meta.group.size",
-    "connect.max-retries",
-    "connection.pool.size",
-    "heartbeat.interval",
-    "heartbeat.interval.ms",
-    "scan.binlog.newly-added-table.enabled",
-    "scan.include-partitioned-tables.enabled",
-    "scan.incremental.close-idle-reader.enabled",
-    "scan.incremental.snapshot.backfill.skip",
-    "scan.incremental.snapshot.chunk.key-column",
-    "scan.incremental.snapshot.enabled",
-    "scan.incremental.snapshot.unbounded-chunk-first.enabled",
-    "scan.newly-added-table.enabled",
-    "scan.parse.online.schema.changes.enabled",
-    "scan.snapshot.fetch.size",
-    "server-time-zone",
-    "split-key.even-distribution.factor.lower-bound",
-    "split-key.even-distribution.factor.upper-bound",
-    "use.legacy.json.format",
-];
-/// The options after `debezium.` that are read, beside `database.ssl*`. The job warns of others.
-pub(super) const DEBEZIUM_KEYS: &[&str] = &[
-    "plugin.name",
-    "publication.autocreate.mode",
-    "publication.name",
-    "skipped.operations",
-    "slot.drop.on.stop",
-    "slot.name",
-    "snapshot.mode",
-    "truncate.handling.mode",
-];
 const SYSTEM_SCHEMAS: [&str; 5] = [
     "information_schema",
     "mysql",
@@ -397,21 +335,18 @@ impl CdcTable {
     pub(super) fn new(spec: &TableSpec, dialect: SqlDialect) -> Result<Self, ConnectorError> {
         let is_postgres = dialect == SqlDialect::Postgres;
         let given = spec.options.keys().map(String::as_str);
-        let mut known = [
-            COMMON_KEYS,
-            if is_postgres { POSTGRES_KEYS } else { MYSQL_KEYS },
-            KEYS_WITHOUT_EFFECT,
-        ]
-        .concat();
+        let mut known = keys_of(&[COMMON, if is_postgres { POSTGRES } else { MYSQL }]);
         known.extend(
             given
                 .clone()
                 .filter(|key| key.starts_with("debezium.") || key.starts_with("jdbc.properties.")),
         );
         let options = Options::new(spec, &known)?;
+        let declared = keys_of(OPTION_TABLES);
         let is_ignored = |key: &&str| {
-            key.strip_prefix("debezium.")
-                .is_some_and(|key| !DEBEZIUM_KEYS.contains(&key) && !key.starts_with("database.ssl"))
+            key.starts_with("debezium.")
+                && !key.starts_with("debezium.database.ssl")
+                && !declared.contains(key)
         };
         let startup = CdcStartup::of(&options, dialect)?;
         let is_upsert = options.choice("changelog-mode", &["all", "upsert"])? == "upsert";

@@ -4,7 +4,7 @@
 use super::database::{LoggedTransaction, SnapshotView};
 use super::position::{CdcPosition, ChangeLogPosition};
 use super::shape::SourceTableName;
-use super::table::{COMMON_KEYS, CdcTable, DEBEZIUM_KEYS, MYSQL_KEYS, POSTGRES_KEYS};
+use super::table::CdcTable;
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;
 use holdfast_dataflow::connector::ConnectorError;
@@ -116,16 +116,5 @@ fn stored_positions_keep_their_form() {
             log != binlog
         );
         assert_eq!(position.encode().unwrap(), stored.as_bytes());
-    }
-}
-
-#[test]
-fn the_manual_names_every_option_with_an_effect() {
-    let pages = concat!(
-        include_str!("../../../docs/reference/connectors/postgres-cdc.md"),
-        include_str!("../../../docs/reference/connectors/mysql-cdc.md")
-    );
-    for key in [COMMON_KEYS, POSTGRES_KEYS, MYSQL_KEYS, DEBEZIUM_KEYS].concat() {
-        assert!(pages.contains(key), "the manual lacks {key}");
     }
 }

@@ -6,6 +6,7 @@ mod client;
 mod document;
 mod flusher;
 mod index;
+mod option_tables;
 mod options;
 mod sink;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+pub use option_tables::OPTION_TABLES;
 use std::sync::Arc;
 
 /// `'connector' = 'elasticsearch-7'`, or another of its names.

@@ -2,6 +2,7 @@
 
 use super::client::BulkEndpoint;
 use super::document::DocumentLayout;
+use crate::option_tables::ELASTICSEARCH;
 use holdfast_base::async_sink::FlushPolicy;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::config::{ConfigValue, MemorySize};
@@ -23,40 +24,6 @@ const RETRY_DELAY_MS_MAX: u64 = 5_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) const KEYS: &[&str] = &[
-    "hosts",
-    "index",
-    "index.suffix.field.name",
-    "index.suffix.field.length",
-    "document-type",
-    "document-id.key-delimiter",
-    "username",
-    "password",
-    "allow-insecure",
-    "ssl.truststore.location",
-    "ssl.truststore.password",
-    "ssl.keystore.location",
-    "ssl.keystore.password",
-    "ssl.certificate-fingerprint",
-    "connection.path-prefix",
-    "connection.timeout",
-    "connection.request-timeout",
-    "connection.max-retry-timeout",
-    "socket.timeout",
-    "failure-handler",
-    "sink.delivery-guarantee",
-    "sink.flush-on-checkpoint",
-    "sink.retry-on-conflicts",
-    "sink.bulk-flush.max-actions",
-    "sink.bulk-flush.max-size",
-    "sink.bulk-flush.interval",
-    "sink.bulk-flush.max-buffered-actions",
-    "sink.bulk-flush.max-in-flight-actions",
-    "sink.bulk-flush.backoff.strategy",
-    "sink.bulk-flush.backoff.max-retries",
-    "sink.bulk-flush.backoff.delay",
-];
-
 /// A checked table.
 pub(super) struct ElasticsearchTable {
     name: String,
@@ -77,7 +44,7 @@ impl ElasticsearchTable {
             .or_insert_with(|| "json".to_owned());
         Options::with_prefix(&spec, "").choice("format", &["json"])?;
         let mut keys = MessageCodec::option_keys(&spec, "")?;
-        keys.extend(KEYS.iter().map(|key| (*key).to_owned()));
+        keys.extend(ELASTICSEARCH.keys().map(str::to_owned));
         let options = Options::new(&spec, &keys)?;
         check_guarantee(&options)?;
         let actions = limit(&options, "sink.bulk-flush.max-actions", 1000)?.unwrap_or(u32::MAX);

@@ -7,6 +7,7 @@
 //! store. Sources need one too: any worker may have to read any file.
 
 mod factory;
+mod option_tables;
 mod options;
 mod partition;
 mod path;
@@ -19,6 +20,7 @@ pub use source::file_position;
 mod tests;
 
 pub use factory::FileSystemFactory;
+pub use option_tables::OPTION_TABLES;
 pub use sink::names::is_result_of;
 
 use holdfast_dataflow::connector::ConnectorError;

@@ -1,33 +1,18 @@
 //! The options of a `filesystem` table. One job may write a table and another read it, so the options of both sides are
 //! accepted and validated, whichever side is used. Does no IO.
 
-use super::partition::{DEFAULT_NAME_KEY, PartitionColumns};
-use super::sink::commit_trigger;
+use super::partition::PartitionColumns;
+use crate::OPTION_TABLES;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use holdfast_common::config::MemorySize;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
 use holdfast_formats::FileCodec;
 use regex::Regex;
 use std::sync::Arc;
 use std::time::Duration;
-
-const KEYS: [&str; 13] = [
-    "path",
-    "source.monitor-interval",
-    "source.path.regex-pattern",
-    "sink.rolling-policy.file-size",
-    "sink.rolling-policy.rollover-interval",
-    "sink.rolling-policy.check-interval",
-    "sink.rolling-policy.inactivity-interval",
-    "sink.shuffle-by-partition.enable",
-    "source.report-statistics",
-    "auto-compaction",
-    "compaction.file-size",
-    "compaction.parallelism",
-    DEFAULT_NAME_KEY,
-];
 
 /// What both sides need beside the path.
 pub(super) struct TableOptions {
@@ -47,11 +32,7 @@ pub(super) struct TableOptions {
 impl TableOptions {
     /// Checks a table's columns and options.
     pub(super) fn new(table: &TableSpec) -> Result<(Options<'_>, Self), ConnectorError> {
-        let mut known: Vec<String> = KEYS
-            .into_iter()
-            .chain(commit_trigger::keys())
-            .map(str::to_owned)
-            .collect();
+        let mut known: Vec<String> = keys_of(OPTION_TABLES).into_iter().map(str::to_owned).collect();
         known.extend(FileCodec::option_keys(table));
         let options = Options::new(table, &known)?;
         let is_stored =

@@ -12,6 +12,7 @@ mod ddl;
 #[cfg(feature = "iceberg")]
 mod error;
 mod factory;
+mod option_tables;
 #[cfg_attr(not(feature = "iceberg"), expect(dead_code))]
 mod options;
 #[cfg(feature = "iceberg")]
@@ -24,3 +25,4 @@ mod warehouse;
 mod write;
 
 pub use factory::IcebergFactory;
+pub use option_tables::OPTION_TABLES;

@@ -10,7 +10,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKind, Sink, SinkContext};
+use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, Sink, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
 use iceberg::spec::TableMetadata;
 use serde_json::{Value, json};

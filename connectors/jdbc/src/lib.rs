@@ -10,6 +10,7 @@ mod fetcher;
 mod flusher;
 mod json;
 mod lookup;
+mod option_tables;
 mod sink;
 mod source;
 pub mod table;
@@ -17,6 +18,7 @@ pub mod table;
 mod tests;
 
 pub use catalog::respond;
+pub use option_tables::OPTION_TABLES;
 
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::graph::TableSpec;

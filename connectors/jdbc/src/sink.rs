@@ -2,13 +2,12 @@
 
 use super::encode;
 use super::flusher;
-use super::table::{self, JdbcTable, KEYS};
+use super::table::{self, JdbcTable};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::options::Options;
 use holdfast_sql_client::ChangeBuffer;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ pub(crate) struct JdbcSink {
 
 impl JdbcSink {
     pub(crate) fn new(spec: &TableSpec) -> Result<Self, ConnectorError> {
-        let options = Options::new(spec, KEYS)?;
+        let options = table::options(spec)?;
         let interval = options
             .value("sink.buffer-flush.interval")?
             .unwrap_or(Duration::from_secs(1));

@@ -3,7 +3,7 @@
 use super::decode::{self, JdbcDecodeError};
 use super::fetcher::{JdbcFetcher, ScanEvent, ScanPosition, ScanSplit};
 use super::lookup::{JdbcLookup, LookupOptions};
-use super::table::{self, JdbcTable, KEYS};
+use super::table::{self, JdbcTable};
 use arrow::array::new_null_array;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::limits::BATCH_ROWS;
@@ -40,7 +40,7 @@ pub(crate) struct JdbcSource {
 
 impl JdbcSource {
     pub(crate) fn new(spec: &TableSpec) -> Result<Self, ConnectorError> {
-        let options = Options::new(spec, KEYS)?;
+        let options = table::options(spec)?;
         // Flink needs it to make PostgreSQL's driver stream. Here a scan always streams.
         options.flag("scan.auto-commit")?;
         Ok(Self {

@@ -1,41 +1,18 @@
 //! What source and sink share: the options, the database's table, and how errors name it. Pure.
 
+use crate::OPTION_TABLES;
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
 use holdfast_sql_client::{ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition};
 use std::time::Duration;
 
-/// One table can be read, written and looked up, so each side takes all options.
-pub(super) const KEYS: &[&str] = &[
-    "url",
-    "table-name",
-    "username",
-    "password",
-    "driver",
-    "connection.max-retry-timeout",
-    "scan.partition.column",
-    "scan.partition.num",
-    "scan.partition.lower-bound",
-    "scan.partition.upper-bound",
-    "scan.fetch-size",
-    "scan.auto-commit",
-    "filter.handling.policy",
-    "sink.buffer-flush.max-rows",
-    "sink.buffer-flush.interval",
-    "sink.max-retries",
-    "sink.parallelism",
-    "lookup.cache",
-    "lookup.cache.max-rows",
-    "lookup.cache.ttl",
-    "lookup.cache.caching-missing-key",
-    "lookup.max-retries",
-    "lookup.partial-cache.max-rows",
-    "lookup.partial-cache.expire-after-write",
-    "lookup.partial-cache.expire-after-access",
-    "lookup.partial-cache.cache-missing-key",
-];
+/// One table can be read, written and looked up, so each side accepts all options.
+pub(super) fn options(spec: &TableSpec) -> Result<Options<'_>, ConnectorError> {
+    Options::new(spec, &keys_of(OPTION_TABLES))
+}
 
 pub(super) const TASK_ENDED: &str = "the database task ended unexpectedly";
 

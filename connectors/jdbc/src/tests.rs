@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::fetcher::ScanPosition;
-use super::{JdbcSink, JdbcSource, decode, encode, source, table};
+use super::{JdbcSink, JdbcSource, decode, encode, source};
 use arrow::array::{Array, ListBuilder, StringBuilder};
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;
@@ -99,12 +99,4 @@ fn wrong_definitions_are_named() {
         assert!(error.contains(reason), "{error}");
     }
     assert!(refusal(("driver", "any"), nested::array(DataType::Int32)).contains("column 'c'"));
-}
-
-#[test]
-fn the_manual_names_every_option() {
-    let page = include_str!("../../../docs/reference/connectors/jdbc.md");
-    for key in table::KEYS.iter().filter(|key| !key.starts_with("lookup.")) {
-        assert!(page.contains(&format!("`{key}`")), "the manual lacks {key}");
-    }
 }

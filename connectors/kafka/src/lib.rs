@@ -14,6 +14,7 @@ mod fetcher;
 mod group;
 mod lag;
 mod metadata;
+mod option_tables;
 mod outgoing;
 mod position;
 mod properties;
@@ -33,6 +34,7 @@ mod writer;
 pub use position::kafka_position;
 
 pub use factory::{KafkaFactory, UpsertKafkaFactory};
+pub use option_tables::OPTION_TABLES;
 use sink::KafkaSink;
 use source::KafkaSource;
 

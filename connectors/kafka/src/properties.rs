@@ -1,69 +1,37 @@
 //! Parses `properties.*`, the settings of Kafka's Java client.
 
+use crate::option_tables::{CLIENT, OPTION_TABLES, SECURITY};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
 use holdfast_kafka_client::{ClientSettings, Compression, Sasl, TokenSource};
 use holdfast_runtime::tls::{ClientTls, StoreSource};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const PREFIX: &str = "properties.";
 /// For all requests but writes. Kafka's client has 30 s. Brokers elect another leader after nine silent seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Settings of Kafka's client that mean something here.
-pub(super) const KNOWN: &[&str] = &[
-    "acks",
-    "auto.offset.reset",
-    "batch.size",
-    "bootstrap.servers",
-    "buffer.memory",
-    "client.id",
-    "commit.offsets.on.checkpoint",
-    "compression.type",
-    "delivery.timeout.ms",
-    "enable.idempotence",
-    "fetch.max.bytes",
-    "fetch.max.wait.ms",
-    "fetch.min.bytes",
-    "group.id",
-    "isolation.level",
-    "linger.ms",
-    "max.partition.fetch.bytes",
-    "max.request.size",
-    "partition.discovery.interval.ms",
-    "partitioner.class",
-    "partitioner.ignore.keys",
-    "request.timeout.ms",
-    "sasl.jaas.config",
-    "sasl.mechanism",
-    "sasl.oauthbearer.client.credentials.client.id",
-    "sasl.oauthbearer.client.credentials.client.secret",
-    "sasl.oauthbearer.scope",
-    "sasl.oauthbearer.token.endpoint.url",
-    "security.protocol",
-    "ssl.endpoint.identification.algorithm",
-    "ssl.key.password",
-    "ssl.keystore.certificate.chain",
-    "ssl.keystore.key",
-    "ssl.keystore.location",
-    "ssl.keystore.password",
-    "ssl.truststore.certificates",
-    "ssl.truststore.location",
-    "ssl.truststore.password",
-    "transaction.timeout.ms",
-];
+/// Settings of Kafka's client that mean something here, in alphabetical order.
+fn known_settings() -> BTreeSet<&'static str> {
+    let options = keys_of(OPTION_TABLES).into_iter();
+    let settings = options.filter_map(|key| key.strip_prefix(PREFIX));
+    settings.chain(keys_of(&[SECURITY, CLIENT])).collect()
+}
 
 /// The options of a table that set Kafka's client. As in Flink any name is taken: scripts carry settings of consumer groups,
 /// of brokers and of other clients. Only a near miss of one that would have an effect is refused.
 pub(super) fn properties(keys: impl Iterator<Item = String>) -> Result<Vec<String>, ConnectorError> {
     let found: Vec<String> = keys.filter(|key| key.starts_with(PREFIX)).collect();
     let names = || found.iter().map(|key| &key[PREFIX.len()..]);
-    for name in names().filter(|name| !KNOWN.contains(name)) {
+    let settings = known_settings();
+    for name in names().filter(|name| !settings.contains(name)) {
         let is_meant = |known: &str| {
             strsim::damerau_levenshtein(name, known) <= 2 && names().all(|other| other != known)
         };
-        if let Some(meant) = KNOWN.iter().find(|known| is_meant(known)) {
+        if let Some(meant) = settings.iter().find(|known| is_meant(known)) {
             return Err(ConnectorError::definition(format!(
                 "Kafka's client has no setting '{PREFIX}{name}'; did you mean '{PREFIX}{meant}'?"
             )));

@@ -3,38 +3,18 @@
 
 use super::metadata::KafkaMetadata;
 use super::properties;
+use crate::option_tables::{COMMON, SINK, SOURCE};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
 use holdfast_formats::MessageCodec;
 use regex::Regex;
 use std::sync::Arc;
 
-/// Options of both connectors and both sides. One job may write a table and another read it.
-pub(super) const KEYS: &[&str] = &[
-    "topic",
-    "topic-pattern",
-    "properties.bootstrap.servers",
-    "key.format",
-    "key.fields-prefix",
-    "value.format",
-    "value.fields-include",
-    "scan.bounded.mode",
-    "scan.bounded.specific-offsets",
-    "scan.bounded.timestamp-millis",
-    "scan.topic-partition-discovery.interval",
-    "scan.watermark.idle-timeout",
-    "scan.watermark.emit.strategy",
-    "scan.watermark.alignment.group",
-    "scan.watermark.alignment.max-drift",
-    "scan.watermark.alignment.update-interval",
-    "sink.delivery-guarantee",
-    "sink.semantic",
-    "sink.transactional-id-prefix",
-    "sink.transaction-naming-strategy",
-];
-pub(super) const APPEND_KEYS: &[&str] = &[
+/// The declared options that only `kafka` has.
+const APPEND_KEYS: &[&str] = &[
     "format",
     "key.fields",
     "scan.startup.mode",
@@ -42,7 +22,8 @@ pub(super) const APPEND_KEYS: &[&str] = &[
     "scan.startup.timestamp-millis",
     "sink.partitioner",
 ];
-pub(super) const UPSERT_KEYS: &[&str] = &["sink.buffer-flush.max-rows", "sink.buffer-flush.interval"];
+/// Those that only `upsert-kafka` has.
+const UPSERT_KEYS: &[&str] = &["sink.buffer-flush.max-rows", "sink.buffer-flush.interval"];
 
 pub(super) fn is_upsert(table: &TableSpec) -> bool {
     table.connector == "upsert-kafka"
@@ -78,12 +59,15 @@ pub(super) fn options(table: &TableSpec) -> Result<Options<'_>, ConnectorError> 
             "'format' and 'value.format' mean the same; set only the second",
         ));
     }
-    let own = if is_upsert(table) {
-        UPSERT_KEYS
-    } else {
+    let foreign = if is_upsert(table) {
         APPEND_KEYS
+    } else {
+        UPSERT_KEYS
     };
-    let mut known: Vec<String> = KEYS.iter().chain(own).map(|key| (*key).to_owned()).collect();
+    // One job may write a table and another read it, so each side accepts the options of both.
+    let mut own = keys_of(&[COMMON, SOURCE, SINK]);
+    own.retain(|key| !foreign.contains(key));
+    let mut known: Vec<String> = own.into_iter().map(str::to_owned).collect();
     known.extend(
         properties::properties(table.options.keys().cloned()).map_err(|e| refuse(table, &e.to_string()))?,
     );

@@ -9,9 +9,7 @@ mod writing;
 
 use super::KafkaSink;
 use super::KafkaSource;
-use super::properties;
 use super::source::{Discovery, OffsetSpec};
-use super::table;
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;
 use holdfast_dataflow::graph::TableSpec;
@@ -194,21 +192,6 @@ fn logins_are_read_as_people_paste_them() {
         login("OAUTHBEARER", "token='t' extension_pool='p'"),
         Sasl::OAuthBearer { source, extensions }
     );
-}
-
-#[test]
-fn the_manual_names_every_option() {
-    let page = include_str!("../../../docs/reference/connectors/kafka.md");
-    for key in [
-        table::KEYS,
-        table::APPEND_KEYS,
-        table::UPSERT_KEYS,
-        properties::KNOWN,
-    ]
-    .concat()
-    {
-        assert!(page.contains(&format!("{key}`")), "the manual lacks {key}");
-    }
 }
 
 #[test]

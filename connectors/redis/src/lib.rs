@@ -6,6 +6,7 @@ mod client;
 mod command;
 mod flusher;
 mod layout;
+mod option_tables;
 mod options;
 mod refusal;
 mod sink;
@@ -16,6 +17,7 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+pub use option_tables::OPTION_TABLES;
 use std::sync::Arc;
 
 /// `'connector' = 'redis'`

@@ -2,8 +2,10 @@
 
 use super::client::{RedisAddress, RedisEndpoint, RedisMode};
 use super::layout::CommandLayout;
+use crate::OPTION_TABLES;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
 use redis::RedisConnectionInfo;
 use std::time::Duration;
@@ -12,39 +14,6 @@ use std::time::Duration;
 const RETRIES: u32 = 30;
 /// A retry after a timeout repeats increments, so a server that is only slow gets time.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-pub(super) const KEYS: &[&str] = &[
-    "command",
-    "redis-mode",
-    "host",
-    "port",
-    "cluster-nodes",
-    "sentinels.info",
-    "sentinels.password",
-    "master.name",
-    "database",
-    "username",
-    "password",
-    "timeout",
-    "max.retries",
-    "sink.max-retries",
-    "ttl",
-    "key.ttl",
-    "ttl.key.not.absent",
-    "set.if.absent",
-    "value.data.structure",
-    // These have no effect.
-    "maxTotal",
-    "maxIdle",
-    "minIdle",
-    "io.pool.size",
-    "event.pool.size",
-    "audit.log",
-    "lookup.cache.max-rows",
-    "lookup.cache.ttl",
-    "lookup.cache.load-all",
-    "lookup.max-retries",
-];
 
 /// Options that would change what is written, each with what to do instead.
 const UNSUPPORTED: [(&str, &str); 6] = [
@@ -81,7 +50,7 @@ impl RedisTable {
         {
             return Err(Options::with_prefix(spec, "").invalid(key, &format!("is not supported; {advice}")));
         }
-        let options = Options::new(spec, KEYS)?;
+        let options = Options::new(spec, &keys_of(OPTION_TABLES))?;
         let retries = options
             .value("max.retries")?
             .or(options.value("sink.max-retries")?);

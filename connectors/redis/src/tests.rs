@@ -3,7 +3,7 @@
 
 use super::flusher::settle;
 use super::layout::RedisWrite;
-use super::options::{KEYS, RedisTable};
+use super::options::RedisTable;
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::DataType;
 use holdfast_base::async_sink::pipeline::ItemOutcome;
@@ -105,13 +105,5 @@ fn invalid_tables_are_refused_with_advice() {
     ] {
         let error = table(options, 4).err().unwrap().to_string();
         assert!(error.contains(advice) && !error.contains("sesame"), "{error}");
-    }
-}
-
-#[test]
-fn the_reference_names_every_option() {
-    let page = include_str!("../../../docs/reference/connectors/redis.md");
-    for key in KEYS {
-        assert!(page.contains(&format!("`{key}`")), "{key}");
     }
 }

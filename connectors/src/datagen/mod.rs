@@ -11,6 +11,8 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Source};
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use nested::{ValueRule, inner_fields};
 use std::sync::Arc;
@@ -42,19 +44,24 @@ pub(crate) fn datagen(table: &TableSpec) -> Result<GeneratedSource, ConnectorErr
     Ok(GeneratedSource::new(Arc::new(Datagen::new(table)?)))
 }
 
-/// What can be set per column, behind `fields.<name>.`.
-const COLUMN_KEYS: [&str; 9] = [
-    "kind",
-    "min",
-    "max",
-    "max-past",
-    "length",
-    "var-len",
-    "start",
-    "end",
-    "null-rate",
-];
-const TABLE_KEYS: [&str; 4] = ["rows-per-second", "number-of-rows", "seed", "scan.splits"];
+pub(crate) const OPTIONS: OptionTable = option_table! { "datagen":
+    Used ["rows-per-second"] = "`10000`", "The rate of the whole source";
+    Used ["number-of-rows"] = "Unbounded", "The source finishes after this many rows.";
+    Used ["seed"] = "`0`", "The seed for random values";
+    Used ["scan.splits"] = "`16`", "The number of splits, which are distributed over the subtasks";
+    Used ["fields.COLUMN.kind"] = "`random`", "`random` or `sequence`";
+    Used ["fields.COLUMN.start", "fields.COLUMN.end"],
+        "The range of a sequence. The source finishes at the end of the range.";
+    Used ["fields.COLUMN.min", "fields.COLUMN.max"] = "The range of the type",
+        "The range of random numbers. For `FLOAT`, `DOUBLE` and `DECIMAL`, the default minimum is `0`.";
+    Used ["fields.COLUMN.length"] = "`100`",
+        "The length of a string or of bytes. For a shorter `VARCHAR(n)`, the default is n. An `ARRAY` or a `MAP` has 3 \
+        entries by default.";
+    Used ["fields.COLUMN.var-len"] = "`false`", "Whether the length varies";
+    Used ["fields.COLUMN.max-past"] = "`0`",
+        "Each timestamp is moved into the past by a random duration of up to this length.";
+    Used ["fields.COLUMN.null-rate"] = "`0`", "The fraction of values that are NULL";
+};
 
 /// The numbers of the rows of one batch.
 #[derive(Debug, Clone)]
@@ -102,7 +109,8 @@ fn lengths(table: &TableSpec) -> u64 {
 
 impl Datagen {
     fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
-        let mut known: Vec<String> = TABLE_KEYS.iter().map(|k| (*k).to_owned()).collect();
+        let keys = OPTIONS.keys().map(str::to_owned);
+        let (of_columns, mut known): (Vec<_>, Vec<_>) = keys.partition(|key| key.contains("COLUMN"));
         let mut fields: Vec<_> = table
             .schema
             .fields()
@@ -112,11 +120,7 @@ impl Datagen {
             .collect();
         while let Some(field) = fields.pop() {
             fields.extend(inner_fields(&field));
-            known.extend(
-                COLUMN_KEYS
-                    .iter()
-                    .map(|key| format!("fields.{}.{key}", field.name())),
-            );
+            known.extend(of_columns.iter().map(|key| key.replace("COLUMN", field.name())));
         }
         let options = Options::new(table, &known)?;
         let seed: u64 = options.value("seed")?.unwrap_or(0);

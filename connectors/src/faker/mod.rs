@@ -22,10 +22,22 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use std::sync::Arc;
 
-const TABLE_KEYS: [&str; 4] = ["rows-per-second", "number-of-rows", "seed", "scan.splits"];
+pub(crate) const OPTIONS: OptionTable = option_table! { "faker":
+    Used ["fields.COLUMN.expression"] = "Required",
+        "Text with any number of `#{…}` expressions. The result is parsed as the column's type, and a result that does not \
+        fit fails the job.";
+    Used ["fields.COLUMN.null-rate"] = "`0`", "The fraction of values that are NULL";
+    Used ["fields.COLUMN.length"] = "`1`", "The number of values that are drawn for an `ARRAY`, a `MAP` or a `MULTISET`";
+    Used ["rows-per-second"] = "`10000`", "The rate of the whole source";
+    Used ["number-of-rows"] = "Unbounded", "The source finishes after this many rows.";
+    Used ["seed"] = "`0`", "Another seed gives other rows.";
+    Used ["scan.splits"] = "`1`", "The number of splits, and so of the subtasks that can generate rows";
+};
 
 /// `'connector' = 'faker'`.
 pub(crate) struct FakerFactory;
@@ -85,7 +97,11 @@ impl Faker {
         let mut planner = FakeColumnPlanner {
             options: &options,
             seed: options.value("seed")?.unwrap_or(0),
-            known_keys: TABLE_KEYS.map(str::to_owned).into(),
+            known_keys: OPTIONS
+                .keys()
+                .filter(|key| !key.contains("COLUMN"))
+                .map(str::to_owned)
+                .collect(),
             reads_clock: false,
         };
         let fields = table.schema.fields().iter();

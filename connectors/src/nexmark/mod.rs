@@ -2,11 +2,13 @@
 //! `stream` is the benchmark's own table of all kinds.
 
 mod events;
-mod stream;
+pub(crate) mod stream;
 
 use crate::generator::GeneratedSource;
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::{OptionTable, keys_of};
 
 use crate::generator::reader::Generator;
 use arrow::array::{Array, ArrayRef, Int64Array, StringArray, make_array};
@@ -22,6 +24,15 @@ use holdfast_dataflow::options::{Options, nearest};
 use holdfast_dataflow::text::time::{self, Separator};
 use std::sync::Arc;
 use std::time::Duration;
+
+pub(crate) const OPTIONS: OptionTable = option_table! { "nexmark":
+    Used ["nexmark.table"] = "`bid`", "`bid`, `auction` or `person`";
+    Used ["events.num"] = "Unbounded", "The number of events of all three kinds together. Of every 50 events, 46 are bids.";
+    Used ["first-event.rate"] = "Unlimited", "Rows per second";
+    Used ["base-time"] = "`2015-07-15 00:00:00`", "The event time of the first event";
+    Used ["inter-event-delay"] = "`100`", "The event time between two events, in microseconds or as a duration";
+    Used ["scan.splits"] = "`16`", "The number of splits, which are distributed over the subtasks";
+};
 
 /// `'connector' = 'nexmark'`.
 pub(crate) struct NexmarkFactory;
@@ -117,17 +128,7 @@ struct Nexmark {
 
 impl Nexmark {
     fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
-        let options = Options::new(
-            table,
-            &[
-                "nexmark.table",
-                "events.num",
-                "first-event.rate",
-                "base-time",
-                "inter-event-delay",
-                "scan.splits",
-            ],
-        )?;
+        let options = Options::new(table, &keys_of(&[OPTIONS]))?;
         let entity = match options.choice("nexmark.table", &["bid", "auction", "person"])? {
             "bid" => Entity::Bid,
             "auction" => Entity::Auction,

@@ -12,6 +12,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::config::MemorySize;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::{OptionTable, keys_of};
 use holdfast_dataflow::options::Options;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,28 +27,22 @@ const KINDS: [(&str, Entity); 3] = [
 ];
 const EVENT_BYTES_MAX: u64 = 1 << 20;
 
-const KEYS: [&str; 20] = [
-    "events.num",
-    "stop-at",
-    "keep-alive",
-    "first-event.rate",
-    "max-emit-speed",
-    "rate.limited",
-    "next-event.rate",
-    "rate.shape",
-    "rate.period",
-    "person.proportion",
-    "auction.proportion",
-    "bid.proportion",
-    "person.avg-size",
-    "auction.avg-size",
-    "bid.avg-size",
-    "bid.hot-ratio.auctions",
-    "bid.hot-ratio.bidders",
-    "auction.hot-ratio.sellers",
-    "base-time",
-    "scan.splits",
-];
+pub(crate) const OPTIONS: OptionTable = option_table! { "nexmark-benchmark":
+    Used ["events.num"] = "`0`, unbounded", "The number of events";
+    Used ["stop-at"] = "`-1`, never",
+        "The source stops after this many events. A job that is restored without the option continues from there.";
+    Used ["keep-alive"] = "`false`", "Whether the source keeps running after its last event";
+    Used ["first-event.rate"] = "`10000`", "Events per second of event time";
+    Used ["max-emit-speed", "rate.limited"] = "`true`, `false`",
+        "With the other value for either, events are emitted at `first-event.rate` and not as fast as possible.";
+    Used ["person.proportion", "auction.proportion", "bid.proportion"] = "`1`, `3`, `46`", "The shares of the three kinds";
+    Used ["person.avg-size", "auction.avg-size", "bid.avg-size"] = "`200b`, `500b`, `100b`",
+        "The mean size of an event, which the field `extra` fills up";
+    Used ["bid.hot-ratio.auctions", "bid.hot-ratio.bidders", "auction.hot-ratio.sellers"] = "`2`, `4`, `4`",
+        "All but one in this many events refer to the hot auction, bidder or seller.";
+    Ignored ["next-event.rate", "rate.shape", "rate.period"], "Accepted and ignored, as in the benchmark's generator";
+    Used ["base-time", "scan.splits"], "As above";
+};
 
 /// Whether a table has this form, and not the columns of one kind of event.
 pub(super) fn is_declared_by(table: &TableSpec) -> bool {
@@ -71,7 +67,7 @@ pub(super) struct NexmarkStream {
 
 impl NexmarkStream {
     pub(super) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
-        let options = Options::new(table, &KEYS)?;
+        let options = Options::new(table, &keys_of(&[OPTIONS]))?;
         // The benchmark's generator also checks these and then keeps to its first rate.
         positive(&options, "next-event.rate", 1)?;
         options.choice("rate.shape", &["SQUARE", "SINE"])?;

@@ -8,10 +8,17 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::{OptionTable, keys_of};
 use holdfast_dataflow::options::Options;
 use holdfast_formats::{TextColumn, TextStyle, check_schema};
 use std::io::Write as _;
 use std::sync::Arc;
+
+pub(crate) const OPTIONS: OptionTable = option_table! { "print":
+    Used ["print-identifier"] = "None", "A prefix for each printed row";
+    Used ["standard-error"] = "`false`", "With `true`, the sink writes to standard error.";
+};
 
 /// `'connector' = 'print'`.
 pub(crate) struct PrintFactory;
@@ -43,7 +50,7 @@ pub(crate) struct PrintSink {
 
 impl PrintSink {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
-        let options = Options::new(table, &["print-identifier", "standard-error"])?;
+        let options = Options::new(table, &keys_of(&[OPTIONS]))?;
         check_schema(&table.name, &table.schema)?;
         Ok(Self {
             identifier: options.text("print-identifier").map(str::to_owned),

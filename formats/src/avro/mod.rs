@@ -23,30 +23,39 @@ use crate::format::{Format, Medium, owned_keys};
 use crate::message::{EncodeMessages, MessageFactory, MessageSpec};
 use crate::registry::AnyDecoder;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use message::{AvroCodec, AvroEncoder};
 use std::sync::Arc;
 
-/// The codec is for files. Flink takes the option for messages too.
-const KEYS: &[&str] = &["avro.encoding", "avro.timestamp_mapping.legacy", "avro.codec"];
+pub(crate) const MESSAGE_OPTIONS: OptionTable = option_table! { "avro-messages":
+    Used ["avro.encoding"] = "`binary`", "`binary`, or `json` for Avro's JSON encoding";
+    Used ["avro.timestamp_mapping.legacy"] = "`true`", "With `false`, a `TIMESTAMP` maps to `local-timestamp-*`.";
+};
 
-const CONFLUENT_KEYS: [&str; 15] = [
-    "avro-confluent.url",
-    "avro-confluent.subject",
-    "avro-confluent.schema",
-    "avro-confluent.schema-registry.url",
-    "avro-confluent.schema-registry.subject",
-    "avro-confluent.schema-registry.schema",
-    "avro-confluent.basic-auth.credentials-source",
-    "avro-confluent.basic-auth.user-info",
-    "avro-confluent.bearer-auth.credentials-source",
-    "avro-confluent.bearer-auth.token",
-    "avro-confluent.ssl.keystore.location",
-    "avro-confluent.ssl.keystore.password",
-    "avro-confluent.ssl.truststore.location",
-    "avro-confluent.ssl.truststore.password",
-    "avro-confluent.properties",
-];
+pub(crate) const CONFLUENT_OPTIONS: OptionTable = option_table! { "avro-confluent":
+    Used ["url", "schema-registry.url"] = "Required",
+        "The registry's `http` or `https` URL. Several comma-separated URLs are tried in order.";
+    Used ["subject", "schema-registry.subject"] = "`TOPIC-value` or `TOPIC-key`",
+        "The subject under which a sink registers its schema at startup";
+    Used ["schema", "schema-registry.schema"] = "[Derived from the table](#avro-in-kafka-records)",
+        "The schema that a sink registers and writes. Its fields must be the table's columns. A source takes field \
+        defaults and aliases from it.";
+    Used ["basic-auth.credentials-source", "basic-auth.user-info"], "`USER_INFO` together with `user:password`, or `URL`";
+    Used ["bearer-auth.credentials-source", "bearer-auth.token"], "`STATIC_TOKEN` together with the token";
+    Used ["ssl.truststore.location", "ssl.truststore.password", "ssl.keystore.location", "ssl.keystore.password"] = "The machine's CA certificates",
+        "PEM, JKS or PKCS#12 files on the workers";
+    Used ["properties"],
+        "As `properties.NAME`: Confluent's names for the credentials and stores above, plus `bearer.auth.logical.cluster` \
+        and `bearer.auth.identity.pool.id`. Other properties are ignored.";
+};
+
+pub(crate) const FILE_OPTIONS: OptionTable = option_table! { "avro-files":
+    Used ["avro.codec"] = "`snappy`", "The compression for writing: `snappy`, `null`, `deflate` or `zstandard`";
+    Used ["avro.timestamp_mapping.legacy"] = "`true`", "The same as [for Kafka records](#avro-in-kafka-records)";
+    Used ["avro.encoding"] = "`binary`", "Files are always binary.";
+};
 
 pub(crate) struct AvroFormat;
 
@@ -60,7 +69,8 @@ impl Format for AvroFormat {
     }
 
     fn option_keys(&self, _: Medium, _: &Options<'_>) -> Vec<String> {
-        owned_keys(KEYS)
+        // Flink accepts the options of files for messages too.
+        [MESSAGE_OPTIONS, FILE_OPTIONS].map(owned_keys).concat()
     }
 
     fn binary_codec(&self) -> Option<Arc<dyn BinaryCodec>> {
@@ -103,7 +113,7 @@ impl Format for ConfluentAvroFormat {
 fn confluent_keys(identifier: &str, options: &Options<'_>) -> Vec<String> {
     let properties = format!("{identifier}.properties.");
     let given = options.keys().filter(|key| key.starts_with(&properties));
-    let fixed = CONFLUENT_KEYS.map(|key| key.replacen("avro-confluent", identifier, 1));
+    let fixed = CONFLUENT_OPTIONS.keys().map(|key| format!("{identifier}.{key}"));
     given.map(str::to_owned).chain(fixed).collect()
 }
 

@@ -103,8 +103,6 @@ pub(crate) struct Envelope {
     /// The word with which the rows of a snapshot come. Canal and GoldenGate have none apart from that of any insert.
     pub snapshot_op: &'static str,
     pub metadata: &'static [MetadataField],
-    /// Options in addition to those of `json`.
-    own_keys: &'static [&'static str],
 }
 
 pub(crate) const DEBEZIUM: &Envelope = &Envelope {
@@ -128,7 +126,6 @@ pub(crate) const DEBEZIUM: &Envelope = &Envelope {
         metadata("source.table", "source", "table", MetadataType::Text),
         metadata("source.properties", "source", "", MetadataType::TextMap),
     ],
-    own_keys: &["json.schema-include", "json.unavailable-value.mode"],
 };
 
 pub(crate) const CANAL: &Envelope = &Envelope {
@@ -155,7 +152,6 @@ pub(crate) const CANAL: &Envelope = &Envelope {
         metadata("ingestion-timestamp", "ts", "", MetadataType::Time(1)),
         metadata("event-timestamp", "es", "", MetadataType::Time(1)),
     ],
-    own_keys: &["json.database.include", "json.table.include"],
 };
 
 pub(crate) const MAXWELL: &Envelope = &Envelope {
@@ -187,7 +183,6 @@ pub(crate) const MAXWELL: &Envelope = &Envelope {
         ),
         metadata("ingestion-timestamp", "ts", "", MetadataType::Time(1000)),
     ],
-    own_keys: &[],
 };
 
 pub(crate) const OGG: &Envelope = &Envelope {
@@ -207,15 +202,17 @@ pub(crate) const OGG: &Envelope = &Envelope {
         metadata("ingestion-timestamp", "current_ts", "", MetadataType::Time(1)),
         metadata("event-timestamp", "op_ts", "", MetadataType::Time(1)),
     ],
-    own_keys: &[],
 };
 
 impl Envelope {
     /// Its options, which are those of `json` under its own name.
     pub(crate) fn keys(&self) -> Vec<String> {
-        let keys = json::options::KEYS.iter().chain(self.own_keys);
-        let keys = keys.filter(|key| **key != "json.fail-on-missing-field");
-        keys.map(|key| key.replacen("json", self.name, 1)).collect()
+        let shared = json::options::OPTIONS
+            .keys()
+            .filter(|key| *key != "json.fail-on-missing-field");
+        let shared = shared.map(|key| key.replacen("json", self.name, 1));
+        let own = super::OPTIONS.keys().filter(|key| key.starts_with(self.name));
+        shared.chain(own.map(str::to_owned)).collect()
     }
 
     /// The action of an operation code.

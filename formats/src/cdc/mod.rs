@@ -13,8 +13,19 @@ use crate::message::{MessageFactory, MessageSpec};
 use arrow::datatypes::Schema;
 use envelope::Envelope;
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use std::sync::Arc;
+
+pub(crate) const OPTIONS: OptionTable = option_table! { "cdc-formats":
+    Used ["debezium-json.schema-include"],
+        "A source ignores this option, because it detects the envelope. A sink rejects `true`.";
+    Used ["debezium-json.unavailable-value.mode", "debezium-avro-confluent.unavailable-value.mode"],
+        "`FAIL` (the default) or `KEEP`. See [TOAST values](#toast-values).";
+    Used ["canal-json.database.include", "canal-json.table.include"],
+        "The source reads only messages whose whole database or table name matches this regular expression.";
+};
 
 impl Format for &'static Envelope {
     fn identifier(&self) -> &'static str {

@@ -38,7 +38,7 @@ impl Format for CsvFormat {
     }
 
     fn option_keys(&self, medium: Medium, _: &Options<'_>) -> Vec<String> {
-        let mut keys = owned_keys(options::KEYS);
+        let mut keys = owned_keys(options::OPTIONS);
         // Only files have a header line.
         keys.retain(|key| medium == Medium::Files || key != "csv.skip-header");
         keys

@@ -1,26 +1,37 @@
 //! The `csv.*` options. Pure.
 
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 
-pub(crate) const KEYS: &[&str] = &[
-    "csv.field-delimiter",
-    "csv.disable-quote-character",
-    "csv.quote-character",
-    "csv.allow-comments",
-    "csv.ignore-parse-errors",
-    "csv.array-element-delimiter",
-    "csv.escape-character",
-    "csv.null-literal",
-    "csv.skip-header",
-    "csv.ignore-first-line",
-    "csv.write-bigdecimal-in-scientific-notation",
-    "csv.trim-spaces",
-    "csv.empty-string-as-null",
-    "csv.ignore-trailing-unmappable",
-    "csv.allow-trailing-comma",
-    "csv.fail-on-missing-columns",
-];
+pub(crate) const OPTIONS: OptionTable = option_table! { "csv":
+    Used ["csv.field-delimiter"] = "`,`",
+        "One character, which you can also write as `\\t` or `\\u0001`. If the delimiter is not ASCII, a single subtask \
+        reads each file, one record at a time.";
+    Used ["csv.quote-character"] = "`\"`", "The character that encloses a field";
+    Used ["csv.disable-quote-character"] = "`false`", "With `true`, quotes have no special meaning.";
+    Used ["csv.escape-character"] = "None", "The character that escapes the next character";
+    Used ["csv.null-literal"] = "None",
+        "The text that represents [NULL](#null-and-empty-fields) when reading and writing. It is also recognised inside \
+        quotes.";
+    Used ["csv.empty-string-as-null"] = "`false`", "Reads an empty string as NULL.";
+    Used ["csv.skip-header"] = "`false`",
+        "Each file starts with a [header](#header-lines). Sources read it, and sinks write it.";
+    Used ["csv.ignore-first-line"] = "`false`",
+        "Sources skip the first record of each file, whatever it contains, and match columns by position.";
+    Used ["csv.allow-comments"] = "`false`", "Skips lines whose first non-blank character is `#`.";
+    Used ["csv.trim-spaces"] = "`false`", "Removes leading and trailing blanks from unquoted fields.";
+    Used ["csv.array-element-delimiter"] = "`;`",
+        "The separator between the elements of an `ARRAY` or the fields of a `ROW`. As in Flink, it is not escaped inside \
+        them.";
+    Used ["csv.ignore-parse-errors"] = "`false`", "Continues after [parse errors](#parse-errors).";
+    Used ["csv.fail-on-missing-columns"] = "`false`",
+        "Together with `csv.ignore-parse-errors`, skips a row that has too few fields.";
+    Used ["csv.ignore-trailing-unmappable"] = "`false`", "Ignores fields after the last column.";
+    Used ["csv.allow-trailing-comma"] = "`true`", "Allows a delimiter at the end of a line.";
+    Ignored ["csv.write-bigdecimal-in-scientific-notation"], "Ignored. Decimals are always written as plain numbers.";
+};
 
 /// How CSV looks.
 #[derive(Debug, Clone)]

@@ -43,7 +43,7 @@ impl Format for JsonFormat {
     }
 
     fn option_keys(&self, _: Medium, _: &Options<'_>) -> Vec<String> {
-        owned_keys(options::KEYS)
+        owned_keys(options::OPTIONS)
     }
 
     fn file_codec(&self, options: &Options<'_>, schema: &Schema) -> Result<FileCodec, ConnectorError> {

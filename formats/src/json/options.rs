@@ -3,22 +3,27 @@
 use crate::cdc::connect::DecimalMode;
 use crate::cdc::envelope::{Envelope, EnvelopeOptions};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use holdfast_dataflow::text::Leniency;
 
 const DECIMAL_MODE: &str = "json.decimal.handling.mode";
 
-pub(crate) const KEYS: &[&str] = &[
-    "json.ignore-parse-errors",
-    "json.fail-on-missing-field",
-    "json.timestamp-format.standard",
-    "json.map-null-key.mode",
-    "json.map-null-key.literal",
-    "json.encode.ignore-null-fields",
-    "json.encode.decimal-as-plain-number",
-    "json.decode.json-parser.enabled",
-    DECIMAL_MODE,
-];
+pub(crate) const OPTIONS: OptionTable = option_table! { "json":
+    Used ["json.fail-on-missing-field"] = "`false`", "With `true`, a missing field is an error instead of NULL.";
+    Used ["json.ignore-parse-errors"] = "`false`", "Continues after [parse errors](#parse-errors).";
+    Used ["json.timestamp-format.standard"] = "`SQL`",
+        "`SQL` is `2024-05-01 10:00:00`, and `ISO-8601` is `2024-05-01T10:00:00`.";
+    Used ["json.decimal.handling.mode"] = "`auto`",
+        "How to read a string in a `DECIMAL` column if the message has no schema. `precise` means base64 with the column's \
+        scale. `string` and `double` mean digits. `auto` means digits in `json`, and [either \
+        one](cdc.md#values-without-a-schema) in `debezium-json`.";
+    Used ["json.encode.ignore-null-fields"] = "`false`", "Omits NULL fields when writing.";
+    Ignored ["json.map-null-key.mode", "json.map-null-key.literal"], "Ignored, because a map key is never NULL";
+    Ignored ["json.decode.json-parser.enabled"], "Ignored, because there is only one parser";
+    Ignored ["json.encode.decimal-as-plain-number"], "Ignored. Decimals are always written as plain numbers.";
+};
 
 /// How JSON looks.
 #[derive(Debug, Clone)]

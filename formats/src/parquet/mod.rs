@@ -13,24 +13,24 @@ use crate::format::{Format, Medium, invalid_table, owned_keys};
 use crate::{BinaryCodec, FileCodec};
 use arrow::datatypes::Schema;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 use std::sync::Arc;
 
-const KEYS: &[&str] = &[
-    "parquet.compression",
-    "parquet.compression.codec.zstd.level",
-    "parquet.block.size",
-    "parquet.page.size",
-    "parquet.dictionary.page.size",
-    "parquet.enable.dictionary",
-    "parquet.writer.version",
-    "parquet.write.int64.timestamp",
-    "parquet.timestamp.time.unit",
-    "parquet.utc-timezone",
-    "parquet.batch-size",
-    "parquet.writer.max-padding",
-    "parquet.validation",
-];
+pub(crate) const OPTIONS: OptionTable = option_table! { "parquet":
+    Used ["parquet.compression"] = "`SNAPPY`", "`SNAPPY`, `UNCOMPRESSED`, `GZIP`, `LZ4`, `LZ4_RAW` or `ZSTD`";
+    Used ["parquet.compression.codec.zstd.level"], "The compression level for `ZSTD`";
+    Used ["parquet.block.size"] = "`128 mb`", "The size of a row group";
+    Used ["parquet.page.size", "parquet.dictionary.page.size"] = "`1 mb`", "The sizes of a data page and a dictionary page";
+    Used ["parquet.enable.dictionary"] = "`true`", "Whether to use dictionary encoding";
+    Used ["parquet.writer.version"] = "`v1`", "The Parquet writer version";
+    Used ["parquet.write.int64.timestamp"] = "`false`",
+        "With `true`, timestamps are written in the unit of the next option. With `false`, they are written in the unit of \
+        their column.";
+    Used ["parquet.timestamp.time.unit"] = "`micros`", "The unit for `parquet.write.int64.timestamp`";
+    Ignored ["parquet.utc-timezone", "parquet.batch-size", "parquet.writer.max-padding", "parquet.validation"], "Ignored";
+};
 
 pub(crate) struct ParquetFormat;
 
@@ -44,7 +44,7 @@ impl Format for ParquetFormat {
     }
 
     fn option_keys(&self, _: Medium, _: &Options<'_>) -> Vec<String> {
-        owned_keys(KEYS)
+        owned_keys(OPTIONS)
     }
 
     #[cfg(feature = "parquet")]

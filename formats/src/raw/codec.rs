@@ -10,9 +10,18 @@ use crate::print::{self, TextColumn};
 use crate::{BadRecord, Consumed, ParseFailure, TextDecoder};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::Options;
 
-pub(crate) const KEYS: &[&str] = &["raw.charset", "raw.endianness", "raw.line-delimiter"];
+pub(crate) const OPTIONS: OptionTable = option_table! { "raw":
+    Used ["raw.charset"] = "`UTF-8`",
+        "`UTF-8`, `US-ASCII` or `ISO-8859-1`. Kafka tables also support `UTF-16`, `UTF-16BE` and `UTF-16LE`. Invalid bytes \
+        are read as U+FFFD, with a warning. Writing a character that the charset lacks is an error.";
+    Used ["raw.endianness"] = "`big-endian`", "The byte order of numbers: `big-endian` or `little-endian`";
+    Used ["raw.line-delimiter"] = "None",
+        "Splits a record into several rows when reading, and follows each value when writing.";
+};
 
 /// The options `raw.*`. They are all that writing needs.
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 //! The format `raw`: a message, or a line of a file, is the value of the only column. Pure.
 
 mod charset;
-mod codec;
+pub(crate) mod codec;
 
 pub(crate) use codec::RawDecoder;
 
@@ -29,7 +29,7 @@ impl Format for RawFormat {
     }
 
     fn option_keys(&self, _: Medium, _: &Options<'_>) -> Vec<String> {
-        owned_keys(codec::KEYS)
+        owned_keys(codec::OPTIONS)
     }
 
     fn file_codec(&self, options: &Options<'_>, schema: &Schema) -> Result<FileCodec, ConnectorError> {

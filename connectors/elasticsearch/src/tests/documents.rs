@@ -2,7 +2,7 @@
 
 use super::table;
 use crate::document::AddAction;
-use crate::options::{ElasticsearchTable, KEYS};
+use crate::options::ElasticsearchTable;
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int32Array, StringArray,
     Time32MillisecondArray, TimestampMillisecondArray,
@@ -191,12 +191,4 @@ fn wrong_options_are_named() {
         error.to_string().contains("cannot be part of a document's id"),
         "{error}"
     );
-}
-
-#[test]
-fn the_manual_names_every_option() {
-    let page = include_str!("../../../../docs/reference/connectors/elasticsearch.md");
-    for key in KEYS {
-        assert!(page.contains(&format!("`{key}`")), "the manual lacks {key}");
-    }
 }

@@ -21,12 +21,6 @@ const CLASSES: [&str; 3] = [
     "partition.time-extractor.class",
 ];
 
-pub(crate) fn keys() -> impl Iterator<Item = &'static str> {
-    [POLICY, NAME, TRIGGER, DELAY, ZONE, EXTRACTOR, PATTERN, FORMATTER]
-        .into_iter()
-        .chain(CLASSES)
-}
-
 /// When a folder gets its success file.
 #[derive(Debug, Clone)]
 pub(super) struct CommitTrigger {
@@ -241,7 +235,10 @@ mod tests {
             &[("d", DataType::Utf8), ("dh", DataType::Utf8)],
         );
         table.partitioned_by = vec![0, 1];
-        let options = Options::new(&table, &keys().collect::<Vec<_>>())?;
+        let options = Options::new(
+            &table,
+            &holdfast_dataflow::option_table::keys_of(crate::OPTION_TABLES),
+        )?;
         CommitTrigger::new(&options, &PartitionColumns::new(&table, &options)?)?
             .unwrap()
             .due_ms(folder, 0)

@@ -7,7 +7,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, RowKind, Sink, Source, SourcePoll};
+use holdfast_dataflow::connector::{ConnectorErrorKind, RowKind, Sink, Source, SourcePoll};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_kafka_client::{CommittedOffset, Error, KafkaCluster, TopicId};
 use std::sync::Arc;

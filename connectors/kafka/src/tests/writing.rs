@@ -4,7 +4,7 @@ use super::harness::{KafkaHarness, prepare, rows, until};
 use super::mock::Mock;
 use super::{KafkaSink, upsert};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, Readiness, RowKind};
+use holdfast_dataflow::connector::{ConnectorErrorKind, Readiness, RowKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_kafka_client::ResponseError;

@@ -7,7 +7,7 @@ use crate::flow::event::Barrier;
 use crate::operators::{NO_WATERMARK, OperatorError, OperatorFailure, SnapshotError};
 use holdfast_common::inject::points;
 use holdfast_common::{CheckpointId, inject};
-use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKind, PrepareJob};
+use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, PrepareJob};
 use std::time::Instant;
 
 /// Bytes of rows that a task takes on its way to barriers while the same results are due. Each checkpoint lets in what the

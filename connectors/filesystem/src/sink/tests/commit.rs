@@ -3,7 +3,7 @@
 
 use super::{SinkHarness, prepare, rows};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
+use holdfast_dataflow::connector::ConnectorErrorKind;
 
 /// A consumer has removed a committed file before the commit is repeated: the other files still become visible.
 #[test]

@@ -10,7 +10,7 @@ use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{Committable, Sink, SinkContext, SinkWriter};
 use holdfast_storage::{ObjectLocation, S3Settings};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::{COLUMNS, JOB, SinkHarness, prepare, rows};
 use holdfast_base::testing::test_table;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, Sink};
+use holdfast_dataflow::connector::{ConnectorErrorKind, Sink};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::Arc;

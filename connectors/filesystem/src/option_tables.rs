@@ -1,0 +1,51 @@
+//! The declarations of the options of `filesystem`.
+
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
+
+/// All tables of this crate.
+pub const OPTION_TABLES: &[OptionTable] = &[FILES, PARTITIONS];
+
+pub(crate) const FILES: OptionTable = option_table! { "filesystem":
+    Used ["path"] = "Required",
+        "For a source, a file or a directory. A directory is read recursively, except for names that start with `.` or \
+        `_`. For a sink, a directory or `s3://bucket/prefix` (also `s3a://` and `s3p://`).";
+    Used ["format"] = "Required",
+        "[`csv`](../formats/csv.md), [`json`](../formats/json.md), [`raw`](../formats/raw.md), \
+        [`parquet`](../formats/parquet.md), [`avro`](../formats/avro.md#avro-files), or a JSON [CDC \
+        format](../formats/cdc.md) such as `debezium-json`";
+    Used ["source.monitor-interval"] = "None",
+        "How often to look for new files and for lines that were appended to known files. Without this option, the source \
+        reads the files that exist when the job first starts, and then finishes.";
+    Used ["source.path.regex-pattern"] = "None",
+        "The source reads only files whose whole path matches this regular expression.";
+    Used ["sink.rolling-policy.file-size"] = "`128 mb`", "The size at which the sink starts a new file";
+    Ignored ["sink.rolling-policy.rollover-interval", "sink.rolling-policy.check-interval",
+        "sink.rolling-policy.inactivity-interval"], "Ignored, because every checkpoint closes the open files";
+    Ignored ["auto-compaction", "compaction.file-size", "compaction.parallelism", "sink.shuffle-by-partition.enable",
+        "source.report-statistics"],
+        "Ignored. Files are not compacted. For fewer files, use a longer checkpoint interval or a lower parallelism.";
+};
+
+pub(crate) const PARTITIONS: OptionTable = option_table! { "filesystem-partitions":
+    Used ["partition.default-name"] = "`__DEFAULT_PARTITION__`",
+        "The directory value for NULL and for blank strings. A source also reads `__HIVE_DEFAULT_PARTITION__` as NULL.";
+    Used ["sink.partition-commit.policy.kind"] = "None",
+        "With `success-file`, the sink writes an empty file into each complete partition, and again after late rows. The \
+        end of the input completes all partitions.";
+    Used ["sink.partition-commit.success-file.name"] = "`_SUCCESS`", "The name of that file";
+    Used ["sink.partition-commit.trigger"] = "`process-time`",
+        "With `process-time`, a partition is complete when the delay has passed since the checkpoint of its first file. \
+        With `partition-time`, it is complete when the watermarks of all subtasks, including idle ones, have passed the \
+        partition's time plus the delay.";
+    Used ["sink.partition-commit.delay"] = "`0 s`", "The delay for the trigger";
+    Used ["partition.time-extractor.timestamp-pattern"] = "The first partition column",
+        "How to build the partition's time, for example `$day $hour:00:00`";
+    Used ["partition.time-extractor.timestamp-formatter"] = "`yyyy-MM-dd HH:mm:ss` or `yyyy-MM-dd`",
+        "The format of that time";
+    Used ["sink.partition-commit.watermark-time-zone"] = "`UTC`",
+        "The zone of that time, if the watermark is on a `TIMESTAMP_LTZ` column";
+    Used ["partition.time-extractor.kind"] = "`default`", "Only `default` is supported.";
+    Refused ["partition.time-extractor.class", "sink.partition-commit.policy.class",
+        "sink.partition-commit.policy.class.parameters"], "Rejected, because Holdfast cannot run Java classes";
+};

@@ -1,0 +1,55 @@
+//! The declarations of the options of `iceberg`. Any other key is accepted too, as a property of the catalog or the table.
+
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
+
+/// All tables of this crate.
+pub const OPTION_TABLES: &[OptionTable] = &[CATALOG, JDBC_CATALOG, WRITE];
+
+pub(crate) const CATALOG: OptionTable = option_table! { "iceberg-catalog":
+    Used ["catalog-type"],
+        "`rest`, [`jdbc`](#jdbc-catalogs) or `hadoop`. `catalog-impl` with the class `RESTCatalog`, `JdbcCatalog` or \
+        `HadoopCatalog` means the same. Hive, Glue and Nessie catalogs are not supported: reach them through a REST \
+        catalog server.";
+    Used ["uri"], "The address of a REST catalog, or the URL of a JDBC catalog's database";
+    Used ["warehouse"],
+        "For `hadoop` and `jdbc`: `file:///path` or `s3://bucket/prefix` (also `s3a://`). For `rest`: what the server \
+        calls the warehouse.";
+    Used ["default-database", "base-namespace"],
+        "The database after `USE CATALOG` (`default`), and the namespace that contains the databases";
+    Used ["credential", "scope", "oauth2-server-uri", "audience", "resource"], "An OAuth2 login with `ID:SECRET`";
+    Used ["token", "rest.auth.basic.username", "rest.auth.basic.password", "header.NAME"],
+        "A bearer token, a basic login, and further HTTP headers. SigV4 is not supported.";
+    Used ["s3.endpoint", "s3.access-key-id", "s3.secret-access-key", "s3.session-token", "s3.path-style-access",
+        "client.region"],
+        "The S3 store. Hadoop's `fs.s3a.*` names work too. What the REST catalog returns for a table overrides these, and \
+        the defaults are the process's [`s3.*` settings](../configuration.md).";
+};
+
+pub(crate) const JDBC_CATALOG: OptionTable = option_table! { "iceberg-jdbc":
+    Used ["jdbc.user", "jdbc.password"], "The login";
+    Used ["jdbc.init-catalog-tables"] = "`true`",
+        "`CREATE DATABASE` and `CREATE TABLE` create the SQL tables `iceberg_tables` and `iceberg_namespace_properties` if \
+        they are missing.";
+    Used ["jdbc.schema-version"] = "`V0`",
+        "With `V1`, those statements also add the column `iceberg_type`. An existing catalog of either version works \
+        without this option. Its views are not listed.";
+    Used ["jdbc.NAME"], "A parameter of the [JDBC URL](jdbc.md), such as `jdbc.sslmode`";
+    Ignored ["jdbc.strict-mode"], "Ignored";
+};
+
+pub(crate) const WRITE: OptionTable = option_table! { "iceberg-write":
+    Used ["format-version"] = "`2`", "`1` and `3` are append-only.";
+    Used ["write.upsert.enabled", "upsert-enabled"] = "`false`", "Every row replaces the row of its key.";
+    Used ["write.format.default", "write-format"] = "`parquet`", "No other format is supported.";
+    Used ["write.parquet.compression-codec", "compression-codec"] = "`zstd`",
+        "Also `snappy`, `gzip`, `lz4` or `uncompressed`. `compression-level` sets the level.";
+    Used ["write.target-file-size-bytes", "target-file-size-bytes"] = "512 MiB",
+        "A subtask also closes its largest files when its open files take 128 MiB of memory.";
+    Used ["branch"] = "`main`", "The branch to write";
+    Used ["commit.manifest-merge.enabled", "commit.manifest.min-count-to-merge"] = "`true`, `100`",
+        "Small manifests are merged, except in format version 3.";
+    Used ["write.metadata.delete-after-commit.enabled", "write.metadata.previous-versions-max"] = "`false`, `100`",
+        "Deletes old metadata files.";
+    Ignored ["write.distribution-mode"], "Ignored. Each subtask writes a file for each partition that it has rows of.";
+};

@@ -1,0 +1,44 @@
+//! The declarations of the options of `jdbc`.
+
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
+
+/// All tables of this crate.
+pub const OPTION_TABLES: &[OptionTable] = &[JDBC, LOOKUP];
+
+pub(crate) const JDBC: OptionTable = option_table! { "jdbc":
+    Used ["url"] = "Required",
+        "`jdbc:postgresql://`, `jdbc:mysql://` or `jdbc:mariadb://`, followed by `host:port/database?parameters`. Several \
+        hosts are tried in order.";
+    Used ["table-name"] = "Required", "`table` or `schema.table`. A PostgreSQL source also accepts `(SELECT …) AS t`.";
+    Used ["username", "password"],
+        "The login. Both accept [secret references](../../guides/security.md#keep-secrets-out-of-scripts).";
+    Used ["connection.max-retry-timeout"] = "`60 s`",
+        "How long a task tries to reconnect after it has lost the server. If the first connection fails, the job restarts \
+        immediately.";
+    Used ["sink.buffer-flush.max-rows", "sink.buffer-flush.interval"] = "`100`, `1 s`",
+        "The sink flushes after this many rows or this much time. `0` disables either trigger. It always flushes at a \
+        checkpoint and at 8 MiB of rows.";
+    Used ["sink.max-retries"] = "`3`", "How often a transaction is retried after a lost connection, a timeout or a deadlock";
+    Used ["sink.parallelism"] = "The job's parallelism", "The number of sink subtasks. Each has one connection.";
+    Used ["scan.partition.column", "scan.partition.num", "scan.partition.lower-bound", "scan.partition.upper-bound"],
+        "Split a scan into ranges of a numeric column, which subtasks read in parallel. As in Flink, rows with NULL or \
+        with a value outside the bounds are not read.";
+    Used ["scan.fetch-size"] = "`4096`", "The rows per batch, at most 4096";
+    Ignored ["driver", "scan.auto-commit", "filter.handling.policy"],
+        "Ignored. A scan always streams its rows, and Holdfast evaluates `WHERE` itself.";
+};
+
+pub(crate) const LOOKUP: OptionTable = option_table! { "jdbc-lookup":
+    Used ["lookup.cache"] = "`NONE`",
+        "`PARTIAL` caches results in each subtask, and needs at least one of the next three options. `FULL` behaves like \
+        `NONE`, as in Flink's JDBC connector.";
+    Used ["lookup.partial-cache.max-rows"],
+        "The maximum number of cached keys. The least recently used key is evicted first. A cache never exceeds 256 MiB.";
+    Used ["lookup.partial-cache.expire-after-write"], "How long an entry is valid after it was fetched";
+    Used ["lookup.partial-cache.expire-after-access"], "How long an entry is valid after its last use";
+    Used ["lookup.partial-cache.cache-missing-key"] = "`true`", "Whether to cache the fact that a key has no row";
+    Used ["lookup.cache.max-rows", "lookup.cache.ttl", "lookup.cache.caching-missing-key"] = "Off, `10 s`, `true`",
+        "The legacy names of `max-rows`, `expire-after-write` and `cache-missing-key`. They work without `PARTIAL`.";
+    Used ["lookup.max-retries"] = "`3`", "How often a statement is retried after a lost connection or a timeout";
+};

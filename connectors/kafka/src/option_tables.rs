@@ -1,0 +1,96 @@
+//! The declarations of the options of `kafka` and `upsert-kafka`. The keys of `SECURITY` and `CLIENT` follow `properties.`.
+
+use holdfast_dataflow::option_table;
+use holdfast_dataflow::option_table::OptionTable;
+
+/// All tables of this crate.
+pub const OPTION_TABLES: &[OptionTable] = &[COMMON, SOURCE, SINK, SECURITY, CLIENT];
+
+pub(crate) const COMMON: OptionTable = option_table! { "kafka-common":
+    Used ["properties.bootstrap.servers"] = "Required", "The brokers, as `host:port,host:port`";
+    Used ["topic", "topic-pattern"] = "One is required",
+        "A list of topics such as `a;b`, or a regular expression. A sink with several topics needs the metadata column \
+        `topic`.";
+    Used ["format", "value.format"] = "One is required",
+        "The [format](../formats/README.md) of the record value. With `value.format`, the format's options have the prefix \
+        `value.`.";
+    Used ["key.format", "key.fields"] = "No key", "The format of the record key, and its columns as `a;b`";
+    Used ["key.fields-prefix"] = "None",
+        "A prefix that is removed from the names of the key columns. It requires `EXCEPT_KEY`.";
+    Used ["value.fields-include"] = "`ALL`", "With `EXCEPT_KEY`, the value does not contain the key columns.";
+};
+
+pub(crate) const SOURCE: OptionTable = option_table! { "kafka-source":
+    Used ["scan.startup.mode"] = "`group-offsets`",
+        "Where a new job starts: `group-offsets`, `earliest-offset`, `latest-offset`, `timestamp` or `specific-offsets`";
+    Used ["scan.startup.timestamp-millis"], "The start time for the mode `timestamp`";
+    Used ["scan.startup.specific-offsets"],
+        "The offsets for the mode `specific-offsets`, such as `partition:0,offset:42;partition:1,offset:300`";
+    Used ["scan.bounded.mode"] = "`unbounded`",
+        "Where the source finishes: `unbounded`, `latest-offset`, `group-offsets`, `timestamp` or `specific-offsets`";
+    Used ["scan.bounded.timestamp-millis", "scan.bounded.specific-offsets"], "The end position for those modes";
+    Used ["properties.group.id"] = "None", "The consumer group for `group-offsets`";
+    Used ["properties.commit.offsets.on.checkpoint"] = "`true`",
+        "Whether the job [commits its offsets](#consumer-group-offsets) to that group";
+    Used ["properties.auto.offset.reset"] = "`none`",
+        "Where to continue if the group has no offset or the position is out of range: `earliest` or `latest`. With \
+        `none`, that situation is a permanent error that names the offset.";
+    Used ["properties.isolation.level"] = "`read_uncommitted`", "`read_uncommitted` or `read_committed`";
+    Used ["scan.topic-partition-discovery.interval"] = "`1 s`",
+        "How often to [look for new partitions and topics](#partition-discovery)";
+    Used ["scan.watermark.idle-timeout"] = "`table.exec.source.idle-timeout`",
+        "A partition without records for this long no longer holds the watermark back.";
+    Used ["scan.watermark.emit.strategy"] = "`on-periodic`", "With `on-event`, the source emits watermarks every 5 ms.";
+    Ignored ["scan.watermark.alignment.group", "scan.watermark.alignment.max-drift",
+        "scan.watermark.alignment.update-interval"], "Ignored";
+};
+
+pub(crate) const SINK: OptionTable = option_table! { "kafka-sink":
+    Used ["sink.delivery-guarantee", "sink.semantic"] = "`at-least-once`",
+        "`at-least-once` or `exactly-once`. The second key is the former name. With `at-least-once`, a restart writes the \
+        rows since the last checkpoint again. `none` behaves like `at-least-once`.";
+    Used ["sink.transactional-id-prefix"] = "None", "Required for `exactly-once`. Several jobs can share a prefix.";
+    Used ["properties.transaction.timeout.ms"] = "15 minutes", "The broker aborts a transaction after this time.";
+    Used ["sink.partitioner"] = "`default`",
+        "`default` partitions by the hash of the key, like Kafka's Java client, or batch by batch if there is no key. \
+        `fixed` uses one partition per subtask. `round-robin` rotates through the partitions. \
+        [Changelogs](#changelogs-and-upsert-kafka) are always partitioned by key.";
+    Used ["sink.buffer-flush.max-rows", "sink.buffer-flush.interval"] = "0",
+        "For `upsert-kafka` only; set both or neither. The sink buffers the last row of each key, and flushes at this many \
+        keys, after this time, or at a checkpoint.";
+    Ignored ["sink.transaction-naming-strategy"], "Ignored";
+};
+
+pub(crate) const SECURITY: OptionTable = option_table! { "kafka-security":
+    Used ["security.protocol"], "`PLAINTEXT`, `SSL`, `SASL_PLAINTEXT` or `SASL_SSL`";
+    Used ["ssl.truststore.location", "ssl.truststore.password"],
+        "A PEM, JKS or PKCS#12 truststore. The default is the machine's CA certificates.";
+    Used ["ssl.keystore.location", "ssl.keystore.password", "ssl.key.password"],
+        "The [keystore](../../guides/security.md#supported-keystores) for mutual TLS";
+    Used ["ssl.truststore.certificates", "ssl.keystore.certificate.chain", "ssl.keystore.key"],
+        "PEM text, in place of those stores";
+    Used ["ssl.endpoint.identification.algorithm"],
+        "An empty value disables host name verification. Otherwise the broker's certificate must name its host in a \
+        `subjectAltName` or, if it has none, in its common name.";
+    Used ["sasl.mechanism"], "`PLAIN`, `SCRAM-SHA-256`, `SCRAM-SHA-512` or `OAUTHBEARER`";
+    Used ["sasl.jaas.config"],
+        "For `PLAIN` and SCRAM, `… required username=\"…\" password=\"…\";`. For `OAUTHBEARER`, either `clientId`, \
+        `clientSecret`, `scope` and `extension_…`, or a `token`.";
+    Used ["sasl.oauthbearer.token.endpoint.url"], "The endpoint that exchanges client credentials for tokens";
+    Used ["sasl.oauthbearer.client.credentials.client.id", "sasl.oauthbearer.client.credentials.client.secret",
+        "sasl.oauthbearer.scope"], "An alternative to giving the client credentials in `sasl.jaas.config`";
+};
+
+pub(crate) const CLIENT: OptionTable = option_table! { "kafka-client":
+    Used ["batch.size"], "The default is 512 KiB.";
+    Used ["buffer.memory"],
+        "The default is 16 MiB. The sink uses less under \
+        [backpressure](../../guides/operations.md#backpressure-and-buffer-debloating).";
+    Used ["linger.ms"], "The default is 5, or 25 in transactions.";
+    Used ["max.request.size"], "The default is 4 MiB. A larger record is sent on its own, with a warning.";
+    Used ["fetch.max.bytes"], "The default is 16 MiB.";
+    Used ["request.timeout.ms"], "The default is 30 s for writes and 15 s for other requests.";
+    Used ["partitioner.class"], "Only Kafka's own partitioners are supported.";
+    Used ["acks", "client.id", "compression.type", "delivery.timeout.ms", "enable.idempotence", "fetch.max.wait.ms",
+        "fetch.min.bytes", "max.partition.fetch.bytes", "partition.discovery.interval.ms", "partitioner.ignore.keys"], "";
+};
