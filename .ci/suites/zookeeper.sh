@@ -6,7 +6,7 @@ export RUST_TEST_THREADS=2 KAFKA_CLASSPATH="$peers/kafka/libs/*" FLINK_JARS="$pe
 # fetch_flink DIR : Flink's jars, in DIR/flink/deps/lib. Maven Central has no distribution of Flink, but PyPI has.
 fetch_flink() {
     install_python "$1/python" pip &&
-        PATH="$1/python/bin:$PATH" WORK="$1" FLINK_VERSION=2.3.0 benches/peers/flink.sh fetch
+        PATH="$1/python/bin:$PATH" .ci/flink "$1"
 }
 
 prepare() {

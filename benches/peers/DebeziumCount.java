@@ -5,8 +5,8 @@ import java.util.Properties;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * Counts the changes that Debezium's embedded engine reads, as Connect records and without serialising them. Its arguments are
- * a file of properties and ascending numbers. It prints a line when the count reaches each number, and ends after the last.
+ * Counts the changes that Debezium's embedded engine reads, as Connect records and without serialising them. Its argument is
+ * a file of properties. Each input line is a number. When the count has reached it, the answer is the CPU-seconds so far.
  */
 public class DebeziumCount {
     public static void main(String[] args) throws Exception {
@@ -24,11 +24,11 @@ public class DebeziumCount {
             count.addAndGet(events.size());
         }).build();
         new Thread(engine).start();
-        for (int at = 1; at < args.length; at++) {
-            while (count.get() < Long.parseLong(args[at])) {
+        for (var input = new java.util.Scanner(System.in); input.hasNextLong(); ) {
+            for (long awaited = input.nextLong(); count.get() < awaited; ) {
                 Thread.sleep(10);
             }
-            System.out.println(ProcessHandle.current().info().totalCpuDuration().orElseThrow().toMillis());
+            System.out.println(ProcessHandle.current().info().totalCpuDuration().orElseThrow().toMillis() / 1e3);
         }
         Runtime.getRuntime().halt(0);
     }

@@ -58,11 +58,6 @@ impl Samples {
         self.millis.push(time.as_secs_f64() * 1e3);
     }
 
-    /// Takes one that is in milliseconds already.
-    pub fn push_ms(&mut self, millis: f64) {
-        self.millis.push(millis);
-    }
-
     /// All of them in milliseconds, in the order in which they were measured.
     #[must_use]
     pub fn millis(&self) -> &[f64] {

@@ -1,16 +1,16 @@
 //! etcd's side: the bare election. Its leading member is killed while a client puts every 10 ms.
 
-use super::Entry;
-use crate::etcd::{Etcd, put_once};
-use ::tests::wait::{self, SOON};
+use super::UNAVAILABLE;
+use crate::raft::etcd::{self, put};
+use crate::rounds::Bench;
 use anyhow::Result;
 use holdfast_local::probe::{OpenLoopProbe, ProbeSchedule};
 use holdfast_local::time::Timebase;
 use holdfast_local::time::millis;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use test_kit::wait::{self, SOON};
 
 const EVERY: Duration = Duration::from_millis(10);
 /// As in `holdfast drill`... but a request that waits inside etcd for its election is given the time to be answered.
@@ -19,56 +19,27 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const ATTEMPT: Duration = Duration::from_millis(250);
 const STEADY_FOR: Duration = Duration::from_secs(3);
 
-/// Kills the leader again and again.
-///
-/// # Errors
-/// If there is no etcd, or it does not recover.
-pub fn run(runs: usize, deadline: Duration, scratch: &Path) -> Result<Entry> {
-    let started = Instant::now();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let mut etcd = Etcd::start(scratch)?;
-    let (_, version) = runtime.block_on(etcd.leader())?;
+pub fn measure(bench: &mut Bench, case: &str) -> Result<()> {
+    let mut etcd = etcd::start(bench)?;
     let since = Timebase::new();
-    let probe = OpenLoopProbe::on_thread(
-        since,
-        ProbeSchedule {
-            interval: EVERY,
-            timeout: DEADLINE,
-            in_flight_max: usize::MAX,
-        },
-        puts(etcd.clients().to_vec()),
-    );
-    let mut entry = Entry {
-        system: "etcd".into(),
-        case: "leader".into(),
-        description: format!(
-            "etcd {version}, kill -9 of the leading member, its default timing (100 ms, 1 s)"
-        ),
-        ..Entry::default()
+    let schedule = ProbeSchedule {
+        interval: EVERY,
+        timeout: DEADLINE,
+        in_flight_max: usize::MAX,
     };
-    for run in 0..runs {
-        if started.elapsed() > deadline {
-            entry.stop_reason = Some(format!("ended after {} s", deadline.as_secs()));
-            break;
-        }
+    let probe = OpenLoopProbe::on_thread(since, schedule, puts(etcd.addresses.clone()));
+    bench.repeat(bench.rounds, case, &["etcd"], &mut |_, round| {
         // A phase that has nothing to do with heartbeats.
-        std::thread::sleep(STEADY_FOR + Duration::from_millis((run as u64 * 37) % 101));
-        let leader = runtime.block_on(etcd.leader())?.0;
+        std::thread::sleep(STEADY_FOR + Duration::from_millis((round as u64 * 37) % 101));
+        let leader = etcd.leader()?;
         let at = since.now();
-        etcd.kill(&leader)?;
-        wait::until_true("a put after the leader's death", SOON, || {
-            Ok(probe.first_success(at).is_some())
-        })?;
-        etcd.revive(&leader)?;
+        etcd.members[leader].kill();
+        let killed = since.now();
+        wait::until("a put", SOON, || Ok(probe.first_success(killed)))?;
+        etcd.members[leader].revive()?;
         std::thread::sleep(Duration::from_secs(1));
-        let gap = millis(probe.longest_gap_us(at, since.now()));
-        eprintln!("etcd leader {}/{runs}: puts {gap:.0} ms", run + 1);
-        entry.write_gap_ms.push(gap);
-        entry.runs += 1;
-    }
-    Ok(entry)
+        Ok(vec![(UNAVAILABLE, millis(probe.longest_gap_us(at, since.now())))])
+    })
 }
 
 type PendingPut = std::pin::Pin<Box<dyn Future<Output = bool> + Send>>;
@@ -86,7 +57,7 @@ fn puts(addresses: Vec<String>) -> impl FnOnce() -> Box<dyn FnMut(u64) -> Pendin
                     let Some(channel) = channels.get(at % channels.len().max(1)) else {
                         return false;
                     };
-                    let put = put_once(channel, format!("drill/{}", number % 256));
+                    let put = put(channel, format!("drill/{}", number % 256), "drill".into());
                     if let Ok(Ok(())) = tokio::time::timeout(ATTEMPT, put).await {
                         return true;
                     }

@@ -1,7 +1,6 @@
 //! The events of Holdfast's `nexmark` connector in CSV files: of 50 events one is a person, three are auctions and 46 are bids.
 
-use crate::systems::System;
-use crate::systems::job::run_to_end;
+use crate::system::System;
 use anyhow::{Context, Result};
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -99,7 +98,7 @@ impl NexmarkInput {
     ///
     /// # Errors
     /// If its job fails, or a file cannot be written.
-    pub fn generate(holdfast: &mut dyn System, work: &Path, shape: InputShape) -> Result<Self> {
+    pub fn generate(holdfast: &mut System, work: &Path, shape: InputShape) -> Result<Self> {
         let InputShape {
             events,
             delay_us,
@@ -113,7 +112,7 @@ impl NexmarkInput {
         let (unsorted, sorted) = (tempfile::tempdir_in(work)?, tempfile::tempdir_in(work)?);
         for table in [NexmarkTable::Person, NexmarkTable::Auction, NexmarkTable::Bid] {
             let path = unsorted.path().join(table.name());
-            run_to_end(holdfast, &input.generator(table, &path), input.rows(table))?;
+            holdfast.run_to_end(&input.generator(table, &path), input.rows(table))?;
             let parts = std::fs::read_dir(&path)?.map(|entry| std::fs::read_to_string(entry?.path()));
             let parts = parts
                 .collect::<Result<Vec<_>, _>>()
@@ -160,7 +159,6 @@ impl NexmarkInput {
     }
 
     /// The rows of a table.
-    #[must_use]
     pub fn rows(&self, table: NexmarkTable) -> u64 {
         let epochs = self.shape.events / EPOCH;
         match table {
@@ -172,7 +170,6 @@ impl NexmarkInput {
     }
 
     /// The statement that defines a table.
-    #[must_use]
     pub fn create_table(&self, table: NexmarkTable) -> String {
         let watermark = match table {
             NexmarkTable::Side => "",

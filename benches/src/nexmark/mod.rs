@@ -1,15 +1,107 @@
-//! Nexmark over CSV files, as Holdfast and Flink both run it: the queries, their input, and the report.
+//! Nexmark's queries over CSV files: rows per CPU-second of the worker, from the submission to the end of the job.
 
-pub mod input;
-pub mod queries;
-pub mod report;
+mod input;
+mod queries;
 
+use crate::rounds::Bench;
+use crate::run::Run;
+use crate::system::{PeerArgs, RATE, Setup, System, names};
+use anyhow::{Context, Result, ensure};
+use input::{InputShape, NexmarkInput};
+use queries::{NexmarkQuery, QUERIES};
 use std::collections::BTreeMap;
+
+const MEAN: &str = "Geometric mean";
+/// The input whose results are compared. No two events have the same time, and one subtask reads all, so no order is open.
+const CHECKED: InputShape = InputShape {
+    events: 10_000,
+    delay_us: 10_000,
+    files: 1,
+};
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Only these queries
+    #[arg(long, value_delimiter = ',', value_parser = QUERIES.map(|query| query.name))]
+    only: Vec<String>,
+    /// Events of all tables together
+    #[arg(long, default_value_t = 2_000_000, value_parser = clap::value_parser!(u64).range(1000..))]
+    events: u64,
+    #[command(flatten)]
+    peers: PeerArgs,
+}
+
+pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
+    let mut systems = args.peers.start(bench, &Setup::for_throughput(10, 256))?;
+    let names = names(&systems);
+    // Nexmark's 10,000 events a second, in one file for each subtask.
+    let shape = |events| InputShape {
+        events,
+        delay_us: 100,
+        files: 2,
+    };
+    let mut generate = |shape| NexmarkInput::generate(&mut systems[0], &bench.work, shape);
+    let measured = generate(shape(args.events))?;
+    let warm_up = generate(shape(args.events / 5))?;
+    let checked = generate(CHECKED)?;
+    let mut counted = Vec::new();
+    let is_wanted = |name| args.only.is_empty() || args.only.iter().any(|wanted| wanted == name);
+    for query in QUERIES.iter().filter(|query| is_wanted(query.name)) {
+        if let [ours, theirs] = &mut systems[..] {
+            compare(ours, theirs, query, &checked).context(query.name)?;
+            if theirs.is_flink() {
+                theirs.run_to_end(&query.script(&warm_up, false), query.rows(&warm_up))?;
+            }
+        }
+        measured.read_files()?;
+        let rows = query.rows(&measured);
+        bench.in_turns(query.name, &names, |at| {
+            systems.iter().try_for_each(System::wait_idle)?;
+            let cpu_seconds = systems[at].run_to_end(&query.script(&measured, false), rows)?;
+            Ok(vec![(RATE, rows as f64 / cpu_seconds)])
+        })?;
+        counted.extend(query.is_nexmark().then_some(query.name));
+    }
+    for system in names {
+        add_means(&mut bench.run, system, &counted);
+    }
+    Ok(())
+}
+
+/// Adds each round's geometric mean of the queries' rates. The ratio of two such means is the mean of the queries' ratios.
+fn add_means(run: &mut Run, system: &str, queries: &[&str]) {
+    let Some(first) = queries.first() else { return };
+    for round in 0..run.samples(first, system, RATE).len() {
+        let rates = queries
+            .iter()
+            .map(|query| run.samples(query, system, RATE)[round]);
+        let logarithm = rates.map(f64::ln).sum::<f64>() / queries.len() as f64;
+        run.add(MEAN, system, RATE, logarithm.exp());
+    }
+}
+
+/// Both systems print the query's results, and must leave the same rows.
+fn compare(ours: &mut System, theirs: &mut System, query: &NexmarkQuery, input: &NexmarkInput) -> Result<()> {
+    let results = |system: &mut System| {
+        system.run_to_end(&query.script(input, true), query.rows(input))?;
+        let log = std::fs::read(&system.logs()?[0])?;
+        anyhow::Ok(final_rows(query.name, &String::from_utf8_lossy(&log)))
+    };
+    let ours = results(ours)?;
+    let theirs = results(theirs)?;
+    ensure!(
+        ours == theirs && !ours.is_empty(),
+        "the results have {} and {} distinct rows; the first that differ: {:?}",
+        ours.len(),
+        theirs.len(),
+        ours.iter().zip(&theirs).find(|(ours, theirs)| ours != theirs)
+    );
+    Ok(())
+}
 
 /// The rows that the changes leave which a `print` sink with this identifier has logged, each with how often it is there.
 /// The systems may differ in the updates on the way.
-#[must_use]
-pub fn final_rows(identifier: &str, log: &str) -> BTreeMap<String, i64> {
+fn final_rows(identifier: &str, log: &str) -> BTreeMap<String, i64> {
     let mut rows = BTreeMap::new();
     for line in log.lines() {
         // The subtask's number is missing if there is only one.
@@ -27,6 +119,16 @@ pub fn final_rows(identifier: &str, log: &str) -> BTreeMap<String, i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_mean_is_geometric_and_has_only_the_counted_queries() {
+        let mut run = Run::default();
+        for (query, rate) in [("q0", 2.0), ("q1", 8.0), ("over", 100.0)] {
+            run.add(query, "A", RATE, rate);
+        }
+        add_means(&mut run, "A", &["q0", "q1"]);
+        assert_eq!(format!("{:.3?}", run.samples(MEAN, "A", RATE)), "[4.000]");
+    }
 
     #[test]
     fn retracted_rows_and_other_queries_do_not_count() {

@@ -16,19 +16,16 @@ pub struct NexmarkQuery {
 
 impl NexmarkQuery {
     /// Whether it is one of Nexmark's, and so counts for the mean.
-    #[must_use]
     pub fn is_nexmark(&self) -> bool {
         self.name.starts_with('q')
     }
 
     /// The rows that it reads.
-    #[must_use]
     pub fn rows(&self, input: &NexmarkInput) -> u64 {
         self.tables.iter().map(|table| input.rows(*table)).sum()
     }
 
     /// Its script, in one line. Results are dropped unless it `prints` them, with its name as the identifier.
-    #[must_use]
     pub fn script(&self, input: &NexmarkInput, prints: bool) -> String {
         let mut statements: Vec<String> = self
             .tables

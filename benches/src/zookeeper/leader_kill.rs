@@ -1,105 +1,86 @@
 //! What the kill of the leader costs the writers at the other servers.
 
-use super::connection::LoadConnection;
 use super::ensemble::Ensemble;
-use super::load::{Access, request};
-use crate::load::RETRY;
+use super::load;
+use crate::raft::load::RETRY;
+use crate::rounds::{Readings, join};
 use anyhow::{Context, Result, ensure};
-use serde::Serialize;
-use std::sync::{Arc, OnceLock};
+use std::thread::sleep;
 use std::time::{Duration, Instant};
+use test_kit::wait::LATER;
+use test_kit::zookeeper::ZooKeeperClient;
 
 /// How long the writers run before the kill, and at least after it.
 const MARGIN: Duration = Duration::from_secs(1);
-/// A writer without a successful write for this long ends the benchmark.
-const GIVE_UP: Duration = Duration::from_secs(60);
 
 /// What one writer saw.
-#[derive(Debug, Clone, Default, Serialize)]
-pub struct WriterOutage {
+#[derive(Default)]
+struct Outage {
     /// The longest time between two successful writes that ended after the kill.
-    pub gap_ms: f64,
-    /// Connections that it lost.
-    pub lost_connections: u64,
+    gap_ms: f64,
+    lost_connections: f64,
     /// Writes that got an error, or were outstanding on a lost connection.
-    pub failed_writes: u64,
+    failed_writes: f64,
 }
 
-/// Kills the leader while one session at each other server writes without a pause. Starts it again afterwards.
-///
-/// # Errors
-/// If the writers are not served again, or the server does not rejoin.
-pub fn measure(ensemble: &mut dyn Ensemble) -> Result<Vec<WriterOutage>> {
-    // The writers run on its worker while this thread kills.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()?;
-    let leader = ensemble.leader()?;
-    let killed_at = Arc::new(OnceLock::new());
-    let mut writers = Vec::new();
-    for (index, address) in ensemble.addresses()?.into_iter().enumerate() {
-        if index != leader {
-            let connection = runtime.block_on(LoadConnection::open(&address))?;
-            writers.push(runtime.spawn(write(connection, address, index, Arc::clone(&killed_at))));
+/// Kills the leader while one session at each other server writes without a pause.
+pub fn measure(ensemble: &mut dyn Ensemble) -> Result<Readings> {
+    let leader = ensemble.leading_server()?;
+    let mut addresses = ensemble.client_addresses()?;
+    addresses.remove(leader);
+    let kill_at = Instant::now() + MARGIN;
+    let mut outages = Vec::new();
+    std::thread::scope(|scope| {
+        let mut writers = Vec::new();
+        for (node, address) in addresses.iter().enumerate() {
+            writers.push(scope.spawn(move || write(address, node, kill_at)));
         }
-    }
-    std::thread::sleep(MARGIN);
-    ensure!(
-        ensemble.leader()? == leader,
-        "the leader has changed before the kill"
-    );
-    killed_at.get_or_init(Instant::now);
-    ensemble.kill(leader)?;
-    let outages = writers.into_iter().map(|writer| runtime.block_on(writer)?);
-    let outages = outages.collect::<Result<_>>()?;
-    ensemble.restart(leader)?;
-    Ok(outages)
+        sleep(MARGIN);
+        ensure!(ensemble.leading_server()? == leader, "the leader has changed");
+        ensemble.without(leader, &mut || {
+            outages = join(std::mem::take(&mut writers))?;
+            Ok(())
+        })
+    })?;
+    let all = |value: fn(&Outage) -> f64| outages.iter().map(value);
+    Ok(vec![
+        ("Gap, ms", all(|outage| outage.gap_ms).fold(0.0, f64::max)),
+        ("Lost connections", all(|outage| outage.lost_connections).sum()),
+        ("Failed writes", all(|outage| outage.failed_writes).sum()),
+    ])
 }
 
 /// Writes until a write has succeeded that was sent well after the kill. After a lost connection it tries its server again
 /// every few milliseconds, which is sooner than ZooKeeper's own client would.
-async fn write(
-    mut connection: LoadConnection,
-    address: String,
-    node: usize,
-    killed_at: Arc<OnceLock<Instant>>,
-) -> Result<WriterOutage> {
-    let request = request(Access::Write, node);
-    let mut outage = WriterOutage::default();
+fn write(address: &str, node: usize, kill_at: Instant) -> Result<Outage> {
+    let mut client = ZooKeeperClient::connect(address)?;
+    let mut outage = Outage::default();
     let mut last_success = Instant::now();
     loop {
-        ensure!(last_success.elapsed() < GIVE_UP, "no write succeeds at {address}");
+        ensure!(last_success.elapsed() < LATER, "no write succeeds at {address}");
         let sent = Instant::now();
-        match connection.call(&request).await {
+        match client.call(load::write(node)) {
             Ok(Ok(_)) => {
                 let gap = last_success.elapsed();
                 last_success += gap;
-                let Some(killed_at) = killed_at.get() else {
-                    continue;
-                };
-                outage.gap_ms = outage.gap_ms.max(gap.as_secs_f64() * 1e3);
-                if sent > *killed_at + MARGIN {
-                    connection.close().await;
-                    return Ok(outage);
+                if last_success > kill_at {
+                    outage.gap_ms = outage.gap_ms.max(gap.as_secs_f64() * 1e3);
+                }
+                if sent > kill_at + MARGIN {
+                    return client.close().map(|()| outage);
                 }
             }
-            Ok(Err(_)) => outage.failed_writes += 1,
+            Ok(Err(_)) => outage.failed_writes += 1.0,
             Err(_) => {
-                outage.failed_writes += 1;
-                outage.lost_connections += 1;
-                connection = reconnect(&connection, &address).await?;
+                outage.failed_writes += 1.0;
+                outage.lost_connections += 1.0;
+                client = loop {
+                    match client.resume(address) {
+                        Err(_) if last_success.elapsed() < LATER => sleep(RETRY),
+                        resumed => break resumed?.context("the session has expired")?,
+                    }
+                };
             }
-        }
-    }
-}
-
-async fn reconnect(lost: &LoadConnection, address: &str) -> Result<LoadConnection> {
-    let start = Instant::now();
-    loop {
-        match lost.resume(address).await {
-            Err(_) if start.elapsed() < GIVE_UP => tokio::time::sleep(RETRY).await,
-            resumed => return resumed.with_context(|| format!("failed to resume the session at {address}")),
         }
     }
 }

@@ -1,191 +1,120 @@
 //! Closed-loop loads: every reply is followed by the next request, so the number of outstanding requests is constant.
 
-use super::connection::LoadConnection;
 use super::ensemble::Ensemble;
-use crate::load::VALUE_BYTES;
-use anyhow::{Result, anyhow};
-use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use crate::raft::load::VALUE_BYTES;
+use crate::rounds::{Readings, join};
+use crate::usage::cpu_seconds;
+use anyhow::Result;
 use holdfast_drill::stats::Samples;
-use holdfast_proto::zookeeper::AclEntry;
-use holdfast_tree::wire::{ClientRequest, CreateForm, CreateRequest, ReadRequest, WriteRequest};
-use serde::Serialize;
+use holdfast_tree::wire::{ClientRequest, CreateMode, CreateRequest, WriteRequest};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-use tokio::runtime::Runtime;
+use test_kit::zookeeper::client::{ZooKeeperClient, get_data, set_data};
 
 /// The nodes that are written and read in turn.
-pub const NODES: usize = 1024;
+const NODES: usize = 1024;
 /// The requests under way in a load on all servers.
-pub const OUTSTANDING: usize = 256;
+const OUTSTANDING: usize = 256;
 /// The sessions that share them, evenly spread over the servers.
 const SESSIONS: usize = 6;
-const ALL_PERMISSIONS: i32 = 31;
+const VALUE: [u8; VALUE_BYTES] = [b'v'; _];
 
-/// What a load asks for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Access {
-    /// `setData`.
-    Write,
-    /// `getData` without a watch.
-    Read,
-}
+/// Makes the request for a node.
+pub type Request = fn(usize) -> ClientRequest;
 
-/// Where a load's requests go.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LoadTarget {
-    /// [`OUTSTANDING`] requests at all servers.
+/// Where a load goes. A single server gets one request at a time.
+#[derive(Clone, Copy)]
+pub enum Target {
     All,
-    /// One request at the leader.
     Leader,
-    /// One request at a follower.
     Follower,
 }
 
-/// What a load measured.
-#[derive(Debug, Clone, Serialize)]
-pub struct LoadResult {
-    /// Writes or reads.
-    pub access: Access,
-    /// Where they went.
-    pub target: LoadTarget,
-    /// Requests that were answered, all of them with success.
-    pub requests: usize,
-    /// Requests per second.
-    pub per_second: f64,
-    /// The CPU time of all three servers.
-    pub cpu_seconds: f64,
-    /// Median latency.
-    pub p50_ms: f64,
-    /// 99th percentile of the latency.
-    pub p99_ms: f64,
-}
-
 fn path(node: usize) -> String {
-    format!("/bench-{node:04}")
+    format!("/bench-{:04}", node % NODES)
 }
 
-fn data() -> Option<Bytes> {
-    Some(Bytes::from_static(&[b'v'; VALUE_BYTES]))
+pub fn write(node: usize) -> ClientRequest {
+    set_data(&path(node), &VALUE)
 }
 
-pub(super) fn request(access: Access, node: usize) -> ClientRequest {
-    let path = path(node);
-    match access {
-        Access::Write => ClientRequest::Write(WriteRequest::SetData {
-            path,
-            data: data(),
-            version: -1,
-        }),
-        Access::Read => ClientRequest::Read(ReadRequest::GetData { path, watch: false }),
-    }
+pub fn read(node: usize) -> ClientRequest {
+    get_data(&path(node))
 }
 
-/// Creates the [`NODES`].
-///
-/// # Errors
-/// If a create fails.
-pub fn create_nodes(runtime: &Runtime, ensemble: &dyn Ensemble) -> Result<()> {
-    let address = ensemble.addresses()?.swap_remove(ensemble.leader()?);
-    let mut connection = runtime.block_on(LoadConnection::open(&address))?;
-    let anyone = AclEntry {
-        permissions: ALL_PERMISSIONS,
-        scheme: "world".to_owned(),
-        id: "anyone".to_owned(),
-    };
-    let create = |node| {
-        ClientRequest::Write(WriteRequest::Create(CreateRequest {
-            form: CreateForm::Plain,
-            path: path(node),
-            data: data(),
-            acl: vec![anyone.clone()],
-            flags: 0,
-        }))
-    };
-    let creates: Vec<ClientRequest> = (0..NODES).map(create).collect();
-    runtime.block_on(drive(&mut connection, OUTSTANDING, creates.iter()))?;
-    runtime.block_on(connection.close());
-    Ok(())
+pub fn create_nodes(ensemble: &dyn Ensemble) -> Result<()> {
+    let mut client = ZooKeeperClient::connect(&ensemble.client_addresses()?[0])?;
+    let create = |node| CreateRequest::new(&path(node), VALUE.to_vec(), CreateMode::Persistent);
+    let requests = (0..NODES).map(|node| WriteRequest::Create(create(node)).into());
+    drive(&mut client, OUTSTANDING, requests)?;
+    client.close()
 }
 
-/// Runs a load for `time`, after a sixth of that without counting.
-///
-/// # Errors
-/// If a request fails or a connection is lost.
+/// Runs a load for `time`, after a sixth of that without counting. Fails if a request does.
 pub fn measure(
-    runtime: &Runtime,
     ensemble: &dyn Ensemble,
-    access: Access,
-    target: LoadTarget,
+    request: Request,
+    target: Target,
     time: Duration,
-) -> Result<LoadResult> {
-    let addresses = ensemble.addresses()?;
-    let leader = ensemble.leader()?;
+) -> Result<Readings> {
+    let leader = ensemble.leading_server()?;
     let (first_server, sessions, outstanding) = match target {
-        LoadTarget::All => (leader, SESSIONS, OUTSTANDING),
-        LoadTarget::Leader => (leader, 1, 1),
-        LoadTarget::Follower => (leader + 1, 1, 1),
+        Target::All => (leader, SESSIONS, OUTSTANDING),
+        Target::Leader => (leader, 1, 1),
+        Target::Follower => (leader + 1, 1, 1),
     };
-    let servers = addresses.iter().cycle().skip(first_server).take(sessions);
-    let mut connections =
-        runtime.block_on(try_join_all(servers.map(|address| LoadConnection::open(address))))?;
-    let requests: Vec<ClientRequest> = (0..NODES).map(|node| request(access, node)).collect();
-    runtime.block_on(drive_all(&mut connections, outstanding, &requests, time / 6))?;
-
-    let cpu_before = ensemble.cpu_time()?;
+    let addresses = ensemble.client_addresses()?;
+    let mut clients = Vec::new();
+    for address in addresses.iter().cycle().skip(first_server).take(sessions) {
+        clients.push(ZooKeeperClient::connect(address)?);
+    }
+    let mut drive_all = |end: Instant| {
+        std::thread::scope(|scope| {
+            let threads = clients.iter_mut().enumerate().map(|(number, client)| {
+                let nodes = (number * NODES / sessions..).take_while(move |_| Instant::now() < end);
+                scope.spawn(move || drive(client, (outstanding + number) / sessions, nodes.map(request)))
+            });
+            join(threads.collect())
+        })
+    };
+    drive_all(Instant::now() + time / 6)?;
+    let before = cpu_seconds(&ensemble.pids()?)?;
     let start = Instant::now();
-    let latencies = runtime.block_on(drive_all(&mut connections, outstanding, &requests, time))?;
-    let elapsed = start.elapsed();
-    let cpu_time = ensemble.cpu_time()?.saturating_sub(cpu_before);
-    runtime.block_on(join_all(connections.into_iter().map(LoadConnection::close)));
+    let latencies = drive_all(start + time)?;
+    let seconds = start.elapsed().as_secs_f64();
+    let cpu_seconds = cpu_seconds(&ensemble.pids()?)? - before;
+    clients.into_iter().try_for_each(ZooKeeperClient::close)?;
     let latencies: Samples = latencies.into_iter().flatten().collect();
-    Ok(LoadResult {
-        access,
-        target,
-        requests: latencies.len(),
-        per_second: latencies.len() as f64 / elapsed.as_secs_f64(),
-        cpu_seconds: cpu_time.as_secs_f64(),
-        p50_ms: latencies.p50(),
-        p99_ms: latencies.p99(),
+    Ok(match target {
+        Target::All => vec![
+            ("Requests per CPU-second", latencies.len() as f64 / cpu_seconds),
+            ("Requests per second", latencies.len() as f64 / seconds),
+            ("Latency p99, ms", latencies.p99()),
+        ],
+        Target::Leader | Target::Follower => vec![
+            ("Latency p50, ms", latencies.p50()),
+            ("Latency p99, ms", latencies.p99()),
+        ],
     })
 }
 
-/// Shares `outstanding` among the connections, each of which begins at another request. Returns their latencies.
-async fn drive_all(
-    connections: &mut [LoadConnection],
-    outstanding: usize,
-    requests: &[ClientRequest],
-    time: Duration,
-) -> Result<Vec<Vec<f64>>> {
-    let end = Instant::now() + time;
-    let sessions = connections.len();
-    let loops = connections.iter_mut().enumerate().map(|(number, connection)| {
-        let share = (outstanding + number) / sessions;
-        let own = requests.iter().cycle().skip(number * requests.len() / sessions);
-        drive(connection, share, own.take_while(move |_| Instant::now() < end))
-    });
-    try_join_all(loops).await
-}
-
 /// Keeps `outstanding` of the requests under way until all are answered. Returns their latencies in milliseconds.
-async fn drive(
-    connection: &mut LoadConnection,
+fn drive(
+    client: &mut ZooKeeperClient,
     outstanding: usize,
-    mut requests: impl Iterator<Item = &ClientRequest>,
+    mut requests: impl Iterator<Item = ClientRequest>,
 ) -> Result<Vec<f64>> {
+    let mut sent = VecDeque::new();
     let mut latencies_ms = Vec::new();
     loop {
-        for request in requests.by_ref().take(outstanding - connection.outstanding()) {
-            connection.queue(request);
-        }
-        if connection.outstanding() == 0 {
+        let next = requests.by_ref().take(outstanding - sent.len());
+        client.send_all(next.inspect(|_| sent.push_back(Instant::now())))?;
+        if sent.is_empty() {
             return Ok(latencies_ms);
         }
-        connection.exchange().await?;
-        while let Some((result, latency)) = connection.next_reply()? {
-            result.map_err(|code| anyhow!("a request has failed with {code:?}"))?;
-            latencies_ms.push(latency.as_secs_f64() * 1e3);
+        for reply in client.receive_all()? {
+            reply?;
+            latencies_ms.extend(sent.pop_front().map(|at| at.elapsed().as_secs_f64() * 1e3));
         }
     }
 }

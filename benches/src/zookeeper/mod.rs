@@ -1,7 +1,66 @@
-//! ZooKeeper's protocol, served by real ZooKeepers and by coordinators, under one load generator.
+//! ZooKeeper's protocol, served by coordinators and by real ZooKeepers, under one load generator.
 
-mod connection;
 pub mod ensemble;
-pub mod leader_kill;
-pub mod load;
-pub mod report;
+pub mod flink;
+mod leader_kill;
+mod load;
+
+use crate::rounds::{Bench, HOLDFAST};
+use crate::usage::memory_mb;
+use anyhow::Result;
+use ensemble::{Ensemble, start_coordinators, start_zookeeper};
+use load::{Request, Target, read, write};
+use std::time::Duration;
+use test_kit::zookeeper::peer::PeerOptions;
+
+/// Each load with its share of the time.
+const LOADS: [(&str, Request, Target, f64); 6] = [
+    ("Writes", write, Target::All, 0.35),
+    ("Reads", read, Target::All, 0.25),
+    ("One write at the leader", write, Target::Leader, 0.15),
+    ("One write at a follower", write, Target::Follower, 0.15),
+    ("One read at the leader", read, Target::Leader, 0.05),
+    ("One read at a follower", read, Target::Follower, 0.05),
+];
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Length of one round of all loads on one system; the warm-up takes three times as long
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: u64,
+}
+
+pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
+    // The defaults of ZooKeeper and its start script.
+    let options = PeerOptions {
+        settings: Vec::new(),
+        jvm_flags: vec!["-Xmx1000m".to_owned()],
+        sweep_interval: Duration::from_secs(60),
+    };
+    let names = [HOLDFAST, "ZooKeeper"];
+    let systems: [&mut dyn Ensemble; 2] = [
+        &mut start_coordinators(bench)?,
+        &mut start_zookeeper(bench, options)?,
+    ];
+    let time = Duration::from_secs(args.seconds);
+    for system in &systems {
+        load::create_nodes(*system)?;
+        for (_, request, target, share) in LOADS {
+            load::measure(*system, request, target, time.mul_f64(3.0 * share))?;
+        }
+    }
+    for (case, request, target, share) in LOADS {
+        bench.in_turns(case, &names, |at| {
+            load::measure(systems[at], request, target, time.mul_f64(share))
+        })?;
+    }
+    bench.repeat(1, "Largest server", &names, &mut |at, _| {
+        let mut largest_mb = 0.0;
+        for pid in systems[at].pids()? {
+            largest_mb = memory_mb(&[pid], "VmRSS")?.max(largest_mb);
+        }
+        Ok(vec![("Resident memory, MB", largest_mb)])
+    })?;
+    // Last, because a restarted JVM is cold.
+    bench.in_turns("Leader killed", &names, |at| leader_kill::measure(systems[at]))
+}

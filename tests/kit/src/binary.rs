@@ -4,6 +4,7 @@ use crate::wait;
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// Environment variable that names another binary.
@@ -18,12 +19,22 @@ pub fn workspace() -> PathBuf {
         .map_or_else(PathBuf::new, Path::to_path_buf)
 }
 
+static CHOSEN: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes this absolute path the binary under test, whatever the environment says. The first call counts.
+pub fn choose(path: PathBuf) {
+    CHOSEN.get_or_init(|| path);
+}
+
 /// The binary under test: `HOLDFAST_BIN`, else the `holdfast-test` that Cargo has built for this test, else the
 /// `holdfast` beside this program.
 ///
 /// # Errors
 /// If there is none; says how to build it.
 pub fn holdfast() -> Result<PathBuf> {
+    if let Some(chosen) = CHOSEN.get() {
+        return Ok(chosen.clone());
+    }
     let named = [BINARY_VARIABLE, "CARGO_BIN_EXE_holdfast-test"]
         .into_iter()
         .find_map(std::env::var_os);

@@ -48,6 +48,8 @@ pub struct Options {
     pub relays: bool,
     /// Whether it runs beside other clusters, with timeouts that do not take a busy machine for a failure.
     pub relaxed: bool,
+    /// Whether it runs beside other clusters and keeps the default timeouts, as the two sides of a benchmark do.
+    pub side_by_side: bool,
 }
 
 impl Default for Options {
@@ -62,6 +64,7 @@ impl Default for Options {
             zookeeper: false,
             relays: false,
             relaxed: false,
+            side_by_side: false,
         }
     }
 }
@@ -205,7 +208,7 @@ impl Cluster {
     /// If there is no binary, or no free port.
     pub fn prepare(dir: &Path, name: &str, options: Options) -> Result<Self> {
         binary::holdfast()?;
-        let turn = if options.relaxed {
+        let turn = if options.relaxed || options.side_by_side {
             Turn::shared()
         } else {
             Turn::alone()

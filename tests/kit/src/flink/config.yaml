@@ -1,4 +1,4 @@
-# What Flink's processes share in the tests. Every timeout has Flink's default.
+# What Flink's processes share. Every timeout has Flink's default.
 jobmanager.rpc.address: localhost
 jobmanager.bind-host: localhost
 taskmanager.host: localhost
@@ -25,4 +25,4 @@ taskmanager.memory.network.max: 16m
 taskmanager.memory.jvm-metaspace.size: 256m
 taskmanager.memory.jvm-overhead.min: 192m
 taskmanager.memory.jvm-overhead.max: 192m
-high-availability.type: zookeeper
+execution.target: remote

@@ -1,17 +1,11 @@
 //! The failure of Flink's leading JobManager, observed in Flink's znodes and in the job's events.
 
-use super::{HaFlink, JOB_MANAGERS, JVM_DEADLINE};
-use crate::wait::{self, SOON};
-use crate::zookeeper::ZooKeeperClient;
-use anyhow::{Context, Result, ensure};
+use super::{HaFlink, JVM_DEADLINE};
+use crate::wait;
+use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// Each JobManager has an ephemeral child here, and the one with the lowest sequence number leads.
-const LATCH: &str = "/flink/default/leader/latch";
-/// The leader's REST address, as a serialised Java string.
-const REST_LEADER: &str = "/flink/default/leader/rest_server/connection_info";
 
 /// The course of a failover, from the signal on.
 #[derive(Debug, Clone, Copy)]
@@ -40,14 +34,13 @@ impl HaFlink {
     /// # Errors
     /// If the job does not recover, or not from its last checkpoint.
     pub fn fail_leading_job_manager(&mut self, signal: Signal) -> Result<JobManagerFailover> {
-        let server = self.quorum.split(',').next().unwrap_or_default();
-        let mut observer = wait::until("a session", SOON, || ZooKeeperClient::connect(server).map(Some))?;
-        let leaders_node = self.wait_standby(&mut observer)?;
-        let leader = self.leading_job_manager(&mut observer)?;
+        let mut observer = self.flink.observer()?;
+        let leaders_node = self.flink.wait_standby(&mut observer)?;
+        let leader = self.flink.leading_job_manager(&mut observer)?;
         let last_checkpoint = self.job.checkpoints()?.last().copied().unwrap_or(0);
 
         let failed_at = SystemTime::now();
-        self.job_managers[leader].signal(signal)?;
+        self.flink.job_managers[leader].signal(signal)?;
         let session_ended = wait::until("the end of the leader's session", JVM_DEADLINE, || {
             let is_gone = observer.exists(&leaders_node, false)?.is_none();
             Ok(is_gone.then_some(failed_at.elapsed()?))
@@ -69,30 +62,11 @@ impl HaFlink {
         );
 
         if signal == Signal::SIGSTOP {
-            self.job_managers[leader].signal(Signal::SIGCONT)?;
+            self.flink.job_managers[leader].signal(Signal::SIGCONT)?;
         }
-        self.wait_standby(&mut observer)?;
+        self.flink.wait_standby(&mut observer)?;
         observer.close()?;
         self.wait_checkpoints()?;
         Ok(failover)
-    }
-
-    /// Waits until both JobManagers take part in the election, and returns the path of the leader's node.
-    fn wait_standby(&mut self, observer: &mut ZooKeeperClient) -> Result<String> {
-        wait::until("a standby JobManager", JVM_DEADLINE, || {
-            self.revive()?;
-            let candidates = observer.children(LATCH)?;
-            ensure!(candidates.len() == JOB_MANAGERS, "the latch has {candidates:?}");
-            let first = candidates.iter().min_by_key(|name| name.rsplit('-').next());
-            Ok(first.map(|name| format!("{LATCH}/{name}")))
-        })
-    }
-
-    fn leading_job_manager(&self, observer: &mut ZooKeeperClient) -> Result<usize> {
-        let (data, _) = observer.get(REST_LEADER)?;
-        let text = String::from_utf8_lossy(&data);
-        let is_named = |port| text.contains(&format!(":{port}"));
-        let leader = self.rest_ports.iter().position(is_named);
-        leader.with_context(|| format!("{REST_LEADER} names no JobManager: {text:?}"))
     }
 }

@@ -116,15 +116,33 @@ impl ZooKeeperClient {
     /// Waits for the next reply. Events that precede it are kept for [`Self::next_event`].
     pub fn receive(&mut self) -> Result<ReplyResult> {
         loop {
-            match self
+            let frame = self
                 .next_frame()?
-                .context("the server has closed the connection")?
-            {
-                ServerFrame::Event(event) => self.events.push_back(event),
-                ServerFrame::Reply { zxid, result, .. } => {
-                    self.last_zxid_seen = self.last_zxid_seen.max(zxid);
-                    return Ok(result);
-                }
+                .context("the server has closed the connection")?;
+            if let Some(reply) = self.accept(frame) {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// Waits for the next reply, and returns it with those that have arrived together with it.
+    pub fn receive_all(&mut self) -> Result<Vec<ReplyResult>> {
+        let mut replies = vec![self.receive()?];
+        while let Some(frame) = self.codec.next_frame()? {
+            replies.extend(self.accept(frame));
+        }
+        Ok(replies)
+    }
+
+    fn accept(&mut self, frame: ServerFrame) -> Option<ReplyResult> {
+        match frame {
+            ServerFrame::Event(event) => {
+                self.events.push_back(event);
+                None
+            }
+            ServerFrame::Reply { zxid, result, .. } => {
+                self.last_zxid_seen = self.last_zxid_seen.max(zxid);
+                Some(result)
             }
         }
     }

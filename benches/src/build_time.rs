@@ -1,0 +1,121 @@
+//! What a contributor waits for: the first build, and a unit test after an edit. Each commit is built in a fresh clone.
+
+use crate::rounds::{Bench, HOLDFAST, Readings, output_of};
+use crate::run::Version;
+use anyhow::{Context, Result, ensure};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+/// Each case with the pattern of the file that it edits, and the filter of its unit tests.
+const EDITS: [(&str, &str, &str); 3] = [
+    ("Edit of a connector", "connectors/*redis*/sink.rs", "redis"),
+    ("Edit of a function", "sql/*/string/single_byte.rs", "single_byte"),
+    ("Edit of an operator", "worker/*/rank.rs", "rank"),
+];
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// The commit to compare HEAD with
+    #[arg(long, value_name = "COMMIT")]
+    baseline: Option<String>,
+    /// Cargo's arguments for a crate's unit tests at HEAD, before `-p CRATE FILTER`
+    #[arg(long, default_value = "t --lib")]
+    test: String,
+    /// The same at the baseline
+    #[arg(long, default_value = "test --release -p holdfast --lib")]
+    baseline_test: String,
+}
+
+fn run(clone: &Path, program: &str, arguments: &str) -> Result<String> {
+    let mut command = Command::new(program);
+    command.args(arguments.split_whitespace()).current_dir(clone);
+    command
+        .env_remove("RUSTC_WRAPPER")
+        .env_remove("CARGO_INCREMENTAL");
+    output_of(command.env("CARGO_TARGET_DIR", clone.join("target")))
+}
+
+/// The CPU time of the children that have ended: fields 16 and 17 of proc(5), in hundredths of a second.
+fn children_cpu_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/self/stat")?;
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    fields
+        .skip(13)
+        .take(2)
+        .map(|ticks| Ok(ticks.parse::<f64>()? / 100.0))
+        .sum()
+}
+
+fn timed_cargo(clone: &Path, arguments: &str) -> Result<Readings> {
+    let before = children_cpu_seconds()?;
+    let start = Instant::now();
+    run(clone, "cargo", arguments)?;
+    Ok(vec![
+        ("CPU time, s", children_cpu_seconds()? - before),
+        ("Duration, s", start.elapsed().as_secs_f64()),
+    ])
+}
+
+/// The first string of a key in a folder's manifest.
+fn manifest_value(folder: &Path, key: &str) -> Option<String> {
+    let manifest = std::fs::read_to_string(folder.join("Cargo.toml")).ok()?;
+    let (_, rest) = manifest.split_once(&format!("\n{key} = \""))?;
+    rest.split('"').next().map(str::to_owned)
+}
+
+/// Runs the tests of a file once. Returns the file, and Cargo's arguments.
+fn prepare_edit(clone: &Path, test: &str, pattern: &str, filter: &str) -> Result<(PathBuf, String)> {
+    let files = run(clone, "git", &format!("ls-files --error-unmatch {pattern}"))?;
+    let file = clone.join(files.lines().next().unwrap_or_default());
+    let package = file.ancestors().find_map(|folder| manifest_value(folder, "name"));
+    let package = package.context("the file is in no package")?;
+    // The names of tests do not contain that of their crate.
+    let filter = if package.contains(filter) { "" } else { filter };
+    let arguments = format!("{test} -p {package} {filter}");
+    let output = run(clone, "cargo", &arguments)?;
+    ensure!(output.contains("... ok"), "`cargo {arguments}` has run no test");
+    Ok((file, arguments))
+}
+
+pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
+    let mut names = Vec::new();
+    let mut clones = Vec::new();
+    let baseline = args.baseline.as_deref().map(|commit| ("Baseline", commit));
+    for (name, commit) in std::iter::once((HOLDFAST, "HEAD")).chain(baseline) {
+        let commit = output_of(Command::new("git").args(["rev-parse", "--short", commit]))?;
+        let clone = bench.directory("clone")?;
+        output_of(Command::new("git").args(["clone", "-q", "-n", "."]).arg(&clone))?;
+        run(&clone, "git", &format!("checkout -q {commit}"))?;
+        run(&clone, "cargo", "fetch --locked")?;
+        bench.run.add_version(Version {
+            name: name.to_owned(),
+            version: manifest_value(&clone, "version").context("the workspace has no version")?,
+            commit: Some(commit),
+            profile: Some("release".to_owned()),
+        });
+        names.push(name);
+        clones.push(clone);
+    }
+    let rustc = run(&clones[0], "rustc", "--version")?;
+    bench
+        .run
+        .add_peer("Rust", rustc.split(' ').nth(1).unwrap_or_default());
+    bench.repeat(1, "First build", &names, &mut |at, _| {
+        timed_cargo(&clones[at], "build --release")
+    })?;
+    for (case, pattern, filter) in EDITS {
+        let mut edits = Vec::new();
+        for (clone, test) in clones.iter().zip([&args.test, &args.baseline_test]) {
+            edits.push(prepare_edit(clone, test, pattern, filter)?);
+        }
+        bench.repeat(bench.rounds, case, &names, &mut |at, round| {
+            let (file, arguments) = &edits[at];
+            // Unlike a comment, this changes the module's machine code.
+            let edit = format!("#[used]\nstatic EDIT_{round}: fn() -> usize = || {round};\n");
+            std::fs::write(file, std::fs::read_to_string(file)? + &edit)?;
+            timed_cargo(&clones[at], arguments)
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! `bench` measures a Holdfast binary, beside its peers or beside another binary, and generates the manual's figures from the
+//! stored runs. docs/internals/benchmarks.md has the methods. No benchmark fails because a machine is slow.
+
+mod back_pressure;
+mod build_time;
+mod cdc;
+mod failover;
+mod kafka;
+mod nexmark;
+mod raft;
+mod report;
+mod rocksdb;
+mod rounds;
+mod run;
+mod state;
+mod system;
+mod tls;
+mod usage;
+mod watch;
+mod zookeeper;
+
+use anyhow::Result;
+use clap::{Parser, Subcommand};
+use rounds::{Bench, CommonArgs};
+
+/// Measures Holdfast. The results go to standard output, and the progress to standard error.
+#[derive(Parser)]
+#[command(name = "bench")]
+struct Args {
+    #[command(subcommand)]
+    benchmark: Benchmark,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Subcommand)]
+enum Benchmark {
+    /// Rows per CPU-second of Nexmark's queries, beside Flink or another binary
+    Nexmark(nexmark::Args),
+    /// Throughput and latency from Kafka to Kafka, beside Flink or another binary
+    Kafka(kafka::Args),
+    /// Change data capture, beside Debezium
+    Cdc(cdc::Args),
+    /// Throughput with state of ten times the memory, beside Flink or another binary
+    Rocksdb(rocksdb::Args),
+    /// Checkpoint durations of jobs that write to a slow table
+    BackPressure(back_pressure::Args),
+    /// Throughput of a shuffle with and without TLS
+    Tls(tls::Args),
+    /// The gaps that failures cause, beside Flink and etcd
+    Failover(failover::Args),
+    /// The output gap of a killed worker over the size of state, beside Flink or another binary
+    Recovery(state::Args),
+    /// The output gaps of rescales, updates and savepoints, beside Flink or another binary
+    Rescale(state::Args),
+    /// Memory, CPU time and bytes written of checkpoints with many keys
+    Checkpoints(state::checkpoints::Args),
+    /// Commits per second, beside etcd
+    Raft(raft::Args),
+    /// False elections on a busy machine
+    Elections(raft::elections::Args),
+    /// Requests, memory and a killed leader, beside ZooKeeper
+    Zookeeper(zookeeper::Args),
+    /// Flink's failover on ZooKeeper, on the coordinators, and behind the ZooKeeper gateway
+    FlinkHa(zookeeper::flink::Args),
+    /// The first build, and the time from an edit to its unit test's result
+    Build(build_time::Args),
+    /// Rewrite the tables, figures and charts of the README and the manual from docs/data
+    Report(report::Args),
+}
+
+fn main() -> Result<()> {
+    let Args { benchmark, common } = Args::parse();
+    match benchmark {
+        Benchmark::Nexmark(args) => Bench::measure(common, &args, nexmark::measure),
+        Benchmark::Kafka(args) => Bench::measure(common, &args, kafka::measure),
+        Benchmark::Cdc(args) => Bench::measure(common, &args, cdc::measure),
+        Benchmark::Rocksdb(args) => Bench::measure(common, &args, rocksdb::measure),
+        Benchmark::BackPressure(args) => Bench::measure(common, &args, back_pressure::measure),
+        Benchmark::Tls(args) => Bench::measure(common, &args, tls::measure),
+        Benchmark::Failover(args) => Bench::measure(common, &args, failover::measure),
+        Benchmark::Recovery(args) => Bench::measure(common, &args, state::measure_recovery),
+        Benchmark::Rescale(args) => Bench::measure(common, &args, state::rescale::measure),
+        Benchmark::Checkpoints(args) => Bench::measure(common, &args, state::checkpoints::measure),
+        Benchmark::Raft(args) => Bench::measure(common, &args, raft::measure),
+        Benchmark::Elections(args) => Bench::measure(common, &args, raft::elections::measure),
+        Benchmark::Zookeeper(args) => Bench::measure(common, &args, zookeeper::measure),
+        Benchmark::FlinkHa(args) => Bench::measure(common, &args, zookeeper::flink::measure),
+        Benchmark::Build(args) => Bench::new(common)?.record(|bench| build_time::measure(bench, &args)),
+        Benchmark::Report(args) => report::update(&args),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_arguments_are_consistent() {
+        <super::Args as clap::CommandFactory>::command().debug_assert();
+    }
+}

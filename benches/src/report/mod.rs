@@ -1,0 +1,126 @@
+//! Rewrites the marked regions of the README and the manual from the stored runs.
+//!
+//! A region is `<!-- bench KIND RUN; OPTION; … -->`, the generated text, and `<!-- /bench -->`. `RUN` names
+//! `docs/data/RUN.json`, and [`View::parse`] has the options.
+//!
+//! | Kind | Text |
+//! |---|---|
+//! | `table` | A table |
+//! | `figure` | One median, or one ratio, for use inside a sentence |
+//! | `chart` | The image `docs/data/RUN.svg`, with every sample of one measure |
+//! | `source` | A sentence with the date, the machine and the versions |
+
+mod chart;
+pub mod view;
+
+use crate::run::Run;
+use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use view::View;
+
+const BEGIN: &str = "<!-- bench ";
+const END: &str = "<!-- /bench -->";
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Change nothing, and fail if a page is out of date
+    #[arg(long)]
+    check: bool,
+    /// The repository
+    #[arg(long, default_value = ".")]
+    root: PathBuf,
+}
+
+pub fn update(args: &Args) -> Result<()> {
+    let mut pages = vec![PathBuf::from("README.md")];
+    find_pages(&args.root, Path::new("docs"), &mut pages).context("cannot read docs/; set --root")?;
+    let mut files = BTreeMap::new();
+    for page in pages {
+        generate(&args.root, &page, &mut files).with_context(|| page.display().to_string())?;
+    }
+    for (path, text) in files {
+        if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
+            ensure!(
+                !args.check,
+                "{} is out of date: run `bench report`",
+                path.display()
+            );
+            std::fs::write(&path, text)?;
+            println!("wrote {}", path.display());
+        }
+    }
+    Ok(())
+}
+
+fn find_pages(root: &Path, folder: &Path, pages: &mut Vec<PathBuf>) -> Result<()> {
+    for entry in std::fs::read_dir(root.join(folder))? {
+        let path = folder.join(entry?.file_name());
+        if root.join(&path).is_dir() {
+            find_pages(root, &path, pages)?;
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path);
+        }
+    }
+    Ok(())
+}
+
+/// Adds the text that a page and its charts should have to `files`.
+fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> Result<()> {
+    let data = root.join("docs/data");
+    let link = match page.strip_prefix("docs") {
+        Ok(inside) => "../".repeat(inside.iter().count() - 1) + "data",
+        Err(_) => "docs/data".to_owned(),
+    };
+    let text = rewrite(&std::fs::read_to_string(root.join(page))?, |marker| {
+        let (head, options) = marker.split_once(';').unwrap_or((marker, ""));
+        let (kind, name) = head.split_once(' ').context("expected a kind and a run")?;
+        let run = Run::read(&data.join(format!("{name}.json")))?;
+        let view = View::parse(&run, options)?;
+        let block = match kind {
+            "figure" => return view.figure(),
+            "table" => view.table(),
+            "source" => format!("{} ([samples]({link}/{name}.json)).", view::source(&run)),
+            "chart" => {
+                files.insert(data.join(format!("{name}.svg")), chart::draw(&view)?);
+                format!("![{}: every sample]({link}/{name}.svg)", view.measures[0])
+            }
+            _ => bail!("unknown kind '{kind}'"),
+        };
+        Ok(format!("\n\n{block}\n\n"))
+    })?;
+    files.insert(root.join(page), text);
+    Ok(())
+}
+
+fn rewrite(page: &str, mut render: impl FnMut(&str) -> Result<String>) -> Result<String> {
+    let mut parts = page.split(BEGIN);
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (region, after) = part.split_once(END).context("a region has no end")?;
+        let (marker, _) = region.split_once(" -->").context("a marker has no end")?;
+        let generated = render(marker).with_context(|| format!("the region '{marker}'"))?;
+        text += &format!("{BEGIN}{marker} -->{generated}{END}{after}");
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pages_show_the_stored_runs() -> Result<()> {
+        let root = test_kit::binary::workspace();
+        update(&Args { check: true, root })
+    }
+
+    #[test]
+    fn only_regions_are_rewritten() -> Result<()> {
+        let render = |marker: &str| Ok(marker.to_uppercase());
+        let page = rewrite("a <!-- bench x -->old<!-- /bench --> b", render)?;
+        assert_eq!(page, "a <!-- bench x -->X<!-- /bench --> b");
+        assert!(rewrite("<!-- bench x --> prose <!-- bench y --><!-- /bench -->", render).is_err());
+        Ok(())
+    }
+}
