@@ -9,6 +9,7 @@
 //! | `figure` | One median, or one ratio, for use inside a sentence |
 //! | `chart` | The image `docs/data/RUN.svg`, with every sample of one measure |
 //! | `source` | A sentence with the date, the machine and the versions |
+//! | `results` | A table with its source, or a sentence that no run is stored |
 
 mod chart;
 pub mod view;
@@ -75,12 +76,16 @@ fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
     let text = rewrite(&std::fs::read_to_string(root.join(page))?, |marker| {
         let (head, options) = marker.split_once(';').unwrap_or((marker, ""));
         let (kind, name) = head.split_once(' ').context("expected a kind and a run")?;
-        let run = Run::read(&data.join(format!("{name}.json")))?;
+let path = data.join(format!("{name}.json"));
+if kind == "results" && !path.exists() { return Ok("\n\nNo run of this benchmark is stored.\n\n".to_owned()); }
+let run = Run::read(&path)?;
+let source = format!("{} ([samples]({link}/{name}.json)).", view::source(&run));
         let view = View::parse(&run, options)?;
         let block = match kind {
             "figure" => return view.figure(),
             "table" => view.table(),
-            "source" => format!("{} ([samples]({link}/{name}.json)).", view::source(&run)),
+            "source" => source,
+"results" => format!("{}\n\n{source}", view.table()),
             "chart" => {
                 files.insert(data.join(format!("{name}.svg")), chart::draw(&view)?);
                 format!("![{}: every sample]({link}/{name}.svg)", view.measures[0])
