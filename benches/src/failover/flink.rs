@@ -199,6 +199,7 @@ impl WatchedJob {
         let after = self.wait_tasks(if case == "blip" { &[] } else { &before })?;
         let running = self.since.now();
         let caught_up = wait::until("output that has caught up", JVM_DEADLINE, || {
+            sleep(SECOND / 4);
             Ok(self.watch.with(|seen| {
                 rows::first_output(seen.emissions.rows(), PARALLELISM, running)?;
                 rows::caught_up(seen.emissions.rows(), at)

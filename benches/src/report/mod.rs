@@ -76,16 +76,18 @@ fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
     let text = rewrite(&std::fs::read_to_string(root.join(page))?, |marker| {
         let (head, options) = marker.split_once(';').unwrap_or((marker, ""));
         let (kind, name) = head.split_once(' ').context("expected a kind and a run")?;
-let path = data.join(format!("{name}.json"));
-if kind == "results" && !path.exists() { return Ok("\n\nNo run of this benchmark is stored.\n\n".to_owned()); }
-let run = Run::read(&path)?;
-let source = format!("{} ([samples]({link}/{name}.json)).", view::source(&run));
+        let path = data.join(format!("{name}.json"));
+        if kind == "results" && !path.exists() {
+            return Ok("\n\nNo run of this benchmark is stored.\n\n".to_owned());
+        }
+        let run = Run::read(&path)?;
+        let source = format!("{} ([samples]({link}/{name}.json)).", view::source(&run));
         let view = View::parse(&run, options)?;
         let block = match kind {
             "figure" => return view.figure(),
             "table" => view.table(),
             "source" => source,
-"results" => format!("{}\n\n{source}", view.table()),
+            "results" => format!("{}\n\n{source}", view.table()),
             "chart" => {
                 files.insert(data.join(format!("{name}.svg")), chart::draw(&view)?);
                 format!("![{}: every sample]({link}/{name}.svg)", view.measures[0])

@@ -1,0 +1,44 @@
+# shellcheck shell=bash
+# The benchmark program works, at the smallest sizes. Nothing here judges a time.
+export FLINK_JARS="$tools/zookeeper/flink/deps/lib" HOLDFAST_KAFKA_LIBS="$tools/kafka/libs"
+
+# measure BENCHMARK OPTION...
+measure() {
+    step "bench: $1" "$bench" "$@" --binary "$holdfast" --rounds 1 --work "$results/work" --store "$results/docs/data/$1.json"
+}
+
+# A run that was just stored reaches a page.
+report() {
+    echo '<!-- bench table nexmark; ratio --><!-- /bench -->' >"$results/README.md"
+    ! "$bench" report --root "$results" --check && "$bench" report --root "$results" &&
+        grep -E '^\| Geometric mean( \| [0-9,.]+){3} \|$' "$results/README.md"
+}
+
+install_peers() {
+    install_java && install_kafka && install_packages zookeeper etcd-server postgresql mariadb-server &&
+        install_python "$results/python" pip && PATH="$results/python/bin:$PATH" .ci/flink "$tools/zookeeper"
+}
+
+slice() {
+    mkdir -p "$results/docs/data"
+    measure nexmark --baseline "$holdfast" --events 5000 --only q0,q17 && step "bench: report" report
+}
+
+soak() {
+    slice
+    step "bench: peers" install_peers || return
+    measure nexmark --events 5000
+    measure kafka --rows 10000 --warm-up 0 --seconds 1
+    measure cdc --rows 20000
+    measure rocksdb --state-mb 100
+    measure back-pressure
+    measure tls --rows 100000
+    measure failover --systems holdfast,flink-tuned,etcd
+    measure recovery --sizes-mb 1
+    measure rescale --sizes-mb 1
+    measure checkpoints --state-mb 1
+    measure raft --seconds 1 --clients 2
+    measure elections --seconds 1 --hogs 1
+    measure zookeeper --seconds 1
+    measure flink-ha --quorums gateway
+}
