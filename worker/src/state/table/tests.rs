@@ -6,7 +6,7 @@ use crate::keys::canonical::KeyBatch;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::retained::{RetainedState, StateOwner};
 use crate::state::table::{StateTable, StateValue};
-use crate::state::{KeyedCapture, RestoredState, StateBackend, StateError, StoredTable};
+use crate::state::{KeyedCapture, KeyedState, RestoredState, StateBackend, StateError, StoredTable};
 use crate::testing::objects::InMemoryObjects;
 use crate::testing::spill::InMemoryStoreFactory;
 use holdfast_common::CheckpointId;
