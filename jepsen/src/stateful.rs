@@ -13,6 +13,7 @@ use crate::workload::STATEFUL;
 use anyhow::{Result, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::{Args, value_parser};
+use holdfast_common::inject::bugs;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -80,6 +81,10 @@ impl Campaign {
             self.operations.add_to(&mut plan);
             plan.environment
                 .extend(self.bug.clone().map(|bug| ("HOLDFAST_BUG".to_owned(), bug)));
+            if self.bug.as_deref() == Some(bugs::STATE_LOST_ON_RESTORE) {
+                // The bug is in the restore of small state.
+                plan.swarm.inline_threshold_kb = None;
+            }
             let outcome = runner.run(&plan)?;
             print_outcome(&outcome);
             if self.bug.is_some() {

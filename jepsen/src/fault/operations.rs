@@ -8,6 +8,7 @@ use crate::check::operations::{COMPLETED, FAILED, OPERATIONS, REFUSED, STUCK, wa
 use crate::context::EndlessJob;
 use crate::history::Event;
 use crate::http::{HttpRequest, send_blocking};
+use crate::model::queries::Query;
 use crate::plan::operations::Operation;
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -286,7 +287,9 @@ impl Operator<'_> {
         self.set("to", to);
         if status == COMPLETED {
             let now = self.parallelism()?;
-            self.set("as_told", now == to);
+            // A sort runs in one subtask at any parallelism, and so do its source and its sink.
+            let is_sort = self.event.text("name") == Some(Query::Sort.name());
+            self.set("as_told", now == if is_sort { 1 } else { to });
         }
         Ok(status)
     }

@@ -399,12 +399,8 @@ impl Stage<'_> {
             .plan
             .steps
             .chunk_by(|a, b| a.at_ms / ROUND_MS == b.at_ms / ROUND_MS);
-        let is_stateful = self
-            .plan
-            .workloads
-            .iter()
-            .any(|name| workload::STATEFUL.contains(&name.as_str()));
-        let misses_step = is_stateful && StateSteps.check(&history).verdict != Verdict::Valid;
+        let has_runs = self.plan.swarm.inline_threshold_kb.is_some();
+        let misses_step = has_runs && StateSteps.check(&history).verdict != Verdict::Valid;
         Ok(recovered < rounds.count() && (recovered < ROUNDS_MIN || misses_step))
     }
 

@@ -129,9 +129,13 @@ impl Running {
             && let Ok(line) = timeout_at(deadline, consumer.next()).await
         {
             let line = line?;
-            if let Some(Record::Output { f, .. }) = Record::read(&line)
-                && missing.remove(&f)
-            {
+            let is_due = match Record::read(&line) {
+                Some(Record::Output { f, .. }) => missing.remove(&f),
+                // A slow consumer may read all input before any output.
+                Some(Record::Input { n }) => n < due,
+                None => false,
+            };
+            if is_due {
                 deadline = Instant::now() + DRAINED;
             }
             lines.push(line);
