@@ -124,7 +124,8 @@ impl Running {
             .consumer(&["--include", &topics, "--from-beginning"], &log(context))?;
         let mut missing: BTreeSet<u64> = kafka::due_results(due).collect();
         let mut lines = Vec::new();
-        let mut deadline = Instant::now() + DRAINED;
+        // The first line also waits for the consumer to start and to join its group.
+        let mut deadline = Instant::now() + 2 * DRAINED;
         while !missing.is_empty()
             && let Ok(line) = timeout_at(deadline, consumer.next()).await
         {
