@@ -12,8 +12,7 @@ prepare_faults() {
 
 # The servers of the workloads `kafka` and `debezium`.
 prepare_fault_servers() {
-    install_java && install_packages postgresql &&
-        install_kafka
+    install_kafka && install_packages postgresql
 }
 
 # isolated COMMAND... : as root, runs it with its own ports and mounts. A mount namespace of another suite would otherwise keep
