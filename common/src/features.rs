@@ -121,6 +121,9 @@ pub const UPSERT_RETRACTIONS: u32 = 3;
 /// From this level on new jobs keep source rows and lookup results in state where a retraction could otherwise miss its row.
 pub const EXACT_RETRACTIONS: u32 = 3;
 
+/// From this level on a `CAST` that rounds to a `DECIMAL` of 38 digits does not keep an upsert key.
+pub const ROUNDED_KEYS: u32 = 4;
+
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;
 

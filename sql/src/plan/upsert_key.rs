@@ -179,7 +179,14 @@ pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_
             function.text == "STRING" && (is_exact(&from) || from == DataType::Date32)
         }
         ("CAST", Ok(from), to) => {
-            is_exact(&from) && is_exact(to) && types::common(&from, to, level).as_ref() == Some(to)
+            let (Some((_, from_scale)), Some((_, to_scale))) =
+                (types::as_decimal(&from), types::as_decimal(to))
+            else {
+                return false;
+            };
+            // The common type gives up digits after the point where it would have more than 38.
+            let rounds = to_scale < from_scale && level.reached(holdfast_common::features::ROUNDED_KEYS);
+            !rounds && types::common(&from, to, level).as_ref() == Some(to)
         }
         _ => false,
     }
