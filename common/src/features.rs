@@ -32,6 +32,7 @@
 //! | 3 | scripts have the catalogs `iceberg` and `jdbc` ([`EXTERNAL_CATALOGS`]) |
 //! | 3 | the log has SQL catalogs ([`PERSISTENT_CATALOGS`]) |
 //! | 4 | manifests name version 0.4 ([`manifest_version`]) |
+//! | 4 | a rounding `CAST` keeps no upsert key ([`ROUNDED_KEYS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 4;
