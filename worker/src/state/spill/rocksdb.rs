@@ -141,11 +141,11 @@ impl RocksResources {
 }
 
 /// Opens one RocksDB database for each state table.
-pub(super) struct RocksStoreFactory(Arc<RocksResources>);
+pub(in crate::state) struct RocksStoreFactory(Arc<RocksResources>);
 
 impl RocksStoreFactory {
     /// Joins the attempts that run with the same settings, which in a worker are all. The cache ends with the last one.
-    pub(super) fn of(settings: &Configuration) -> Result<Self, StateError> {
+    pub(in crate::state) fn of(settings: &Configuration) -> Result<Self, StateError> {
         static IN_USE: Mutex<Vec<Weak<RocksResources>>> = Mutex::new(Vec::new());
         let budget = RocksBudget::read(settings)?;
         // A worker beside this one may have died, and this attempt replaces its tasks.
