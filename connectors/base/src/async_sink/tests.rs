@@ -13,7 +13,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::oneshot;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A reply has a character for each item: `.` written, `~` retriable, `x` bad row, `T` bad table. After `>` the flusher reads ahead.
+/// A reply has a character for each item: `.` written, `~` retriable, `x` bad row, `T` bad table.
+/// After `>` the flusher reads ahead.
 type Reply = oneshot::Sender<&'static str>;
 
 struct TestTable(Sender<(Vec<u64>, Reply)>);
