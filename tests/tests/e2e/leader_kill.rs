@@ -19,6 +19,8 @@ fn leader_kill_touches_no_task_and_no_row() {
     with_cluster("leader-kill", Options::relaxed(), |cluster| {
         let mut spec = Numbers::lasting(40, &cluster.home().join("out"));
         spec.printed = true;
+        // The job must outlast the kills on a busy machine too.
+        spec.rate = 12_000;
         let running = Running::start_spec(cluster, spec)?;
         let pulse = Pulse::start(cluster.worker_logs()?);
         let mut probe = Probe::start(cluster.rest(), Kind::Write, Duration::from_millis(10));

@@ -66,7 +66,11 @@ fn a_first_start_names_the_missing_coordinator() {
 
 #[test]
 fn top_and_json_logs_show_a_job_and_an_orderly_stop_logs_no_warning() {
-    let options = Options::sized(3, 2).slots(1).set("env.log.format", "json");
+    // Alone, because a process that is starved of CPU time warns of it.
+    let options = Options {
+        workers: 2,
+        ..Options::default().slots(1).set("env.log.format", "json")
+    };
     with_cluster("top-and-logs", options, |cluster| {
         let job = cluster.submit_running(JOB)?;
         cluster.wait_checkpoints(&job, 2)?;

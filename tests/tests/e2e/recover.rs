@@ -22,10 +22,11 @@ fn small() -> Options {
     Options::sized(1, 2)
 }
 
+/// A light job. It must outlast its faults on a busy machine too.
 fn numbers(cluster: &Cluster, name: &str, seconds: u64) -> Numbers {
     Numbers {
-        rows: seconds * 2_000,
-        rate: 2_000,
+        rows: seconds * 1_000,
+        rate: 1_000,
         ..Numbers::lasting(seconds, &cluster.out(name))
     }
 }
@@ -115,7 +116,7 @@ fn all_disks_are_lost_twice_under_load() {
         let cancelled = cluster.submit_running(&numbers(cluster, "cancelled", 1_000).sql())?;
         cluster.cancel(&cancelled)?;
         cluster.wait_state(&cancelled, "CANCELED", SOON)?;
-        let running = Running::start_spec(cluster, numbers(cluster, "lives", 10))?;
+        let running = Running::start_spec(cluster, numbers(cluster, "lives", 40))?;
         cluster
             .cli(&["recover"])?
             .expect_code(1)?
@@ -171,7 +172,7 @@ fn all_disks_are_lost_twice_under_load() {
 #[test]
 fn a_masked_script_is_asked_for() {
     with_cluster("recover-masked", small(), |cluster| {
-        let (spec, plain) = (numbers(cluster, "secret", 4), numbers(cluster, "plain", 4));
+        let (spec, plain) = (numbers(cluster, "secret", 15), numbers(cluster, "plain", 15));
         let (id, plain_id) = (
             cluster.submit(&with_secret(&spec))?,
             cluster.submit(&plain.sql())?,
@@ -219,7 +220,7 @@ fn a_masked_script_is_asked_for() {
 fn a_surviving_minority_has_the_secrets() {
     let options = Options::sized(3, 2).no_restart();
     with_cluster("recover-minority", options, |cluster| {
-        let spec = numbers(cluster, "secret", 6);
+        let spec = numbers(cluster, "secret", 20);
         let id = cluster.submit_running(&with_secret(&spec))?;
         cluster.wait_checkpoints(&id, 2)?;
         // The survivor is behind: it knows neither the last checkpoints nor the last job.
@@ -230,7 +231,7 @@ fn a_surviving_minority_has_the_secrets() {
             .cli(&["recover", "--from-disk", &in_use])?
             .expect_code(2)?;
         cluster.kill_9(&survivor)?;
-        let later = numbers(cluster, "later", 4);
+        let later = numbers(cluster, "later", 15);
         let later_id = cluster.submit_running(&later.sql())?;
         cluster.wait_checkpoints(&later_id, 1)?;
         let before = cluster.checkpoints(&id)?.latest;
@@ -250,7 +251,7 @@ fn a_surviving_minority_has_the_secrets() {
 #[test]
 fn a_survivor_serves_without_records() {
     with_cluster("recover-unrecorded", small(), |cluster| {
-        let running = Running::start_spec(cluster, numbers(cluster, "lives", 4))?;
+        let running = Running::start_spec(cluster, numbers(cluster, "lives", 15))?;
         let disk = lose_disks(cluster)?.join("coordinator-1").display().to_string();
         let record = records_of(cluster, &running.id).pop().context("no record")?;
         std::fs::write(&record, b"damaged")?;
@@ -321,7 +322,7 @@ fn an_old_cluster_that_returns_neither_commits_nor_deletes() {
     }
     .no_restart();
     with_cluster("recover-returns", options, |cluster| {
-        let running = Running::start_spec(cluster, numbers(cluster, "lives", 14))?;
+        let running = Running::start_spec(cluster, numbers(cluster, "lives", 30))?;
         let (old, worker) = (cluster.leader()?, running.busy_worker(cluster)?);
         let restart = cluster.command_line(&old)?;
         // Its worker runs on throughout.
@@ -362,7 +363,7 @@ fn an_old_cluster_that_returns_neither_commits_nor_deletes() {
 #[test]
 fn workers_of_the_old_cluster_join_the_new_one() {
     with_cluster("recover-workers", small().no_restart(), |cluster| {
-        let running = Running::start_spec(cluster, numbers(cluster, "lives", 6))?;
+        let running = Running::start_spec(cluster, numbers(cluster, "lives", 20))?;
         let old = cluster.leader()?;
         let command_line = cluster.command_line(&old)?;
         cluster.kill_9(&old)?;
@@ -377,7 +378,10 @@ fn workers_of_the_old_cluster_join_the_new_one() {
 #[test]
 fn updated_and_stopped_jobs_come_back_as_they_were() {
     with_cluster("recover-operations", small(), |cluster| {
-        let (stopped_spec, spec) = (numbers(cluster, "stopped", 1_000), numbers(cluster, "updated", 6));
+        let (stopped_spec, spec) = (
+            numbers(cluster, "stopped", 1_000),
+            numbers(cluster, "updated", 20),
+        );
         let stopped = cluster.submit_running(&stopped_spec.sql())?;
         let target = serde_json::json!({ "targetDirectory": cluster.home().join("savepoints") });
         let post = |cluster: &Cluster, path: String, body: String| {
@@ -432,7 +436,7 @@ fn kafka_has_every_row_once_after_a_recovery() {
         let kafka = test_kit::kafka::Kafka::shared()?;
         let topic = kafka.unique("recovered");
         let id = cluster.submit_running(&format!(
-            "{OFTEN} {} CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000',
+            "{OFTEN} {} CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '400',
                'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{ROWS}');
              INSERT INTO a SELECT id FROM n;",
             table(&kafka.broker, "a (id BIGINT)", &topic, EXACT)

@@ -16,6 +16,8 @@ fn s3_holds_snapshots_and_output_through_a_workers_death_and_a_recovery() -> Res
     let bucket = Bucket::new()?;
     let mut cluster = Cluster::start("s3", bucket.as_storage(Options::relaxed()))?;
     let mut local = Numbers::lasting(20, &cluster.home().join("out"));
+    // The job must outlast its faults on a busy machine too.
+    local.rate /= 3;
     local.checkpoint = Duration::from_millis(500);
     let remote = Numbers {
         raw: PathBuf::from(format!("s3://{}/raw", bucket.name)),

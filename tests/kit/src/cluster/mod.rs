@@ -555,6 +555,10 @@ impl Drop for Cluster {
             self.keep_and_report();
             return;
         }
+        // For a test that fails by returning an error. The output of one that passes is not shown.
+        if self.options.relaxed && self.home.is_some() {
+            self.report();
+        }
         if let Err(error) = self.kill_all() {
             println!("==== {}: {error:#}", self.name);
         }
