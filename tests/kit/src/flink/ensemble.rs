@@ -6,11 +6,12 @@ use crate::cluster::Cluster;
 use crate::daemon::Daemon;
 use crate::process::Process;
 use crate::wait::{self, SOON};
+use crate::zookeeper::client::ZooKeeperClient;
 use anyhow::{Context, Result, ensure};
 use holdfast_local::links::{ClusterLinks, LinkCut, RelayClient};
 use holdfast_local::ports::PortLocks;
 use nix::sys::signal::Signal;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Command;
 
 /// What happens to one coordinator.
@@ -96,7 +97,7 @@ impl GatewayProcess {
     /// Starts a gateway before a cluster's coordinators. It reaches them through the cluster's relays, if there are any.
     ///
     /// # Errors
-    /// If it does not open its port.
+    /// If it grants no session.
     pub fn start(cluster: &Cluster) -> Result<Self> {
         let relayed = links(cluster)?.map(|links| links.for_clients()).transpose()?;
         let mut peers = Vec::new();
@@ -119,9 +120,10 @@ impl GatewayProcess {
             .arg(format!("high-availability.raft.peers={}", peers.join(",")));
         let mut process = Daemon::start(command, cluster.home().join("gateway.log"))?;
         let address = format!("127.0.0.1:{port}");
-        wait::until_true("the gateway's port", SOON, || {
+        wait::until_true("a session at the gateway", SOON, || {
             ensure!(process.is_running(), "the gateway has exited");
-            Ok(TcpStream::connect(&address).is_ok())
+            // It closes the connections that come before it has the leader's tree.
+            ZooKeeperClient::connect(&address)?.close().map(|()| true)
         })
         .inspect_err(|_| process.report())?;
         Ok(Self {
