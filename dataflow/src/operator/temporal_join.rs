@@ -116,9 +116,7 @@ impl OperatorProperties for TemporalJoinSpec {
 
     fn semantics(&self) -> Semantics<'_> {
         Semantics {
-            event_time: EventTimeRole::CleansUp {
-                watermark_delay_ms: 0,
-            },
+            event_time: EventTimeRole::OrdersRows,
             changelog: ChangelogRole::JoinsVersions,
             depends_on: DependsOn::Rows,
             reuse: StateReuse::Unjoined(self.condition.as_ref()),
