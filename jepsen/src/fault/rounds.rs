@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const LOOK: Duration = Duration::from_millis(25);
-const ANSWER: Duration = Duration::from_millis(300);
+const ANSWER: Duration = Duration::from_secs(2);
 /// For the first rows to pass through tools that have only just started.
 const FIRST_ROWS: Duration = Duration::from_secs(60);
 

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct Mutant {
     /// As in [`inject::bugs`].
     pub bug: &'static str,
-    /// A seed that has caught it. The search starts there, and goes on if the product has changed what the seed does.
+    /// Where the search starts. Set it to the seed that `--mutants` reports, if the search takes long.
     pub seed: u64,
     /// As in [`super::core::INVARIANTS`], or in [`super::full::logs::INVARIANTS`], or [`KEYED_RESULTS`], or the name
     /// of a checker of the ZooKeeper workload.

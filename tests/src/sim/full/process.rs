@@ -150,7 +150,6 @@ pub fn child_main() -> bool {
         eprintln!("seed {seed}: {error}");
         return true;
     }
-    std::thread::spawn(move || watch_time(seed));
     // Hash keys are seeded once per thread, and this thread has already seeded them.
     let lived = std::thread::spawn(move || in_own_dir(seed, &options)).join();
     match lived {
@@ -213,6 +212,8 @@ fn in_own_dir(seed: u64, options: &Options) -> Result<Outcome, String> {
     std::fs::create_dir_all(&root).map_err(|e| io("the directory of simulations", e))?;
     let lock_path = root.join(format!("seed-{seed}.lock"));
     let _lock = lock(&lock_path).map_err(|e| io("the seed's lock", e))?;
+    // Only now, because the wait for the lock is no loop in the product.
+    std::thread::spawn(move || watch_time(seed));
     let dir = root.join(format!("seed-{seed}"));
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).map_err(|e| io("the seed's directory", e))?;
