@@ -121,6 +121,11 @@ impl Probe {
     pub fn check_writes(&self, rest: &Rest) -> Result<usize> {
         ensure!(self.kind == Kind::Write, "only a probe of writes can be checked");
         let acknowledged = self.successes();
+        ensure!(
+            !acknowledged.is_empty(),
+            "no write was acknowledged: {:?}",
+            self.errors()
+        );
         let mut lost = Vec::new();
         for sample in &acknowledged {
             let key = format!("{}-{}", self.prefix, sample.number);

@@ -58,9 +58,11 @@ fn a_full_coordinators_disk_loses_nothing_that_was_acknowledged() -> Result<()> 
         disks.push(disk);
     }
     cluster.up()?;
-    let running = Running::start(&cluster, 30)?;
+    let running = Running::start(&cluster, 60)?;
     let mut probe = Probe::start(cluster.rest(), Kind::Write, Duration::from_millis(10));
-    sleep(Duration::from_secs(1));
+    wait::until_true("an acknowledged write", SOON, || {
+        Ok(!probe.successes().is_empty())
+    })?;
     // One full disk: the other two go on.
     disks[0].fill()?;
     sleep(Duration::from_secs(2));
