@@ -82,12 +82,12 @@ fn a_full_coordinators_disk_loses_nothing_that_was_acknowledged() -> Result<()> 
     }
     // Those that have ended are started again all the time; now they stay.
     cluster.wait_healthy()?;
+    cluster.wait_running(&running.id)?;
+    cluster.wait_checkpoints(&running.id, 2)?;
     println!(
         "    {} acknowledged writes are all there",
         probe.check_writes(cluster.rest())?
     );
-    cluster.wait_running(&running.id)?;
-    cluster.wait_checkpoints(&running.id, 2)?;
     running.finish(&cluster)?;
     cluster.down()?;
     Ok(())
