@@ -90,7 +90,7 @@ with_deployment_tools() {
 }
 
 install_java() {
-    command -v javac >/dev/null && command -v mvn >/dev/null || install_packages default-jdk-headless maven
+    { command -v javac && command -v mvn; } >/dev/null || install_packages default-jdk-headless maven
 }
 
 # Kafka's broker and tools, in $tools/kafka/libs.
