@@ -38,13 +38,13 @@ const FULL_SEEDS: u64 = 50;
 /// Every bug of the state machine, the leader, the worker's command fencing, the aligner and the sink operator. The others
 /// are in parts that the core simulator replaces: consensus, sources, windows, the exchange and the file sink.
 pub const MUTANTS: &[Mutant] = &[
-    mutant("no-dedup", 0, &["request-is-applied-once"]),
+    mutant("no-dedup", 1, &["request-is-applied-once"]),
     mutant(
         "dedup-not-in-snapshot",
-        0,
+        3,
         &["copies-are-equal", "request-is-applied-once"],
     ),
-    mutant("cas-ignores-version", 0, &["kv-follows-the-log"]),
+    mutant("cas-ignores-version", 1, &["kv-follows-the-log"]),
     mutant(
         "complete-before-all-acks",
         0,
@@ -53,14 +53,14 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("commit-before-entry", 0, &["commit-after-entry"]),
     mutant(
         "no-commit-replay",
-        0,
+        41,
         &["commit-done-is-visible", "output-is-a-prefix"],
     ),
     mutant("commit-after-start", 0, &["deployed-after-recovery"]),
-    mutant("stale-abort", 0, &["newest-is-never-lost"]),
+    mutant("stale-abort", 1, &["newest-is-never-lost"]),
     mutant("collect-by-age", 0, &["objects-are-kept"]),
-    mutant("delete-on-step-down", 0, &["objects-are-kept"]),
-    mutant("restart-on-leader-change", 0, &["leader-change-restarts-nothing"]),
+    mutant("delete-on-step-down", 1, &["objects-are-kept"]),
+    mutant("restart-on-leader-change", 1, &["leader-change-restarts-nothing"]),
     mutant(
         "two-attempts",
         0,
@@ -68,19 +68,19 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "resurrect-cancelled",
-        0,
+        16,
         &["machine", "cancelled-stays-cancelled"],
     ),
-    mutant("submit-twice", 0, &["machine", "submit-is-idempotent"]),
+    mutant("submit-twice", 1, &["machine", "submit-is-idempotent"]),
     mutant("wrong-checkpoint", 0, &["no-row-twice", "output-is-a-prefix"]),
     mutant(
         "skip-alignment",
-        0,
+        28,
         &["streams-have-no-gaps", "no-row-twice", "output-is-a-prefix"],
     ),
     mutant(
         "stale-attempt-accepted",
-        0,
+        64,
         &[
             "no-older-attempt-is-obeyed",
             "no-older-leader-is-obeyed",
@@ -89,7 +89,7 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "pending-dropped",
-        0,
+        1,
         &["output-is-a-prefix", "commit-done-is-visible"],
     ),
 ];
@@ -100,17 +100,17 @@ pub const MUTANTS: &[Mutant] = &[
 pub const FULL_MUTANTS: &[Mutant] = &[
     mutant("ack-before-fsync", 0, &["committed-is-durable"]),
     mutant("vote-not-saved", 0, &["leaders-have-durable-votes"]),
-    mutant("fsync-error-ignored", 0, &["committed-is-durable"]),
-    mutant("lazy-lookup-misses", 0, &[KEYED_RESULTS]),
+    mutant("fsync-error-ignored", 12, &["committed-is-durable"]),
+    mutant("lazy-lookup-misses", 5, &[KEYED_RESULTS]),
     mutant("compaction-loses-key", 0, &[KEYED_RESULTS]),
 ];
 
 /// Bugs of ZooKeeper's protocol, one for each checker of its workload.
 pub const ZOOKEEPER_MUTANTS: &[Mutant] = &[
-    mutant("zookeeper-repeat-applied", 0, &[LINEARIZABLE.name]),
+    mutant("zookeeper-repeat-applied", 3, &[LINEARIZABLE.name]),
     mutant("zookeeper-write-overtakes-read", 0, &[SESSION_ORDER.name]),
     mutant("zookeeper-reply-before-event", 0, &[WATCHES.name]),
-    mutant("zookeeper-ping-without-leader", 0, &[LOCKS.name]),
+    mutant("zookeeper-ping-without-leader", 9, &[LOCKS.name]),
 ];
 
 /// What came of one bug.
