@@ -10,20 +10,10 @@ FEATURES = ["iceberg", "rocksdb", "sled", "inject"]
 
 
 def crates(*selection: str) -> set[str]:
-    """The third-party crates of a build with their features. Cargo resolves those for build scripts and macros separately."""
-    command = ["cargo", "tree", "--locked", "--charset=ascii", "--format={p} [{f}]", *selection]
-    found = set()
-    host_depth = None
-    for line in subprocess.check_output(command, text=True).splitlines():
-        text = line.lstrip("|`- ").removesuffix(" (*)")
-        depth = line.find(text)
-        if host_depth is not None and depth <= host_depth:
-            host_depth = None
-        if host_depth is None and (text == "[build-dependencies]" or "(proc-macro)" in text):
-            host_depth = depth
-        if " v" in text and " (/" not in text:
-            found.add(text if host_depth is None else f"{text} at build time")
-    return found
+    """The third-party crates of a build, with their features."""
+    command = ["cargo", "tree", "--locked", "--prefix=none", "--format={p} [{f}]", *selection]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    return {line.removesuffix(" (*)") for line in lines if line and " (/" not in line}
 
 
 def main() -> int:
