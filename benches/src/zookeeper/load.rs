@@ -44,7 +44,7 @@ pub fn read(node: usize) -> ClientRequest {
 
 pub fn create_nodes(ensemble: &dyn Ensemble) -> Result<()> {
     let mut client = ZooKeeperClient::connect(&ensemble.client_addresses()?[0])?;
-    let create = |node| CreateRequest::new(&path(node), VALUE.to_vec(), CreateMode::Persistent);
+    let create = |node| CreateRequest::new(path(node), VALUE.to_vec(), CreateMode::Persistent);
     let requests = (0..NODES).map(|node| WriteRequest::Create(create(node)).into());
     drive(&mut client, OUTSTANDING, requests)?;
     client.close()

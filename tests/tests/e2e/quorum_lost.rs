@@ -17,7 +17,7 @@ const OUTAGE: Duration = Duration::from_secs(4);
 
 #[test]
 fn quorum_killed_and_brought_back() {
-    with_cluster("quorum-killed", Options::relaxed().no_restart(), |cluster| {
+    with_cluster("quorum-killed", Options::default().no_restart(), |cluster| {
         let (running, pulse) = start(cluster)?;
         let victims = [cluster.leader()?, cluster.followers()?.remove(0)];
         let mut lines = Vec::new();
@@ -39,7 +39,7 @@ fn quorum_killed_and_brought_back() {
 
 #[test]
 fn quorum_paused_and_resumed() {
-    with_cluster("quorum-paused", Options::relaxed(), |cluster| {
+    with_cluster("quorum-paused", Options::default(), |cluster| {
         let (running, pulse) = start(cluster)?;
         let victims = [cluster.leader()?, cluster.followers()?.remove(0)];
         for victim in &victims {
