@@ -301,7 +301,7 @@ pub fn common(a: &DataType, b: &DataType, level: PlanLevel) -> Option<DataType> 
     common_keeping(a, b, keep)
 }
 
-/// The type in which values of both are compared. It never rounds a DECIMAL, so that one side may not fit: see [`may_overflow`].
+/// The type in which values of both are compared. It never rounds a DECIMAL, so that one side may not fit: see `may_overflow`.
 pub fn compared(a: &DataType, b: &DataType) -> Option<DataType> {
     common_keeping(a, b, OverflowPriority::Scale)
 }

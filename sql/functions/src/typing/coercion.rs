@@ -117,7 +117,7 @@ pub fn saturates(typed: &Typed, to: &DataType, level: PlanLevel) -> bool {
         && typed.as_literal().is_none_or(|value| value.cast_to(to).is_err())
 }
 
-/// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS [NOT] DISTINCT FROM
+/// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS \[NOT\] DISTINCT FROM
 pub fn compare(left: Typed, op: Operator, right: Typed, pos: Pos, level: PlanLevel) -> Result<Typed> {
     let orders = matches!(op, Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq);
     let (left, right) = if orders {
