@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Holdfast with the real systems around it: Kafka, PostgreSQL, MariaDB, MySQL, Redis, OpenSearch, S3, Iceberg's catalogs,
 # Prometheus and Flink's SQL clients. Their own clients judge. They are one suite so that the tests share the servers.
+alone=true
 export RUST_TEST_THREADS=3
 export HOLDFAST_KAFKA_LIBS="$tools/kafka/libs" HOLDFAST_PYTHON="$tools/kafka/python/bin/python"
 export HOLDFAST_S3_SERVER="$tools/moto/bin/moto_server" ICEBERG_LIBS="$tools/iceberg/libs"

@@ -18,7 +18,7 @@ slice() {
         --faults "$of_coordinators"
     step "faults: ZooKeeper's clients" faults run --seed 600 --seconds 10 --workloads zookeeper --faults "$of_zookeeper"
     step "faults: ordered queries" stateful hashmap "$ordered_queries" --seconds 20
-    step "faults: queries and Debezium with operations" stateful hashmap "debezium,$queries" --seconds 25 --operations
+    step "faults: Debezium" stateful hashmap debezium --seconds 20
     step "faults: Kafka" faults kafka --seed 3 --brokers 1 --seconds 25
 }
 

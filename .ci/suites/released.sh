@@ -1,5 +1,7 @@
 # shellcheck shell=bash disable=SC2154
 # What the releases have stored and promised (tests/released), and upgrades of their clusters.
+# The archives run 22 jobs, which need both cores.
+alone=true
 
 export RELEASED_DIR="$tools/released"
 

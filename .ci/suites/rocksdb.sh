@@ -17,7 +17,7 @@ raft_logs() {
 slice() {
     raft_logs 1
     step "rocksdb: queries" stateful rocksdb "$queries" --seconds 20
-    step "rocksdb: ordered queries with operations" stateful rocksdb "$ordered_queries" --seconds 20 --operations
+    step "rocksdb: operations" stateful rocksdb over,temporal-join --seconds 20 --operations
 }
 
 soak() {

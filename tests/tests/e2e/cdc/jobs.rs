@@ -83,6 +83,12 @@ fn the_copy_equals_the_source(product: Product) -> Result<()> {
         cluster.wait_checkpoints(&job, 1).map(drop)
     };
     kill_workers("items_copy")?;
+    // An update needs a checkpoint, and none is taken while `notes`, which has no key, is read. That may not have begun yet.
+    sink.sql("DELETE FROM totals")?;
+    wait::until_true("rows of notes in this attempt", LATER, || {
+        Ok(!sink.sql("SELECT 1 FROM totals")?.is_empty())
+    })?;
+    cluster.wait_checkpoints(&job, 2)?;
     cluster.operate(&job, "updates", &script(&source, &sink, 3))?;
     source.kill_9()?;
     writer.wait()?;
