@@ -1,5 +1,7 @@
 # shellcheck shell=bash
 # Full disks and a loss of power, on file systems that only root may mount.
+# A mount namespace of another suite would keep a file system mounted through the loss of power.
+alone=true
 
 prepare() {
     install_packages e2fsprogs

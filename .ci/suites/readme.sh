@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The README's first command. Its rows are compared with an independent computation.
+# The README's first command, whose rows are compared with an independent computation, and its drill.
 compiles=true
 
 first_command=(cargo run --release -- up --job examples/flights.sql)
@@ -17,8 +17,15 @@ run_first_command() {
     timeout --foreground --kill-after=30 300 "${first_command[@]}" && "$bin/check-flights"
 }
 
+# What users time on their own cluster: nothing may be lost or duplicated, and a leader's death restarts nothing.
+drill() {
+    "$holdfast_release" drill leader --runs 5 --output json | tee "$results/drill.json" &&
+        grep -q '"tasks_restarted": *0\b' "$results/drill.json" &&
+        "$holdfast_release" drill all --runs 1 --report "$results/drill.html" && [ -s "$results/drill.html" ]
+}
+
 slice() {
     unset HOLDFAST_BIN
     step "README: commands" readme_names_the_commands
-    step "README: build" build && step "README: first command" run_first_command
+    step "README: build" build && step "README: first command" run_first_command && step "README: drill" drill
 }
