@@ -40,7 +40,9 @@ on_servers() {
 }
 
 slice() {
-    on_servers cdc_readers_of cdc_copy_equals_postgres iceberg_upserts jdbc_carries jdbc_connections jdbc_loses jdbc_writes \
+    # Alone, because its snapshot advances only while the reader keeps up with the database's writes.
+    step "connectors: a CDC job" ignored_e2e cdc_copy_equals_postgres
+    on_servers cdc_readers_of iceberg_upserts jdbc_carries jdbc_connections jdbc_loses jdbc_writes \
         kafka:: kafka_avro kafka_security opensearch:: prometheus_sees redis:: s3:: flinks_driver
 }
 
