@@ -1,7 +1,9 @@
 //! Repeats a constant for each row. DataFusion's loop takes longer than most kernels, since the profile `release` does not
 //! optimise its crate.
 
-use arrow::array::{ArrayRef, Decimal128Array, Float64Array, Int32Array, Int64Array, UInt32Array};
+use arrow::array::{
+    ArrayRef, Decimal128Array, Float64Array, Int32Array, Int64Array, StringArray, UInt32Array,
+};
 use arrow::compute::take;
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::ColumnarValue;
@@ -18,6 +20,7 @@ pub(super) fn into_array(argument: ColumnarValue, rows: usize) -> Result<ArrayRe
         ScalarValue::Decimal128(Some(value), ..) => {
             Arc::new(Decimal128Array::from(vec![*value; rows]).with_data_type(scalar.data_type()))
         }
+        ScalarValue::Utf8(Some(text)) => Arc::new(StringArray::new_repeated(text, rows)),
         other => take(&other.to_array()?, &UInt32Array::from(vec![0; rows]), None)?,
     })
 }
