@@ -88,7 +88,7 @@ impl TableFeed<'_> {
             if let Some((names, _)) = &self.position.snapshot.last_key
                 && shape.as_ref().is_none_or(|shape| shape.key_names() != *names)
             {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "table '{}': {name} was dropped, or its key was altered, during its snapshot; {START_AGAIN}",
                     self.table.name
                 )));

@@ -1,40 +1,58 @@
 //! Why capturing changes fails.
 
+use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
+
 /// What a user can do when the log no longer has what the job needs.
 pub(super) const START_AGAIN: &str =
     "to take a new snapshot, empty the job's sinks and run the job again without a savepoint";
 
 pub(super) type CdcResult<T> = Result<T, CdcError>;
 
+/// A connector's error whose message does not name the table yet.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(super) enum CdcError {
-    /// Another connection may succeed.
-    #[error("{0}")]
-    Transient(String),
-    /// It fails until the database or the script changes.
-    #[error("{0}")]
-    Permanent(String),
-}
+#[error(transparent)]
+pub(super) struct CdcError(ConnectorError);
 
 impl CdcError {
+    /// Another connection may succeed.
+    pub(super) fn transient(message: String) -> Self {
+        Self(ConnectorError::io(message))
+    }
+
+    /// It fails until the database or the script changes.
+    pub(super) fn permanent(message: String) -> Self {
+        Self(ConnectorError::data(message))
+    }
+
     pub(super) fn malformed(what: &str) -> Self {
-        Self::Permanent(format!("the server sent a malformed {what}"))
+        Self::permanent(format!("the server sent a malformed {what}"))
+    }
+
+    pub(super) fn is_transient(&self) -> bool {
+        self.0.kind == ConnectorErrorKind::Io
+    }
+
+    pub(super) fn about(mut self, subject: &str) -> ConnectorError {
+        self.0.message = format!("{subject}: {self}");
+        self.0
     }
 }
 
 impl From<holdfast_sql_client::Error> for CdcError {
-    fn from(error: holdfast_sql_client::Error) -> Self {
-        match error.kind.is_permanent() {
-            true => Self::Permanent(error.to_string()),
-            false => Self::Transient(error.to_string()),
-        }
+    fn from(cause: holdfast_sql_client::Error) -> Self {
+        let Self(error) = match cause.kind.is_permanent() {
+            true => Self::permanent(cause.to_string()),
+            false => Self::transient(cause.to_string()),
+        };
+        Self(error.caused_by(cause))
     }
 }
 
 /// Adds advice to a permanent error of the server.
-pub(super) fn with_advice(error: holdfast_sql_client::Error, advice: &str) -> CdcError {
-    match error.into() {
-        CdcError::Permanent(text) => CdcError::Permanent(format!("{text}; {advice}")),
-        transient @ CdcError::Transient(_) => transient,
+pub(super) fn with_advice(cause: holdfast_sql_client::Error, advice: &str) -> CdcError {
+    let mut error = CdcError::from(cause);
+    if !error.is_transient() {
+        error.0.message = format!("{error}; {advice}");
     }
+    error
 }

@@ -83,7 +83,7 @@ pub(super) struct TableFeed<'a> {
 }
 
 pub(super) fn missing_column(table: &CdcTable, name: &SourceTableName, column: &str) -> CdcError {
-    CdcError::Permanent(format!(
+    CdcError::permanent(format!(
         "table '{}': {name} has no column '{column}' in its log; if the table was altered and the column dropped or \
          renamed, change the script in the same way with `holdfast update`",
         table.name
@@ -249,7 +249,7 @@ impl<'a> TableFeed<'a> {
                  or the server does not tell its ENUM or SET label".to_owned()
             }
         };
-        Err(CdcError::Permanent(format!(
+        Err(CdcError::permanent(format!(
             "table '{}': the log lacks the value of column '{column}' in a change of {name}: {cause}; {START_AGAIN}",
             self.table.name
         )))
@@ -294,7 +294,7 @@ impl<'a> TableFeed<'a> {
             self.check_values(&route, &change.before)?;
         } else if before.is_some() && !route.takes_identity && before_kind.or(after_kind).is_some() {
             let advice = identity_advice(&logged.name);
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "table '{}': {advice}; {START_AGAIN}",
                 self.table.name
             )));
@@ -332,7 +332,7 @@ impl<'a> TableFeed<'a> {
                         .collect::<Option<_>>();
                     let altered = || {
                         let name = &logged.name;
-                        CdcError::Permanent(format!(
+                        CdcError::permanent(format!(
                             "the key of {name} was altered during its snapshot; {START_AGAIN}"
                         ))
                     };
@@ -408,7 +408,7 @@ impl<'a> TableFeed<'a> {
     /// The job has emitted rows that are gone from the database, and cannot know which.
     pub(super) fn lose_rows(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
         if self.position.has_rows && !self.table.skipped_operations.contains(&b't') {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "table '{}': {name} {how}, and the log does not have the removed rows; {SKIP_TRUNCATES}; {START_AGAIN}",
                 self.table.name
             )));
@@ -422,7 +422,7 @@ impl<'a> TableFeed<'a> {
     /// The database's rows have changed in a way that the job cannot follow.
     pub(super) fn diverge(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
         if !self.table.skipped_operations.contains(&b't') {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "table '{}': {name} {how}, and the log does not have the affected rows; to continue with rows that may differ \
                  from the database's, set 'debezium.skipped.operations' = 't' with `holdfast update`; {START_AGAIN}",
                 self.table.name

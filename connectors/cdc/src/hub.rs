@@ -176,8 +176,8 @@ async fn capture<D: CdcDatabase>(subscriptions: &mut [CdcSubscription], label: &
             .is_some_and(|since| since.elapsed() < access.database.reconnect_timeout)
             && subscriptions.iter().all(|subscription| subscription.is_resumable);
         match outcome {
-            Err(CdcError::Transient(error)) if may_retry => {
-                tracing::warn!(database = %access.database, error, "reconnecting to continue change data capture");
+            Err(error) if may_retry && error.is_transient() => {
+                tracing::warn!(database = %access.database, %error, "reconnecting to continue change data capture");
                 tokio::time::sleep(RECONNECT_PAUSE).await;
             }
             outcome => return outcome,

@@ -303,7 +303,7 @@ impl ChangeRows {
                 _ => texts.extend(rows.iter().map(|row| self.values.value(*row, read))),
             }
             let invalid = |reason: &dyn std::fmt::Display| {
-                CdcError::Permanent(format!(
+                CdcError::permanent(format!(
                     "table '{}': column '{}': {reason}",
                     table.name,
                     field.name()
@@ -329,7 +329,7 @@ impl ChangeRows {
         }
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         RecordBatch::try_new_with_options(table.schema.clone(), arrays, &options)
-            .map_err(|error| CdcError::Permanent(format!("table '{}': {error}", table.name)))
+            .map_err(|error| CdcError::permanent(format!("table '{}': {error}", table.name)))
     }
 }
 

@@ -63,7 +63,7 @@ async fn shapes(
         shapes.extend(database.describe(&name).await?);
     }
     if shapes.is_empty() && is_fresh {
-        return Err(CdcError::Permanent(format!(
+        return Err(CdcError::permanent(format!(
             "table '{}': no table matches {}; check the names, and that the user may SELECT from the table",
             table.name,
             table.pattern()
@@ -390,7 +390,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         let Ok(read) = timeout(wait, log.connection().fill()).await else {
             self.silence += wait;
             if self.silence >= SILENCE_MAX {
-                return Err(CdcError::Transient(format!(
+                return Err(CdcError::transient(format!(
                     "the server has sent nothing for {SILENCE_MAX:?}"
                 )));
             }

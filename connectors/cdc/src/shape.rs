@@ -224,7 +224,7 @@ impl TableShape {
                     Some("t" | "1") => true,
                     Some("f" | "0") => false,
                     _ => {
-                        return Err(CdcError::Permanent(format!(
+                        return Err(CdcError::permanent(format!(
                             "the server cannot compare two keys of {}",
                             self.name
                         )));

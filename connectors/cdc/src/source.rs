@@ -7,8 +7,8 @@ use super::table::{CdcStartup, CdcTable};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, ConnectorErrorKind, Source, SourceBatch, SourceContext, SourceLag, SourcePoll,
-    SourceReader, SplitState,
+    Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
+    SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_sql_client::SqlDialect;
@@ -122,11 +122,7 @@ impl CdcReader {
         let Some(error) = self.link.failure.get().cloned() else {
             return ConnectorError::io(format!("{prefix} ended unexpectedly"));
         };
-        let kind = match error {
-            CdcError::Permanent(_) => ConnectorErrorKind::Data,
-            CdcError::Transient(_) => ConnectorErrorKind::Io,
-        };
-        ConnectorError::new(kind, format!("{prefix}: {error}")).caused_by(error)
+        error.about(&prefix)
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) fn respond(table: &IcebergOptions, action: &CatalogAction) -> Result<
     let catalog = catalog::open(table)?;
     let require = |is_done: bool, reason: &str| match is_done {
         true => Ok(CatalogResponse::Done),
-        false => Err(IcebergError::Refused(reason.to_owned())),
+        false => Err(IcebergError::refused(reason.to_owned())),
     };
     match action {
         CatalogAction::ListDatabases => catalog.databases().map(CatalogResponse::Names),
@@ -119,7 +119,7 @@ fn format_version(text: &str) -> Result<FormatVersion> {
         "1" => Ok(FormatVersion::V1),
         "2" => Ok(FormatVersion::V2),
         "3" => Ok(FormatVersion::V3),
-        other => Err(IcebergError::Refused(format!(
+        other => Err(IcebergError::refused(format!(
             "invalid '{FORMAT_VERSION}' '{other}'; expected 1, 2 or 3"
         ))),
     }
@@ -134,7 +134,7 @@ fn alter(catalog: &dyn IcebergCatalog, properties: &BTreeMap<String, Option<Stri
                     updates.extend(upgrade(table, format_version(version)?)?)
                 }
                 _ if TableProperties::RESERVED_PROPERTIES.contains(&key.as_str()) => {
-                    return Err(IcebergError::Refused(format!(
+                    return Err(IcebergError::refused(format!(
                         "the property '{key}' is reserved by Iceberg: leave it out"
                     )));
                 }
@@ -154,7 +154,7 @@ fn alter(catalog: &dyn IcebergCatalog, properties: &BTreeMap<String, Option<Stri
 fn upgrade(table: &LoadedTable, format_version: FormatVersion) -> Result<Option<TableUpdate>> {
     let current = table.metadata.format_version();
     if format_version < current {
-        return Err(IcebergError::Refused(format!(
+        return Err(IcebergError::refused(format!(
             "the table has '{FORMAT_VERSION}' {}, which cannot be lowered",
             current as u8
         )));

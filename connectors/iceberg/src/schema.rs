@@ -70,7 +70,7 @@ fn new_type(ty: &DataType, last_id: &mut i32) -> Result<Type> {
         DataType::Time32(_) => PrimitiveType::Time,
         DataType::Timestamp(_, None) => PrimitiveType::Timestamp,
         DataType::Timestamp(_, Some(_)) => PrimitiveType::Timestamptz,
-        other => return Err(IcebergError::Refused(format!("Iceberg has no type for {other}"))),
+        other => return Err(IcebergError::refused(format!("Iceberg has no type for {other}"))),
     }))
 }
 
@@ -141,13 +141,13 @@ pub(super) fn file_fields(declared: &Fields, stored: &StructType, parent: &str) 
             "the table has the required column '{parent}{}', which the script lacks; {ADVICE}",
             missing.name
         );
-        return Err(IcebergError::Refused(text));
+        return Err(IcebergError::refused(text));
     }
     let field = |field: &FieldRef| {
         let path = format!("{parent}{}", field.name());
         let stored = stored.field_by_name(field.name());
         let stored = stored
-            .ok_or_else(|| IcebergError::Refused(format!("the table has no column '{path}'; {ADVICE}")))?;
+            .ok_or_else(|| IcebergError::refused(format!("the table has no column '{path}'; {ADVICE}")))?;
         matched(field.data_type(), stored, &path)
     };
     declared.iter().map(field).collect()
@@ -178,7 +178,7 @@ fn matched(declared: &DataType, stored: &NestedField, path: &str) -> Result<Fiel
     };
     let ty = ty.ok_or_else(|| {
         let stored = sql_type(&stored.field_type);
-        IcebergError::Refused(format!(
+        IcebergError::refused(format!(
             "the column '{path}' is {stored} in the table: declare it with that type"
         ))
     })?;
@@ -216,7 +216,7 @@ fn primitive_type(declared: &DataType, stored: &PrimitiveType) -> Option<DataTyp
 /// A declared column as the field of [`file_fields`].
 pub(super) fn file_column(values: &ArrayRef, field: &Field) -> Result<ArrayRef> {
     let invalid =
-        |reason: &dyn std::fmt::Display| IcebergError::Row(format!("column '{}': {reason}", field.name()));
+        |reason: &dyn std::fmt::Display| IcebergError::row(format!("column '{}': {reason}", field.name()));
     if !field.is_nullable() && values.null_count() > 0 {
         return Err(invalid(&"a row has NULL, but the table requires a value"));
     }

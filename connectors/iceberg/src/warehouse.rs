@@ -94,13 +94,17 @@ fn override_s3(s3: &mut S3Settings, properties: &BTreeMap<String, String>) {
     .or(s3.region.take());
 }
 
-fn failed(action: &str, location: &str, error: impl std::fmt::Display) -> IcebergError {
-    IcebergError::Unavailable(format!("cannot {action} '{location}': {error}"))
+fn failed(
+    action: &str,
+    location: &str,
+    error: impl std::error::Error + Send + Sync + 'static,
+) -> IcebergError {
+    IcebergError::unavailable(format!("cannot {action} '{location}': {error}")).caused_by(error)
 }
 
 fn address(location: &str) -> Result<FileAddress<'_>> {
     FileAddress::of(location).ok_or_else(|| {
-        IcebergError::Refused(format!(
+        IcebergError::refused(format!(
             "the location '{location}' is not supported: tables must be in file:/// or s3://"
         ))
     })
@@ -150,7 +154,7 @@ impl Warehouse {
         };
         let path = parent
             .join(name)
-            .map_err(|e| IcebergError::Refused(e.to_string()))?;
+            .map_err(|e| IcebergError::refused(e.to_string()).caused_by(e))?;
         let response = io_pool::block_on(timeout, move || request(parent.store, path));
         response
             .map_err(|e| failed(action, location, e))?
@@ -175,7 +179,7 @@ impl Warehouse {
     pub(super) fn read_existing(&self, location: &str) -> Result<Bytes> {
         // Another writer may just have expired it, and the next try begins with newer metadata.
         self.read(location)?
-            .ok_or_else(|| failed("read", location, "it does not exist"))
+            .ok_or_else(|| failed("read", location, std::io::Error::other("it does not exist")))
     }
 
     /// Several files that the table refers to, a few at a time.
@@ -210,7 +214,11 @@ impl Warehouse {
     pub(super) fn write(&self, location: &str, content: Bytes) -> Result<()> {
         match self.put(location, content, PutMode::Overwrite)? {
             true => Ok(()),
-            false => Err(failed("write", location, "another request writes it")),
+            false => Err(failed(
+                "write",
+                location,
+                std::io::Error::other("another request writes it"),
+            )),
         }
     }
 

@@ -150,7 +150,7 @@ fn mariadb_state(mut body: LogBytes<'_>) -> Option<BinlogTransactionState> {
 
 fn unsupported(name: &SourceTableName, how: &str) -> ChangeLogEvent {
     let text = format!("{name} was changed {how}, which is not supported; {START_AGAIN}");
-    ChangeLogEvent::Unreadable(name.clone(), CdcError::Permanent(text))
+    ChangeLogEvent::Unreadable(name.clone(), CdcError::permanent(text))
 }
 
 impl BinlogDecoder {
@@ -316,7 +316,7 @@ impl BinlogDecoder {
 
     fn dispatch(&mut self, event: &[u8]) -> CdcResult<()> {
         if event[4] == code::INCIDENT {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "the binlog records an incident: the server failed to log some changes; {START_AGAIN}"
             )));
         }

@@ -273,7 +273,7 @@ impl CdcDatabase for MySqlSource {
         all.filter(|(name, _)| table.matches(name))
             .map(|(name, kind)| match kind.as_str() {
                 "BASE TABLE" => Ok(name),
-                _ => Err(CdcError::Permanent(format!(
+                _ => Err(CdcError::permanent(format!(
                     "table '{}': {name} is system-versioned, which is not supported because the binlog mixes its history with \
                      its rows; read it with the connector 'jdbc', or remove its history with \
                      ALTER TABLE {} DROP SYSTEM VERSIONING",
@@ -356,7 +356,7 @@ impl CdcDatabase for MySqlSource {
                 is_in(&logged)
             };
             if !is_logged {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "table '{}': the server does not log the changes of {name}; change its binlog-do-db or binlog-ignore-db",
                     table.name
                 )));
@@ -375,7 +375,7 @@ impl CdcDatabase for MySqlSource {
             if let Some(column) = columns
                 .find(|column| BinlogEncoding::of(column) == BinlogEncoding::Skipped && is_read(column))
             {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "table '{}': column '{}' of {name} has the character set {}, which is not supported; convert it to utf8mb4",
                     table.name, column.name, column.charset
                 )));
@@ -401,7 +401,7 @@ impl CdcDatabase for MySqlSource {
             ("log_bin_compress", "OFF"),
         ] {
             if let Some(value) = self.variables.get(name).filter(|value| *value != needed) {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "the server has {name} = {value}; set it to {needed}"
                 )));
             }
@@ -434,7 +434,7 @@ impl CdcDatabase for MySqlSource {
 
     async fn check_position(&mut self, position: &ChangeLogPosition) -> CdcResult<()> {
         let ChangeLogPosition::Binlog(position) = position else {
-            return Err(CdcError::Permanent(
+            return Err(CdcError::permanent(
                 "the job's position is one of PostgreSQL".to_owned(),
             ));
         };
@@ -447,12 +447,12 @@ impl CdcDatabase for MySqlSource {
                     .await?
                     .is_some_and(|executed| !executed.includes(own)) =>
             {
-                Err(CdcError::Transient(format!(
+                Err(CdcError::transient(format!(
                     "the server lacks transactions that the job has read ({own}): they wait for a semi-synchronous replica, \
                      or it is a replica that lags, or a database failover or a reset of the binlog has lost them; {START_AGAIN}"
                 )))
             }
-            None if position.server != self.server.id => Err(CdcError::Permanent(format!(
+            None if position.server != self.server.id => Err(CdcError::permanent(format!(
                 "the job's position {}:{} belongs to another server; only a job that started with GTIDs can follow a \
                  database failover; {START_AGAIN}",
                 position.file, position.offset

@@ -60,7 +60,7 @@ impl<'a> TableMapEvent<'a> {
             .column_names
             .map_or_else(|| layout.to_vec(), |names| names.iter().map(by_name).collect());
         if layout.len() != self.codes.len() {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "the binlog has rows of {name} with {} columns, but the job knows of {}: the table was altered after the \
                  start position or outside the binlog, or has hidden columns; set binlog_row_metadata = FULL on the \
                  server; {START_AGAIN}",
@@ -78,7 +78,7 @@ impl<'a> TableMapEvent<'a> {
                 .iter()
                 .any(|index| tables[*index].stored_columns().any(|read| column.is_named(read)));
             let unknown = || {
-                CdcError::Permanent(format!(
+                CdcError::permanent(format!(
                     "column '{}' of {name} has the unsupported type {code}",
                     column.name
                 ))

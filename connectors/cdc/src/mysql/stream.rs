@@ -25,12 +25,12 @@ pub(crate) struct BinlogStream {
 
 fn stream_error(error: holdfast_sql_client::Error) -> CdcError {
     match error.server_code.as_deref() {
-        Some("1236") => CdcError::Permanent(format!(
+        Some("1236") => CdcError::permanent(format!(
             "the server cannot send its binlog from the job's position: {error}; unless two readers have the same \
              'server-id', the binlog was purged (see binlog_expire_logs_seconds) or a database failover has lost it; \
              {START_AGAIN}"
         )),
-        Some("4052") => CdcError::Permanent(format!("{error}; give each job its own 'server-id'")),
+        Some("4052") => CdcError::permanent(format!("{error}; give each job its own 'server-id'")),
         _ => with_advice(error, GRANT_ADVICE),
     }
 }
@@ -82,7 +82,7 @@ pub(super) async fn request_binlog(
         }
         None => {
             let too_far = |_| {
-                CdcError::Permanent(format!(
+                CdcError::permanent(format!(
                     "without GTIDs, a binlog is not read beyond 4 GiB; {START_AGAIN}"
                 ))
             };

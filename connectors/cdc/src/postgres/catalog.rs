@@ -195,7 +195,7 @@ impl PublishedTable {
         } else {
             return Ok(());
         };
-        Err(CdcError::Permanent(format!(
+        Err(CdcError::permanent(format!(
             "table '{}': the publication {publication} {cause}; if a running job has missed changes: {START_AGAIN}",
             table.name
         )))
@@ -335,7 +335,7 @@ impl PostgresSource {
                 }
             }
             if own.is_empty() {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "table '{}': the publication {} no longer has {}; {START_AGAIN}",
                     feed.table.name,
                     feed.table.access.publication,

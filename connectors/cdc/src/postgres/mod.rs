@@ -190,7 +190,7 @@ impl PostgresSource {
             names.join(", ")
         );
         match self.control.query(&sql).await?.pop() {
-            Some([is_immediate, index]) if is_immediate == "f" => Err(CdcError::Permanent(format!(
+            Some([is_immediate, index]) if is_immediate == "f" => Err(CdcError::permanent(format!(
                 "table '{}': the key {index} of {} is DEFERRABLE, so the log can have two rows with the same key; make the \
                  constraint NOT DEFERRABLE, or remove the PRIMARY KEY from the script and use REPLICA IDENTITY FULL",
                 table.name, shape.name
@@ -207,7 +207,7 @@ impl PostgresSource {
             literal(&name.sql(SqlDialect::Postgres))
         );
         match self.control.query(&sql).await?.pop() {
-            Some([partition]) => Err(CdcError::Permanent(format!(
+            Some([partition]) => Err(CdcError::permanent(format!(
                 "a partition of {name} has another replica identity; run ALTER TABLE {partition} REPLICA IDENTITY FULL"
             ))),
             None => Ok(()),
@@ -304,12 +304,12 @@ impl CdcDatabase for PostgresSource {
             .query_row("SELECT current_setting('wal_level'), pg_is_in_recovery()")
             .await?;
         if is_standby == "t" {
-            return Err(CdcError::Transient(
+            return Err(CdcError::transient(
                 "the server is a standby; 'hostname' must name the primary".to_owned(),
             ));
         }
         if level != "logical" {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "the server has wal_level = {level}; run ALTER SYSTEM SET wal_level = logical, and restart it"
             )));
         }
@@ -341,7 +341,7 @@ impl CdcDatabase for PostgresSource {
                 && !shape.columns.iter().any(|column| column.is_identity)
                 && !self.publish(std::slice::from_ref(shape), false).await?.is_empty()
             {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "table '{}': {} has no primary key and no replica identity, so PostgreSQL would refuse to update it once \
                      it is published; run ALTER TABLE {} REPLICA IDENTITY FULL",
                     table.name,
@@ -354,7 +354,7 @@ impl CdcDatabase for PostgresSource {
         for name in self.publish(tables, is_fresh).await? {
             let text = format!("the publication {publication} does not have {name}");
             if is_fresh {
-                return Err(CdcError::Permanent(format!(
+                return Err(CdcError::permanent(format!(
                     "table '{}': {text}; add it with ALTER PUBLICATION; a partitioned table needs publish_via_partition_root",
                     table.name
                 )));
@@ -392,7 +392,7 @@ impl CdcDatabase for PostgresSource {
     async fn check_position(&mut self, position: &ChangeLogPosition) -> CdcResult<()> {
         match position {
             ChangeLogPosition::Wal(position) => self.check_history(position).await,
-            ChangeLogPosition::Binlog(_) => Err(CdcError::Permanent(
+            ChangeLogPosition::Binlog(_) => Err(CdcError::permanent(
                 "the job's position is one of MySQL".to_owned(),
             )),
         }

@@ -111,7 +111,7 @@ impl PostgresSource {
             literal(&slot)
         );
         let refuse = |reason: String| {
-            Err(CdcError::Permanent(format!(
+            Err(CdcError::permanent(format!(
                 "the replication slot '{slot}' {reason}"
             )))
         };
@@ -156,13 +156,13 @@ impl PostgresSource {
                     .rows(&format!("SELECT pg_terminate_backend({})", literal(&pid)))
                     .await?;
             } else if !holder.is_empty() {
-                return Err(CdcError::Transient(format!(
+                return Err(CdcError::transient(format!(
                     "the replication slot '{slot}' is in use by '{holder}'; give each job its own 'slot.name'"
                 )));
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
-        Err(CdcError::Transient(format!(
+        Err(CdcError::transient(format!(
             "the replication slot '{slot}' is in use; give each job its own 'slot.name'"
         )))
     }
@@ -181,13 +181,13 @@ impl PostgresSource {
         }
         let lsn = lsn_text(position.lsn);
         if position.system != now.system || position.timeline > now.timeline || position.lsn > end_lsn {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "the server's log does not contain the job's position {lsn}: it is another server, or a database failover \
                  or a restored backup has lost transactions that the job has read; {START_AGAIN}"
             )));
         }
         if position.lsn < self.confirmed_lsn {
-            return Err(CdcError::Permanent(format!(
+            return Err(CdcError::permanent(format!(
                 "the replication slot '{}' has advanced past the job's position {lsn}, so changes are lost: the slot was \
                  created anew, or another job has used it, or the job was restored from an old savepoint; {START_AGAIN}",
                 self.access.slot

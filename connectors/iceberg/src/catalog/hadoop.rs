@@ -140,7 +140,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
             .iter()
             .find(|name| *name != DATABASE_MARKER)
         {
-            return Err(IcebergError::Refused(format!(
+            return Err(IcebergError::refused(format!(
                 "the database is not empty: '{directory}' has '{name}'"
             )));
         }
@@ -166,7 +166,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
             let text = format!(
                 "a table of a Hadoop catalog cannot have its own 'location'; it is stored in '{location}'"
             );
-            return Err(IcebergError::Refused(text));
+            return Err(IcebergError::refused(text));
         }
         // Its first version may have been deleted.
         if self.load()?.is_some() {

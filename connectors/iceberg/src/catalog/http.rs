@@ -54,11 +54,11 @@ impl CatalogReply {
             .collect();
         let text = format!("the REST catalog answers {}: {message}", self.status);
         Err(match self.status.as_u16() {
-            400 | 405 | 406 | 409 | 422 => IcebergError::Refused(text),
+            400 | 405 | 406 | 409 | 422 => IcebergError::refused(text),
             401 | 403 => {
-                IcebergError::Unavailable(format!("{text}; check the catalog's 'credential' or 'token'"))
+                IcebergError::unavailable(format!("{text}; check the catalog's 'credential' or 'token'"))
             }
-            _ => IcebergError::Unavailable(text),
+            _ => IcebergError::unavailable(text),
         })
     }
 
@@ -66,7 +66,7 @@ impl CatalogReply {
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         self.check()?;
         serde_json::from_slice(&self.body).map_err(|error| {
-            IcebergError::Refused(format!("the REST catalog's answer cannot be read: {error}"))
+            IcebergError::refused(format!("the REST catalog's answer cannot be read: {error}"))
         })
     }
 
@@ -110,7 +110,7 @@ impl CatalogHttp {
 
     pub(super) fn new(uri: &str, options: BTreeMap<String, String>) -> Result<Self> {
         let failed = |error: &dyn std::fmt::Display| {
-            IcebergError::Unavailable(format!("cannot make an HTTP client: {error}"))
+            IcebergError::unavailable(format!("cannot make an HTTP client: {error}"))
         };
         // Credentials go to the named hosts alone.
         let builder = Client::builder()
@@ -192,7 +192,7 @@ impl CatalogHttp {
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(form.join("&"));
         let failed = |reason: &dyn std::fmt::Display| {
-            IcebergError::Unavailable(format!("the OAuth2 login failed: {reason}"))
+            IcebergError::unavailable(format!("the OAuth2 login failed: {reason}"))
         };
         let answer: Value = self
             .send(request)
@@ -217,7 +217,7 @@ impl CatalogHttp {
     fn send(&self, request: RequestBuilder) -> Result<CatalogReply> {
         let unreachable = |reason: &dyn std::fmt::Display| {
             let uri = holdfast_common::secrets::shown("uri", &self.uri);
-            IcebergError::Unavailable(format!("cannot reach the REST catalog at {uri}: {reason}"))
+            IcebergError::unavailable(format!("cannot reach the REST catalog at {uri}: {reason}"))
         };
         let reply = io_pool::block_on(REQUEST_TIMEOUT, async move || -> reqwest::Result<_> {
             let mut response = request.send().await?;

@@ -45,7 +45,7 @@ impl MetadataDocument {
     pub(super) fn parse(&self) -> Result<TableMetadata> {
         if !self.0.is_object() || !(self.0["refs"].is_object() || self.0["refs"].is_null()) {
             let text = "invalid metadata: the table or its 'refs' is not a JSON object";
-            return Err(IcebergError::Refused(text.to_owned()));
+            return Err(IcebergError::refused(text.to_owned()));
         }
         let mut readable = self.0.clone();
         // Snapshots from format version 1 outlive an upgrade.
@@ -165,7 +165,7 @@ impl MetadataDocument {
             }
             TableUpdate::UpgradeFormatVersion { format_version } => self.upgrade(*format_version)?,
             other => {
-                return Err(IcebergError::Refused(format!(
+                return Err(IcebergError::refused(format!(
                     "this catalog cannot apply the update {other:?}"
                 )));
             }

@@ -86,7 +86,7 @@ pub(super) trait IcebergCatalog {
     /// As [`Self::load`], of a table that must exist.
     fn load_existing(&self) -> Result<LoadedTable> {
         self.load()?
-            .ok_or_else(|| IcebergError::Refused("the table does not exist in its catalog".to_owned()))
+            .ok_or_else(|| IcebergError::refused("the table does not exist in its catalog".to_owned()))
     }
 }
 

@@ -84,5 +84,5 @@ fn without_partition(deletes: &DataFile, spec_id: i32) -> Result<DataFile> {
         .lower_bounds(deletes.lower_bounds().clone())
         .upper_bounds(deletes.upper_bounds().clone())
         .build()
-        .map_err(|error| IcebergError::Refused(error.to_string()))
+        .map_err(|error| IcebergError::refused(error.to_string()).caused_by(error))
 }

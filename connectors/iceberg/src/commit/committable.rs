@@ -35,7 +35,7 @@ pub(crate) struct DataFileGroup {
 }
 
 fn unreadable(reason: impl std::fmt::Display) -> IcebergError {
-    IcebergError::Refused(format!("a prepared commit cannot be read: {reason}"))
+    IcebergError::refused(format!("a prepared commit cannot be read: {reason}"))
 }
 
 /// A spec whose fields have names that Avro takes, escaped as Iceberg's Java library does. Readers go by the fields' ids.

@@ -47,7 +47,7 @@ pub(super) fn update_table(
             unique_bits(),
         )));
     }
-    Err(IcebergError::Unavailable(format!(
+    Err(IcebergError::unavailable(format!(
         "other writers have changed the table during {TRIES_MAX} tries to commit"
     )))
 }
@@ -91,7 +91,7 @@ fn commit_checkpoint(
             .iter()
             .any(|files| files.table_uuid != table.metadata.uuid().to_string())
         {
-            return Err(IcebergError::Refused(format!(
+            return Err(IcebergError::refused(format!(
                 "the table was dropped and created again after checkpoint {checkpoint} wrote to it: submit the job again"
             )));
         }
@@ -150,7 +150,7 @@ fn commit_checkpoint(
 fn branch_head(options: &IcebergOptions, table: &LoadedTable) -> Result<Option<SnapshotReference>> {
     let name = branch(options);
     match table.document.reference(name)? {
-        Some(tag) if !tag.is_branch() => Err(IcebergError::Refused(format!(
+        Some(tag) if !tag.is_branch() => Err(IcebergError::refused(format!(
             "'{name}' is a tag, which cannot be written: set 'branch' to another name"
         ))),
         head => Ok(head),
@@ -171,7 +171,7 @@ fn add_global_spec(catalog: &dyn IcebergCatalog) -> Result<LoadedTable> {
     })?;
     let table = catalog.load_existing()?;
     let missing =
-        || IcebergError::Unavailable("the catalog has not kept the partition spec for deletes".to_owned());
+        || IcebergError::unavailable("the catalog has not kept the partition spec for deletes".to_owned());
     table.global_spec().ok_or_else(missing)?;
     Ok(table)
 }
@@ -199,7 +199,7 @@ pub(super) fn recover(options: &IcebergOptions, job: JobId, restored: Option<Che
     };
     let newest = progress::newest_checkpoint(&table.metadata, job)?;
     if let Some(newest) = newest.filter(|newest| Some(CheckpointId(*newest)) > restored) {
-        return Err(IcebergError::Refused(format!(
+        return Err(IcebergError::refused(format!(
             "the table has the rows of checkpoint {newest}, which cannot be restored, and they cannot be retracted: restoring \
              an earlier checkpoint would write them twice"
         )));

@@ -29,7 +29,7 @@ impl CommitProgress {
             .split_once(';')
             .and_then(|(_, list)| list.split(',').map(|n| n.parse().ok()).collect());
         let invalid = || {
-            IcebergError::Refused(format!(
+            IcebergError::refused(format!(
                 "a table property '{KEY_PREFIX}…' has the invalid value '{text}'"
             ))
         };

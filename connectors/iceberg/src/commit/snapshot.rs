@@ -72,7 +72,7 @@ impl SnapshotDraft {
     ) -> Result<Snapshot> {
         let metadata = &table.metadata;
         let missing =
-            |id| IcebergError::Refused(format!("invalid metadata: the branch's snapshot {id} is missing"));
+            |id| IcebergError::refused(format!("invalid metadata: the branch's snapshot {id} is missing"));
         let parent = match head {
             Some(id) => Some(metadata.snapshot_by_id(id).ok_or_else(|| missing(id))?),
             // A new branch begins at the current snapshot.

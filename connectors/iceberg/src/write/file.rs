@@ -134,7 +134,7 @@ impl OpenIcebergFile {
         add_metrics(&mut file, &footer, layout);
         let file = file
             .build()
-            .map_err(|error| IcebergError::Refused(error.to_string()))?;
+            .map_err(|error| IcebergError::refused(error.to_string()).caused_by(error))?;
         Ok((content, file))
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn check_upserts(options: &IcebergOptions, table: &LoadedTable) -> Re
         .map(|index| options.spec.schema.field(*index).name().as_str())
         .collect();
     let needs_version = format!("updates and deletes need a table of '{FORMAT_VERSION}' 2");
-    Err(IcebergError::Refused(match table.metadata.format_version() {
+    Err(IcebergError::refused(match table.metadata.format_version() {
         FormatVersion::V1 => {
             format!("{needs_version}, and this one has 1: run ALTER TABLE … SET ('{FORMAT_VERSION}' = '2')")
         }
@@ -118,7 +118,7 @@ impl TableLayout {
                     .field_by_id(partition.source_id)
                     .is_some_and(|field| field.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid))
             {
-                return Err(IcebergError::Refused(format!(
+                return Err(IcebergError::refused(format!(
                     "the identity partition '{}' of a uuid column is not supported: partition by its bucket",
                     partition.name
                 )));
@@ -130,11 +130,11 @@ impl TableLayout {
                     "the partition '{}' is not supported: its transform is unknown or its column is nested",
                     partition.name
                 );
-                return Err(IcebergError::Refused(text));
+                return Err(IcebergError::refused(text));
             }
         }
         if table.property("encryption.key-id").is_some() {
-            return Err(IcebergError::Refused(
+            return Err(IcebergError::refused(
                 "encrypted tables are not supported".to_owned(),
             ));
         }
@@ -178,7 +178,7 @@ fn upsert_layout(options: &IcebergOptions, table: &LoadedTable) -> Result<Upsert
     };
     // The next attempt adds the spec.
     let changed = || {
-        IcebergError::Unavailable(
+        IcebergError::unavailable(
             "the table's partitioning has changed while the job was starting".to_owned(),
         )
     };
@@ -197,7 +197,7 @@ fn compression(codec: &str, level: Option<&str>) -> Result<Compression> {
         "lz4" | "lz4_raw" => Compression::LZ4_RAW,
         "uncompressed" | "none" => Compression::UNCOMPRESSED,
         other => {
-            return Err(IcebergError::Refused(format!(
+            return Err(IcebergError::refused(format!(
                 "the compression codec '{other}' is not supported: set the option 'compression-codec' to one of {}",
                 CODECS.join(", ")
             )));

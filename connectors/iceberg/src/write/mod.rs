@@ -133,7 +133,7 @@ impl SinkWriter for IcebergWriter {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = holdfast_runtime::blocking(work).await;
-    done.map_err(|panic| IcebergError::Unavailable(format!("the writer panicked: {panic}")))?
+    done.map_err(|panic| IcebergError::unavailable(format!("the writer panicked: {panic}")))?
 }
 
 async fn run(subtask: &Arc<IcebergSubtask>, queue: &mut UnboundedReceiver<IcebergWork>) -> Result<()> {
@@ -155,7 +155,7 @@ async fn run(subtask: &Arc<IcebergSubtask>, queue: &mut UnboundedReceiver<Iceber
 impl IcebergSubtask {
     fn failure(&self) -> ConnectorError {
         let ended =
-            || IcebergError::Unavailable("the writer ended unexpectedly".to_owned()).about(&self.options);
+            || IcebergError::unavailable("the writer ended unexpectedly".to_owned()).about(&self.options);
         self.failure.get().cloned().unwrap_or_else(ended)
     }
 
@@ -164,13 +164,15 @@ impl IcebergSubtask {
         let mut retries = 0;
         loop {
             match call(retries > 0) {
-                Err(IcebergError::Unavailable(reason))
-                    if retries < RETRIES_MAX && !self.is_closed.load(Ordering::SeqCst) =>
+                Err(error)
+                    if error.is_unavailable()
+                        && retries < RETRIES_MAX
+                        && !self.is_closed.load(Ordering::SeqCst) =>
                 {
                     self.context.warnings.report(
                         "requests for an Iceberg table that were retried",
                         1,
-                        || reason,
+                        || error.to_string(),
                     );
                     std::thread::sleep(RETRY_BACKOFF.delay(retries));
                     retries += 1;

@@ -100,8 +100,9 @@ impl PartitionSplitter {
                 return Ok(None);
             };
             let transformed = datum(array, row, &source.ty).and_then(|value| source.apply(&value));
-            let transformed = transformed
-                .map_err(|error| IcebergError::Row(format!("a value has no partition: {error}")))?;
+            let transformed = transformed.map_err(|error| {
+                IcebergError::row(format!("a value has no partition: {error}")).caused_by(error)
+            })?;
             Ok(transformed.map(|value| Literal::Primitive(value.literal().clone())))
         };
         self.sources.iter().map(field).collect()

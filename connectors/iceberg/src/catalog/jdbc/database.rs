@@ -30,7 +30,8 @@ pub(super) struct CatalogDatabase {
 impl CatalogDatabase {
     pub(super) fn new(options: &IcebergOptions) -> Result<Self> {
         Ok(Self {
-            url: database_url(&options.spec).map_err(|error| IcebergError::Refused(error.to_string()))?,
+            url: database_url(&options.spec)
+                .map_err(|error| IcebergError::refused(error.to_string()).caused_by(error))?,
             idle: Cell::new(None),
         })
     }
@@ -55,7 +56,8 @@ impl CatalogDatabase {
             Ok::<_, Error>((client, answer))
         });
         let subject = format!("the JDBC catalog at {}", self.url);
-        let outcome = outcome.map_err(|error| IcebergError::Unavailable(format!("{subject}: {error}")))?;
+        let outcome = outcome
+            .map_err(|error| IcebergError::unavailable(format!("{subject}: {error}")).caused_by(error))?;
         let (client, answer) = outcome.map_err(|error| {
             // The client's advice names the options of the connector `jdbc`.
             let text = format!("{subject}: {error}")
@@ -63,8 +65,8 @@ impl CatalogDatabase {
                 .replace("'url'", "'uri'")
                 .replace("'table-name'", "'uri'");
             match error.kind.is_of_row() {
-                true => IcebergError::Refused(text),
-                false => IcebergError::Unavailable(text),
+                true => IcebergError::refused(text).caused_by(error),
+                false => IcebergError::unavailable(text).caused_by(error),
             }
         })?;
         self.idle.set(Some(client));

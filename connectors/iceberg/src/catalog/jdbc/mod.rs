@@ -146,7 +146,7 @@ impl IcebergCatalog for IcebergJdbcCatalog<'_> {
         let mut members = self.select("table_name", TABLES, &self.namespace_filter("table_namespace"))?;
         members.extend(self.children(&self.options.namespace())?);
         if let Some(name) = members.first() {
-            return Err(IcebergError::Refused(format!(
+            return Err(IcebergError::refused(format!(
                 "the database is not empty: drop its view or namespace '{name}' with another client of the catalog"
             )));
         }
@@ -192,7 +192,7 @@ impl IcebergCatalog for IcebergJdbcCatalog<'_> {
         self.files.discard(&file);
         match self.current_file()? {
             Some(_) => Ok(false),
-            None => Err(IcebergError::Refused(
+            None => Err(IcebergError::refused(
                 "the catalog has a view of this name: give the table another name".to_owned(),
             )),
         }
