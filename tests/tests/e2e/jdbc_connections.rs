@@ -96,6 +96,12 @@ fn a_user_needs_few_privileges(server: &mut Server) -> Result<()> {
     put(&mut clerk, &[(1, "a")])?;
     put(&mut clerk, &[(1, "b")])?;
     assert_eq!(server.sql("SELECT word FROM items WHERE id = 1")?, "b");
+    if server.product == Product::MariaDb {
+        // One random challenge in 256 ends with a zero byte.
+        for _ in 0..1000 {
+            put(&mut writer(&login("sesame"))?, &[])?;
+        }
+    }
     refused(put(&mut writer(&login("wrong"))?, &[]), &["check 'username'"]);
     server.sql("REVOKE INSERT ON items FROM clerk")?;
     refused(put(&mut clerk, &[(2, "a")]), &["grant the privilege"]);

@@ -9,12 +9,14 @@ use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
 use crate::tls::{self, Mode, TlsSettings};
-use crate::{DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition};
+use crate::{DatabaseUrl, DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition, WireConnection};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
 use mysql_async::{ClientIdentity, Conn, OptsBuilder, Row, SslOpts, Value};
 
+const ACCESS_DENIED: u16 = 1045;
+const LOGIN_RETRIES_MAX: usize = 3;
 /// Each number of rows is a statement of its own, and the server has one limit for those of all its clients.
 const STATEMENTS_KEPT: usize = 8;
 /// The server counts the time in which backpressure holds a scan. Only MariaDB reads the first comment, only MySQL the second.
@@ -134,6 +136,14 @@ fn text(value: Value, stored: ColumnType, wanted: DeclaredType, zero_is_null: bo
     Some(text.into_bytes())
 }
 
+async fn accepts_password(database: &DatabaseUrl, host: &str, port: u16) -> bool {
+    let server = DatabaseUrl {
+        hosts: vec![(host.to_owned(), port)],
+        ..database.clone()
+    };
+    WireConnection::open(&server, "", false).await.is_ok()
+}
+
 impl MySql {
     pub(crate) async fn open(
         table: &TableDefinition,
@@ -160,7 +170,17 @@ impl MySql {
             .stmt_cache_size(STATEMENTS_KEPT)
             .ssl_opts(ssl)
             .setup(setup(table));
-        Ok(Self(Some(Conn::new(options).await?)))
+        // `mysql_common` drops a last byte of zero from ed25519's random challenge, so MariaDB denies one login in 256. Our own
+        // client checks the password before a retry, because many failed logins can lock the account.
+        let mut result = Conn::new(options.clone()).await;
+        for _ in 0..LOGIN_RETRIES_MAX {
+            let is_denied = matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == ACCESS_DENIED);
+            if !is_denied || !accepts_password(database, host, port).await {
+                break;
+            }
+            result = Conn::new(options.clone()).await;
+        }
+        Ok(Self(Some(result?)))
     }
 
     fn connection(&mut self) -> Result<&mut Conn, Error> {
