@@ -1,4 +1,4 @@
-//! What a contributor waits for: the first build, and a unit test after an edit. Each commit is built in a fresh clone.
+//! What a contributor waits for: the first build, and a unit test after an edit. Each commit is built in a clone of its own.
 
 use crate::rounds::{Bench, HOLDFAST, Readings, output_of};
 use crate::run::Version;
@@ -7,24 +7,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-/// Each case with the pattern of the file that it edits, and the filter of its unit tests.
+/// Each case with the pattern of the file that it edits, and the filter of its unit tests. No case's crate depends on an earlier one's.
 const EDITS: [(&str, &str, &str); 3] = [
-    ("Edit of a connector", "connectors/*redis*/sink.rs", "redis"),
-    ("Edit of a function", "sql/*/string/single_byte.rs", "single_byte"),
-    ("Edit of an operator", "worker/*/rank.rs", "rank"),
+    ("Operator", "worker/*/rank.rs", "rank"),
+    ("Function", "sql/*/string/single_byte.rs", "single_byte"),
+    ("Connector", "connectors/*redis*/sink.rs", "redis"),
 ];
+const UNIT_TESTS: &str = "test --release --config .cargo/assertions.toml -p holdfast --lib";
 
 #[derive(clap::Args)]
 pub struct Args {
     /// The commit to compare HEAD with
     #[arg(long, value_name = "COMMIT")]
     baseline: Option<String>,
-    /// Cargo's arguments for a crate's unit tests at HEAD, before `-p CRATE FILTER`
-    #[arg(long, default_value = "t --lib")]
-    test: String,
-    /// The same at the baseline
-    #[arg(long, default_value = "test --release -p holdfast --lib")]
-    baseline_test: String,
 }
 
 fn run(clone: &Path, program: &str, arguments: &str) -> Result<String> {
@@ -65,28 +60,32 @@ fn manifest_value(folder: &Path, key: &str) -> Option<String> {
 }
 
 /// Runs the tests of a file once. Returns the file, and Cargo's arguments.
-fn prepare_edit(clone: &Path, test: &str, pattern: &str, filter: &str) -> Result<(PathBuf, String)> {
+fn prepare_edit(clone: &Path, pattern: &str, filter: &str) -> Result<(PathBuf, String)> {
     let files = run(clone, "git", &format!("ls-files --error-unmatch {pattern}"))?;
     let file = clone.join(files.lines().next().unwrap_or_default());
     let package = file.ancestors().find_map(|folder| manifest_value(folder, "name"));
     let package = package.context("the file is in no package")?;
     // The names of tests do not contain that of their crate.
     let filter = if package.contains(filter) { "" } else { filter };
-    let arguments = format!("{test} -p {package} {filter}");
+    let arguments = format!("{UNIT_TESTS} -p {package} {filter}");
     let output = run(clone, "cargo", &arguments)?;
     ensure!(output.contains("... ok"), "`cargo {arguments}` has run no test");
     Ok((file, arguments))
 }
 
-pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
+/// The names of the systems, and their clones. These stay for later runs.
+fn check_out(bench: &mut Bench, args: &Args) -> Result<(Vec<&'static str>, Vec<PathBuf>)> {
     let mut names = Vec::new();
     let mut clones = Vec::new();
     let baseline = args.baseline.as_deref().map(|commit| ("Baseline", commit));
     for (name, commit) in std::iter::once((HOLDFAST, "HEAD")).chain(baseline) {
         let commit = output_of(Command::new("git").args(["rev-parse", "--short", commit]))?;
-        let clone = bench.directory("clone")?;
-        output_of(Command::new("git").args(["clone", "-q", "-n", "."]).arg(&clone))?;
-        run(&clone, "git", &format!("checkout -q {commit}"))?;
+        let clone = bench.work.join(format!("clone-{name}"));
+        if !clone.exists() {
+            output_of(Command::new("git").args(["clone", "-q", "-n", "."]).arg(&clone))?;
+        }
+        run(&clone, "git", "fetch -q")?;
+        run(&clone, "git", &format!("checkout -q --force {commit}"))?;
         run(&clone, "cargo", "fetch --locked")?;
         bench.run.add_version(Version {
             name: name.to_owned(),
@@ -101,14 +100,22 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
     bench
         .run
         .add_peer("Rust", rustc.split(' ').nth(1).unwrap_or_default());
-    bench.repeat(1, "First build", &names, &mut |at, _| {
+    Ok((names, clones))
+}
+
+pub fn measure_first_build(bench: &mut Bench, args: &Args) -> Result<()> {
+    let (names, clones) = check_out(bench, args)?;
+    bench.in_turns("First build", &names, |at| {
+        run(&clones[at], "cargo", "clean")?;
         timed_cargo(&clones[at], "build --release")
-    })?;
+    })
+}
+
+pub fn measure_edits(bench: &mut Bench, args: &Args) -> Result<()> {
+    let (names, clones) = check_out(bench, args)?;
     for (case, pattern, filter) in EDITS {
-        let mut edits = Vec::new();
-        for (clone, test) in clones.iter().zip([&args.test, &args.baseline_test]) {
-            edits.push(prepare_edit(clone, test, pattern, filter)?);
-        }
+        let edits = clones.iter().map(|clone| prepare_edit(clone, pattern, filter));
+        let edits = edits.collect::<Result<Vec<_>>>()?;
         bench.repeat(bench.rounds, case, &names, &mut |at, round| {
             let (file, arguments) = &edits[at];
             // Unlike a comment, this changes the module's machine code.

@@ -63,8 +63,10 @@ enum Benchmark {
     Zookeeper(zookeeper::Args),
     /// Flink's failover on ZooKeeper, on the coordinators, and behind the ZooKeeper gateway
     FlinkHa(zookeeper::flink::Args),
-    /// The first build, and the time from an edit to its unit test's result
+    /// The first build
     Build(build_time::Args),
+    /// The time from an edit to its unit test's result
+    Edit(build_time::Args),
     /// Rewrite the tables, figures and charts of the README and the manual from docs/data
     Report(report::Args),
 }
@@ -86,7 +88,10 @@ fn main() -> Result<()> {
         Benchmark::Elections(args) => Bench::measure(common, &args, raft::elections::measure),
         Benchmark::Zookeeper(args) => Bench::measure(common, &args, zookeeper::measure),
         Benchmark::FlinkHa(args) => Bench::measure(common, &args, zookeeper::flink::measure),
-        Benchmark::Build(args) => Bench::new(common)?.record(|bench| build_time::measure(bench, &args)),
+        Benchmark::Build(args) => {
+            Bench::new(common)?.record(|bench| build_time::measure_first_build(bench, &args))
+        }
+        Benchmark::Edit(args) => Bench::new(common)?.record(|bench| build_time::measure_edits(bench, &args)),
         Benchmark::Report(args) => report::update(&args),
     }
 }
