@@ -210,6 +210,6 @@ impl FactoredExpr {
             });
         }
         let inputs = RecordBatch::try_new(Arc::clone(&self.schema), columns)?;
-        self.over_inputs.evaluate(&inputs)?.into_array(batch.num_rows())
+        crate::constant::into_array(self.over_inputs.evaluate(&inputs)?, batch.num_rows())
     }
 }
