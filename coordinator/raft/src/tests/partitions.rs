@@ -2,7 +2,7 @@
 //! a replaced leader serves no stale read.
 #![allow(clippy::unwrap_used)]
 
-use crate::api::{MembershipError, TimingProfile};
+use crate::api::{MemberInfo, MembershipError, TimingProfile};
 use crate::tests::harness::{Cluster, put, wait_until};
 use holdfast_common::NodeId;
 use std::sync::Arc;
@@ -169,6 +169,13 @@ async fn late_answers_to_old_entries_confirm_no_read() {
     let old = cluster.leader().await;
     let others = cluster.others(old);
     let core = Arc::clone(&cluster.node(old).core);
+    // A write needs only a majority. A follower that is still being probed gets no entry before its response has arrived.
+    wait_until("the leader knows that both followers have its log", || {
+        let metrics = cluster.node(old).metrics();
+        let is_caught_up = |member: &MemberInfo| member.last_log >= Some(metrics.applied);
+        metrics.members.iter().all(is_caught_up)
+    })
+    .await;
     core.peers
         .late
         .send_modify(|late| late.extend(others.iter().map(|id| id.0)));
