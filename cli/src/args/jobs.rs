@@ -93,7 +93,7 @@ pub enum CheckpointsCommand {
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// Restore a job with damaged checkpoints from an older one; its results will not be exactly-once
+    /// Restore a job with corrupt checkpoints from an older one; its results will not be exactly-once
     Restore {
         /// The checkpoint that `holdfast job` names, or 'nothing' to start without state
         #[arg(long, value_name = "CHECKPOINT|nothing")]

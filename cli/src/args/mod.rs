@@ -75,7 +75,7 @@ pub enum CliCommand {
     Stop(StopArgs),
     /// Take a checkpoint of a job now
     Checkpoint(CheckpointArgs),
-    /// Show a job's checkpoints, verify their objects, or restore an older one if they are damaged
+    /// Show a job's checkpoints, verify their objects, or restore an older one if they are corrupt
     Checkpoints(CheckpointsArgs),
     /// Show a job's exception history
     Exceptions(JobArgs),

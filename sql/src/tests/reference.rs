@@ -17,7 +17,7 @@ const VIEW: &str = "CREATE VIEW t AS SELECT * FROM (VALUES (1, 'a'), (4, 'b'), (
 const INTRODUCTION: &str = "\
 # Functions
 
-<!-- Generated from sql/functions/src/. To update it: HOLDFAST_UPDATE_GOLDEN=1 cargo test -p holdfast-sql reference -->
+<!-- Generated from sql/functions/src/. To update it: HOLDFAST_UPDATE_GOLDEN=1 cargo t -p holdfast-sql --lib reference -->
 
 This page lists every built-in function. Names, types and results are those of Flink SQL. [SQL](sql.md) describes the
 operators, `CAST`, JSON paths and time zones. `SHOW FUNCTIONS` lists the names.

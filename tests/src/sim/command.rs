@@ -309,7 +309,7 @@ fn replay(command: &Command, seed: u64) -> String {
         0 => String::new(),
         seconds => format!(" --virtual-seconds {seconds}"),
     };
-    format!("replay: cargo run --release -p tests --bin sim --{flag} --seed {seed}{length} --trace")
+    format!("replay: cargo sim{flag} --seed {seed}{length} --trace")
 }
 
 /// What many seeds of the full stack should have met, and have not.
@@ -409,7 +409,7 @@ mod tests {
             let command = Command::parse_from(["sim"].iter().chain(args));
             replay(&command, 7)
         };
-        let sim = "replay: cargo run --release -p tests --bin sim --";
+        let sim = "replay: cargo sim";
         assert_eq!(line(&["--seeds", "0..9"]), format!("{sim} --seed 7 --trace"));
         let core = line(&["--core", "--until-stopped", "--virtual-seconds", "3"]);
         assert_eq!(core, format!("{sim} --core --seed 7 --virtual-seconds 3 --trace"));

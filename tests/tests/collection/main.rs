@@ -1,6 +1,6 @@
 //! One job's checkpoints through the real tables, snapshot writer, catalogue and collector, with kills between them.
 //!
-//! `HOLDFAST_TEST_CHECKPOINTS=10000 cargo test --release -p tests --test collection` takes that many instead of a few hundred,
+//! `HOLDFAST_TEST_CHECKPOINTS=10000 cargo t -p tests --test collection` takes that many instead of a few hundred,
 //! and `HOLDFAST_TEST_SEED` chooses other kills.
 #![allow(clippy::unwrap_used)]
 
