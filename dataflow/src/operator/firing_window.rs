@@ -97,6 +97,7 @@ impl OperatorProperties for FiringWindowSpec {
             changelog: ChangelogRole::Updates {
                 key: ResultKey::Window(self.aggregate.keys.len(), &self.aggregate.output),
                 retracts: self.aggregate.retracts,
+                global_aggregates: None,
             },
             depends_on: DependsOn::Rows,
             reuse: StateReuse::ByShape,

@@ -104,6 +104,7 @@ impl OperatorProperties for GroupAggregateSpec {
             changelog: ChangelogRole::Updates {
                 key: ResultKey::Group(self.keys.len()),
                 retracts: self.retracts,
+                global_aggregates: self.keys.is_empty().then_some(self.aggregates.as_slice()),
             },
             depends_on: DependsOn::Rows,
             reuse: StateReuse::Fills,

@@ -199,6 +199,7 @@ impl OperatorProperties for RankSpec {
                     is_single: self.first == self.last,
                 },
                 retracts: self.retracts,
+                global_aggregates: None,
             },
             depends_on: match self.numbered || self.last <= 1 {
                 true => DependsOn::Rows,

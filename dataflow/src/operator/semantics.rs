@@ -1,7 +1,7 @@
 //! What an operator declares to the code that treats all operators alike. Nothing here has a default, because each choice
 //! decides results.
 
-use super::{JoinSpec, WindowKind, WindowOutput};
+use super::{AggregateSpec, JoinSpec, WindowKind, WindowOutput};
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
 use crate::zone::Zone;
@@ -91,6 +91,8 @@ pub enum ChangelogRole<'a> {
         key: ResultKey<'a>,
         /// Whether its input has retractions, so that it also deletes results.
         retracts: bool,
+        /// The aggregates of the one row that a batch job emits even without input, if there is such a row.
+        global_aggregates: Option<&'a [AggregateSpec]>,
     },
     /// It joins two changelogs, and can forward the deletes of a side.
     Joins(&'a JoinSpec),

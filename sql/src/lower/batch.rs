@@ -16,7 +16,9 @@ use datafusion_expr::LogicalPlan;
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::features::OVER_AND_SORT;
 use holdfast_dataflow::connector::{Changelog, ConnectorRegistry, Source};
-use holdfast_dataflow::operator::{AggregateFunction, BatchSortSpec, MiniBatch, OperatorSpec, SortOutput};
+use holdfast_dataflow::operator::{
+    AggregateFunction, BatchSortSpec, ChangelogRole, MiniBatch, OperatorSpec, SortOutput,
+};
 use std::sync::Arc;
 
 /// Only a group's last result counts, so its rows are collected.
@@ -92,11 +94,13 @@ impl Lowering<'_> {
             let first = &self.dag.nodes[upstream.inputs[0]];
             let schema = Arc::clone(&first.schema);
             let width = schema.fields().len();
-            let output = match &first.spec {
-                OperatorSpec::GroupAggregate(group) if group.keys.is_empty() => {
-                    let is_count =
-                        |call: &usize| group.aggregates[*call].function == AggregateFunction::Count;
-                    let counts = (0..group.aggregates.len()).filter(is_count).collect();
+            let output = match first.spec.semantics().changelog {
+                ChangelogRole::Updates {
+                    global_aggregates: Some(aggregates),
+                    ..
+                } => {
+                    let is_count = |call: &usize| aggregates[*call].function == AggregateFunction::Count;
+                    let counts = (0..aggregates.len()).filter(is_count).collect();
                     SortOutput::FinalAggregates { counts }
                 }
                 _ => SortOutput::FinalRows,

@@ -290,7 +290,7 @@ fn changes_of(
             only_updates: input.only_updates && has_key(&input, keys),
             ..ChangelogTraits::default()
         },
-        (Updates { key, retracts }, _) => {
+        (Updates { key, retracts, .. }, _) => {
             let key = UpsertKey::of_results(key, width);
             ChangelogTraits {
                 only_updates: key.is_some() && !retracts,
