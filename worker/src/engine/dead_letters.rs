@@ -18,6 +18,7 @@ use holdfast_dataflow::warnings::Warnings;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Dead letters that may wait for the writer. Beyond it the task takes no input.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -102,6 +103,8 @@ impl SinkWriter for DeadLetterWriter {
             due = writer_due;
             if let Some(batch) = rows.take(u64::MAX)? {
                 writer.write(&batch)?;
+                // A writer decides in `poll` when to flush what it has buffered.
+                due = Some(Duration::ZERO);
             }
         }
         Ok(match rows.rejections.dead_letter_bytes() > WAITING_BYTES_MAX {
@@ -219,5 +222,58 @@ impl DeadLetters {
         if uid == self.uid {
             self.sink.prepared(checkpoint, committables.to_vec());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::datatypes::{DataType, Field, Schema};
+    use holdfast_common::clock::SystemClock;
+    use holdfast_dataflow::rejection::{Rejected, RejectionAction, RejectionPolicy};
+
+    struct IdleWriter;
+
+    impl SinkWriter for IdleWriter {
+        fn write(&mut self, _rows: &RecordBatch) -> Result<(), ConnectorError> {
+            Ok(())
+        }
+
+        fn prepare(&mut self, _checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+            Ok(Box::new(|| Ok(Vec::new())))
+        }
+    }
+
+    #[test]
+    fn the_writer_is_polled_right_after_a_dead_letter() -> Result<(), ConnectorError> {
+        let rejections = Arc::new(Rejections::new(RejectionPolicy {
+            dead_letters: true,
+            blocks_sink: false,
+        }));
+        let mut writer = DeadLetterWriter(Arc::new(SharedDeadLetterRows {
+            rows: DeadLetterRows {
+                table_name: "orders".to_owned(),
+                dead_letter_table: "rejected".to_owned(),
+                schema: Arc::new(Schema::new(vec![Field::new("reason", DataType::Utf8, true)])),
+                rejections: Arc::clone(&rejections),
+                tracer: None,
+                warnings: Arc::default(),
+                written: Arc::default(),
+                clock: Arc::new(SystemClock),
+            },
+            writer: Mutex::new(Some(Box::new(IdleWriter))),
+            sink_rows: Arc::default(),
+            wake: Wake::new(|| ()),
+        }));
+        let action = rejections.reject(Rejected {
+            reason: "the value is too long".to_owned(),
+            origin: RecordOrigin::Row(0),
+            key: None,
+            value: None,
+        });
+        assert_eq!(action, RejectionAction::DeadLettered);
+        assert_eq!(writer.poll(0)?, Readiness::Ready(Some(Duration::ZERO)));
+        assert_eq!(writer.poll(0)?, Readiness::Ready(None));
+        Ok(())
     }
 }
