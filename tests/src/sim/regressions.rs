@@ -85,7 +85,7 @@ mod tests {
         let sim = me.ancestors().nth(2).unwrap().join("sim");
         assert!(
             sim.is_file(),
-            "there is no {}: cargo build --release -p tests --bin sim",
+            "there is no {}: `cargo sim --help` builds it",
             sim.display()
         );
         sim

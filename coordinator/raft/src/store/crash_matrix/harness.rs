@@ -4,7 +4,6 @@ use super::script::ReportedProgress;
 use crate::api::LogStoreKind;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -26,24 +25,13 @@ pub(super) fn hangs_on_errors(kind: LogStoreKind) -> bool {
     kind == LogStoreKind::Sled
 }
 
-/// Builds the library once, beside this test's own files.
-pub(super) fn shim() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| {
-        let deps = std::env::current_exe().unwrap().parent().unwrap().to_owned();
-        let target = deps.parent().unwrap().join("shim");
-        let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../jepsen/shim/Cargo.toml");
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| env!("CARGO").into());
-        let built = Command::new(cargo)
-            .args(["build", "--quiet", "--offline", "--manifest-path"])
-            .arg(manifest)
-            .arg("--target-dir")
-            .arg(&target)
-            .status()
-            .unwrap();
-        assert!(built.success(), "jepsen/shim does not build");
-        target.join("debug/libholdfast_shim.so")
-    })
+/// The shim is a dependency of these tests, so Cargo puts it beside their program.
+pub(super) fn shim() -> PathBuf {
+    let library = std::env::current_exe()
+        .unwrap()
+        .with_file_name("libholdfast_shim.so");
+    assert!(library.is_file(), "there is no {}", library.display());
+    library
 }
 
 /// One run of the script.
