@@ -1,6 +1,5 @@
 //! The source and its reader, which hands the hub's batches to the job and tells the hub about checkpoints.
 
-use super::error::CdcError;
 use super::hub::{self, CdcDelivery, CdcHub, CdcReaderLink};
 use super::position::{CdcPosition, ChangeLogPosition};
 use super::table::{CdcStartup, CdcTable};
