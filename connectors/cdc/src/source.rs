@@ -121,7 +121,7 @@ impl CdcReader {
         let Some(error) = self.link.failure.get().cloned() else {
             return ConnectorError::io(format!("{prefix} ended unexpectedly"));
         };
-        error.about(&prefix)
+        error.about(prefix)
     }
 }
 
