@@ -2,7 +2,7 @@
 # What .ci/run and the suites share: the programs under test, steps, and the installation of tools.
 
 # Cargo's target directory, which also keeps the installed tools from run to run.
-tools="${HOLDFAST_CI_TARGET:-$HOME/.cache/holdfast-ci-target}"
+tools=$(realpath -ms "${HOLDFAST_CI_TARGET:-$HOME/.cache/holdfast-ci-target}")
 bin="${HOLDFAST_CI_BIN:-$tools/bin}"
 # Holdfast rejects variables with its prefix that it does not know.
 unset HOLDFAST_CI_TARGET HOLDFAST_CI_BIN HOLDFAST_REST
@@ -26,7 +26,7 @@ mkdir -p "$tools"
 
 # record VERDICT SECONDS NAME : adds a line to the file `summary`.
 record() {
-    printf '%-8s %5d s  %s\n' "$@" >>"${summary:?}"
+    printf '%-8s %5d s  %s\n' "$@" >>"${summary:?}" || exit
 }
 
 # step NAME COMMAND... : runs the command in a subshell and records the result. Fails if the command does.
