@@ -73,11 +73,13 @@ fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
         Ok(inside) => "../".repeat(inside.iter().count() - 1) + "data",
         Err(_) => "docs/data".to_owned(),
     };
-    let text = rewrite(&std::fs::read_to_string(root.join(page))?, |marker| {
+    let old = std::fs::read_to_string(root.join(page))?;
+    let text = rewrite(&old, |marker| {
         let (head, options) = marker.split_once(';').unwrap_or((marker, ""));
         let (kind, name) = head.split_once(' ').context("expected a kind and a run")?;
         let path = data.join(format!("{name}.json"));
-        if kind == "results" && !path.exists() {
+        // A page names the file in the command that stores it. Otherwise the name is mistyped, which `Run::read` reports.
+        if kind == "results" && !path.exists() && old.contains(&format!("--store docs/data/{name}.json")) {
             return Ok("\n\nNo run of this benchmark is stored.\n\n".to_owned());
         }
         let run = Run::read(&path)?;
@@ -100,14 +102,31 @@ fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
     Ok(())
 }
 
+/// A mistyped marker is an error. It would otherwise make prose a part of a region, or a figure prose.
 fn rewrite(page: &str, mut render: impl FnMut(&str) -> Result<String>) -> Result<String> {
     let mut parts = page.split(BEGIN);
     let mut text = parts.next().unwrap_or_default().to_owned();
+    ensure!(
+        !text.contains(END),
+        "the first `{END}` has no `{BEGIN}` before it"
+    );
+    let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
     for part in parts {
-        let (region, after) = part.split_once(END).context("a region has no end")?;
-        let (marker, _) = region.split_once(" -->").context("a marker has no end")?;
+        let line = part.lines().next().unwrap_or_default();
+        let (marker, rest) = part
+            .split_once(" -->")
+            .with_context(|| format!("`{BEGIN}{line}` has no end"))?;
+        let region = rest.split_once(END).filter(|(old, _)| !old.contains("<!--"));
+        let (_, after) = region.with_context(|| format!("the region '{marker}' has no `{END}`"))?;
+        ensure!(
+            !after.contains(END),
+            "a `{END}` after the region '{marker}' has no `{BEGIN}` before it"
+        );
         let generated = render(marker).with_context(|| format!("the region '{marker}'"))?;
-        text += &format!("{BEGIN}{marker} -->{generated}{END}{after}");
+        text += &format!(
+            "{BEGIN}{marker} -->{}{END}{after}",
+            generated.replace('\n', line_end)
+        );
     }
     Ok(text)
 }
@@ -127,7 +146,16 @@ mod tests {
         let render = |marker: &str| Ok(marker.to_uppercase());
         let page = rewrite("a <!-- bench x -->old<!-- /bench --> b", render)?;
         assert_eq!(page, "a <!-- bench x -->X<!-- /bench --> b");
-        assert!(rewrite("<!-- bench x --> prose <!-- bench y --><!-- /bench -->", render).is_err());
+        let page = rewrite("a\r\n<!-- bench x\ny --><!-- /bench -->", render)?;
+        assert_eq!(page, "a\r\n<!-- bench x\ny -->X\r\nY<!-- /bench -->");
+        for mistyped in [
+            "<!-- bench x --> prose <!-- bench y --><!-- /bench -->",
+            "<!-- bench x --> prose <!--bench y --><!-- /bench -->",
+            "<!--bench x -->1<!-- /bench -->",
+            "<!-- bench x --><!-- /bench --> <!--bench y -->1<!-- /bench -->",
+        ] {
+            assert!(rewrite(mistyped, render).is_err(), "{mistyped}");
+        }
         Ok(())
     }
 }
