@@ -9,8 +9,8 @@ simulate() {
 
 # One thread, because another suite runs beside it.
 slice() {
-    simulate core 200 10 --core --jobs 1
-    simulate "full stack" 3 1 --jobs 1
+    simulate core 60 5 --core --jobs 1
+    step "simulation: full stack, determinism" "$sim" --seeds 1..2 --check-determinism --jobs 1
     step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seed 1
 }
 

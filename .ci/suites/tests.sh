@@ -5,3 +5,7 @@ alone=true
 slice() {
     step "tests" env -u HOLDFAST_BIN cargo test "${test_options[@]}" "${all_features[@]}" --no-fail-fast
 }
+
+soak() {
+    CRASH_MATRIX_WHOLE=1 slice
+}

@@ -63,6 +63,12 @@ const POWER_ROWS: &[&str] = &["write", "fsync", "rename"];
 /// More operations than any store makes.
 const OPERATIONS_MAX: u64 = 2000;
 
+/// The optional stores open slowly, so they meet every fourth fault unless `CRASH_MATRIX_WHOLE` is set, as in the soak.
+fn stride(kind: LogStoreKind) -> usize {
+    let is_whole = kind == LogStoreKind::RaftLog || std::env::var_os("CRASH_MATRIX_WHOLE").is_some();
+    if is_whole { 1 } else { 4 }
+}
+
 /// Not a test of its own: the process that the others start.
 #[test]
 fn the_process_that_is_killed() {
@@ -140,7 +146,7 @@ async fn row(kind: LogStoreKind, row: &MatrixRow, model: &LogModel, wrong: &mut 
     // Waiting for one that hangs takes its time: a sample is enough.
     let may_hang = hangs_on_errors(kind) && matches!(row.action, "eio" | "enospc");
     let (mut hung, mut runs) = (0, 0);
-    for nth in (1..OPERATIONS_MAX).step_by(if may_hang { 11 } else { 1 }) {
+    for nth in (1..OPERATIONS_MAX).step_by(if may_hang { 11 } else { stride(kind) }) {
         let dir = scratch();
         let fault = format!("op={},nth={nth},action={}", row.op, row.action);
         let run = run(kind, dir.path(), &[("SHIM_FAULT", fault.clone())]);
@@ -188,7 +194,7 @@ async fn matrix(kind: LogStoreKind) {
     for r in ROWS {
         let runs = row(kind, r, &model, &mut wrong).await;
         println!(
-            "{:>8} {:>6} {:>6} at each of {runs}",
+            "{:>8} {:>6} {:>6} up to operation {runs}",
             kind.to_string(),
             r.action,
             r.op
@@ -341,7 +347,7 @@ async fn a_flipped_byte_is_refused_or_known_to_be_lost() {
         assert!(clean.reported.finished, "{kind}: {:?}", clean.reported);
         let steps = script().len();
         let mut damage = BitFlipResults::default();
-        for (file, position) in positions(dir.path()) {
+        for (file, position) in positions(dir.path()).into_iter().step_by(stride(kind)) {
             let copy = scratch();
             copy_tree(dir.path(), copy.path());
             let path = copy.path().join(&file);
