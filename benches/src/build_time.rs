@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-/// Each case with the pattern of the file that it edits, and the filter of its unit tests. No case's crate depends on an earlier one's.
+/// Each case with the pattern of the file that it edits, and the filter of its unit tests. No case's crate depends on an
+/// earlier one's.
 const EDITS: [(&str, &str, &str); 3] = [
     ("Operator", "worker/*/rank.rs", "rank"),
     ("Function", "sql/*/string/single_byte.rs", "single_byte"),
