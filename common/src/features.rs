@@ -33,6 +33,8 @@
 //! | 3 | the log has SQL catalogs ([`PERSISTENT_CATALOGS`]) |
 //! | 4 | manifests name version 0.4 ([`manifest_version`]) |
 //! | 4 | a rounding `CAST` keeps no upsert key ([`ROUNDED_KEYS`]) |
+//! | 4 | the log has blocked workers ([`BLOCKLIST`]), and can be restored from a backup ([`BACKUPS`]) |
+//! | 4 | the log has the limits of ZooKeeper's tree ([`TREE_LIMITS`]); znodes get the time of their entry ([`ENTRY_TIME`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -124,6 +126,18 @@ pub const EXACT_RETRACTIONS: u32 = 3;
 
 /// From this level on a `CAST` that rounds to a `DECIMAL` of 38 digits does not keep an upsert key.
 pub const ROUNDED_KEYS: u32 = 4;
+
+/// From this level on the log has the workers that are blocked.
+pub const BLOCKLIST: u32 = 4;
+
+/// From this level on the log can restore the catalogs, the key-value store and ZooKeeper's tree of a lost cluster.
+pub const BACKUPS: u32 = 4;
+
+/// From this level on the log sets the limits of ZooKeeper's tree, and a full tree has room for ephemeral nodes.
+pub const TREE_LIMITS: u32 = 4;
+
+/// From this level on an entry is applied at the time of its own proposal, not at the latest time that was ever proposed.
+pub const ENTRY_TIME: u32 = 4;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

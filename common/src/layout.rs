@@ -6,6 +6,7 @@
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/manifest                   the self-contained manifest
 //! <root>/<cluster>/records/<job>/<position>                                          a job as the log had it, for recovery
 //! <root>/<cluster>/takeovers/<generation>                                            stops the generation before
+//! <root>/<cluster>/backups/<position>                                                the replicated state, for recovery
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
 //! ```
@@ -77,6 +78,27 @@ pub fn record(cluster: ClusterId, job: JobId, position: u64) -> String {
 pub fn parse_record(path: &str) -> Option<(JobId, u64)> {
     match path.split('/').collect::<Vec<_>>()[..] {
         [_, "records", job, position] => Some((job.parse().ok()?, position.parse().ok()?)),
+        _ => None,
+    }
+}
+
+/// The backups that the leader stores.
+#[must_use]
+pub fn backups_prefix(cluster: ClusterId) -> String {
+    format!("{cluster}/backups")
+}
+
+/// The replicated state as the log had it at a position.
+#[must_use]
+pub fn backup(cluster: ClusterId, position: u64) -> String {
+    format!("{}/{position:020}", backups_prefix(cluster))
+}
+
+/// The position of a [`backup`].
+#[must_use]
+pub fn parse_backup(path: &str) -> Option<u64> {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        [_, "backups", position] => position.parse().ok(),
         _ => None,
     }
 }

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-/// Largest gRPC message in either direction: a full Raft batch (2 MiB) or a large acknowledgement, with a margin.
-pub const RPC_MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// Largest gRPC message in either direction: a full Raft batch (2 MiB) with an entry of [`ZOOKEEPER_ENTRY_BYTES_MAX`], or a large
+/// acknowledgement, with a margin.
+pub const RPC_MESSAGE_BYTES_MAX: usize = 24 << 20;
 /// Largest entry of the replicated log. Larger metadata goes to snapshot storage, with its digest in the log.
 pub const LOG_ENTRY_BYTES_MAX: usize = 1 << 20;
-/// An entry of ZooKeeper's data tree: its clients' largest request, 1 MiB, with their identities.
-pub const ZOOKEEPER_ENTRY_BYTES_MAX: usize = (1 << 20) + (256 << 10);
+/// The largest `zookeeper.max-request-size`: above the values of `jute.maxbuffer` that ClickHouse's operators report.
+pub const ZOOKEEPER_REQUEST_BYTES_MAX: usize = 16 << 20;
+/// An entry of ZooKeeper's data tree: its clients' largest request, with their identities.
+pub const ZOOKEEPER_ENTRY_BYTES_MAX: usize = ZOOKEEPER_REQUEST_BYTES_MAX + (256 << 10);
 /// Largest SQL script that is accepted: half a log entry, since the script is stored in one.
 pub const SQL_TEXT_BYTES_MAX: usize = 512 << 10;
 /// Jobs of one script: fewer than [`ENDED_JOBS_MAX`], so that a repeated submission still finds the first.

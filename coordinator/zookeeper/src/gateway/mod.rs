@@ -44,7 +44,10 @@ pub fn run_gateway<'a>(
         }
         let configured: Vec<String> = validation::peers(config)?.into_values().collect();
         let cluster_name = validation::cluster_name(config)?;
-        let session_end = match config.get(&options::ZOOKEEPER_END_AT_EXIT)? {
+        let session_end = match config
+            .get_optional(&options::ZOOKEEPER_END_AT_EXIT)?
+            .unwrap_or(true)
+        {
             true => SessionEnd::ProcessExit,
             false => SessionEnd::Timeout,
         };
