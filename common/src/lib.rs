@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod catalog;
 pub mod clock;
 pub mod config;
+pub mod delay;
 pub mod error;
 pub mod features;
 pub mod generation;
