@@ -4,10 +4,12 @@
 //! `Options::default`, and runs alone.
 #![allow(clippy::unwrap_used)]
 
+mod backup;
 mod bad_files;
 mod bad_input;
 mod bad_process;
 mod bind_address;
+mod blocklist;
 mod cancel;
 mod cdc;
 mod changes;
@@ -68,6 +70,7 @@ mod s3;
 mod savepoints;
 mod secrets;
 mod security;
+mod slow_coordinators;
 mod sql_client;
 mod sql_gateway;
 mod stalled_event_time;
@@ -84,8 +87,10 @@ mod worker_sigstop;
 mod worker_sigterm;
 mod zookeeper;
 mod zookeeper_brokers;
+mod zookeeper_clients;
 mod zookeeper_differential;
 mod zookeeper_flink;
 mod zookeeper_import;
+mod zookeeper_limits;
 mod zookeeper_monitoring;
 mod zookeeper_ops;
