@@ -143,6 +143,7 @@ impl TreeEditor<'_> {
                 Kind::ExpireSession(id) => self.close_session(id),
                 Kind::DeleteIfDue(path) => self.delete_if_due(&path),
                 Kind::ImportNodes(import) => answer(self.import(&import), self),
+                Kind::SetLimits(_) => {}
             }
         }
         results

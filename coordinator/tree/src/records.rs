@@ -39,6 +39,7 @@ impl DataTree {
         let header = Body::Header(pb::TreeHeader {
             zxid: self.zxid,
             position: self.position,
+            limits: None,
         });
         let origins = self.origins.iter().map(|(&origin, state)| {
             Body::Origin(pb::OriginRecord {

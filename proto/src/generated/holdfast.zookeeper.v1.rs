@@ -19,7 +19,7 @@ pub struct Submission {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
-    #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<operation::Kind>,
 }
 /// Nested message and enum types in `Operation`.
@@ -42,7 +42,22 @@ pub mod operation {
         DeleteIfDue(::prost::alloc::string::String),
         #[prost(message, tag = "6")]
         ImportNodes(super::ImportNodes),
+        /// From feature level 4 on.
+        #[prost(message, tag = "7")]
+        SetLimits(super::LimitsRecord),
     }
+}
+/// The limits that the leader's settings give the ensemble.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitsRecord {
+    #[prost(uint64, tag = "1")]
+    pub nodes_max: u64,
+    /// Of all paths, data and distinct ACLs.
+    #[prost(uint64, tag = "2")]
+    pub bytes_max: u64,
+    /// Of a client's frame.
+    #[prost(uint64, tag = "3")]
+    pub request_bytes_max: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Connect {
@@ -111,6 +126,9 @@ pub struct TreeHeader {
     /// The number of batches applied.
     #[prost(uint64, tag = "2")]
     pub position: u64,
+    /// Absent until a leader has set them. The tree then has the fixed limits of feature level 3.
+    #[prost(message, optional, tag = "3")]
+    pub limits: ::core::option::Option<LimitsRecord>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeRecord {
@@ -257,7 +275,11 @@ pub mod from_leader {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Attached {}
+pub struct Attached {
+    /// The leader's epoch, which tells a new leader from another address of the same one. 0 from release 0.3.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Redirect {
     /// Empty if no leader is known.
@@ -274,6 +296,9 @@ pub struct HeartbeatAck {
     /// Those of its sessions that were not renewed: they have ended or are about to.
     #[prost(sfixed64, repeated, tag = "3")]
     pub expired: ::prost::alloc::vec::Vec<i64>,
+    /// The RPC addresses of all coordinators. To gateways only: in a stream's first answer, and whenever they have changed.
+    #[prost(string, repeated, tag = "4")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoggedBatch {

@@ -82,7 +82,7 @@ impl EnsembleService {
                 .rpc;
             return send(outgoing, Body::Redirect(pb::Redirect { leader_rpc })).await;
         };
-        send(outgoing, Body::Attached(pb::Attached {})).await?;
+        send(outgoing, Body::Attached(pb::Attached::default())).await?;
         // A server has one heartbeat under way.
         let (heartbeats, unanswered) = mpsc::channel(1);
         let forwarding = async {
@@ -218,6 +218,7 @@ async fn answer_heartbeats(
                 id: heartbeat.id,
                 position: state.zookeeper.position(),
                 expired: term.sessions.renew(&state.zookeeper, &heartbeat.sessions),
+                members: Vec::new(),
             }
         };
         send(outgoing, Body::HeartbeatAck(ack)).await?;

@@ -88,6 +88,7 @@ impl ScriptedEnsemble {
                         id: heartbeat.id,
                         position: self.tree.position(),
                         expired: heartbeat.sessions,
+                        members: Vec::new(),
                     };
                     server.core.on_heartbeat_ack(ack);
                 }
