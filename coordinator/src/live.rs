@@ -10,6 +10,7 @@ use crate::warnings;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::LAST_REPORTS_BYTES_MAX;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, LeaderEpoch, VertexId};
+use holdfast_machine::blocklist::WorkerBlock;
 use holdfast_proto::control::{
     LastReport, LastReports, LocalState, MemoryReport, OperatorReport, TaskReport,
 };
@@ -27,6 +28,8 @@ pub struct LiveView {
     pub epoch: Option<LeaderEpoch>,
     /// Attached workers by resource id.
     pub workers: BTreeMap<String, LiveWorker>,
+    /// Blocked workers by resource id, also those that are not in the log.
+    pub blocks: BTreeMap<String, WorkerBlock>,
     /// Jobs with an attempt that the leader watches.
     pub jobs: BTreeMap<JobId, LiveJob>,
 }

@@ -5,6 +5,7 @@ use crate::addresses::{Addresses, BindAddress};
 use crate::api::{ApiDeps, serve};
 use crate::control::{ControlHub, VERSION};
 use crate::features::too_new;
+use crate::leader::blocklist::BlocklistSettings;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
@@ -151,6 +152,7 @@ async fn run_until(
         cluster_name,
         heartbeat_interval: settings.heartbeat_interval,
         heartbeat_timeout: settings.heartbeat_timeout,
+        blocklist: settings.blocklist,
         live,
     };
     let mut leading = tokio::spawn(lead(deps, stop.clone()));
@@ -271,6 +273,7 @@ struct CoordinatorSettings {
     checkpoint_dir: Option<String>,
     heartbeat_interval: Duration,
     heartbeat_timeout: Duration,
+    blocklist: BlocklistSettings,
 }
 
 impl CoordinatorSettings {
@@ -300,6 +303,7 @@ impl CoordinatorSettings {
             },
             heartbeat_interval,
             heartbeat_timeout,
+            blocklist: BlocklistSettings::read(config)?,
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The command line: commands, flags and help texts.
 
+mod blocklist;
 mod cluster;
 mod drill;
 mod jobs;
@@ -7,6 +8,7 @@ mod lifecycle;
 mod monitoring;
 mod zookeeper;
 
+pub use blocklist::*;
 pub use cluster::*;
 pub use drill::*;
 pub use jobs::*;
@@ -93,6 +95,9 @@ pub enum CliCommand {
     /// Add, replace or remove coordinators, or transfer leadership
     #[command(subcommand)]
     Members(MembersCommand),
+    /// List blocked workers, block one so that its jobs move, or unblock it
+    #[command(subcommand)]
+    Blocklist(BlocklistCommand),
     /// Recover the jobs of a cluster whose coordinators have lost their disks, from snapshot storage
     Recover(RecoverArgs),
     /// Finalize an upgrade by raising the feature level
@@ -184,6 +189,9 @@ mod tests {
             "completions bash",
             "members add 4 127.0.0.1:7104",
             "members remove 4",
+            "blocklist list",
+            "blocklist add worker-1 --timeout 1h --cause maintenance",
+            "blocklist remove worker-1 --dir d",
             "members transfer 2 --dir d",
             "config docs",
             "drill",

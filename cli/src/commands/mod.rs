@@ -1,5 +1,6 @@
 //! One module for each command, or group of commands.
 
+pub mod blocklist;
 pub mod certificates;
 pub mod config;
 mod damage;

@@ -100,6 +100,12 @@ impl State {
             | Command::SetFeatureLevel { .. }
             | Command::RegisterWorker { .. }
             | Command::RemoveWorker { .. } => workers::dispatch(self, index, command),
+            Command::BlockWorker { block, .. } => crate::blocklist::block(self, block),
+            Command::UnblockWorker {
+                resource_id,
+                if_since_ms,
+                ..
+            } => crate::blocklist::unblock(self, resource_id, *if_since_ms),
             Command::OpenSession { client } => Ok(sessions::open(self, index, client)),
             Command::SubmitJob { .. }
             | Command::CancelJob { .. }

@@ -79,6 +79,22 @@ pub enum Command {
         /// Why.
         reason: String,
     },
+    /// Blocks a worker. A leader's block does not replace an operator's. From feature level 4 on.
+    BlockWorker {
+        /// Current leader's epoch; `None` for an operator's request.
+        epoch: Option<LeaderEpoch>,
+        /// The block.
+        block: crate::blocklist::WorkerBlock,
+    },
+    /// Lifts a worker's block, if it has one. From feature level 4 on.
+    UnblockWorker {
+        /// Current leader's epoch; `None` for an operator's request.
+        epoch: Option<LeaderEpoch>,
+        /// The worker.
+        resource_id: String,
+        /// Only the block that began then: another one may have replaced the one that has expired.
+        if_since_ms: Option<UnixMillis>,
+    },
     /// A job is submitted. With a key that was used before, the earlier job is answered.
     SubmitJob {
         /// Generated randomly by the proposer.

@@ -6,6 +6,7 @@
 //! part of the digest that coordinators of different versions compare. Rewording one needs a feature level.
 
 mod apply;
+pub mod blocklist;
 mod catalog;
 mod checkpoints;
 mod codec;

@@ -32,6 +32,8 @@ pub struct State {
     pub feature_levels_skipped: u32,
     /// Workers by resource id.
     pub workers: BTreeMap<String, RegisteredWorker>,
+    /// Blocked workers by resource id. The leader removes a block when it expires.
+    pub blocks: BTreeMap<String, crate::blocklist::WorkerBlock>,
     /// Jobs, ended ones included.
     pub jobs: BTreeMap<JobId, Arc<Job>>,
     /// Idempotency keys of submissions.

@@ -5,6 +5,7 @@
 
 mod access;
 mod audit;
+mod blocklist;
 mod browsers;
 mod catalogs;
 mod cluster;

@@ -164,6 +164,7 @@ fn needs_leader() -> Router<Arc<Api>> {
     flink::needs_leader()
         .merge(super::operations::routes())
         .merge(super::persistent_catalog::routes())
+        .merge(super::blocklist::routes())
         .route("/problems", get(cluster::problems))
         .route("/timeline", get(timeline::timeline))
         .route("/overview", get(cluster::overview))

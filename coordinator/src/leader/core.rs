@@ -224,6 +224,7 @@ impl LeaderCore {
         LiveView {
             epoch: Some(self.config.epoch),
             workers,
+            blocks: state.blocks.clone(),
             jobs,
         }
     }
@@ -315,7 +316,10 @@ impl LeaderCore {
                 }
                 out.push(Effect::Send {
                     session,
-                    body: Box::new(Body::HeartbeatReply(HeartbeatReply { sequence })),
+                    body: Box::new(Body::HeartbeatReply(HeartbeatReply {
+                        sequence,
+                        ..HeartbeatReply::default()
+                    })),
                 });
                 // The other jobs are reconciled at the next tick, at most one interval away. With many workers and jobs,
                 // reconciling all at each heartbeat would leave no time for the next heartbeat.

@@ -1,6 +1,7 @@
 //! The lifecycle of the leader's services. They start after this coordinator is elected, has applied every committed entry
 //! and has claimed its epoch in the log. They stop when it loses leadership or its quorum, or when the log has a newer claim.
 
+use super::blocklist::BlocklistSettings;
 use super::core::CoreConfig;
 use super::io::{LeaderIo, ManifestCache};
 use super::log::{ReplicatedLog, propose_until_answered};
@@ -61,6 +62,8 @@ pub struct LeaderDeps {
     pub heartbeat_interval: Duration,
     /// `heartbeat.timeout`.
     pub heartbeat_timeout: Duration,
+    /// `cluster.resource-blocklist.*`.
+    pub blocklist: BlocklistSettings,
     /// For REST and metrics.
     pub live: LivePublisher,
 }

@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -85,7 +85,36 @@ pub mod proposal {
         KvBatch(super::KvBatch),
         #[prost(message, tag = "100")]
         ChangeCatalog(super::ChangeCatalog),
+        /// From feature level 4 on.
+        #[prost(message, tag = "110")]
+        BlockWorker(super::WorkerBlock),
+        #[prost(message, tag = "111")]
+        UnblockWorker(super::UnblockWorker),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkerBlock {
+    #[prost(string, tag = "1")]
+    pub resource_id: ::prost::alloc::string::String,
+    /// Empty if the block holds for every process of that name.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub incarnation: ::prost::bytes::Bytes,
+    #[prost(enumeration = "BlockKind", tag = "3")]
+    pub kind: i32,
+    #[prost(string, tag = "4")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub since_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub until_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnblockWorker {
+    #[prost(string, tag = "1")]
+    pub resource_id: ::prost::alloc::string::String,
+    /// Only the block that began then.
+    #[prost(uint64, optional, tag = "2")]
+    pub if_since_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeCatalog {
@@ -775,7 +804,10 @@ pub mod rejection {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRecord {
-    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 10, 20, 30")]
+    #[prost(
+        oneof = "snapshot_record::Body",
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 20, 30, 40"
+    )]
     pub body: ::core::option::Option<snapshot_record::Body>,
 }
 /// Nested message and enum types in `SnapshotRecord`.
@@ -804,6 +836,9 @@ pub mod snapshot_record {
         /// From feature level 3 on.
         #[prost(message, tag = "30")]
         Catalog(super::CatalogRecord),
+        /// From feature level 4 on.
+        #[prost(message, tag = "40")]
+        Block(super::WorkerBlock),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1071,7 +1106,7 @@ pub struct Failover {
     pub former_leader: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "12")]
     pub jobs: ::prost::alloc::vec::Vec<LeaderChangeOfJob>,
-    /// The worker that was lost.
+    /// The worker that was lost, blocked or unblocked.
     #[prost(string, optional, tag = "13")]
     pub worker: ::core::option::Option<::prost::alloc::string::String>,
     /// Of a restart: the number of the attempt that follows, and what it was restored from.
@@ -1107,6 +1142,41 @@ pub struct LeaderChangeOfJob {
     /// No sink took a row for at most this long.
     #[prost(uint64, optional, tag = "4")]
     pub output_silent_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BlockKind {
+    Unspecified = 0,
+    Manual = 1,
+    Network = 2,
+    Storage = 3,
+    Cpu = 4,
+}
+impl BlockKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BLOCK_KIND_UNSPECIFIED",
+            Self::Manual => "BLOCK_KIND_MANUAL",
+            Self::Network => "BLOCK_KIND_NETWORK",
+            Self::Storage => "BLOCK_KIND_STORAGE",
+            Self::Cpu => "BLOCK_KIND_CPU",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BLOCK_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "BLOCK_KIND_MANUAL" => Some(Self::Manual),
+            "BLOCK_KIND_NETWORK" => Some(Self::Network),
+            "BLOCK_KIND_STORAGE" => Some(Self::Storage),
+            "BLOCK_KIND_CPU" => Some(Self::Cpu),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1266,6 +1336,8 @@ pub enum FailoverKind {
     LeaderChange = 1,
     WorkerLost = 2,
     Restart = 3,
+    WorkerBlocked = 4,
+    WorkerUnblocked = 5,
 }
 impl FailoverKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1278,6 +1350,8 @@ impl FailoverKind {
             Self::LeaderChange => "FAILOVER_KIND_LEADER_CHANGE",
             Self::WorkerLost => "FAILOVER_KIND_WORKER_LOST",
             Self::Restart => "FAILOVER_KIND_RESTART",
+            Self::WorkerBlocked => "FAILOVER_KIND_WORKER_BLOCKED",
+            Self::WorkerUnblocked => "FAILOVER_KIND_WORKER_UNBLOCKED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1287,6 +1361,8 @@ impl FailoverKind {
             "FAILOVER_KIND_LEADER_CHANGE" => Some(Self::LeaderChange),
             "FAILOVER_KIND_WORKER_LOST" => Some(Self::WorkerLost),
             "FAILOVER_KIND_RESTART" => Some(Self::Restart),
+            "FAILOVER_KIND_WORKER_BLOCKED" => Some(Self::WorkerBlocked),
+            "FAILOVER_KIND_WORKER_UNBLOCKED" => Some(Self::WorkerUnblocked),
             _ => None,
         }
     }

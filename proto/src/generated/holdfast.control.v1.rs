@@ -119,6 +119,9 @@ pub struct Register {
     pub memory: ::core::option::Option<MemoryReport>,
     #[prost(message, repeated, tag = "70")]
     pub local_states: ::prost::alloc::vec::Vec<LocalState>,
+    /// Jobs whose sources are paused here, until a trigger resumes them.
+    #[prost(bytes = "bytes", repeated, tag = "90")]
+    pub paused_jobs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// A worker's memory and its limit. Absent if it knows no limit.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -409,11 +412,82 @@ pub struct Heartbeat {
     /// CPU time of the process since its start.
     #[prost(uint64, tag = "80")]
     pub cpu_time_ms: u64,
+    /// Absent from a worker that runs no probes.
+    #[prost(message, optional, tag = "90")]
+    pub health: ::core::option::Option<WorkerHealth>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// What a worker has noticed of its machine, its peers and snapshot storage.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WorkerHealth {
+    /// The longest round trip to the leader since the heartbeat before.
+    #[prost(uint64, tag = "1")]
+    pub round_trip_ms: u64,
+    /// By how much its timers have been late since its start, because the process did not run.
+    #[prost(uint64, tag = "2")]
+    pub stalled_ms: u64,
+    /// The incarnations of the workers that it tries to connect to, and that do not answer.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub unreachable_peers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// An upload or a restore has failed since the heartbeat before, or is taking long.
+    #[prost(bool, tag = "4")]
+    pub suspects_storage: bool,
+    /// Sent once, when all probes of a request have ended.
+    #[prost(message, optional, tag = "5")]
+    pub probed: ::core::option::Option<ProbeReport>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatReply {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
+    /// The longest heartbeat timeout that the leader grants any worker now; 0 from an older leader.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+    /// The recent peak of the time that a write to the Raft log takes.
+    #[prost(uint64, tag = "3")]
+    pub log_write_ms: u64,
+    /// Repeated until its report has arrived.
+    #[prost(message, optional, tag = "4")]
+    pub probe: ::core::option::Option<ProbeRequest>,
+}
+/// The leader has a suspect and other workers run the same probes at the same time, and compares the results.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbeRequest {
+    /// Counts from 1 under each leader.
+    #[prost(uint64, tag = "1")]
+    pub round: u64,
+    /// Of each probe.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+    /// Write and read a small object.
+    #[prost(bool, tag = "3")]
+    pub storage: bool,
+    /// Exchange a handshake with these data ports.
+    #[prost(message, repeated, tag = "4")]
+    pub peers: ::prost::alloc::vec::Vec<SlotLocation>,
+    /// Keep so many threads busy for a moment.
+    #[prost(uint32, tag = "5")]
+    pub cpu_threads: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbeReport {
+    #[prost(uint64, tag = "1")]
+    pub round: u64,
+    #[prost(message, optional, tag = "2")]
+    pub storage: ::core::option::Option<ProbeResult>,
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "3")]
+    pub peers: ::prost::alloc::vec::Vec<ProbeResult>,
+    /// The CPU that the process got while the threads were busy, in thousandths of a processor.
+    #[prost(uint64, optional, tag = "4")]
+    pub cpu_millicores: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeResult {
+    /// Absent if the probe has passed.
+    #[prost(string, optional, tag = "1")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "2")]
+    pub took_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Deployed {
@@ -436,6 +510,9 @@ pub struct DeployFailed {
     /// This worker's version plans the script differently than the leader's.
     #[prost(bool, tag = "5")]
     pub plan_mismatch: bool,
+    /// The incarnation of the worker whose data port did not answer, if that is the reason.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub unreachable_peer: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskState {

@@ -1,4 +1,4 @@
-//! `/v1/taskmanagers`: the workers, in the format of Flink's TaskManagers.
+//! `/v1/taskmanagers` and `/v1/blocklist`: the workers, in the format of Flink's TaskManagers, and their blocks.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +40,11 @@ pub struct TaskManagerInfo {
     pub memory_configuration: MemoryConfiguration,
     /// The memory of its process, where Flink has that of a JVM.
     pub metrics: ProcessMetrics,
-    /// Flink's field; workers are never blocked.
+    /// Whether it is on the blocklist.
     pub blocked: bool,
+    /// Why, and for how long; left out unless it is blocked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub block: Option<BlockInfo>,
     /// Whether a stream to this leader is open.
     pub attached: bool,
     /// One start of its process.
@@ -55,6 +58,39 @@ pub struct TaskManagerInfo {
     /// What runs in its slots.
     #[serde(default)]
     pub allocated_slots: Vec<AllocatedSlot>,
+}
+
+/// Response of `GET /v1/blocklist`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlocklistInfo {
+    /// By the workers' names.
+    pub blocked: Vec<BlockInfo>,
+}
+
+/// A worker's block.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BlockInfo {
+    /// The worker.
+    pub id: String,
+    /// `network`, `storage`, `cpu` or `manual`.
+    pub kind: String,
+    /// The evidence, or the operator's words.
+    pub cause: String,
+    /// When it began, in milliseconds since the epoch.
+    pub start_timestamp: u64,
+    /// When it expires.
+    pub end_timestamp: u64,
+}
+
+/// Body of `PUT /v1/blocklist/:worker`, which may also be empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BlockRequest {
+    /// Why, for other operators.
+    pub cause: Option<String>,
+    /// A duration, like `30 min`; by default `cluster.resource-blocklist.item.timeout`.
+    pub timeout: Option<String>,
 }
 
 /// A slot that a job has taken.

@@ -204,6 +204,7 @@ pub fn reply(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) ->
             reason: error.to_string(),
             checkpoint_damaged: matches!(&error, DeployError::Restore(error) if error.is_damaged()),
             plan_mismatch: matches!(&error, DeployError::Plan(error) if error.is_version_mismatch()),
+            unreachable_peer: Default::default(),
         }),
     }
 }

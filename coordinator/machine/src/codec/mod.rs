@@ -3,6 +3,7 @@
 //! An unknown record is an error and is never skipped, because a coordinator that skipped an entry would diverge from its
 //! peers.
 
+mod blocklist;
 mod catalog;
 mod operations;
 mod proposal;

@@ -5,7 +5,8 @@ use super::state::{
     checkpoint_from, checkpoint_to, failure_from, failure_to, slot_from, slot_to, worker_from, worker_to,
 };
 use super::{
-    CodecError, Result, catalog, malformed, status_from, status_to, timeline, unknown, wide, wide_bytes,
+    CodecError, Result, blocklist, catalog, malformed, status_from, status_to, timeline, unknown, wide,
+    wide_bytes,
 };
 use crate::command::{
     CheckpointDetails, Command, FailureCause, KvChange, KvWrite, Proposal, SessionSeq, SubmitOptions,
@@ -62,7 +63,9 @@ impl Command {
             | Self::KvPut { .. }
             | Self::KvDelete { .. }
             | Self::KvBatch { .. } => None,
-            Self::ZooKeeper { epoch, .. } => *epoch,
+            Self::ZooKeeper { epoch, .. }
+            | Self::BlockWorker { epoch, .. }
+            | Self::UnblockWorker { epoch, .. } => *epoch,
             Self::SetFeatureLevel { epoch, .. }
             | Self::RegisterWorker { epoch, .. }
             | Self::RemoveWorker { epoch, .. }
@@ -185,6 +188,15 @@ fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
             key: key.clone(),
             value: value.clone(),
             if_revision: *if_revision,
+        }),
+        Command::BlockWorker { block, .. } => Wire::BlockWorker(blocklist::block_to(block)),
+        Command::UnblockWorker {
+            resource_id,
+            if_since_ms,
+            ..
+        } => Wire::UnblockWorker(pb::UnblockWorker {
+            resource_id: resource_id.clone(),
+            if_since_ms: *if_since_ms,
         }),
         Command::RecordTimeline { entries, .. } => Wire::RecordTimeline(pb::RecordTimeline {
             entries: entries.iter().map(timeline::entry_to).collect(),
@@ -450,6 +462,15 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             key: c.key,
             value: c.value,
             if_revision: c.if_revision,
+        },
+        Wire::BlockWorker(c) => Command::BlockWorker {
+            epoch: (epoch.0 != 0).then_some(epoch),
+            block: blocklist::block_from(c)?,
+        },
+        Wire::UnblockWorker(c) => Command::UnblockWorker {
+            epoch: (epoch.0 != 0).then_some(epoch),
+            resource_id: c.resource_id,
+            if_since_ms: c.if_since_ms,
         },
         Wire::RecordTimeline(c) => Command::RecordTimeline {
             epoch,

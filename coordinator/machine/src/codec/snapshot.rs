@@ -11,7 +11,7 @@ use super::state::{
     cluster_from, cluster_to, job_from, job_to, leader_from, leader_to, session_from, session_to,
     worker_from, worker_to,
 };
-use super::{CodecError, Result, catalog, malformed, timeline, unknown, wide, wide_bytes};
+use super::{CodecError, Result, blocklist, catalog, malformed, timeline, unknown, wide, wide_bytes};
 use crate::state::{KvEntry, State};
 use holdfast_common::JobId;
 use holdfast_common::inject::{self, bugs};
@@ -180,6 +180,9 @@ impl State {
         for worker in self.workers.values() {
             written = put(Body::Worker(worker_to(worker)));
         }
+        for block in self.blocks.values() {
+            written = put(Body::Block(blocklist::block_to(block)));
+        }
         for job in self.jobs.values() {
             written = put(Body::Job(job_to(job)));
         }
@@ -317,6 +320,10 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
         Body::Worker(w) => {
             let worker = worker_from(w)?;
             once(state.workers.insert(worker.resource_id.clone(), worker))
+        }
+        Body::Block(block) => {
+            let block = blocklist::block_from(block)?;
+            once(state.blocks.insert(block.resource_id.clone(), block))
         }
         Body::Job(j) => {
             let job = job_from(j)?;

@@ -250,6 +250,7 @@ pub(crate) fn running() -> (State, LiveView) {
     };
     let live = LiveView {
         epoch: Some(LeaderEpoch(60)),
+        blocks: BTreeMap::new(),
         workers: BTreeMap::from([(
             "worker-1".to_owned(),
             LiveWorker {

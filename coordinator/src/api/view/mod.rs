@@ -3,6 +3,7 @@
 //! Nothing here blocks, does IO, or depends on HTTP or Raft.
 
 pub mod blocked;
+pub mod blocklist;
 pub mod checkpoints;
 pub mod cluster;
 pub mod damage;

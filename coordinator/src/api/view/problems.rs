@@ -71,6 +71,7 @@ pub fn problems(
             });
         }
     }
+    found.extend(super::blocklist::problems(cluster_snapshot));
     for job in cluster_snapshot.state.jobs.values() {
         let of_job = of_job(cluster_snapshot, cluster, job)
             .into_iter()

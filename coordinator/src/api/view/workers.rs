@@ -1,6 +1,6 @@
 //! `/v1/taskmanagers`: the workers, with Flink's fields and Holdfast's.
 
-use super::ClusterSnapshot;
+use super::{ClusterSnapshot, blocklist};
 use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
 use holdfast_machine::state::RegisteredWorker;
@@ -91,6 +91,8 @@ pub fn task_manager(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWo
     );
     let free_slots = free_slots(cluster_snapshot, worker);
     let port = worker.data_addr.rsplit(':').next().and_then(|p| p.parse().ok());
+    let block = blocklist::blocks(cluster_snapshot).get(&worker.resource_id);
+    let block = block.filter(|block| block.covers(worker.incarnation));
     TaskManagerInfo {
         id: worker.resource_id.clone(),
         path: worker.data_addr.clone(),
@@ -118,7 +120,8 @@ pub fn task_manager(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWo
             heap_max: machine.memory_bytes,
             ..ProcessMetrics::default()
         },
-        blocked: false,
+        blocked: block.is_some(),
+        block: block.map(blocklist::info),
         attached: heartbeat.is_some(),
         incarnation: worker.incarnation.to_string(),
         pid: worker.pid,

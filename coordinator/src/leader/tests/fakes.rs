@@ -342,7 +342,7 @@ fn obey(body: Body, own: &Bytes, running: &Mutex<Running>, store: &MemStore) -> 
                     attempt: m.attempt,
                     reason: "checksum".into(),
                     checkpoint_damaged: true,
-                    plan_mismatch: false,
+                    ..DeployFailed::default()
                 })];
             }
             let mut tasks = BTreeSet::new();

@@ -66,6 +66,7 @@ impl Cluster {
             cluster_name: "test".into(),
             heartbeat_interval: Duration::from_millis(100),
             heartbeat_timeout: Duration::from_millis(2000),
+            blocklist: super::harness::BLOCKLIST,
             live,
         };
         tokio::spawn(lead(deps, stop.clone()));

@@ -530,7 +530,7 @@ impl Simulation {
                     attempt,
                     reason,
                     checkpoint_damaged,
-                    plan_mismatch: false,
+                    ..DeployFailed::default()
                 })
             }
         };

@@ -61,6 +61,7 @@ impl Agent {
                 feature_level: holdfast_common::features::FEATURE_LEVEL,
                 memory: engine.memory_report(),
                 local_states: config.copies.report(),
+                paused_jobs: Vec::new(),
             }
         })
     }
@@ -167,6 +168,7 @@ impl Agent {
             memory_used_bytes: host::memory_used_bytes(),
             cpu_time_ms: u64::try_from(host::process_cpu_time().as_millis()).unwrap_or(u64::MAX),
             memory: self.engine.memory_report(),
+            health: None,
         });
         self.send(body);
     }

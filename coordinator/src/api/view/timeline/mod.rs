@@ -113,6 +113,14 @@ fn words(record: &Failover) -> (&'static str, String) {
             format!("coordinator {} became leader", record.leader()),
         ),
         FailoverKind::WorkerLost => ("worker-lost", format!("worker '{}' was lost", record.worker())),
+        FailoverKind::WorkerBlocked => (
+            "worker-blocked",
+            format!("worker '{}' was blocked", record.worker()),
+        ),
+        FailoverKind::WorkerUnblocked => (
+            "worker-unblocked",
+            format!("worker '{}' was unblocked", record.worker()),
+        ),
         FailoverKind::Restart => {
             let title = match (record.attempt, record.checkpoint) {
                 (None, _) => "restart".to_owned(),

@@ -9,6 +9,7 @@ mod worker;
 
 pub use worker::FakeWorker;
 
+use crate::leader::blocklist::BlocklistSettings;
 use crate::leader::core::{CoreConfig, LeaderCore};
 use crate::leader::input::{
     CollectWork, CommitPart, Effect, FromWorker, LeaderInput, Now, Registration, ReportedAttempt, SessionId,
@@ -31,6 +32,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub const JOB: JobId = JobId(77);
 pub const FINGERPRINT: &str = "f";
+pub const BLOCKLIST: BlocklistSettings = BlocklistSettings {
+    is_enabled: true,
+    timeout_ms: 600_000,
+};
 
 pub struct LeaderHarness {
     pub state: State,

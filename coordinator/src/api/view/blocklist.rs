@@ -1,0 +1,120 @@
+//! Blocked workers, for `/v1/blocklist`, `/v1/taskmanagers` and `/v1/problems`.
+
+use super::ClusterSnapshot;
+use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
+use holdfast_machine::state::{Job, SlotAssignment};
+use holdfast_rest::model::{BlockInfo, BlocklistInfo, ProblemInfo};
+use std::collections::BTreeMap;
+
+/// The log's blocks, or those in the leader's memory while the feature level keeps them out of the log.
+#[must_use]
+pub fn blocks(cluster_snapshot: ClusterSnapshot<'_>) -> &BTreeMap<String, WorkerBlock> {
+    match cluster_snapshot.state.feature_level >= holdfast_common::features::BLOCKLIST {
+        true => &cluster_snapshot.state.blocks,
+        false => &cluster_snapshot.live.blocks,
+    }
+}
+
+/// One block.
+#[must_use]
+pub fn info(block: &WorkerBlock) -> BlockInfo {
+    BlockInfo {
+        id: block.resource_id.clone(),
+        kind: block.kind.as_str().to_owned(),
+        cause: block.cause.clone(),
+        start_timestamp: block.since_ms,
+        end_timestamp: block.until_ms,
+    }
+}
+
+/// All blocks.
+#[must_use]
+pub fn blocklist(cluster_snapshot: ClusterSnapshot<'_>) -> BlocklistInfo {
+    BlocklistInfo {
+        blocked: blocks(cluster_snapshot).values().map(info).collect(),
+    }
+}
+
+/// A warning for each blocked worker.
+#[must_use]
+pub fn problems(cluster_snapshot: ClusterSnapshot<'_>) -> Vec<ProblemInfo> {
+    let all = blocks(cluster_snapshot).values();
+    all.map(|block| problem(cluster_snapshot, block)).collect()
+}
+
+fn problem(cluster_snapshot: ClusterSnapshot<'_>, block: &WorkerBlock) -> ProblemInfo {
+    let name = &block.resource_id;
+    let is_there = |slot: &SlotAssignment| slot.resource_id == *name && block.covers(slot.incarnation);
+    let stays = |job: &Job| {
+        let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+        !job.status.is_terminal() && slots.any(is_there)
+    };
+    let staying = match cluster_snapshot.state.jobs.values().find(|job| stays(job)) {
+        Some(job) => format!(
+            "; job '{}' is still on it, and moves only if other workers have free slots",
+            job.name
+        ),
+        None => String::new(),
+    };
+    let remedy = match block.kind {
+        BlockKind::Manual => "finish the work on it",
+        BlockKind::Network => "check its firewall, its network, taskmanager.host and taskmanager.data.port",
+        BlockKind::Storage => {
+            "check its mounts, its credentials and its route to execution.checkpointing.dir"
+        }
+        BlockKind::Cpu => "check its CPU limit and the other processes on its machine",
+    };
+    let left_s = block
+        .until_ms
+        .saturating_sub(cluster_snapshot.now_ms)
+        .div_ceil(1000);
+    ProblemInfo {
+        kind: "worker-blocked",
+        severity: "warning",
+        message: format!("worker '{name}' is blocked: {}{staying}", block.cause),
+        advice: format!(
+            "{remedy}; the block expires in {left_s} s, or with 'holdfast blocklist remove {name}'"
+        ),
+        ..ProblemInfo::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{fixture, workers};
+    use super::*;
+    use holdfast_common::features::BLOCKLIST;
+
+    #[test]
+    fn a_block_is_shown_with_its_evidence_at_every_feature_level() {
+        for level in [BLOCKLIST - 1, BLOCKLIST] {
+            let (mut state, mut live) = fixture::running();
+            state.feature_level = level;
+            let block = WorkerBlock {
+                resource_id: "worker-1".to_owned(),
+                incarnation: None,
+                kind: BlockKind::Cpu,
+                cause: "it is starved of CPU".to_owned(),
+                since_ms: 10_000,
+                until_ms: 70_000,
+            };
+            let kept = if level < BLOCKLIST {
+                &mut live.blocks
+            } else {
+                &mut state.blocks
+            };
+            kept.insert("worker-1".to_owned(), block.clone());
+            let cluster_snapshot = ClusterSnapshot {
+                state: &state,
+                live: &live,
+                now_ms: 10_500,
+            };
+            let problem = &problems(cluster_snapshot)[0];
+            let begins = "worker 'worker-1' is blocked: it is starved of CPU; job ";
+            assert!(problem.message.starts_with(begins), "{problem:?}");
+            assert!(problem.advice.contains("expires in 60 s"), "{problem:?}");
+            let worker = &workers::task_managers(cluster_snapshot).taskmanagers[0];
+            assert_eq!((worker.blocked, &worker.block), (true, &Some(info(&block))));
+        }
+    }
+}
