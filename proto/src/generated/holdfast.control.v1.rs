@@ -477,9 +477,18 @@ pub struct ProbeReport {
     /// In the order of the request.
     #[prost(message, repeated, tag = "3")]
     pub peers: ::prost::alloc::vec::Vec<ProbeResult>,
-    /// The CPU that the process got while the threads were busy, in thousandths of a processor.
-    #[prost(uint64, optional, tag = "4")]
-    pub cpu_millicores: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "4")]
+    pub cpu: ::core::option::Option<CpuProbeResult>,
+}
+/// The CPU that was got while the probe's threads were busy, in thousandths of a processor.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CpuProbeResult {
+    /// By those threads.
+    #[prost(uint64, tag = "1")]
+    pub probe_millicores: u64,
+    /// By the whole process.
+    #[prost(uint64, tag = "2")]
+    pub process_millicores: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeResult {
