@@ -86,7 +86,7 @@ impl AddressBook {
 
     /// The caller sets the deadline.
     pub(crate) async fn connect(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        let by_name = || TcpStream::connect((host, port));
+        let by_name = || connect_by_name(host, port);
         let by_address = |address| TcpStream::connect((address, port));
         self.dial(host, by_name, by_address).await
     }
@@ -184,15 +184,20 @@ async fn race<T>(
     }
 }
 
+async fn connect_by_name(host: &str, port: u16) -> io::Result<TcpStream> {
+    TcpStream::connect(crate::resolver::resolve(host, port).await?.as_slice()).await
+}
+
 /// Connects to `host:port`, by both ways if the host is a coordinator's.
 pub(crate) async fn connect(addr: &str) -> io::Result<TcpStream> {
     let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
-    if let Some((host, port)) = host_of(addr).zip(port)
-        && let Some(names) = AddressBook::with(host)
-    {
-        return names.connect(host, port).await;
+    let Some((host, port)) = host_of(addr).zip(port) else {
+        return TcpStream::connect(addr).await;
+    };
+    match AddressBook::with(host) {
+        Some(names) => names.connect(host, port).await,
+        None => connect_by_name(host, port).await,
     }
-    TcpStream::connect(addr).await
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::net::{self, BoxFuture, Listener, SimulatedStream};
 use crate::security;
 use crate::tls::TlsContext;
-use crate::{AddressBook, HttpDialer, simulated};
+use crate::{HttpDialer, simulated};
 use holdfast_common::limits::CONNECT_DEADLINE;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -25,13 +25,9 @@ pub fn channel(endpoint: &Endpoint) -> Channel {
 /// As [`channel`], for a client that is not a process of the cluster and brings its own TLS.
 #[must_use]
 pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<TlsContext>>) -> Channel {
-    let is_coordinator = endpoint.uri().host().and_then(AddressBook::with).is_some();
     match simulated() {
         Some(_) => endpoint.connect_with_connector_lazy(Dial),
-        None if tls.is_some() || is_coordinator => {
-            endpoint.connect_with_connector_lazy(HttpDialer::new(tls, CONNECT_DEADLINE))
-        }
-        None => endpoint.connect_lazy(),
+        None => endpoint.connect_with_connector_lazy(HttpDialer::new(tls, CONNECT_DEADLINE)),
     }
 }
 

@@ -15,6 +15,7 @@ pub mod io_pool;
 pub mod log_tail;
 pub mod memory;
 mod net;
+mod resolver;
 pub mod security;
 pub mod tls;
 
