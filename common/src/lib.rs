@@ -12,6 +12,7 @@ pub mod delay;
 pub mod error;
 pub mod features;
 pub mod generation;
+pub mod histogram;
 pub mod ids;
 pub mod inject;
 pub mod keygroup;

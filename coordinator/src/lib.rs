@@ -4,7 +4,6 @@ mod addresses;
 pub mod api;
 pub mod control;
 pub mod features;
-pub mod histogram;
 pub mod isolation;
 pub mod leader;
 pub mod live;
@@ -16,3 +15,5 @@ pub mod timeline;
 mod warnings;
 
 pub use run::{CoordinatorError, run};
+
+use holdfast_common::histogram;

@@ -208,6 +208,7 @@ fn encode_head(cluster_name: &str, meta: &SnapshotMeta, body: &[u8]) -> Vec<u8> 
         meta: Some(meta_to(meta)),
         body_bytes: body.len() as u64,
         body_crc32c: crc32c::crc32c(body),
+        padding: Bytes::new(),
     }
     .encode_to_vec();
     let length = u32::try_from(header.len()).unwrap_or(u32::MAX);

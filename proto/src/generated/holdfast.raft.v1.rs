@@ -275,6 +275,27 @@ pub struct ProbeResponse {
     /// Of its build; 0 of builds below level 2.
     #[prost(uint32, tag = "12")]
     pub feature_level: u32,
+    /// Absent in builds below level 4.
+    #[prost(message, optional, tag = "13")]
+    pub health: ::core::option::Option<Health>,
+}
+/// What a coordinator measures on its own machine.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Health {
+    /// How long the last write to the log took to become durable, or how long the current one has waited if that is longer.
+    #[prost(uint64, tag = "1")]
+    pub sync_micros: u64,
+    /// How long the current write has waited; 0 if there is none.
+    #[prost(uint64, tag = "2")]
+    pub pending_sync_micros: u64,
+    /// Of the data directory's file system. Both are 0 if they are unknown.
+    #[prost(uint64, tag = "3")]
+    pub free_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub total_bytes: u64,
+    /// The wall clock.
+    #[prost(uint64, tag = "5")]
+    pub clock_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IndexDigest {
@@ -327,6 +348,9 @@ pub struct SnapshotFileHeader {
     pub body_bytes: u64,
     #[prost(uint32, tag = "4")]
     pub body_crc32c: u32,
+    /// Zeroes. The header is written after the body, into the room that was left for it.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub padding: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
 pub mod raft_client {
@@ -534,7 +558,7 @@ pub mod raft_client {
                 .insert(GrpcMethod::new("holdfast.raft.v1.Raft", "Snapshot"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Who are you? Asked before a cluster is formed, and by operators' tools.
+        /// The receiver's identity and health. Members ask each other regularly; the response never waits for the disk.
         pub async fn probe(
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeRequest>,
@@ -629,7 +653,7 @@ pub mod raft_server {
             tonic::Response<super::SnapshotResponse>,
             tonic::Status,
         >;
-        /// Who are you? Asked before a cluster is formed, and by operators' tools.
+        /// The receiver's identity and health. Members ask each other regularly; the response never waits for the disk.
         async fn probe(
             &self,
             request: tonic::Request<super::ProbeRequest>,

@@ -353,6 +353,7 @@ impl RaftService for RaftGrpcService {
                 .get(&core.config.id)
                 .map_or_else(String::new, |own| own.rest.clone()),
             feature_level: FEATURE_LEVEL,
+            health: None,
         }))
     }
 

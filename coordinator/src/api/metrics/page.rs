@@ -2,7 +2,7 @@
 
 use super::registry::{ALL, Metric};
 use crate::api::view::precise;
-use crate::histogram::DurationHistogram;
+use holdfast_common::histogram::DurationHistogram;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 

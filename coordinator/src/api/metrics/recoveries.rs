@@ -1,6 +1,6 @@
 //! Histograms of recovery times. The timeline keeps only its last events, so each one is counted once it has ended.
 
-use crate::histogram::DurationHistogram;
+use holdfast_common::histogram::DurationHistogram;
 use holdfast_rest::model::{TimelineEventInfo, TimelineInfo};
 use std::collections::BTreeSet;
 

@@ -1,23 +1,54 @@
 //! A histogram of durations with fixed buckets, as Prometheus wants it.
 
+use std::time::Duration;
+
+const BUCKETS: usize = 12;
 /// The buckets' inclusive upper bounds: from a commit on a local disk to the default checkpoint timeout.
-const BOUNDS_MS: [u64; 12] = [
+const BOUNDS_MS: [u64; BUCKETS] = [
     10, 25, 50, 100, 250, 500, 1000, 2500, 10_000, 30_000, 120_000, 600_000,
 ];
+/// From a local SSD to a disk that hangs.
+const SYNC_BOUNDS_MS: [u64; BUCKETS] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000];
 
 /// Counts durations by bucket.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DurationHistogram {
+    bounds_ms: &'static [u64; BUCKETS],
     /// The last one counts what exceeds every bound.
-    counts: [u64; BOUNDS_MS.len() + 1],
-    sum_ms: u64,
+    counts: [u64; BUCKETS + 1],
+    sum: Duration,
+}
+
+impl Default for DurationHistogram {
+    fn default() -> Self {
+        Self {
+            bounds_ms: &BOUNDS_MS,
+            counts: [0; BUCKETS + 1],
+            sum: Duration::ZERO,
+        }
+    }
 }
 
 impl DurationHistogram {
-    /// Adds a duration.
+    /// An empty histogram whose buckets suit the syncs of a disk.
+    #[must_use]
+    pub fn of_syncs() -> Self {
+        Self {
+            bounds_ms: &SYNC_BOUNDS_MS,
+            ..Self::default()
+        }
+    }
+
+    /// Adds a duration in milliseconds.
     pub fn observe(&mut self, duration_ms: u64) {
-        self.counts[BOUNDS_MS.partition_point(|bound_ms| *bound_ms < duration_ms)] += 1;
-        self.sum_ms = self.sum_ms.saturating_add(duration_ms);
+        self.add(Duration::from_millis(duration_ms));
+    }
+
+    /// Adds a duration.
+    pub fn add(&mut self, duration: Duration) {
+        let is_below = |bound_ms: &u64| Duration::from_millis(*bound_ms) < duration;
+        self.counts[self.bounds_ms.partition_point(is_below)] += 1;
+        self.sum = self.sum.saturating_add(duration);
     }
 
     /// Each bound in milliseconds, with the number of durations up to it.
@@ -26,7 +57,7 @@ impl DurationHistogram {
             *total += count;
             Some(*total)
         });
-        BOUNDS_MS.into_iter().zip(cumulative)
+        self.bounds_ms.iter().copied().zip(cumulative)
     }
 
     /// The number of durations.
@@ -38,7 +69,7 @@ impl DurationHistogram {
     /// Their sum.
     #[must_use]
     pub fn sum_ms(&self) -> u64 {
-        self.sum_ms
+        u64::try_from(self.sum.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
