@@ -23,7 +23,7 @@ mod timeline;
 mod workers;
 mod zookeeper;
 
-pub use codec::{CodecError, StateDigest};
+pub use codec::{CodecError, SnapshotReadError, StateDigest};
 pub use command::{Command, KvChange, KvWrite, Proposal, Rejection, Response, SessionSeq};
 pub use state::State;
 pub use zookeeper::AppliedBatch;

@@ -13,7 +13,7 @@ mod snapshot;
 mod state;
 mod timeline;
 
-pub use snapshot::StateDigest;
+pub use snapshot::{SnapshotReadError, StateDigest};
 
 use holdfast_proto::command as pb;
 

@@ -1,4 +1,4 @@
-//! A snapshot of the state as one checksummed byte string, and the digest by which coordinators compare theirs.
+//! A snapshot of the state as one checksummed stream of bytes, and the digest by which coordinators compare theirs.
 //!
 //! Layout, little-endian: magic (8 bytes), format version (u32), records (u32 length + protobuf each, the last one
 //! being `End` with the number of records before it), the digest of the records (16 bytes), crc32c of everything before it
@@ -21,6 +21,7 @@ use holdfast_tree::{TreeLoadError, TreeLoader};
 use pb::snapshot_record::Body;
 use prost::Message;
 use std::fmt;
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -47,6 +48,19 @@ impl fmt::Debug for StateDigest {
     }
 }
 
+/// Why a snapshot cannot be read from a stream.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotReadError {
+    /// The stream has failed.
+    #[error("failed to read the snapshot: {0}")]
+    Io(#[from] io::Error),
+    /// Its bytes are not a snapshot that this build reads.
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+}
+
+type ReadResult<T> = std::result::Result<T, SnapshotReadError>;
+
 /// How ZooKeeper's data tree is represented among the records.
 #[derive(Clone, Copy)]
 enum TreeForm {
@@ -61,17 +75,30 @@ impl State {
     #[must_use]
     pub fn snapshot_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(4096);
-        bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&VERSION.to_le_bytes());
-        let mut hash = Xxh3::new();
-        self.for_each_record(TreeForm::Records, |record| {
-            hash.update(record);
-            bytes.extend_from_slice(record);
-        });
-        bytes.extend_from_slice(&hash.digest128().to_be_bytes());
-        let crc = crc32c::crc32c(&bytes);
-        bytes.extend_from_slice(&crc.to_le_bytes());
+        let written = self.write_snapshot(&mut bytes);
+        debug_assert!(written.is_ok(), "a Vec grows as needed");
         bytes
+    }
+
+    /// Writes the bytes of [`Self::snapshot_bytes`] record by record, so `out` should have a buffer.
+    ///
+    /// # Errors
+    /// Those of `out`.
+    pub fn write_snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
+        let mut crc = 0;
+        let mut write = |bytes: &[u8]| {
+            crc = crc32c::crc32c_append(crc, bytes);
+            out.write_all(bytes)
+        };
+        write(MAGIC)?;
+        write(&VERSION.to_le_bytes())?;
+        let mut hash = Xxh3::new();
+        self.for_each_record(TreeForm::Records, &mut |record| {
+            hash.update(record);
+            write(record)
+        })?;
+        write(&hash.digest128().to_be_bytes())?;
+        out.write_all(&crc.to_le_bytes())
     }
 
     /// From the bytes of [`Self::snapshot_bytes`].
@@ -80,16 +107,45 @@ impl State {
     /// If the bytes are damaged, truncated or of another format version, or if they decode to a different state than was
     /// written, which a checksum of the bytes would not detect.
     pub fn from_snapshot_bytes(bytes: &[u8]) -> Result<Self> {
-        let (records, written) = verified_records(bytes)?
-            .split_last_chunk()
-            .ok_or_else(|| damaged("it has no digest"))?;
-        let state = Self::from_records(records)?;
+        Self::read_snapshot(&mut { bytes }).map_err(of_slice)
+    }
+
+    /// As [`Self::from_snapshot_bytes`], from a stream that ends with the snapshot. It should have a buffer.
+    ///
+    /// # Errors
+    /// Those of the stream too.
+    pub fn read_snapshot(input: &mut dyn Read) -> ReadResult<Self> {
+        let mut input = ChecksumReader { input, crc: 0 };
+        let mut buffer = Vec::new();
+        if !read_exactly(&mut input, PREFIX_BYTES, &mut buffer)? || !buffer.starts_with(MAGIC) {
+            return Err(damaged("it is too short or is not a snapshot").into());
+        }
+        let found = u32_at(&buffer, MAGIC.len());
+        if found != VERSION {
+            let supported = VERSION;
+            return Err(CodecError::Version { found, supported }.into());
+        }
+        let state = match Self::from_records(&mut input) {
+            Err(error @ SnapshotReadError::Io(_)) => return Err(error),
+            state => state,
+        };
+        let has_trailer = read_exactly(&mut input, DIGEST_BYTES + CRC_BYTES, &mut buffer)?;
+        let excess_bytes = io::copy(&mut input, &mut io::sink())?;
+        // Any bytes that are followed by their own CRC have the same CRC. A mismatch explains an invalid record, so it comes first.
+        if input.crc != crc32c::crc32c(&[0; CRC_BYTES]) {
+            return Err(damaged("checksum mismatch: it is corrupt or truncated").into());
+        }
+        let state = state?;
+        let Some(written) = buffer.first_chunk().filter(|_| has_trailer && excess_bytes == 0) else {
+            return Err(damaged("the end record is not followed by the digest").into());
+        };
         let read = state.digest_with(TreeForm::Records);
         if read != StateDigest(*written) {
             return Err(damaged(format!(
                 "digest mismatch: the state was written with digest {} and reads back with {read}",
                 StateDigest(*written)
-            )));
+            ))
+            .into());
         }
         Ok(state)
     }
@@ -100,21 +156,21 @@ impl State {
     /// If they are invalid.
     #[cfg(feature = "fuzzing")]
     pub fn from_snapshot_records(records: &[u8]) -> Result<Self> {
-        Self::from_records(records)
+        Self::from_records(&mut { records }).map_err(of_slice)
     }
 
-    fn from_records(rest: &[u8]) -> Result<Self> {
-        let mut reader = SnapshotRecordReader { rest };
+    fn from_records(input: &mut dyn Read) -> ReadResult<Self> {
+        let mut buffer = Vec::new();
         let mut state = None;
         let mut tree: Option<TreeLoader> = None;
         let mut records = 0_u64;
         loop {
-            let body = reader.next()?;
+            let body = read_record(input, &mut buffer)?;
             match (body, &mut state) {
                 (Body::Header(header), None) => state = Some(header_from(header)?),
                 (Body::End(end), Some(_)) => {
-                    if end.records != records || !reader.rest.is_empty() {
-                        return Err(damaged("the end record does not match the snapshot's content"));
+                    if end.records != records {
+                        return Err(damaged("the end record does not match the snapshot's content").into());
                     }
                     break;
                 }
@@ -124,7 +180,7 @@ impl State {
                     tree.get_or_insert_default().push(record).map_err(invalid_tree)?;
                 }
                 (body, Some(state)) => insert(state, body)?,
-                (_, None) => return Err(damaged("it does not begin with a header")),
+                (_, None) => return Err(damaged("it does not begin with a header").into()),
             }
             records += 1;
         }
@@ -143,12 +199,20 @@ impl State {
 
     fn digest_with(&self, tree: TreeForm) -> StateDigest {
         let mut hash = Xxh3::new();
-        self.for_each_record(tree, |record| hash.update(record));
+        let hashed = self.for_each_record(tree, &mut |record| {
+            hash.update(record);
+            Ok(())
+        });
+        debug_assert!(hashed.is_ok());
         StateDigest(hash.digest128().to_be_bytes())
     }
 
     /// Every record with its length before it, in the one order that equal states have.
-    fn for_each_record(&self, tree: TreeForm, mut sink: impl FnMut(&[u8])) {
+    fn for_each_record(
+        &self,
+        tree: TreeForm,
+        sink: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(1024);
         let mut records = 0_u64;
         let mut put = |body: Body| {
@@ -160,9 +224,8 @@ impl State {
             debug_assert!(encoded.is_ok());
             let length = u32::try_from(buffer.len() - 4).unwrap_or(u32::MAX).to_le_bytes();
             buffer[..4].copy_from_slice(&length);
-            sink(&buffer);
             records += 1;
-            records
+            sink(&buffer).map(|()| records)
         };
         let mut written = put(Body::Header(pb::Header {
             applied: self.applied,
@@ -176,55 +239,55 @@ impl State {
                 cluster_id: wide_bytes(takeover.founded_as.0),
                 generation: takeover.generation,
             }),
-        }));
+        }))?;
         for worker in self.workers.values() {
-            written = put(Body::Worker(worker_to(worker)));
+            written = put(Body::Worker(worker_to(worker)))?;
         }
         for block in self.blocks.values() {
-            written = put(Body::Block(blocklist::block_to(block)));
+            written = put(Body::Block(blocklist::block_to(block)))?;
         }
         for job in self.jobs.values() {
-            written = put(Body::Job(job_to(job)));
+            written = put(Body::Job(job_to(job)))?;
         }
         for (key, job) in &self.submissions {
             written = put(Body::Submission(pb::Submission {
                 key: key.clone(),
                 job: wide_bytes(job.0),
-            }));
+            }))?;
         }
         for (id, session) in self
             .sessions
             .iter()
             .filter(|_| !inject::bug(bugs::DEDUP_NOT_IN_SNAPSHOT))
         {
-            written = put(Body::Session(session_to(*id, session)));
+            written = put(Body::Session(session_to(*id, session)))?;
         }
         for (key, entry) in &self.kv {
             written = put(Body::Kv(pb::KvRecord {
                 key: key.clone(),
                 value: entry.value.clone(),
                 revision: entry.revision,
-            }));
+            }))?;
         }
         for entry in self.timeline.values() {
-            written = put(Body::Timeline(timeline::entry_to(entry)));
+            written = put(Body::Timeline(timeline::entry_to(entry)))?;
         }
         if self.catalog.revision > 0 {
-            written = put(Body::Catalog(catalog::store_to(&self.catalog)));
+            written = put(Body::Catalog(catalog::store_to(&self.catalog)))?;
         }
         match tree {
             _ if self.zookeeper.position() == 0 => {}
             TreeForm::Records => {
                 for record in self.zookeeper.records() {
-                    written = put(Body::Zookeeper(record.encode_to_vec().into()));
+                    written = put(Body::Zookeeper(record.encode_to_vec().into()))?;
                 }
             }
             TreeForm::Digest => {
                 let digest = self.zookeeper.digest().to_le_bytes();
-                written = put(Body::Zookeeper(digest.to_vec().into()));
+                written = put(Body::Zookeeper(digest.to_vec().into()))?;
             }
         }
-        put(Body::End(pb::End { records: written }));
+        put(Body::End(pb::End { records: written })).map(drop)
     }
 }
 
@@ -241,25 +304,12 @@ fn invalid_tree(error: TreeLoadError) -> CodecError {
     }
 }
 
-fn verified_records(bytes: &[u8]) -> Result<&[u8]> {
-    if bytes.len() < PREFIX_BYTES + DIGEST_BYTES + CRC_BYTES || &bytes[..MAGIC.len()] != MAGIC {
-        return Err(damaged("it is too short or is not a snapshot"));
+/// Reading a slice never fails.
+fn of_slice(error: SnapshotReadError) -> CodecError {
+    match error {
+        SnapshotReadError::Codec(error) => error,
+        SnapshotReadError::Io(error) => damaged(error.to_string()),
     }
-    let (body, crc) = bytes.split_at(bytes.len() - CRC_BYTES);
-    let version = u32_at(body, MAGIC.len());
-    if version != VERSION {
-        return Err(CodecError::Version {
-            found: version,
-            supported: VERSION,
-        });
-    }
-    let (stored, computed) = (u32_at(crc, 0), crc32c::crc32c(body));
-    if stored != computed {
-        return Err(damaged(format!(
-            "checksum mismatch: computed {computed:08x}, expected {stored:08x}"
-        )));
-    }
-    Ok(&body[PREFIX_BYTES..])
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -268,24 +318,34 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array)
 }
 
-struct SnapshotRecordReader<'a> {
-    rest: &'a [u8],
+struct ChecksumReader<'a> {
+    input: &'a mut dyn Read,
+    crc: u32,
 }
 
-impl SnapshotRecordReader<'_> {
-    fn next(&mut self) -> Result<Body> {
-        if self.rest.len() < 4 {
-            return Err(damaged("the end record is missing"));
-        }
-        let length = u32_at(self.rest, 0) as usize;
-        let record = self
-            .rest
-            .get(4..4 + length)
-            .ok_or_else(|| damaged("a record is longer than the file"))?;
-        self.rest = &self.rest[4 + length..];
-        let record = pb::SnapshotRecord::decode(record).map_err(malformed("snapshot record"))?;
-        record.body.ok_or(unknown("snapshot record"))
+impl Read for ChecksumReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        self.crc = crc32c::crc32c_append(self.crc, &buffer[..length]);
+        Ok(length)
     }
+}
+
+/// Replaces the buffer's content. False if the stream ends first. A corrupt length allocates no more than the stream has.
+fn read_exactly(input: &mut dyn Read, bytes: usize, buffer: &mut Vec<u8>) -> io::Result<bool> {
+    buffer.clear();
+    Ok(input.take(bytes as u64).read_to_end(buffer)? == bytes)
+}
+
+fn read_record(input: &mut dyn Read, buffer: &mut Vec<u8>) -> ReadResult<Body> {
+    if !read_exactly(input, 4, buffer)? {
+        return Err(damaged("the end record is missing").into());
+    }
+    if !read_exactly(input, u32_at(buffer, 0) as usize, buffer)? {
+        return Err(damaged("a record is longer than the file").into());
+    }
+    let record = pb::SnapshotRecord::decode(buffer.as_slice()).map_err(malformed("snapshot record"))?;
+    Ok(record.body.ok_or(unknown("snapshot record"))?)
 }
 
 fn takeover_from(wire: pb::TakeOver) -> Result<crate::recovery::Takeover> {
