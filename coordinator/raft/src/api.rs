@@ -150,7 +150,7 @@ pub enum StartError {
     },
 }
 
-/// How fast a dead leader is replaced, against how much stalling is forgiven.
+/// The shortest timeouts of consensus: how fast a dead leader is replaced on fast machines. They grow with the measured delays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TimingProfile {
     /// Heartbeats every 25 ms, a lease of 200: one data centre, shared machines. See [`Self::succession`] and
@@ -159,7 +159,7 @@ pub enum TimingProfile {
     Standard,
     /// 15 and 100 ms: one data centre, fast disks.
     Fast,
-    /// 100 and 800 ms: between data centres, slow disks.
+    /// 100 and 800 ms: machines that pause without warning.
     Relaxed,
 }
 
@@ -182,10 +182,9 @@ impl TimingProfile {
         Duration::from_millis(self.millis().2)
     }
 
-    /// How long the answer to a heartbeat counts: as long as openraft allows, which is less than
-    /// [`Self::election_min`].
+    /// The round-trip time from which a link is reported as slow.
     #[must_use]
-    pub(crate) fn response_timeout(self) -> Duration {
+    pub(crate) fn slow_link(self) -> Duration {
         self.election_min() * 3 / 4
     }
 
@@ -201,16 +200,16 @@ impl TimingProfile {
     /// heartbeat arrives within it. It could be shorter if the operating system confirmed that the process has ended.
     #[must_use]
     pub(crate) fn lease_grace(self) -> Duration {
-        crate::leader_probe::LATE + self.heartbeat() * 3 / 2
+        crate::election_timeout::LATE + self.heartbeat() * 3 / 2
     }
 
     /// From the moment when a leader's port refuses to the first candidate. 57.5 ms, 42.5 with `Fast`, 170 with `Relaxed`.
     #[must_use]
     pub fn succession(self) -> Duration {
-        self.lease_grace() + crate::leader_probe::APART
+        self.lease_grace() + crate::election_timeout::APART
     }
 
-    pub(crate) fn millis(self) -> (u64, u64, u64) {
+    fn millis(self) -> (u64, u64, u64) {
         match self {
             Self::Standard => (25, 100, 200),
             Self::Fast => (15, 50, 100),
@@ -324,7 +323,7 @@ pub struct Leadership {
     pub is_leader: bool,
     /// The term.
     pub term: u64,
-    /// This one leads, and a quorum has acknowledged it within the last [`TimingProfile::leader_timeout`].
+    /// This one leads, and a quorum has acknowledged it recently: within [`TimingProfile::leader_timeout`] on fast machines.
     pub quorum_ok: bool,
 }
 

@@ -10,6 +10,7 @@ use crate::core::{RaftCore, is_formed, node_info};
 use crate::error::BootstrapError;
 use crate::identity::peers_hash;
 use crate::net::ConnectionKind;
+use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{DirId, NodeInfo};
 use holdfast_common::NodeId;
 use holdfast_common::inject::{self, points};
@@ -21,8 +22,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tonic::Code;
 
-/// One question to one peer.
-const PROBE_DEADLINE: Duration = Duration::from_millis(500);
 /// Between two rounds while a cluster is being formed.
 const ROUND: Duration = Duration::from_millis(50);
 /// Between two rounds while waiting to be added, or for the operator.
@@ -136,6 +135,7 @@ pub(crate) async fn probe_identity(
     core: &RaftCore,
     id: Option<u64>,
     addr: &str,
+    deadline: Duration,
 ) -> Result<pb::ProbeResponse, ProbeReply> {
     let Ok(mut client) = core.peers.client(addr, ConnectionKind::Append) else {
         return Err(ProbeReply::Refused(format!("invalid address '{addr}'")));
@@ -144,14 +144,15 @@ pub(crate) async fn probe_identity(
         cluster_name: core.config.cluster_name.clone(),
         from: core.id(),
     };
-    let answer = match tokio::time::timeout(PROBE_DEADLINE, client.probe(request)).await {
+    let answer = match tokio::time::timeout(deadline, client.probe(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
             return Err(ProbeReply::Refused(status.message().to_owned()));
         }
         Ok(Err(_)) => return Err(ProbeReply::Silent),
         Err(_) => {
-            core.peers.discard(addr, ConnectionKind::Append);
+            core.peers
+                .discard_old(addr, ConnectionKind::Append, RESPONSE_DEADLINE);
             return Err(ProbeReply::Silent);
         }
     };
@@ -162,7 +163,7 @@ pub(crate) async fn probe_identity(
 }
 
 async fn probe(core: &RaftCore, id: Option<u64>, addr: &str) -> ProbeReply {
-    let answer = match probe_identity(core, id, addr).await {
+    let answer = match probe_identity(core, id, addr, RESPONSE_DEADLINE).await {
         Ok(answer) => answer,
         Err(reply) => return reply,
     };

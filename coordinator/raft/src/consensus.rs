@@ -63,11 +63,6 @@ impl GuardedRaft {
         answers.boxed()
     }
 
-    /// Whether this one may ask to be elected.
-    pub(crate) fn allow_elections(&self, allow: bool) {
-        self.raft.runtime_config().elect(allow);
-    }
-
     /// openraft's current metrics. They are cloned, because holding the borrow would block consensus.
     pub(crate) fn metrics(&self) -> OpenraftMetrics {
         self.metrics.borrow_watched().clone()

@@ -3,21 +3,24 @@
 use crate::api::{Leadership, MemberAddr, ProposeError, RaftConfig};
 use crate::codec::dir_to;
 use crate::consensus::GuardedRaft;
+use crate::election_timeout::ElectionTimer;
 use crate::error::FatalError;
 use crate::fsm::StateView;
+use crate::health::HealthHistory;
 use crate::identity::IdentityFile;
+use crate::log_retention::DiskUsage;
 use crate::net::Peers;
+use crate::store::LogStore;
+use crate::timing::Timing;
 use crate::types::{DirId, NodeInfo, OpenraftMetrics, RaftMembership, StoredMembership, TypeConfig};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::PROPOSALS_PENDING_MAX;
-use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
 use holdfast_proto::raft::Caller;
 use openraft::errors::Fatal;
 use parking_lot::Mutex;
 use prost::bytes::Bytes;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -37,15 +40,14 @@ pub(crate) struct RaftCore {
     pub(crate) proposals: Semaphore,
     /// Held while members are changed.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// When the last message of a leader arrived.
-    pub(crate) leader_contact: Mutex<Option<Instant>>,
+    pub(crate) log: LogStore,
+    pub(crate) timing: Timing,
+    /// No other lock is taken under it.
+    pub(crate) election: Mutex<ElectionTimer>,
+    pub(crate) health: Mutex<HealthHistory>,
+    pub(crate) disk_usage: Mutex<DiskUsage>,
     /// When and why a leader was last given up.
     pub(crate) missed: Mutex<Option<(Instant, crate::LeaderLoss)>>,
-    /// The leader whose process is known to be gone, or that has given its place up, its term, and from when on nothing is to
-    /// be waited for.
-    pub(crate) gone: Mutex<Option<(u64, u64, Instant)>>,
-    /// The term whose leader's lease was forgotten, and when its port had refused. openraft counts no lease of that term again.
-    pub(crate) forgotten: Mutex<Option<(u64, Instant)>>,
     pub(crate) digest_mismatch: Mutex<Option<String>>,
     /// It is being stopped on purpose.
     pub(crate) stopping: AtomicBool,
@@ -64,6 +66,7 @@ impl RaftCore {
     pub(crate) fn new(
         config: Arc<RaftConfig>,
         raft: GuardedRaft,
+        log: LogStore,
         view: StateView,
         identity: Arc<IdentityFile>,
         peers: Arc<Peers>,
@@ -71,8 +74,13 @@ impl RaftCore {
         random: SharedRandom,
     ) -> Self {
         Self {
+            timing: Timing::new(config.profile, Arc::clone(log.syncs())),
+            election: Mutex::new(ElectionTimer::new(Instant::now(), random.next_u64())),
+            health: Mutex::default(),
+            disk_usage: Mutex::default(),
             config,
             raft,
+            log,
             view,
             identity,
             peers,
@@ -82,10 +90,7 @@ impl RaftCore {
             leadership: watch::Sender::new(Leadership::default()),
             proposals: Semaphore::new(PROPOSALS_PENDING_MAX),
             changing: tokio::sync::Mutex::new(()),
-            leader_contact: Mutex::new(None),
             missed: Mutex::new(None),
-            gone: Mutex::new(None),
-            forgotten: Mutex::new(None),
             digest_mismatch: Mutex::new(None),
             stopping: AtomicBool::new(false),
             is_successor: AtomicBool::new(false),
@@ -97,17 +102,6 @@ impl RaftCore {
 
     pub(crate) fn id(&self) -> u64 {
         self.config.id.0
-    }
-
-    /// Records contact with a leader. It is called when the message arrives from the network, so that a stalled disk does not
-    /// make the leader look silent.
-    pub(crate) fn record_leader_contact(&self) {
-        let now = Instant::now();
-        let before = self.leader_contact.lock().replace(now);
-        let silent = before.map_or(Duration::ZERO, |at| now - at);
-        if silent > self.config.profile.election_max() / 2 && silent < self.config.profile.leader_timeout() {
-            tracing::warn!(silent_ms = silent.as_millis(), "{LEADER_HEARTBEAT_LATE}");
-        }
     }
 
     /// openraft's view.

@@ -1,15 +1,17 @@
-//! Atomic replacement of small files: write a temporary file, sync it, rename it, and sync the directory. Every step has a
+//! Atomic replacement of files: write a temporary file, sync it, rename it, and sync the directory. Every step has a
 //! hook, so that tests can crash between steps.
 
+use crate::health::DiskSpace;
 use holdfast_common::inject::{self, points};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The end of a file's name while it is being written.
 pub(crate) const TEMPORARY: &str = ".tmp";
 
-/// The steps of [`replace_file`], for tests that fail in one of them.
+/// The steps of a [`TemporaryFile`], for tests that fail in one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileStep {
     Create,
@@ -23,16 +25,19 @@ pub(crate) enum FileStep {
 pub(crate) trait DiskFaults: Send + Sync {
     fn before(&self, step: FileStep) -> io::Result<()>;
 
-    /// Free bytes of a directory's disk; `None` if unknown.
-    fn free(&self, dir: &Path) -> Option<u64> {
-        free_bytes(dir)
+    /// Free bytes of a path's disk; `None` if unknown.
+    fn free(&self, path: &Path) -> Option<u64> {
+        disk_space(path).map(|space| space.free_bytes)
     }
 }
 
-/// Free bytes of a directory's disk; `None` if that is unknown.
-pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(dir).ok()?;
-    (disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize))
+/// The space of a path's disk; `None` if that is unknown.
+pub(crate) fn disk_space(path: &Path) -> Option<DiskSpace> {
+    let disk = rustix::fs::statvfs(path).ok()?;
+    (disk.f_blocks > 0).then(|| DiskSpace {
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+    })
 }
 
 /// Nothing fails but what really fails.
@@ -64,38 +69,77 @@ const SYNCED_BYTES: usize = 2 << 20;
 
 /// Makes `path` hold `parts`, one after another: either all of it, durably, or what was there before.
 pub(crate) fn replace_file(path: &Path, parts: &[&[u8]], faults: &dyn DiskFaults) -> io::Result<()> {
-    let temporary = temporary_of(path);
-    write_file(&temporary, parts, faults).inspect_err(|error| {
-        if error.kind() == io::ErrorKind::StorageFull {
-            // It may be all that fills the disk.
-            let _ = std::fs::remove_file(&temporary);
-        }
-    })?;
-    faults.before(FileStep::Rename)?;
-    std::fs::rename(&temporary, path)?;
-    faults.before(FileStep::SyncDir)?;
-    sync_parent(path)
+    let mut file = TemporaryFile::create(temporary_of(path), faults)?;
+    for part in parts {
+        file.append(part, faults)?;
+    }
+    file.rename(path, faults)
 }
 
-fn write_file(path: &Path, parts: &[&[u8]], faults: &dyn DiskFaults) -> io::Result<()> {
-    faults.before(FileStep::Create)?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(path)?;
-    for part in parts {
-        for (n, piece) in part.chunks(SYNCED_BYTES).enumerate() {
-            if n > 0 {
-                // What a sync of the log has to wait for behind this file stays short.
-                file.sync_data()?;
-            }
-            faults.before(FileStep::Write)?;
-            file.write_all(piece)?;
+/// A file that is being written. It is removed when it is dropped without a new name, because it may be all that fills the disk.
+pub(crate) struct TemporaryFile {
+    path: PathBuf,
+    file: Arc<File>,
+    unsynced_bytes: usize,
+    is_renamed: bool,
+}
+
+impl TemporaryFile {
+    pub(crate) fn create(path: PathBuf, faults: &dyn DiskFaults) -> io::Result<Self> {
+        faults.before(FileStep::Create)?;
+        let mut options = OpenOptions::new();
+        let file = options
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(&path)?;
+        Ok(Self {
+            path,
+            file: Arc::new(file),
+            unsynced_bytes: 0,
+            is_renamed: false,
+        })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn file(&self) -> &Arc<File> {
+        &self.file
+    }
+
+    pub(crate) fn append(&mut self, bytes: &[u8], faults: &dyn DiskFaults) -> io::Result<()> {
+        if self.unsynced_bytes >= SYNCED_BYTES {
+            // What a sync of the log has to wait for behind this file stays short.
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        faults.before(FileStep::Write)?;
+        self.unsynced_bytes += bytes.len();
+        self.file.write_all(bytes)
+    }
+
+    /// Makes the file durable under its final name.
+    pub(crate) fn rename(mut self, path: &Path, faults: &dyn DiskFaults) -> io::Result<()> {
+        faults.before(FileStep::Sync)?;
+        self.file.sync_all()?;
+        faults.before(FileStep::Rename)?;
+        std::fs::rename(&self.path, path)?;
+        self.is_renamed = true;
+        faults.before(FileStep::SyncDir)?;
+        sync_parent(path)
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if !self.is_renamed {
+            // The next start removes it otherwise.
+            let _ = std::fs::remove_file(&self.path);
         }
     }
-    faults.before(FileStep::Sync)?;
-    file.sync_all()
 }
 
 /// Makes the entry of `path` in its directory durable.

@@ -3,8 +3,9 @@
 
 use crate::digests::{Digests, Hasher};
 use crate::replica::{Published, Replica};
+use crate::snapshot_file::SnapshotBody;
 use crate::snapshot_policy::SnapshotPolicy;
-use crate::snapshots::SnapshotDir;
+use crate::snapshots::{NoSpace, SnapshotDir};
 use crate::store::entry_bytes;
 use crate::tree_feed::TreeFeed;
 use crate::types::{LogId, RaftEntry, RaftPayload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -14,7 +15,6 @@ use holdfast_common::inject::{self, points};
 use holdfast_machine::{Proposal, Response, State};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use prost::bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -40,6 +40,7 @@ pub(crate) struct StateView {
     pub(crate) digests: Digests,
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) snapshot_policy: Arc<SnapshotPolicy>,
+    pub(crate) snapshots: SnapshotDir,
 }
 
 /// The state machine.
@@ -47,7 +48,6 @@ pub(crate) struct StateMachine {
     replica: Replica,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    snapshots: SnapshotDir,
     hasher: Hasher,
     view: StateView,
 }
@@ -63,12 +63,12 @@ impl StateMachine {
             digests: Arc::default(),
             applied: watch::Sender::new(0),
             snapshot_policy: Arc::new(SnapshotPolicy::new(id, snapshot_after_logs)),
+            snapshots,
         };
         Self {
             replica,
             last_applied: None,
             membership: StoredMembership::default(),
-            snapshots,
             hasher: Hasher::start(Arc::clone(&view.digests)),
             view,
         }
@@ -133,7 +133,7 @@ impl StateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotBody;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -182,18 +182,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 last_log_id: self.last_applied,
                 last_membership: self.membership.clone(),
             },
-            snapshots: self.snapshots.clone(),
+            snapshots: self.view.snapshots.clone(),
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotBody) -> io::Result<()> {
         inject::point(points::RAFT_SNAPSHOT_INSTALL)?;
-        let (snapshots, position) = (self.snapshots.clone(), meta.clone());
-        let bytes = snapshot.len();
+        let (snapshots, position) = (self.view.snapshots.clone(), meta.clone());
+        let bytes = snapshot.bytes();
         let state = holdfast_runtime::blocking(move || {
-            let state = State::from_snapshot_bytes(&snapshot).map_err(io::Error::other)?;
+            let state = State::read_snapshot(&mut snapshot.reader()).map_err(io::Error::other)?;
             check_position(&position, &state)?;
-            snapshots.store(&position, &snapshot).map(|()| state)
+            snapshots.install(&position, snapshot).map(|()| state)
         })
         .await
         .map_err(io::Error::other)??;
@@ -209,24 +209,37 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let snapshots = self.snapshots.clone();
+        let snapshots = self.view.snapshots.clone();
         let read = holdfast_runtime::blocking(move || snapshots.read_current())
             .await
             .map_err(io::Error::other)?;
         match read {
             // The disk had no space for another snapshot.
-            Ok(None) if self.snapshots.is_discarded() => {}
-            Ok(read) => return Ok(read.map(|(meta, snapshot)| Snapshot { meta, snapshot })),
+            Ok(None) if self.view.snapshots.is_discarded() => {}
+            Ok(read) => {
+                return Ok(read.map(|(meta, body)| Snapshot {
+                    meta,
+                    snapshot: SnapshotBody::Stored(body),
+                }));
+            }
             // At the start there is nothing in memory to write instead.
             Err(error) if self.last_applied.is_none() => return Err(error),
             // An error would end this coordinator, and it could not start again: it has all of it in memory.
             Err(error) => {
                 tracing::error!(%error, "failed to read the Raft snapshot; writing a new one");
-                self.snapshots.discard_current();
+                self.view.snapshots.discard_current();
             }
         }
-        let (snapshot, _) = self.get_snapshot_builder().await.write().await?;
-        Ok(Some(snapshot))
+        let builder = self.get_snapshot_builder().await;
+        let snapshot = match builder.write().await? {
+            Some(body) => body,
+            None => {
+                let encode = holdfast_runtime::blocking(move || builder.state.snapshot_bytes());
+                SnapshotBody::Memory(encode.await.map_err(io::Error::other)?.into())
+            }
+        };
+        let meta = builder.meta;
+        Ok(Some(Snapshot { meta, snapshot }))
     }
 }
 
@@ -252,40 +265,41 @@ pub(crate) struct SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// Encodes the state and stores it. Returns `false` if the disk has no space for it.
-    async fn write(&self) -> io::Result<(Snapshot, bool)> {
+    /// Encodes the state into a file. `None` if the disk has no space for it.
+    async fn write(&self) -> io::Result<Option<SnapshotBody>> {
         inject::point(points::RAFT_SNAPSHOT_BUILD)?;
         check_position(&self.meta, &self.state)?;
         let (state, meta, snapshots) = (Arc::clone(&self.state), self.meta.clone(), self.snapshots.clone());
-        let work = move || {
-            let body = Bytes::from(state.snapshot_bytes());
-            let stored = snapshots.store_if_it_fits(&meta, &body);
-            stored.map(|stored| (body, stored))
-        };
-        let written: io::Result<_> = holdfast_runtime::background("raft-snapshot", work)
-            .await
-            .map_err(io::Error::other)?;
-        let (snapshot, stored) = written?;
-        match stored {
-            true => self.snapshot_policy.stored(snapshot.len()),
-            false => self.snapshot_policy.postpone(snapshot.len()),
+        let work = move || snapshots.store(&meta, |out| state.write_snapshot(out));
+        let written = holdfast_runtime::background("raft-snapshot", work).await;
+        match written.map_err(io::Error::other)?? {
+            Ok(body) => {
+                let body = SnapshotBody::Stored(body);
+                self.snapshot_policy.stored(body.bytes());
+                Ok(Some(body))
+            }
+            Err(NoSpace(bytes)) => {
+                self.snapshot_policy.postpone(bytes);
+                Ok(None)
+            }
         }
-        let meta = self.meta.clone();
-        Ok((Snapshot { meta, snapshot }, stored))
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (mut snapshot, stored) = self.write().await?;
-        if !stored {
+        let (meta, snapshot) = match self.write().await? {
+            Some(body) => (self.meta.clone(), body),
             // An error would end this coordinator, and each of its next starts. Of a snapshot of nothing, consensus forgets no
             // entry.
-            snapshot.meta = SnapshotMeta::default();
-        }
-        Ok(snapshot)
+            None => (
+                SnapshotMeta::default(),
+                SnapshotBody::Memory(prost::bytes::Bytes::new()),
+            ),
+        };
+        Ok(Snapshot { meta, snapshot })
     }
 }
 

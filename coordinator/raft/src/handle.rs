@@ -7,6 +7,7 @@ use crate::api::{
 use crate::bootstrap::probe_identity;
 use crate::core::{RaftCore, stopped};
 use crate::start::RuntimeGuard;
+use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{LogCommand, OpenraftMetrics, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
@@ -15,10 +16,11 @@ use holdfast_common::limits::{LOG_ENTRY_BYTES_MAX, RPC_DEADLINE, ZOOKEEPER_ENTRY
 use holdfast_machine::{AppliedBatch, Command, Proposal, State};
 use holdfast_runtime::BoxFuture;
 use holdfast_tree::DataTree;
-use openraft::ReadPolicy;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResponse;
+use openraft::{LinearizerOption, ReadPolicy};
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,12 +29,15 @@ use tokio::time::Instant;
 
 /// How long consensus may take to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a user who asks for the status waits for a member on a fast network.
+const STATUS_DEADLINE: Duration = Duration::from_millis(500);
 /// Between two tries of a write that came before the quorum's first acknowledgement.
 const LEASE_POLL: Duration = Duration::from_millis(2);
 /// How long a leader that is being stopped serves as a follower.
 const LINGER: Duration = Duration::from_millis(50);
 
 type ClientWriteRaftError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+type ClientWriteResult = Result<ClientWriteResponse<TypeConfig>, ClientWriteRaftError>;
 
 /// A handle on consensus. Cheap to clone. When the last one is dropped, consensus on this coordinator ends.
 #[derive(Clone)]
@@ -119,7 +124,9 @@ impl RaftHandle {
             let mut levels = vec![(self.core.config.id, Some(FEATURE_LEVEL))];
             for member in self.metrics().members {
                 if member.id != self.core.config.id {
-                    let answer = probe_identity(&self.core, Some(member.id.0), &member.addr.rpc).await;
+                    let answer =
+                        probe_identity(&self.core, Some(member.id.0), &member.addr.rpc, RESPONSE_DEADLINE)
+                            .await;
                     levels.push((
                         member.id,
                         answer.ok().map(|answer| answer.feature_level.max(FIRST_LEVEL)),
@@ -170,7 +177,8 @@ impl RaftHandle {
         let probes = members
             .filter(|member| member.id != self.core.config.id)
             .map(async |member| {
-                let answer = probe_identity(&self.core, Some(member.id.0), &member.addr.rpc).await;
+                let deadline = STATUS_DEADLINE + self.core.timing.timeouts().round_trip * 3;
+                let answer = probe_identity(&self.core, Some(member.id.0), &member.addr.rpc, deadline).await;
                 answer.is_err().then_some(member.id)
             });
         let answers = futures::future::join_all(probes);
@@ -235,7 +243,7 @@ impl RaftHandle {
 }
 
 /// Whether a leader has rejected an entry only because its lease has expired.
-pub(crate) fn lacks_lease(error: &ClientWriteRaftError) -> bool {
+fn lacks_lease(error: &ClientWriteRaftError) -> bool {
     matches!(
         error,
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) if forward.reason == ForwardReason::LeaseExpired
@@ -263,30 +271,66 @@ impl RaftCore {
             });
         }
         let _pending = self.proposals.try_acquire().map_err(|_| ProposeError::Busy)?;
-        match tokio::time::timeout(RPC_DEADLINE, self.write(LogCommand(bytes.into()))).await {
+        let command = LogCommand(bytes.into());
+        let write = self.write(|| self.raft.ask(|raft| raft.client_write(command.clone())));
+        match self.commit_within(RPC_DEADLINE, write).await {
             Ok(Ok(written)) => Ok(AppliedProposal {
                 index: written.log_id.index(),
                 response: written.data,
             }),
             Ok(Err(error)) => Err(self.write_error(error)),
-            Err(_) => Err(ProposeError::Unknown(format!(
-                "timed out after {RPC_DEADLINE:?} waiting for a quorum"
+            Err(waited) => Err(ProposeError::Unknown(format!(
+                "timed out after {waited:.1?} waiting for a quorum"
             ))),
         }
     }
 
-    /// A leader accepts no writes before a quorum has acknowledged it. That takes one round trip for a new leader, or the
+    /// Waits for something that needs an entry to commit. The deadline grows while the disks become slower. The error is the time
+    /// that has passed.
+    pub(crate) async fn commit_within<T>(
+        &self,
+        on_fast_machines: Duration,
+        commit: impl Future<Output = T>,
+    ) -> Result<T, Duration> {
+        let started = Instant::now();
+        let mut commit = pin!(commit);
+        let mut deadline = on_fast_machines;
+        loop {
+            if let Ok(done) = tokio::time::timeout_at(started + deadline, &mut commit).await {
+                return Ok(done);
+            }
+            deadline = self.timing.timeouts().commit_deadline(on_fast_machines);
+            if started.elapsed() >= deadline {
+                return Err(started.elapsed());
+            }
+        }
+    }
+
+    /// A leader accepts no writes unless a quorum has acknowledged it recently. That takes one round trip for a new leader, or the
     /// length of a pause on a busy machine. So wait instead of rejecting the client, but no longer than an election timeout.
     /// A write that is rejected this way was certainly not appended.
-    async fn write(
-        &self,
-        command: LogCommand,
-    ) -> Result<ClientWriteResponse<TypeConfig>, ClientWriteRaftError> {
+    pub(crate) async fn write<F>(&self, write: impl Fn() -> F) -> ClientWriteResult
+    where
+        F: Future<Output = ClientWriteResult>,
+    {
         let started = Instant::now();
         loop {
-            let written = self.raft.ask(|raft| raft.client_write(command.clone())).await;
+            let has_no_quorum = {
+                let leadership = self.leadership.borrow();
+                leadership.is_leader && !leadership.quorum_ok
+            };
+            let written = match has_no_quorum {
+                true => Err(RaftError::APIError(ClientWriteError::ForwardToLeader(
+                    ForwardToLeader {
+                        leader_id: None,
+                        leader_node: None,
+                        reason: ForwardReason::LeaseExpired,
+                    },
+                ))),
+                false => write().await,
+            };
             let too_early = written.as_ref().is_err_and(lacks_lease);
-            if !too_early || started.elapsed() > self.config.profile.leader_timeout() {
+            if !too_early || started.elapsed() > self.timing.timeouts().quorum_timeout() {
                 return written;
             }
             tokio::time::sleep(LEASE_POLL).await;
@@ -329,10 +373,12 @@ impl RaftCore {
             return Ok(self.view.state.load().applied);
         }
         let began = self.peers.confirmations.moment();
-        let read = self
-            .raft
-            .ask(|raft| raft.ensure_linearizable(ReadPolicy::ReadIndex));
-        let read = match tokio::time::timeout(RPC_DEADLINE, read).await {
+        // A leader without responses from its followers for longer than this has been replaced.
+        let timeouts = self.timing.timeouts();
+        let quorum_timeout = timeouts.quorum_timeout() + timeouts.round_trip * 2;
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(quorum_timeout);
+        let read = self.raft.ask(|raft| raft.ensure_linearizable(option));
+        let read = match self.commit_within(RPC_DEADLINE, read).await {
             Ok(Ok(read)) => *read.log_id(),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 return Err(self.not_leader(&forward));
@@ -348,9 +394,7 @@ impl RaftCore {
         let voters = metrics.membership_config.membership().get_joint_config();
         let (term, confirmations) = (read.committed_leader_id().term, &self.peers.confirmations);
         let confirmed = confirmations.quorum(self.id(), voters, term, began);
-        // A leader without responses from its followers for longer than this has been replaced.
-        let leader_timeout = self.config.profile.leader_timeout();
-        if tokio::time::timeout(leader_timeout, confirmed).await.is_err() {
+        if tokio::time::timeout(quorum_timeout, confirmed).await.is_err() {
             return Err(ProposeError::NotLeader { leader: None });
         }
         let index = read.index();
@@ -367,8 +411,8 @@ impl RaftCore {
         let metrics = self.raft_metrics();
         let mut leadership = crate::leadership::leadership_of(self, &metrics);
         // openraft reports a dead leader until there is a new one, which never happens if a majority is down.
-        let last_contact = *self.leader_contact.lock();
-        let silent = last_contact.is_none_or(|at| at.elapsed() > self.config.profile.leader_timeout() * 2);
+        let timeout = self.timing.timeouts().leader_timeout() * 2;
+        let silent = self.last_leader_contact().is_none_or(|at| at.elapsed() > timeout);
         if silent && !leadership.is_leader {
             leadership.leader = None;
         }

@@ -1,9 +1,6 @@
-//! Additional heartbeats between openraft's own.
+//! Triggers the leader's heartbeats, and logs once which members do not respond.
 //!
-//! openraft waits for a heartbeat's response no longer than its heartbeat interval and ignores later responses. On a busy
-//! machine or a slow link no read would be confirmed, and the leader would count as partitioned. So openraft's interval is
-//! [`TimingProfile::response_timeout`](crate::TimingProfile), and the leader triggers heartbeats at the profile's rate. It logs
-//! once which members do not respond.
+//! openraft's heartbeat interval is also its deadline for a response. So that interval is long, and this task sets the rate.
 
 use crate::core::RaftCore;
 use crate::membership::silence;
@@ -27,6 +24,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
         return;
     };
     let mut silent = UnresponsiveMembers::default();
+    let mut removed_at = None;
     loop {
         let led = leadership.borrow().is_leader;
         if leadership.wait_for(|now| now.is_leader).await.is_err() {
@@ -42,12 +40,24 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             if core.raft.ask(beat).await.is_err() {
                 return;
             }
+            if removed_at.is_some_and(|at: Instant| at.elapsed() > core.config.profile.election_max() * 2) {
+                // openraft has transferred its leadership by now, and would wait for its heartbeat interval before it steps down.
+                let step_down = async |raft: &Raft| raft.trigger().refresh_server_state(None, None).await;
+                let _ = core.raft.ask(step_down).await;
+            }
+            removed_at = is_removed(&core).then(|| removed_at.unwrap_or_else(Instant::now));
             if silent.is_due() {
-                silent.poll_once(core.id(), &core.raft_metrics());
+                let timeout = SILENT.max(core.timing.timeouts().quorum_timeout());
+                silent.poll_once(core.id(), &core.raft_metrics(), timeout);
             }
         }
         tokio::time::sleep(period).await;
     }
+}
+
+/// Whether this coordinator has applied its own removal.
+fn is_removed(core: &RaftCore) -> bool {
+    core.view.membership.load().get_node(&core.id()).is_none() && core.view.state.load().applied > 0
 }
 
 /// The members that do not respond to this leader. Logged once at the start and once at the end; openraft would log every
@@ -74,7 +84,7 @@ impl UnresponsiveMembers {
         self.looked.elapsed() >= POLL_INTERVAL
     }
 
-    fn poll_once(&mut self, own: u64, metrics: &OpenraftMetrics) {
+    fn poll_once(&mut self, own: u64, metrics: &OpenraftMetrics, timeout: Duration) {
         let now = Instant::now();
         self.looked = now;
         let members = metrics.membership_config.nodes().map(|(id, _)| *id);
@@ -82,8 +92,9 @@ impl UnresponsiveMembers {
             .filter(|id| *id != own)
             .map(|id| (id, self.known.get(&id).copied().unwrap_or(now)))
             .collect();
-        let silent =
-            |(id, since): &(&u64, &Instant)| silence(metrics, **id).unwrap_or_else(|| now - **since) > SILENT;
+        let silent = |(id, since): &(&u64, &Instant)| {
+            silence(metrics, **id).unwrap_or_else(|| now - **since) > timeout
+        };
         let ids: BTreeSet<u64> = known.iter().filter(silent).map(|(id, _)| *id).collect();
         for id in ids.difference(&self.silent) {
             tracing::warn!(id, "a coordinator is not responding to the leader's heartbeats");

@@ -110,7 +110,7 @@ impl RaftCore {
     }
 
     async fn meet(&self, id: NodeId, rpc: &str) -> Result<JoiningNode, MembershipError> {
-        let answer = probe_identity(self, Some(id.0), rpc)
+        let answer = probe_identity(self, Some(id.0), rpc, crate::timing::RESPONSE_DEADLINE)
             .await
             .map_err(|reply| match reply {
                 ProbeReply::Refused(why) => MembershipError::Invalid(why),

@@ -17,6 +17,15 @@ const NAMING_RETRY: Duration = Duration::from_millis(50);
 /// Leadership as openraft's metrics show it.
 pub(crate) fn leadership_of(core: &RaftCore, metrics: &OpenraftMetrics) -> Leadership {
     let me = core.id();
+    // openraft learns of a newer leader only once that vote is durable, which is never if this coordinator's disk hangs.
+    let newest = core.election.lock().leader();
+    if let Some(leader) = newest.filter(|leader| leader.term > metrics.current_term) {
+        return Leadership {
+            leader: Some(NodeId(leader.node_id)),
+            term: leader.term,
+            ..Leadership::default()
+        };
+    }
     let is_leader = metrics.state.is_leader() && metrics.current_leader == Some(me) && core.fatal().is_none();
     let alone = metrics
         .membership_config
@@ -25,18 +34,13 @@ pub(crate) fn leadership_of(core: &RaftCore, metrics: &OpenraftMetrics) -> Leade
         .all(|id| id == me);
     let recent = metrics
         .last_quorum_acked
-        .is_some_and(|at| at.elapsed() <= lease(core));
+        .is_some_and(|at| at.elapsed() <= core.timing.timeouts().quorum_timeout());
     Leadership {
         leader: metrics.current_leader.map(NodeId),
         is_leader,
         term: metrics.current_term,
         quorum_ok: is_leader && (alone || recent),
     }
-}
-
-/// As long as no follower would start an election during this leader's silence.
-fn lease(core: &RaftCore) -> Duration {
-    core.config.profile.leader_timeout()
 }
 
 /// When a leader that has lost its quorum pauses its heartbeats: in every other period of two election timeouts.
@@ -47,25 +51,19 @@ fn lease(core: &RaftCore) -> Duration {
 /// openraft has this too (`quorum_loss_probe_interval`), but counts from its lease instead of the followers' timeout. A
 /// leader that was stalled for a quarter of a second, or whose followers were, would pause for longer than they wait and be
 /// replaced needlessly.
+#[derive(Default)]
 struct HeartbeatPause {
-    leader_timeout: Duration,
     /// Since when this one leads, in the term.
     led: Option<(u64, tokio::time::Instant)>,
 }
 
 impl HeartbeatPause {
-    fn new(leader_timeout: Duration) -> Self {
-        Self {
-            leader_timeout,
-            led: None,
-        }
-    }
-
     /// Whether to send nothing now. `answered` is how long ago the message was sent that a quorum has answered last.
     fn holds(
         &mut self,
         leadership: &Leadership,
         answered: Option<Duration>,
+        leader_timeout: Duration,
         now: tokio::time::Instant,
     ) -> bool {
         if !leadership.is_leader || leadership.quorum_ok {
@@ -76,21 +74,20 @@ impl HeartbeatPause {
             Some(led) if led.0 == leadership.term => led,
             led => led.insert((leadership.term, now)),
         };
-        let silent = answered
-            .unwrap_or(now - since)
-            .saturating_sub(self.leader_timeout);
-        let stretch = (self.leader_timeout * 2).as_nanos().max(1);
+        let silent = answered.unwrap_or(now - since).saturating_sub(leader_timeout);
+        let stretch = (leader_timeout * 2).as_nanos().max(1);
         !silent.is_zero() && (silent.as_nanos() / stretch).is_multiple_of(2)
     }
 }
 
 /// Publishes leadership whenever it changes, and notices in time when the quorum falls silent.
 pub(crate) async fn run(core: Weak<RaftCore>) {
-    let (mut metrics, mut leaders, lease) = {
+    let (mut metrics, mut leaders, profile) = {
         let Some(core) = core.upgrade() else { return };
-        (core.raft.watch(), core.raft.watch_leader(), lease(&core))
+        (core.raft.watch(), core.raft.watch_leader(), core.config.profile)
     };
-    let mut quiet = HeartbeatPause::new(lease);
+    let mut quiet = HeartbeatPause::default();
+    let mut acknowledged = None;
     loop {
         let settled = {
             let Some(core) = core.upgrade() else { return };
@@ -98,10 +95,19 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             if core.fatal().is_some() {
                 return;
             }
+            let before = std::mem::replace(&mut acknowledged, seen.last_quorum_acked);
+            if let Some(before) = before.filter(|_| acknowledged > before) {
+                core.timing.observe_acknowledgement_gap(before.elapsed());
+            }
             let now = leadership_of(&core, &seen);
             let answered = seen.last_quorum_acked.map(|at| at.elapsed());
             core.peers.pause_heartbeats(
-                quiet.holds(&now, answered, tokio::time::Instant::now()),
+                quiet.holds(
+                    &now,
+                    answered,
+                    core.timing.timeouts().quorum_timeout(),
+                    tokio::time::Instant::now(),
+                ),
                 core.stopping.load(std::sync::atomic::Ordering::Relaxed),
             );
             core.leadership.send_if_modified(|was| {
@@ -132,7 +138,10 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             }
         };
         // Also wake up on a timer, because a silent quorum changes no metric.
-        if !tokio::time::timeout(lease / 8, changed).await.unwrap_or(true) {
+        if !tokio::time::timeout(profile.leader_timeout() / 8, changed)
+            .await
+            .unwrap_or(true)
+        {
             // The call records the reason for the stop, if it is known.
             if let Some(core) = core.upgrade()
                 && core.fatal().is_none()
@@ -204,11 +213,16 @@ mod tests {
 
     /// At which tenths of a second, up to eight, heartbeats are held back.
     fn held_back(answered: impl Fn(Duration) -> Option<Duration>) -> Vec<u64> {
-        let (mut quiet, start) = (HeartbeatPause::new(WAIT_TIMEOUT), Instant::now());
+        let (mut quiet, start) = (HeartbeatPause::default(), Instant::now());
         (0..80)
             .filter(|tenth| {
                 let silent = Duration::from_millis(tenth * 100);
-                quiet.holds(&leading(silent <= WAIT_TIMEOUT), answered(silent), start + silent)
+                quiet.holds(
+                    &leading(silent <= WAIT_TIMEOUT),
+                    answered(silent),
+                    WAIT_TIMEOUT,
+                    start + silent,
+                )
             })
             .collect()
     }
@@ -228,15 +242,15 @@ mod tests {
 
     #[test]
     fn heartbeats_never_pause_with_a_quorum_or_on_a_follower() {
-        let mut quiet = HeartbeatPause::new(WAIT_TIMEOUT);
+        let mut quiet = HeartbeatPause::default();
         let now = Instant::now();
         let long = Some(WAIT_TIMEOUT * 2);
-        assert!(quiet.holds(&leading(false), long, now));
-        assert!(!quiet.holds(&leading(true), long, now));
+        assert!(quiet.holds(&leading(false), long, WAIT_TIMEOUT, now));
+        assert!(!quiet.holds(&leading(true), long, WAIT_TIMEOUT, now));
         let follower = Leadership {
             is_leader: false,
             ..leading(false)
         };
-        assert!(!quiet.holds(&follower, long, now));
+        assert!(!quiet.holds(&follower, long, WAIT_TIMEOUT, now));
     }
 }

@@ -12,9 +12,11 @@ mod consensus;
 mod core;
 mod digests;
 mod disk;
+mod election;
 mod error;
 mod fsm;
 mod handle;
+mod health;
 mod heartbeat;
 mod identity;
 mod joining;
@@ -22,6 +24,8 @@ mod kv_queue;
 mod kv_stream;
 mod leader_probe;
 mod leadership;
+mod log_retention;
+mod monitor;
 mod snapshot_policy;
 
 #[cfg(feature = "testing")]
@@ -33,6 +37,7 @@ mod reconcile;
 mod election_timeout;
 mod removal;
 mod replica;
+mod snapshot_file;
 mod snapshots;
 
 mod offline;
@@ -43,6 +48,7 @@ mod succession;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod tree_feed;
 mod types;
 
@@ -52,7 +58,9 @@ pub use api::{
 };
 pub use error::FatalError;
 pub use handle::RaftHandle;
+pub use health::{DiskSpace, MemberFault, MemberHealth};
 pub use identity::was_started;
+pub use monitor::DiskMetrics;
 pub use offline::read_state;
 pub use start::RaftNode;
 pub use succession::{LeaderLoss, Succession};

@@ -3,7 +3,7 @@
 
 use crate::api::MembershipError;
 use crate::core::{RaftCore, describe};
-use crate::handle::lacks_lease;
+use crate::leadership::leadership_of;
 use crate::types::{LogId, NodeInfo, OpenraftMetrics, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::inject::{self, points};
@@ -94,7 +94,7 @@ impl RaftCore {
     /// cannot be undone. A no-op entry shows whether it can write.
     async fn require_disk(&self, id: u64) -> Result<(), MembershipError> {
         let written = self.change(ChangeMembers::AddNodes(BTreeMap::new())).await?;
-        let leader_timeout = Instant::now() + REMOVAL_TIMEOUT;
+        let leader_timeout = Instant::now() + self.timing.timeouts().commit_deadline(REMOVAL_TIMEOUT);
         while matched(&self.raft_metrics(), id) < Some(written.index()) {
             self.require_leader()?;
             if Instant::now() > leader_timeout {
@@ -132,26 +132,15 @@ impl RaftCore {
         inject::point(points::RAFT_MEMBERSHIP).map_err(|error| MembershipError::Later(error.to_string()))?;
         // On a busy machine the lease expires briefly, also between the two entries of a change. Wait for it as for any
         // write; repeating the change resumes it.
-        let change = async {
-            let started = Instant::now();
-            loop {
-                let done = self
-                    .raft
-                    .ask(|raft| raft.change_membership(change.clone(), false))
-                    .await;
-                if !done.as_ref().is_err_and(lacks_lease)
-                    || started.elapsed() > self.config.profile.leader_timeout()
-                {
-                    return done;
-                }
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        match tokio::time::timeout(CHANGE_DEADLINE, change).await {
+        let change = self.write(|| {
+            self.raft
+                .ask(|raft| raft.change_membership(change.clone(), false))
+        });
+        match self.commit_within(CHANGE_DEADLINE, change).await {
             Ok(Ok(written)) => Ok(written.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
-            Err(_) => Err(MembershipError::Unknown(format!(
-                "timed out after {CHANGE_DEADLINE:?} waiting for a quorum"
+            Err(waited) => Err(MembershipError::Unknown(format!(
+                "timed out after {waited:.1?} waiting for a quorum"
             ))),
         }
     }
@@ -221,7 +210,7 @@ impl RaftCore {
         takes_part: impl Fn(&OpenraftMetrics, u64) -> bool,
     ) -> Result<(), MembershipError> {
         let remaining: BTreeSet<u64> = voters.iter().copied().filter(|id| *id != leaving).collect();
-        let leader_timeout = Instant::now() + REMOVAL_TIMEOUT;
+        let leader_timeout = Instant::now() + self.timing.timeouts().commit_deadline(REMOVAL_TIMEOUT);
         let silent = loop {
             self.require_leader()?;
             let metrics = self.raft_metrics();
@@ -253,7 +242,7 @@ impl RaftCore {
     /// Transfers leadership before this coordinator stops. During a large write no follower may be caught up, so the transfer
     /// is retried for the duration of an election.
     pub(crate) async fn hand_over(&self) -> Result<NodeId, MembershipError> {
-        let until = Instant::now() + self.config.profile.election_max();
+        let until = Instant::now() + self.timing.timeouts().member_timeout();
         let alone = self.raft_metrics().membership_config.voter_ids().count() <= 1;
         loop {
             match self.transfer_leader(None).await {
@@ -281,6 +270,7 @@ impl RaftCore {
                 MembershipError::Later("no other coordinator is reachable and caught up".to_owned())
             })?,
         };
+        self.record_transfer(metrics.vote.leader_id);
         self.raft
             .ask(async |raft| raft.trigger().transfer_leader(target).await)
             .await
@@ -288,7 +278,8 @@ impl RaftCore {
         let me = self.id();
         let handed_over = async {
             loop {
-                if let Some(leader) = self.raft_metrics().current_leader.filter(|leader| *leader != me) {
+                let leader = leadership_of(self, &self.raft_metrics()).leader;
+                if let Some(leader) = leader.filter(|leader| leader.0 != me) {
                     return leader;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -297,12 +288,21 @@ impl RaftCore {
         // This cannot be undone: this coordinator accepts no writes until there is a leader. The others hold an election in
         // any case.
         let deadline = self.config.profile.election_max() * 8;
-        let leader = tokio::time::timeout(deadline, handed_over).await.map_err(|_| {
+        self.commit_within(deadline, handed_over).await.map_err(|waited| {
             MembershipError::Unknown(format!(
-                "timed out after {deadline:?} waiting for coordinator {target} to become the leader"
+                "timed out after {waited:.1?} waiting for coordinator {target} to become the leader"
             ))
-        })?;
-        Ok(NodeId(leader))
+        })
+    }
+
+    /// On the leader: the follower that is best suited to succeed it, if that one's disk is much faster.
+    pub(crate) fn much_faster_follower(&self) -> Option<u64> {
+        if !self.leadership.borrow().quorum_ok {
+            return None;
+        }
+        let metrics = self.raft_metrics();
+        let mut targets = targets(self, &metrics).into_iter();
+        targets.find(|id| self.health.lock().is_much_faster(*id, self.id()))
     }
 }
 
@@ -337,7 +337,7 @@ pub(crate) fn silence(metrics: &OpenraftMetrics, id: u64) -> Option<Duration> {
 }
 
 pub(crate) fn recently_acked(core: &RaftCore, metrics: &OpenraftMetrics, id: u64) -> bool {
-    silence(metrics, id).is_some_and(|silence| silence <= core.config.profile.election_max())
+    silence(metrics, id).is_some_and(|silence| silence <= core.timing.timeouts().member_timeout())
 }
 
 fn lag(metrics: &OpenraftMetrics, id: u64) -> Option<u64> {
@@ -368,17 +368,22 @@ fn check_target(core: &RaftCore, metrics: &OpenraftMetrics, id: u64) -> Result<u
     Ok(id)
 }
 
-/// A transfer to one that lags or is gone would leave the cluster without a leader: none is better.
+/// The possible successors, the nearest first. A transfer to one that lags or is gone would leave the cluster without a leader.
+fn targets(core: &RaftCore, metrics: &OpenraftMetrics) -> Vec<u64> {
+    let voters = metrics.membership_config.voter_ids();
+    let mut targets: Vec<u64> = voters
+        .filter(|id| *id != core.id() && is_caught_up(core, metrics, *id))
+        .collect();
+    targets.sort_by_key(|id| lag(metrics, *id));
+    targets
+}
+
+/// The nearest successor whose disk is not much slower than another one's.
 fn best_target(core: &RaftCore, metrics: &OpenraftMetrics) -> Option<u64> {
-    let voters = metrics
-        .membership_config
-        .voter_ids()
-        .filter(|id| *id != core.id());
-    voters
-        .filter(|id| is_caught_up(core, metrics, *id))
-        .filter_map(|id| Some((lag(metrics, id)?, id)))
-        .min()
-        .map(|(_, id)| id)
+    let targets = targets(core, metrics);
+    let health = core.health.lock();
+    let is_slow = |id: u64| targets.iter().any(|other| health.is_much_faster(*other, id));
+    targets.iter().copied().find(|id| !is_slow(*id))
 }
 
 fn membership_error(error: ChangeMembershipRaftError) -> MembershipError {

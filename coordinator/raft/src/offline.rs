@@ -32,7 +32,7 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
     let kinds = [LogStoreKind::RaftLog, LogStoreKind::RocksDb, LogStoreKind::Sled];
     let mut logs = kinds
         .into_iter()
-        .map(|kind| (kind, data_dir.join(format!("log-{kind}"))));
+        .map(|kind| (kind, store::log_dir_of(data_dir, kind)));
     let (kind, log_dir) = logs
         .find(|(_, dir)| dir.is_dir())
         .ok_or_else(|| unreadable(io::Error::new(io::ErrorKind::NotFound, "it has no Raft log")))?;
@@ -40,7 +40,7 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
     let replay = || -> io::Result<State> {
         let snapshots = SnapshotDir::open(&snapshots_of(data_dir), &name, Box::new(NoFaults))?;
         let mut state = match snapshots.read_current()? {
-            Some((_, body)) => State::from_snapshot_bytes(&body).map_err(io::Error::other)?,
+            Some((_, body)) => State::read_snapshot(&mut body.reader()).map_err(io::Error::other)?,
             None => State::default(),
         };
         let committed = log.committed()?.map_or(0, |id| id.index());

@@ -22,8 +22,6 @@ const REMOVED_AT: &str = "holdfast-not-a-member-at";
 const SILENCE: Duration = Duration::from_secs(3);
 /// The interval between checks, and between rounds of requests.
 const PERIOD: Duration = Duration::from_secs(1);
-/// One question to one coordinator.
-const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Rejects a caller that is not in the applied membership, and reports that membership's log index.
 pub(crate) fn require_member(membership: &StoredMembership, from: u64, dir: DirId) -> Result<(), Status> {
@@ -52,7 +50,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
         if core.has_failed() {
             return;
         }
-        let last_contact = (*core.leader_contact.lock()).unwrap_or(started);
+        let last_contact = core.last_leader_contact().unwrap_or(started);
         let metrics = core.raft_metrics();
         let membership = &metrics.membership_config;
         // One that was never in a cluster waits to be added.
@@ -95,7 +93,7 @@ async fn asked(core: &RaftCore, membership: &StoredMembership) -> Option<(u64, u
             caller: Some(core.caller(*id, *dir)),
             digests: Vec::new(),
         };
-        let answer = tokio::time::timeout(ASK_DEADLINE, client.compare_digest(request))
+        let answer = tokio::time::timeout(crate::timing::RESPONSE_DEADLINE, client.compare_digest(request))
             .await
             .ok()?;
         Some((*id, removed_at(&answer.err()?)?))

@@ -3,7 +3,7 @@
 //! replays about as much as it loads.
 
 use crate::core::RaftCore;
-use crate::disk::free_bytes;
+use crate::disk::disk_space;
 use crate::snapshots::snapshots_of;
 use crate::types::Raft;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +13,9 @@ use tokio::sync::Notify;
 
 /// So many bytes of entries are enough, however few they are: they have to be read again after a restart.
 const AFTER_BYTES: u64 = 64 << 20;
+
+/// The same on a disk that is short of space: one file of the log, since only whole files are deleted.
+const HASTENED_AFTER_BYTES: u64 = 8 << 20;
 
 /// openraft ignores a snapshot request while it builds one. So the request is repeated at this interval until a build begins.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
@@ -67,6 +70,20 @@ impl SnapshotPolicy {
         }
     }
 
+    /// Makes a snapshot due as soon as it is smaller than the entries that it replaces.
+    pub(crate) fn hasten(&self) {
+        let is_worthwhile =
+            self.bytes.load(Ordering::Relaxed) >= self.snapshot_bytes().max(HASTENED_AFTER_BYTES);
+        if is_worthwhile && !self.asked.swap(true, Ordering::Relaxed) {
+            self.due.notify_one();
+        }
+    }
+
+    /// The size of the last snapshot.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed)
+    }
+
     /// One is due, and none has begun since.
     pub(crate) fn is_asked(&self) -> bool {
         self.asked.load(Ordering::Relaxed)
@@ -81,7 +98,7 @@ impl SnapshotPolicy {
 
     /// The leader's snapshot was installed. Counting from it, as the leader does, would make both write all later snapshots
     /// at the same entries.
-    pub(crate) fn installed(&self, snapshot_bytes: usize) {
+    pub(crate) fn installed(&self, snapshot_bytes: u64) {
         self.begins();
         self.entries.store(self.ahead.0, Ordering::Relaxed);
         self.bytes.store(self.ahead.1, Ordering::Relaxed);
@@ -94,18 +111,17 @@ impl SnapshotPolicy {
         last.saturating_add(last / 4).saturating_add(FREE_BYTES_MIN)
     }
 
-    /// There was no space for a snapshot of this size. It is due again as soon as there is.
-    pub(crate) fn postpone(&self, bytes: usize) {
-        self.stored(bytes);
+    /// There was no space for a snapshot of at least this size. It is due again as soon as there is.
+    pub(crate) fn postpone(&self, bytes: u64) {
+        self.snapshot_bytes.fetch_max(bytes, Ordering::Relaxed);
         if !self.asked.swap(true, Ordering::Relaxed) {
             self.due.notify_one();
         }
     }
 
     /// A snapshot is there.
-    pub(crate) fn stored(&self, bytes: usize) {
-        self.snapshot_bytes
-            .store(u64::try_from(bytes).unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(crate) fn stored(&self, bytes: u64) {
+        self.snapshot_bytes.store(bytes, Ordering::Relaxed);
     }
 }
 
@@ -130,7 +146,7 @@ async fn ask(core: Option<Arc<RaftCore>>) -> Option<()> {
         snapshots_of(&core.config.data_dir),
         core.view.snapshot_policy.required_bytes(),
     );
-    let free = holdfast_runtime::blocking(move || free_bytes(&dir)).await;
+    let free = holdfast_runtime::blocking(move || disk_space(&dir).map(|space| space.free_bytes)).await;
     // A snapshot that fills the disk would stop this coordinator, at every restart too, although the log still has space.
     if let Ok(Some(free)) = free
         && free < wanted

@@ -13,9 +13,11 @@ use crate::net::server::RaftGrpcService;
 use crate::net::{NetworkFactory, Peers};
 use crate::snapshots::{SnapshotDir, remove_unfinished, snapshots_of};
 use crate::store::{self, LogStore};
+use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{DirId, Raft};
 use crate::{
-    digests, election_timeout, heartbeat, leader_probe, leadership, reconcile, removal, snapshot_policy,
+    digests, election, heartbeat, leader_probe, leadership, log_retention, monitor, reconcile, removal,
+    snapshot_policy,
 };
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
@@ -32,7 +34,9 @@ use tokio::runtime::Runtime;
 /// Consensus, its network and its timers: two threads that nothing else runs on.
 const THREADS: usize = 2;
 
-/// Entries kept behind a snapshot, so that a follower that was away shortly needs no snapshot.
+/// How long a candidate waits for a vote, which must become durable first. A later election does not wait for this.
+const VOTE_DEADLINE: Duration = Duration::from_secs(30);
+/// Entries kept behind a snapshot, so that a follower that was away shortly needs no snapshot. See also `log_retention`.
 const KEPT_BEHIND_SNAPSHOT: u64 = 4096;
 /// The server pings connections that are silent for this long.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -206,7 +210,12 @@ async fn start(
     tokio::spawn(reconcile::run(weak.clone()));
     tokio::spawn(digests::run(weak.clone()));
     tokio::spawn(removal::run(weak.clone()));
-    tokio::spawn(election_timeout::run(weak.clone()));
+    tokio::spawn(election::run(weak.clone()));
+    tokio::spawn(monitor::run(weak.clone()));
+    // A simulated log has no files, and the space of the real disk must not influence a simulation.
+    if !holdfast_runtime::is_simulated() {
+        tokio::spawn(log_retention::run(weak.clone()));
+    }
     tokio::spawn(heartbeat::run(weak.clone()));
     tokio::spawn(snapshot_policy::run(weak.clone()));
     tokio::spawn(leader_probe::run(weak));
@@ -226,7 +235,7 @@ async fn open(
     let snapshot_dir = snapshots_of(&config.data_dir);
     remove_unfinished(&snapshot_dir).map_err(|error| storage(&snapshot_dir, error))?;
     let identity = Arc::new(IdentityFile::open(&config, DirId(random.next_u128().max(1)))?);
-    let log_dir = config.data_dir.join(format!("log-{}", config.log_store));
+    let log_dir = store::log_dir_of(&config.data_dir, config.log_store);
     for dir in [&log_dir, &snapshot_dir] {
         create_dir(dir).map_err(|error| storage(dir, error))?;
     }
@@ -274,7 +283,7 @@ async fn open(
         config.id.0,
         Arc::new(openraft_config(&config)?),
         network,
-        log,
+        log.clone(),
         machine,
     )
     .await
@@ -285,7 +294,9 @@ async fn open(
         )
     })?;
     let raft = GuardedRaft::new(raft);
-    Ok(RaftCore::new(config, raft, view, identity, peers, clock, random))
+    Ok(RaftCore::new(
+        config, raft, log, view, identity, peers, clock, random,
+    ))
 }
 
 /// What to do with a coordinator whose data are of no use any more.
@@ -293,21 +304,19 @@ pub(crate) const REJOIN: &str =
     "Empty its data directory, start it again and run `holdfast members replace` with its id";
 
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
-    let (_, min, max) = config.profile.millis();
-    // Those in between are asked for: see `beat`.
-    let answer = config.profile.response_timeout();
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: config.cluster_name.clone(),
-        heartbeat_interval: u64::try_from(answer.as_millis()).unwrap_or(min / 2),
-        election_timeout_min: min,
-        election_timeout_max: max,
-        // `silence` allows them.
+        // These three are only deadlines: `heartbeat` and `election` decide when to act.
+        heartbeat_interval: millis(RESPONSE_DEADLINE),
+        election_timeout_min: millis(VOTE_DEADLINE),
+        election_timeout_max: millis(VOTE_DEADLINE) + 1,
         enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // It would pause for an election timeout as soon as its lease expires; see `leadership::Quiet`.
+        // It would pause for an election timeout as soon as its lease expires; see `leadership::HeartbeatPause`.
         quorum_loss_probe_interval: None,
-        removed_leader_step_down: StepDownPolicy::After(max),
+        removed_leader_step_down: StepDownPolicy::After(millis(config.profile.election_max())),
         // They are asked for when they are due: see `snapshot_policy`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: KEPT_BEHIND_SNAPSHOT.min(config.snapshot_after_logs),

@@ -35,7 +35,7 @@ impl RaftCore {
     }
 
     fn missed_since_contact(&self) -> Option<(Instant, LeaderLoss)> {
-        let last_contact = (*self.leader_contact.lock())?;
+        let last_contact = self.last_leader_contact()?;
         let missed = *self.missed.lock();
         missed.filter(|(at, why)| match why {
             // On a busy machine a dead leader's last messages are worked off well after its port has refused.
@@ -49,7 +49,7 @@ impl RaftHandle {
     /// See [`Succession`].
     #[must_use]
     pub fn succession(&self) -> Succession {
-        let last_contact = *self.core.leader_contact.lock();
+        let last_contact = self.core.last_leader_contact();
         Succession {
             last_contact_ago: last_contact.map(|at| at.elapsed()),
             detected_ago: self
@@ -62,7 +62,7 @@ impl RaftHandle {
     /// The members that have not answered this leader for longer than followers wait for a leader; none on a follower.
     #[must_use]
     pub fn silent_members(&self) -> Vec<NodeId> {
-        let leader_timeout = self.core.config.profile.leader_timeout() * 2;
+        let leader_timeout = self.core.timing.timeouts().quorum_timeout() * 2;
         let answers = self.core.raft_metrics().heartbeat.unwrap_or_default();
         let others = answers.into_iter().filter(|(id, _)| *id != self.core.id());
         let silent = others.filter(|(_, at)| at.is_none_or(|at| at.elapsed() > leader_timeout));

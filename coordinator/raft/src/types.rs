@@ -29,7 +29,7 @@ pub(crate) type RaftPayload = alias::PayloadOf<TypeConfig>;
 pub(crate) type RaftMembership = openraft::Membership<u64, NodeInfo>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, Bytes>;
+pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, crate::snapshot_file::SnapshotBody>;
 pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
 
 /// An encoded [`holdfast_machine::Proposal`]: decoded where it is applied, copied nowhere.

@@ -2,14 +2,16 @@
 
 use super::piggyback::Piggyback;
 use super::requests::{RequestStreamGuard, outgoing};
+use super::snapshot::chunks;
 use super::{ConnectionKind, Peers};
 use crate::api::RaftConfig;
 use crate::codec::{
-    RaftDecodeError, append_result_from, meta_to, transfer_to, vote_from, vote_request_to,
-    vote_response_from, vote_to,
+    RaftDecodeError, append_result_from, transfer_to, vote_from, vote_request_to, vote_response_from,
 };
 use crate::core::caller;
 use crate::identity::IdentityFile;
+use crate::snapshot_file::SnapshotBody;
+use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{NodeInfo, Snapshot, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use holdfast_common::markers::VOTES_REQUESTED;
@@ -23,7 +25,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use prost::bytes::Bytes;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,14 +32,13 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// A log stream on which a request has no answer for this long is dead. Twice this at most passes before it is seen.
-const STREAM_IDLE: Duration = Duration::from_millis(1000);
+/// A log stream on which a request has no response for this long is opened again. Twice this at most passes before it is seen.
+/// A response may wait for two syncs, or for a large entry on a slow link. The connection's pings notice a dead peer sooner.
+const STREAM_IDLE: Duration = Duration::from_secs(10);
 /// A whole snapshot, on a slow network.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(120);
-/// Bytes per second that a large snapshot comes to at least: the rest of its time.
-const SNAPSHOT_RATE: usize = 1 << 20;
-/// One message of a snapshot.
-const CHUNK_BYTES: usize = 1 << 20;
+/// Bytes per second that a large snapshot comes to at least, with the receiver's syncs: the rest of its time.
+const SNAPSHOT_RATE: u64 = 256 << 10;
 
 /// Makes the clients that openraft asks for.
 #[derive(Clone)]
@@ -131,8 +131,9 @@ impl Network {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(self.failed(&status)),
             Err(_) => {
-                let young = self.factory.config.profile.election_min() * 3;
-                self.factory.peers.discard_old(&self.addr, self.lane, young);
+                self.factory
+                    .peers
+                    .discard_old(&self.addr, self.lane, RESPONSE_DEADLINE);
                 Err(RPCError::Timeout(self.timeout(action, deadline)))
             }
         }
@@ -170,7 +171,7 @@ fn wire_error(error: &RaftDecodeError) -> RPCError<TypeConfig> {
 }
 
 impl RaftNetworkV2<TypeConfig> for Network {
-    type SnapshotData = Bytes;
+    type SnapshotData = SnapshotBody;
 
     async fn append_entries(
         &mut self,
@@ -230,13 +231,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let (requests, ends) = outgoing(input, self.caller(), self.lane, Arc::clone(&sent));
             // The server answers the stream when it has seen the first request.
             let opening = client.append(requests);
-            let opened = match tokio::time::timeout(STREAM_IDLE.max(option.hard_ttl()), opening).await {
+            let opened = match tokio::time::timeout(option.hard_ttl(), opening).await {
                 Ok(Ok(response)) => response.into_inner(),
                 Ok(Err(status)) => return Err(self.failed(&status)),
                 Err(_) => {
                     self.factory.peers.discard(&self.addr, self.lane);
                     return Err(RPCError::Timeout(
-                        self.timeout(RPCTypes::AppendEntries, STREAM_IDLE),
+                        self.timeout(RPCTypes::AppendEntries, option.hard_ttl()),
                     ));
                 }
             };
@@ -285,13 +286,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         self.factory.log_candidacy(rpc.vote.leader_id.term);
         let mut client = self.client()?;
         let request = vote_request_to(self.caller(), &rpc);
         let answer = self
-            .call(RPCTypes::Vote, option.soft_ttl(), client.pre_vote(request))
+            .call(RPCTypes::Vote, RESPONSE_DEADLINE, client.pre_vote(request))
             .await?;
         vote_response_from(answer).map_err(|e| wire_error(&e))
     }
@@ -305,9 +306,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client().map_err(StreamingError::from)?;
         // A retry starts from the beginning, so a fixed timeout could always be too short.
-        let deadline =
-            SNAPSHOT_DEADLINE + Duration::from_secs((snapshot.snapshot.len() / SNAPSHOT_RATE) as u64);
-        let chunks = futures::stream::iter(snapshot_chunks(self.caller(), &vote, &snapshot));
+        let deadline = SNAPSHOT_DEADLINE + Duration::from_secs(snapshot.snapshot.bytes() / SNAPSHOT_RATE);
+        let chunks = chunks(self.caller(), &vote, &snapshot);
         let sending = self.call(RPCTypes::InstallSnapshot, deadline, client.snapshot(chunks));
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -324,7 +324,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let mut client = self.client()?;
         let message = transfer_to(self.caller(), &request);
-        let deadline = option.hard_ttl().max(self.factory.config.profile.election_min());
+        let deadline = option.hard_ttl();
         let answer = self
             .call(
                 RPCTypes::TransferLeader,
@@ -427,24 +427,6 @@ impl AppendResponses {
             self.peers.confirmations.answered(self.target, term, sent);
         }
     }
-}
-
-fn snapshot_chunks(caller: pb::Caller, vote: &Vote, snapshot: &Snapshot) -> Vec<pb::SnapshotChunk> {
-    let body = &snapshot.snapshot;
-    let mut chunks = vec![pb::SnapshotChunk {
-        caller: Some(caller),
-        vote: Some(vote_to(vote)),
-        meta: Some(meta_to(&snapshot.meta)),
-        total_bytes: body.len() as u64,
-        data: Bytes::new(),
-    }];
-    // Slices share the body: nothing is copied.
-    let starts = (0..body.len()).step_by(CHUNK_BYTES);
-    chunks.extend(starts.map(|start| pb::SnapshotChunk {
-        data: body.slice(start..body.len().min(start + CHUNK_BYTES)),
-        ..pb::SnapshotChunk::default()
-    }));
-    chunks
 }
 
 #[cfg(test)]

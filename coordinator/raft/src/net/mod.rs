@@ -7,6 +7,7 @@ pub(crate) mod peers;
 mod piggyback;
 mod requests;
 pub(crate) mod server;
+mod snapshot;
 
 pub(crate) use client::NetworkFactory;
 pub(crate) use peers::{ConnectionKind, Peers};

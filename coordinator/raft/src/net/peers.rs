@@ -4,6 +4,7 @@
 use super::confirm::Confirmations;
 use crate::api::MemberAddr;
 use crate::error::InvalidPeerAddress;
+use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{LogId, NodeInfo};
 use holdfast_common::NodeId;
 use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
-/// A silent peer is noticed after this much: a ping unanswered. Long streams have no other deadline.
+/// A silent connection is pinged after this time, and closed if the ping has no response within [`RESPONSE_DEADLINE`].
 const KEEPALIVE: Duration = Duration::from_millis(1000);
 /// The same rejection is logged again after this time.
 const REFUSAL_REPEATED: Duration = Duration::from_secs(60);
@@ -25,7 +26,7 @@ const REFUSAL_REPEATED: Duration = Duration::from_secs(60);
 pub(crate) enum ConnectionKind {
     /// Votes, log streams, and everything rare.
     Append,
-    /// Heartbeats alone.
+    /// Heartbeats, and the probes that measure round trips.
     Heartbeat,
     /// Snapshots alone.
     Snapshot,
@@ -225,7 +226,7 @@ fn connect_lazy(addr: &str) -> Result<Channel, InvalidPeerAddress> {
         .connect_timeout(CONNECT_DEADLINE)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
+        .keep_alive_timeout(RESPONSE_DEADLINE)
         .keep_alive_while_idle(true);
     Ok(holdfast_runtime::channel(&endpoint))
 }

@@ -6,8 +6,8 @@ use crate::codec::{
     vote_from, vote_request_from, vote_response_to, vote_to,
 };
 use crate::core::{RaftCore, describe, is_formed};
-use crate::leader_probe::has_leader_resumed;
-use crate::types::{DirId, LogId, Snapshot, TypeConfig};
+use crate::net::snapshot::{next_chunk, receive};
+use crate::types::{DirId, LogId, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::inject::{self, points};
@@ -16,18 +16,11 @@ use holdfast_proto::raft as pb;
 use holdfast_proto::raft::raft_server::Raft as RaftService;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError};
-use prost::bytes::{Bytes, BytesMut};
+use prost::bytes::Bytes;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
-
-/// Longest pause between two messages of a snapshot.
-const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
-/// A snapshot beyond this is refused rather than allowed to exhaust memory.
-const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -116,8 +109,10 @@ impl RaftGrpcService {
         })
     }
 
-    fn record_leader(&self) {
-        self.core.record_leader_contact();
+    fn record_leader(&self, vote: &Vote) {
+        if vote.committed {
+            self.core.record_leader_contact(vote.leader_id);
+        }
     }
 
     /// Answers a heartbeat.
@@ -130,9 +125,7 @@ impl RaftGrpcService {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<pb::AppendResponse, Status> {
-        if request.vote.committed {
-            self.record_leader();
-        }
+        self.record_leader(&request.vote);
         let (vote, prev) = (request.vote, request.prev_log_id);
         let (sender, accepted) = tokio::sync::oneshot::channel();
         let poll_once = async {
@@ -184,7 +177,9 @@ impl RaftService for RaftGrpcService {
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
-        let request = vote_request_from(request).map_err(|e| invalid(&e))?;
+        let mut request = vote_request_from(request).map_err(|e| invalid(&e))?;
+        // This bypasses openraft's lease. A candidate has passed a pre-vote, in which a majority has applied ours.
+        request.leadership_transfer = true;
         let answer = self
             .core
             .raft
@@ -199,16 +194,8 @@ impl RaftService for RaftGrpcService {
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
-        if has_leader_resumed(&self.core) {
-            return Err(Status::unavailable("the current leader is still alive"));
-        }
         let request = vote_request_from(request).map_err(|e| invalid(&e))?;
-        let answer = self
-            .core
-            .raft
-            .ask(|raft| raft.pre_vote(request))
-            .await
-            .map_err(raft_fatal)?;
+        let answer = self.core.pre_vote(&request).await.map_err(|e| fatal(&e))?;
         Ok(Response::new(vote_response_to(&answer)))
     }
 
@@ -220,20 +207,13 @@ impl RaftService for RaftGrpcService {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
         let request = transfer_from(request).map_err(|e| invalid(&e))?;
-        let from = *request.from_leader().leader_id();
-        *self.core.forgotten.lock() = None;
+        self.core.record_transfer(*request.from_leader().leader_id());
         let answer = self
             .core
             .raft
             .ask(|raft| raft.handle_transfer_leader(request))
             .await
             .map_err(|e| fatal(&e))?;
-        if !matches!(answer, Err(TransferLeaderError::VoteChanged { .. })) {
-            // The leader accepts no more writes, and cannot undo that. If its chosen successor is not elected soon, the
-            // others need not wait for the election timeout.
-            let soon = Instant::now() + self.core.config.profile.election_max() * 2;
-            *self.core.gone.lock() = Some((from.node_id, from.term, soon));
-        }
         let result = match answer {
             Ok(()) => Wire::Accepted(pb::Blank {}),
             Err(TransferLeaderError::VoteChanged { actual, .. }) => Wire::VoteChanged(vote_to(&actual)),
@@ -268,9 +248,7 @@ impl RaftService for RaftGrpcService {
         let requests = futures::stream::once(async move { first })
             .chain(rest)
             .inspect(move |request| {
-                if request.vote.committed {
-                    contact.record_leader();
-                }
+                contact.record_leader(&request.vote);
                 if !request.entries.is_empty() {
                     noted.store(true, Ordering::Relaxed);
                 }
@@ -296,17 +274,10 @@ impl RaftService for RaftGrpcService {
             .await?
             .ok_or_else(|| Status::invalid_argument("no snapshot"))?;
         self.admit(first.caller.as_ref())?;
-        self.record_leader();
         let vote = vote_from(first.vote).map_err(|e| invalid(&e))?;
         let meta = meta_from(first.meta).map_err(|e| invalid(&e))?;
-        if first.total_bytes > SNAPSHOT_BYTES_MAX {
-            return Err(Status::resource_exhausted(format!(
-                "the snapshot is too large: {} bytes",
-                first.total_bytes
-            )));
-        }
-        let body = self.collect(&mut incoming, first.total_bytes).await?;
-        let snapshot = Snapshot { meta, snapshot: body };
+        self.record_leader(&vote);
+        let snapshot = receive(&self.core.view.snapshots, meta, first.total_bytes, &mut incoming).await?;
         let answer = self
             .core
             .raft
@@ -353,7 +324,7 @@ impl RaftService for RaftGrpcService {
                 .get(&core.config.id)
                 .map_or_else(String::new, |own| own.rest.clone()),
             feature_level: FEATURE_LEVEL,
-            health: None,
+            health: Some(core.own_health()),
         }))
     }
 
@@ -372,37 +343,4 @@ impl RaftService for RaftGrpcService {
             &request.digests,
         )))
     }
-}
-
-impl RaftGrpcService {
-    async fn collect(
-        &self,
-        incoming: &mut Streaming<pb::SnapshotChunk>,
-        total: u64,
-    ) -> Result<Bytes, Status> {
-        let mut body = BytesMut::new();
-        while let Some(chunk) = next_chunk(incoming).await? {
-            self.record_leader();
-            if (body.len() + chunk.data.len()) as u64 > total {
-                return Err(Status::invalid_argument(
-                    "the snapshot is longer than its declared size",
-                ));
-            }
-            body.extend_from_slice(&chunk.data);
-        }
-        if (body.len() as u64) < total {
-            return Err(Status::invalid_argument(
-                "the snapshot is shorter than its declared size",
-            ));
-        }
-        Ok(body.freeze())
-    }
-}
-
-async fn next_chunk(
-    incoming: &mut Streaming<pb::SnapshotChunk>,
-) -> Result<Option<pb::SnapshotChunk>, Status> {
-    tokio::time::timeout(CHUNK_DEADLINE, incoming.message())
-        .await
-        .map_err(|_| Status::deadline_exceeded("timed out waiting for the next chunk of the snapshot"))?
 }

@@ -4,7 +4,11 @@
 use super::*;
 use crate::disk::{FileStep, NoFaults};
 use crate::types::{LeaderId, LogId, StoredMembership};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use prost::bytes::Bytes;
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::AtomicUsize;
 
 /// Fails at the n-th step, and at every one after it, as a crash does.
 struct CrashAt {
@@ -29,11 +33,40 @@ fn meta(index: u64) -> SnapshotMeta {
     }
 }
 
+fn store(snapshots: &SnapshotDir, index: u64, body: &[u8]) -> io::Result<()> {
+    let stored = snapshots.store(&meta(index), |out| out.write_all(body))?;
+    assert!(stored.is_ok(), "no space");
+    Ok(())
+}
+
+fn read(mut reader: impl Read) -> io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes).map(|_| bytes.into())
+}
+
+fn current(snapshots: &SnapshotDir) -> Option<(SnapshotMeta, Bytes)> {
+    let (meta, body) = snapshots.read_current().unwrap()?;
+    Some((meta, read(body.reader()).unwrap()))
+}
+
 fn reopened(dir: &Path) -> Option<(SnapshotMeta, Bytes)> {
-    SnapshotDir::open(dir, "c", Box::new(NoFaults))
-        .unwrap()
-        .read_current()
-        .unwrap()
+    current(&SnapshotDir::open(dir, "c", Box::new(NoFaults)).unwrap())
+}
+
+/// A follower that installed it would stop.
+#[test]
+fn a_file_that_becomes_corrupt_after_its_verification_is_never_read_whole() {
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
+    let content: Bytes = (0..=u8::MAX).cycle().take(CHUNK_BYTES * 3).collect();
+    store(&snapshots, 5, &content).unwrap();
+    let (_, body) = snapshots.read_current().unwrap().unwrap();
+    assert!(read(body.reader()).unwrap() == content);
+    let file = File::options().write(true).open(&body.path).unwrap();
+    file.write_all_at(b"rot", 1000).unwrap();
+    let mut sent = Vec::new();
+    assert!(body.reader().read_to_end(&mut sent).is_err() && sent.len() < content.len());
+    assert!(snapshots.read_current().is_err(), "it would be sent again");
 }
 
 #[test]
@@ -45,9 +78,9 @@ fn a_crash_at_any_step_leaves_the_old_snapshot_or_the_new_one() {
             left: Arc::clone(&left),
         };
         let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(faults)).unwrap();
-        snapshots.store(&meta(5), b"five").unwrap();
+        store(&snapshots, 5, b"five").unwrap();
         left.store(steps, Ordering::Relaxed);
-        let stored = snapshots.store(&meta(9), b"nine");
+        let stored = store(&snapshots, 9, b"nine");
         let found = reopened(dir.path()).unwrap();
         let new = (meta(9), Bytes::from_static(b"nine"));
         if stored.is_ok() {
@@ -68,9 +101,9 @@ fn a_crash_at_any_step_leaves_the_old_snapshot_or_the_new_one() {
 fn an_older_snapshot_never_replaces_a_newer_one() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
-    assert_eq!(snapshots.read_current().unwrap(), None);
-    snapshots.store(&meta(9), b"nine").unwrap();
-    snapshots.store(&meta(5), b"five").unwrap();
+    assert_eq!(current(&snapshots), None);
+    store(&snapshots, 9, b"nine").unwrap();
+    store(&snapshots, 5, b"five").unwrap();
     assert_eq!(reopened(dir.path()).unwrap().0, meta(9));
 }
 
@@ -78,23 +111,27 @@ fn an_older_snapshot_never_replaces_a_newer_one() {
 fn every_flipped_bit_and_every_cut_is_found() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
-    snapshots.store(&meta(9), b"nine").unwrap();
+    store(&snapshots, 9, b"nine").unwrap();
     let path = std::fs::read_dir(dir.path())
         .unwrap()
         .next()
         .unwrap()
         .unwrap()
         .path();
-    let good = Bytes::from(std::fs::read(path).unwrap());
+    let good = std::fs::read(&path).unwrap();
+    let decode = |bytes: &[u8], cluster: &str| {
+        std::fs::write(&path, bytes).unwrap();
+        StoredBody::open(&path, cluster)
+    };
     assert!(decode(&good, "c").is_ok());
     assert!(decode(&good, "other").is_err(), "another cluster's");
     for bit in 0..good.len() * 8 {
-        let mut bad = good.to_vec();
+        let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
-        assert!(decode(&bad.into(), "c").is_err(), "bit {bit}");
+        assert!(decode(&bad, "c").is_err(), "bit {bit}");
     }
     for end in 0..good.len() {
-        assert!(decode(&good.slice(..end), "c").is_err(), "cut at {end}");
+        assert!(decode(&good[..end], "c").is_err(), "cut at {end}");
     }
 }
 
@@ -117,17 +154,17 @@ fn the_last_snapshot_can_be_read_while_the_next_one_is_written() {
     let faults = WaitForReader(std::sync::Mutex::new(wait));
     let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(faults)).unwrap();
     answered.send(()).unwrap();
-    snapshots.store(&meta(5), b"five").unwrap();
+    store(&snapshots, 5, b"five").unwrap();
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| snapshots.store(&meta(9), b"nine"));
+        let writer = scope.spawn(|| store(&snapshots, 9, b"nine"));
         let five = Some((meta(5), Bytes::from_static(b"five")));
         for _ in 0..2 {
-            assert_eq!(snapshots.read_current().unwrap(), five);
+            assert_eq!(current(&snapshots), five);
         }
         answered.send(()).unwrap();
         writer.join().unwrap().unwrap();
     });
-    assert_eq!(snapshots.read_current().unwrap().unwrap().0, meta(9));
+    assert_eq!(current(&snapshots).unwrap().0, meta(9));
 }
 
 /// It may be what fills the disk, so that nothing else could be written at the start.
@@ -136,7 +173,7 @@ fn what_was_half_written_goes_first_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     remove_unfinished(&dir.path().join("none")).unwrap();
     let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
-    snapshots.store(&meta(5), b"five").unwrap();
+    store(&snapshots, 5, b"five").unwrap();
     let half = dir.path().join("9.snapshot.tmp");
     std::fs::write(&half, b"ni").unwrap();
     remove_unfinished(dir.path()).unwrap();
@@ -158,14 +195,14 @@ async fn an_unreadable_snapshot_is_rewritten() {
     };
     let installed = Bytes::from(state.snapshot_bytes());
     machine
-        .install_snapshot(&meta(5), installed.clone())
+        .install_snapshot(&meta(5), SnapshotBody::Memory(installed.clone()))
         .await
         .unwrap();
     let file = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
     let damage = File::options().write(true).open(file.path()).unwrap();
     damage.write_all_at(b"nothing", 0).unwrap();
     let found = machine.get_current_snapshot().await.unwrap().unwrap();
-    assert_eq!(found.snapshot, installed);
+    assert_eq!(read(found.snapshot.reader()).unwrap(), installed);
     assert!(reopened(dir.path()).is_some());
 }
 
@@ -173,10 +210,10 @@ async fn an_unreadable_snapshot_is_rewritten() {
 fn what_cannot_be_read_goes_with_the_next_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::open(dir.path(), "c", Box::new(NoFaults)).unwrap();
-    snapshots.store(&meta(5), b"five").unwrap();
+    store(&snapshots, 5, b"five").unwrap();
     snapshots.discard_current();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
-    snapshots.store(&meta(9), b"nine").unwrap();
+    store(&snapshots, 9, b"nine").unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     assert_eq!(reopened(dir.path()).unwrap().0, meta(9));
 }

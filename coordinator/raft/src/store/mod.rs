@@ -24,9 +24,13 @@ mod rocks;
 pub(crate) mod simulated;
 #[cfg(feature = "sled")]
 mod sled_store;
+mod sync_timer;
+
+pub(crate) use sync_timer::SyncTimer;
 
 use crate::api::{LogStoreKind, StartError};
 use crate::disk::sync_tree;
+use crate::timing::VoteChange;
 use crate::types::{LogId, RaftEntry, TypeConfig, Vote};
 use holdfast_common::inject::{self, bugs, points};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -35,9 +39,10 @@ use parking_lot::Mutex;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
@@ -111,6 +116,11 @@ impl WriteGuard {
 /// Bytes that one replication message aims at: well under the limit of an RPC message.
 const READ_BYTES: usize = 2 << 20;
 
+/// The directory of a coordinator's log.
+pub(crate) fn log_dir_of(data_dir: &Path, kind: LogStoreKind) -> PathBuf {
+    data_dir.join(format!("log-{kind}"))
+}
+
 /// Opens the configured backend in `dir`, which exists.
 pub(crate) fn open(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartError> {
     let broken = |error: io::Error| StartError::Storage {
@@ -136,15 +146,17 @@ pub(crate) fn open(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartErro
 #[derive(Clone)]
 pub(crate) struct LogStore {
     backend: Arc<dyn LogBackend>,
-    /// Of the seeded bug [`bugs::VOTE_NOT_SAVED`]; else never set.
-    unsaved_vote: Arc<Mutex<Option<Vote>>>,
+    /// The last vote since the start. The backend may lack its flag `committed`: see `save_vote`.
+    vote: Arc<Mutex<Option<(Vote, VoteChange)>>>,
+    syncs: Arc<SyncTimer>,
 }
 
 impl LogStore {
     pub(crate) fn new(backend: impl LogBackend) -> Self {
         Self {
             backend: Arc::new(backend),
-            unsaved_vote: Arc::default(),
+            vote: Arc::default(),
+            syncs: Arc::default(),
         }
     }
 
@@ -157,18 +169,56 @@ impl LogStore {
         self.backend.bounds()
     }
 
+    pub(crate) fn syncs(&self) -> &Arc<SyncTimer> {
+        &self.syncs
+    }
+
+    pub(crate) fn last_vote_change(&self) -> Option<VoteChange> {
+        self.vote.lock().map(|(_, change)| change)
+    }
+
+    /// Syncs the log without a new record, to measure the disk.
+    pub(crate) async fn sync(&self) -> io::Result<()> {
+        let (flushed, durable) = self.durability();
+        let backend = self.backend();
+        // Consensus holds the backend's lock during a sync when it begins a new file.
+        let write = holdfast_runtime::blocking(move || backend.append(Vec::new(), flushed));
+        believed(write.await.map_err(io::Error::other)?)?;
+        believed(durable.await)
+    }
+
     /// Writes, and waits until that is durable.
     async fn until_durable(
         &self,
         write: impl FnOnce(&dyn LogBackend, Flushed) -> io::Result<()>,
     ) -> io::Result<()> {
+        let (flushed, durable) = self.durability();
+        write(&*self.backend, flushed)?;
+        durable.await
+    }
+
+    /// A write's callback, and the future that it completes.
+    fn durability(&self) -> (Flushed, impl Future<Output = io::Result<()>> + use<>) {
         let (sender, durable) = oneshot::channel();
         let flushed = Flushed::new(move |result| {
             // The receiver is gone only if openraft has stopped.
             let _ = sender.send(result);
         });
-        write(&*self.backend, flushed)?;
-        durable.await.map_err(|_| io::Error::other(WRITER_GONE))?
+        let durable = async { durable.await.map_err(|_| io::Error::other(WRITER_GONE))? };
+        (self.syncs.time(flushed), durable)
+    }
+
+    fn set_vote(&self, vote: Vote) {
+        let mut current = self.vote.lock();
+        let term = vote.leader_id.term;
+        let elections = match *current {
+            _ if vote.committed => 0,
+            Some((_, last)) if last.term == term => last.elections.max(1),
+            Some((_, last)) => last.elections.saturating_add(1),
+            None => 1,
+        };
+        let at = Instant::now();
+        *current = Some((vote, VoteChange { at, term, elections }));
     }
 
     /// Nothing was ever promised or stored.
@@ -186,7 +236,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        if let Some(vote) = *self.unsaved_vote.lock() {
+        if let Some((vote, _)) = *self.vote.lock() {
             return Ok(Some(vote));
         }
         self.backend.vote()
@@ -234,14 +284,22 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
+    /// When the candidate that has this coordinator's vote wins, openraft saves the same vote as committed. That promises nothing
+    /// new, because no other vote lies between the two. So it is not written, which saves two of an election's five syncs. After a
+    /// restart the coordinator knows no leader until its first heartbeat.
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         inject::point(points::RAFT_VOTE_BEFORE)?;
-        if inject::bug(bugs::VOTE_NOT_SAVED) {
-            *self.unsaved_vote.lock() = Some(*vote);
-            return Ok(());
+        let is_durable = self
+            .backend
+            .vote()?
+            .is_some_and(|stored| stored.leader_id == vote.leader_id);
+        if !is_durable && !inject::bug(bugs::VOTE_NOT_SAVED) {
+            // Replication reads the vote to notice a new leader, so it must not find an old one meanwhile.
+            self.set_vote(*vote);
+            self.until_durable(|backend, flushed| backend.save_vote(*vote, flushed))
+                .await?;
         }
-        self.until_durable(|backend, flushed| backend.save_vote(*vote, flushed))
-            .await?;
+        self.set_vote(*vote);
         inject::point(points::RAFT_VOTE_AFTER)
     }
 
@@ -268,7 +326,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let result = result.and_then(|()| inject::point(points::RAFT_FLUSHED));
             callback.io_completed(believed(result));
         });
-        believed(self.backend.append(entries.into_iter().collect(), flushed))?;
+        believed(
+            self.backend
+                .append(entries.into_iter().collect(), self.syncs.time(flushed)),
+        )?;
         inject::point(points::RAFT_APPEND_AFTER)
     }
 

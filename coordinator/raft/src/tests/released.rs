@@ -43,7 +43,7 @@ fn the_snapshot_is_read() {
     std::fs::write(file, include_bytes!("../../released/01c8cf5/state.snapshot")).unwrap();
     let snapshots = SnapshotDir::open(dir.path(), CLUSTER, Box::new(NoFaults)).unwrap();
     let (_, body) = snapshots.read_current().unwrap().unwrap();
-    let state = State::from_snapshot_bytes(&body).unwrap();
+    let state = State::read_snapshot(&mut body.reader()).unwrap();
     assert_eq!((state.applied, state.workers.len()), (95, 3));
     let job = state.jobs.values().next().unwrap();
     assert_eq!(job.name, "insert-into_plain,windows");

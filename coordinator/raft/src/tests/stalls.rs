@@ -1,4 +1,4 @@
-//! Slow syncs must not cause a leader change. Also covers a slow disk that finally fails.
+//! Slow syncs cause no leader change, unless only the leader has them. Also covers a slow disk that finally fails.
 #![allow(clippy::unwrap_used)]
 
 use crate::api::{LogStoreKind, MemberAddr, RaftConfig, TimingProfile};
@@ -40,6 +40,14 @@ impl Stall {
 
     fn end(&self) {
         for (flushed, result) in self.0.lock().take().unwrap_or_default() {
+            flushed.done(result);
+        }
+    }
+
+    /// Completes the syncs so far, and goes on stalling.
+    fn release(&self) {
+        let held = self.0.lock().as_mut().map(std::mem::take);
+        for (flushed, result) in held.unwrap_or_default() {
             flushed.done(result);
         }
     }
@@ -176,6 +184,74 @@ async fn a_leader_keeps_its_quorum_while_every_disk_stalls() {
     assert_eq!(leader.metrics().leadership.term, term);
     for (handle, _) in nodes {
         handle.shutdown().await;
+    }
+}
+
+/// The old leader's consensus then stands, because its vote for the new one never becomes durable.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_hangs_is_replaced_and_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start(3, dir.path()).await;
+    let leads = || nodes.iter().position(|(h, _)| h.metrics().leadership.quorum_ok);
+    wait_until("a leader", || leads().is_some()).await;
+    let first = leads().unwrap();
+    let (old, disk) = &nodes[first];
+    old.propose(put("a", 1)).await.unwrap();
+
+    disk.begin();
+    wait_until("another leader", || leads().is_some_and(|at| at != first)).await;
+    let new = &nodes[leads().unwrap()].0;
+    new.propose(put("b", 2)).await.unwrap();
+    wait_until("the old leader names the new one", || {
+        old.watch_leadership().borrow().leader == Some(new.metrics().id)
+    })
+    .await;
+    let hung = format!("coordinator {} has a hung disk", old.metrics().id);
+    wait_until("the new leader reports the disk", || {
+        new.election_obstacles()
+            .iter()
+            .any(|obstacle| obstacle.starts_with(&hung))
+    })
+    .await;
+    disk.end();
+    wait_until("the old leader has caught up", || {
+        old.state().kv.contains_key("b")
+    })
+    .await;
+    for (handle, _) in nodes {
+        handle.shutdown().await;
+    }
+}
+
+/// Every vote timed out after 100 ms, and the next election began before the last one's votes were durable.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_is_elected_on_slow_disks_without_many_terms() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = start(3, dir.path()).await;
+    let leads =
+        |nodes: &[(RaftHandle, Stall)]| nodes.iter().position(|(h, _)| h.metrics().leadership.quorum_ok);
+    wait_until("a leader", || leads(&nodes).is_some()).await;
+    let (old, _) = nodes.remove(leads(&nodes).unwrap());
+    old.propose(put("a", 1)).await.unwrap();
+    let term = old.metrics().leadership.term;
+
+    let disks: Vec<Stall> = nodes.iter().map(|(_, disk)| disk.clone()).collect();
+    disks.iter().for_each(Stall::begin);
+    let slow_syncs = tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            disks.iter().for_each(Stall::release);
+        }
+    });
+    old.crash().await;
+    wait_until("another leader", || leads(&nodes).is_some()).await;
+    let new = &nodes[leads(&nodes).unwrap()].0;
+    new.propose(put("b", 2)).await.unwrap();
+    assert!(new.metrics().leadership.term <= term + 2, "{:?}", new.metrics());
+    slow_syncs.abort();
+    for (handle, disk) in nodes {
+        disk.end();
+        handle.crash().await;
     }
 }
 

@@ -1,0 +1,371 @@
+//! Judges the members' disks, links and clocks from their recent samples. Pure: `monitor.rs` takes the samples.
+
+use holdfast_common::NodeId;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Between two samples of a member.
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// A disk or link is reported when so many samples in a row are slow. One pause is no fault.
+const REPORT_SAMPLES: usize = 10;
+/// Leadership moves when so many samples in a row favour another member. They span more than the age that an idle member's
+/// measurement may have, so disks that become slow together move nothing.
+const TRANSFER_SAMPLES: usize = 6;
+/// A member whose last sample is older does not respond.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(4);
+/// Cloud disks sync within 10 ms when they are not throttled.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+const HUNG_SYNC: Duration = Duration::from_secs(5);
+/// A member is much faster than the leader if its sync time, times this factor and plus the margin, is still shorter.
+const FASTER_FACTOR: u32 = 4;
+const FASTER_MARGIN: Duration = Duration::from_millis(50);
+/// Far beyond what NTP leaves, and enough to show in timestamps and TTLs.
+const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(2);
+/// A disk is nearly full with less than a tenth of it free, unless that is still this much.
+const AMPLE_FREE_BYTES: u64 = 2 << 30;
+
+/// The space of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Bytes that this process may still write.
+    pub free_bytes: u64,
+    /// Its size.
+    pub total_bytes: u64,
+}
+
+impl DiskSpace {
+    pub(crate) fn is_nearly_full(self) -> bool {
+        self.free_bytes < AMPLE_FREE_BYTES.min(self.total_bytes / 10)
+    }
+}
+
+/// What is wrong with a member's machine, or with the link to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MemberFault {
+    /// A write to its log has waited for so long.
+    HungDisk(Duration),
+    /// Its writes take at least so long to become durable.
+    SlowDisk(Duration),
+    /// Its data directory has little room.
+    DiskNearlyFull(DiskSpace),
+    /// Round trips to it take at least so long.
+    SlowLink(Duration),
+    /// Its clock is so far ahead of the members' median, or behind it if negative.
+    WrongClock {
+        /// Milliseconds.
+        offset_ms: i64,
+    },
+}
+
+/// Completes a sentence that begins with the coordinator's name.
+impl fmt::Display for MemberFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::HungDisk(time) => write!(
+                f,
+                "has a hung disk: a sync of the Raft log has waited for {} s",
+                time.as_secs()
+            ),
+            Self::SlowDisk(time) => write!(
+                f,
+                "has a slow disk: a sync of the Raft log takes {} ms",
+                time.as_millis()
+            ),
+            Self::DiskNearlyFull(space) => write!(
+                f,
+                "has a nearly full disk: {} of {} MiB are free",
+                space.free_bytes >> 20,
+                space.total_bytes >> 20
+            ),
+            Self::SlowLink(time) => write!(
+                f,
+                "has a slow network link: a round trip takes {} ms",
+                time.as_millis()
+            ),
+            Self::WrongClock { offset_ms } => write!(
+                f,
+                "has a clock that is {} s {} that of the other coordinators",
+                offset_ms.unsigned_abs() / 1000,
+                if *offset_ms > 0 { "ahead of" } else { "behind" }
+            ),
+        }
+    }
+}
+
+/// A member that has responded recently, or this coordinator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberHealth {
+    /// The member.
+    pub id: NodeId,
+    /// The last round trip to it.
+    pub round_trip: Duration,
+    /// Its clock minus this coordinator's, in milliseconds; `None` if its release does not report it.
+    pub clock_offset_ms: Option<i64>,
+    /// What is wrong with it.
+    pub faults: Vec<MemberFault>,
+}
+
+/// What a member reports of its machine.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Report {
+    pub(crate) sync: Duration,
+    pub(crate) pending_sync: Duration,
+    pub(crate) space: Option<DiskSpace>,
+    /// Exact to half of the round trip.
+    pub(crate) clock_offset_ms: i64,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sample {
+    pub(crate) at: Instant,
+    pub(crate) round_trip: Duration,
+    /// Releases up to 0.3 send none.
+    pub(crate) report: Option<Report>,
+}
+
+/// The recent samples of each member, the newest first.
+#[derive(Debug, Default)]
+pub(crate) struct HealthHistory(BTreeMap<u64, VecDeque<Sample>>);
+
+impl HealthHistory {
+    pub(crate) fn add(&mut self, id: u64, sample: Sample) {
+        let samples = self.0.entry(id).or_default();
+        samples.push_front(sample);
+        samples.truncate(REPORT_SAMPLES);
+    }
+
+    /// Forgets those that are not members or have stopped responding.
+    pub(crate) fn expire(&mut self, now: Instant, is_member: impl Fn(u64) -> bool) {
+        let is_recent = |sample: &Sample| now < sample.at + SAMPLE_AGE_MAX;
+        self.0
+            .retain(|id, samples| is_member(*id) && samples.front().is_some_and(is_recent));
+    }
+
+    /// A value of each of the member's last `count` samples; `None` unless it has that many.
+    fn last(
+        &self,
+        id: u64,
+        count: usize,
+        value: impl Fn(&Sample) -> Option<Duration>,
+    ) -> Option<Vec<Duration>> {
+        let samples = self.0.get(&id).filter(|samples| samples.len() >= count)?;
+        samples.iter().take(count).map(value).collect()
+    }
+
+    fn syncs(&self, id: u64, count: usize) -> Option<Vec<Duration>> {
+        self.last(id, count, |sample| Some(sample.report?.sync))
+    }
+
+    fn shortest_round_trip(&self, id: u64, count: usize) -> Option<Duration> {
+        self.last(id, count, |sample| Some(sample.round_trip))?
+            .into_iter()
+            .min()
+    }
+
+    fn reports(&self) -> impl Iterator<Item = Report> {
+        self.0.values().filter_map(|samples| samples.front()?.report)
+    }
+
+    /// The round trip to the farthest member. One slow sample does not count: the member may have been paused.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let all = self.0.keys().filter_map(|id| self.shortest_round_trip(*id, 2));
+        all.max().unwrap_or_default()
+    }
+
+    /// The sync time that a majority of the responding members achieves.
+    pub(crate) fn quorum_sync(&self) -> Duration {
+        median(self.reports().map(|report| report.sync))
+    }
+
+    /// Whether the disk of `other` has been much faster than that of `leader` for a while.
+    pub(crate) fn is_much_faster(&self, other: u64, leader: u64) -> bool {
+        let longest = self
+            .syncs(other, TRANSFER_SAMPLES)
+            .and_then(|all| all.into_iter().max());
+        let shortest = self
+            .syncs(leader, TRANSFER_SAMPLES)
+            .and_then(|all| all.into_iter().min());
+        longest
+            .zip(shortest)
+            .is_some_and(|(other, leader)| other * FASTER_FACTOR + FASTER_MARGIN < leader)
+    }
+
+    /// A link is slow from a round trip of `slow_link` on.
+    pub(crate) fn members(&self, slow_link: Duration) -> Vec<MemberHealth> {
+        let true_offset_ms = median(self.reports().map(|report| report.clock_offset_ms));
+        let member = |(id, samples): (&u64, &VecDeque<Sample>)| {
+            let newest = samples.front()?;
+            let link = self.shortest_round_trip(*id, REPORT_SAMPLES);
+            let link = link.filter(|time| *time >= slow_link).map(MemberFault::SlowLink);
+            let space = newest.report.and_then(|report| report.space);
+            let space = space
+                .filter(|space| space.is_nearly_full())
+                .map(MemberFault::DiskNearlyFull);
+            let faults = [
+                self.disk_fault(*id, newest),
+                space,
+                link,
+                self.clock_fault(newest, true_offset_ms),
+            ];
+            Some(MemberHealth {
+                id: NodeId(*id),
+                round_trip: newest.round_trip,
+                clock_offset_ms: newest.report.map(|report| report.clock_offset_ms),
+                faults: faults.into_iter().flatten().collect(),
+            })
+        };
+        self.0.iter().filter_map(member).collect()
+    }
+
+    fn disk_fault(&self, id: u64, newest: &Sample) -> Option<MemberFault> {
+        let pending = newest.report?.pending_sync;
+        if pending >= HUNG_SYNC {
+            return Some(MemberFault::HungDisk(pending));
+        }
+        let shortest = self.syncs(id, REPORT_SAMPLES)?.into_iter().min()?;
+        (shortest >= SLOW_SYNC).then_some(MemberFault::SlowDisk(shortest))
+    }
+
+    fn clock_fault(&self, newest: &Sample, true_offset_ms: i64) -> Option<MemberFault> {
+        let offset_ms = newest.report?.clock_offset_ms.saturating_sub(true_offset_ms);
+        // The median is as uncertain as the sample that it comes from.
+        let uncertainty = self
+            .0
+            .values()
+            .filter_map(VecDeque::front)
+            .map(|sample| sample.round_trip)
+            .max()?;
+        let is_wrong = Duration::from_millis(offset_ms.unsigned_abs()) > CLOCK_OFFSET_MAX + uncertainty;
+        is_wrong.then_some(MemberFault::WrongClock { offset_ms })
+    }
+}
+
+/// The greater one of two in the middle; the default of none.
+fn median<T: Ord + Copy + Default>(values: impl Iterator<Item = T>) -> T {
+    let mut values: Vec<T> = values.collect();
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn sample(round_trip_ms: u64, report: Report) -> Sample {
+        Sample {
+            at: Instant::now(),
+            round_trip: ms(round_trip_ms),
+            report: Some(report),
+        }
+    }
+
+    fn syncing(sync_ms: u64) -> Sample {
+        let report = Report {
+            sync: ms(sync_ms),
+            ..Report::default()
+        };
+        sample(1, report)
+    }
+
+    /// Adds so many rounds of these samples of members 1, 2 and so on.
+    fn add(history: &mut HealthHistory, rounds: usize, samples: &[Sample]) {
+        for (id, sample) in (0..rounds).flat_map(|_| (1..).zip(samples)) {
+            history.add(id, *sample);
+        }
+    }
+
+    fn faults(history: &HealthHistory) -> Vec<(u64, MemberFault)> {
+        let members = history.members(ms(80)).into_iter();
+        members
+            .flat_map(|member| member.faults.into_iter().map(move |fault| (member.id.0, fault)))
+            .collect()
+    }
+
+    #[test]
+    fn only_lasting_slowness_is_reported_and_it_ends_at_once() {
+        let mut history = HealthHistory::default();
+        let slow = [syncing(2), syncing(150), sample(100, Report::default())];
+        add(&mut history, REPORT_SAMPLES - 1, &slow);
+        assert_eq!(faults(&history), []);
+        add(&mut history, 1, &slow);
+        let expected = [
+            (2, MemberFault::SlowDisk(ms(150))),
+            (3, MemberFault::SlowLink(ms(100))),
+        ];
+        assert_eq!(faults(&history), expected);
+        assert_eq!((history.round_trip(), history.quorum_sync()), (ms(100), ms(2)));
+        add(&mut history, 1, &[syncing(2); 3]);
+        assert_eq!(faults(&history), []);
+    }
+
+    #[test]
+    fn the_clock_that_differs_from_the_majority_is_the_wrong_one() {
+        let behind = Report {
+            clock_offset_ms: -86_400_000,
+            ..Report::default()
+        };
+        let mut history = HealthHistory::default();
+        add(
+            &mut history,
+            1,
+            &[sample(0, Report::default()), sample(1, behind), sample(1, behind)],
+        );
+        assert_eq!(
+            faults(&history),
+            [(
+                1,
+                MemberFault::WrongClock {
+                    offset_ms: 86_400_000
+                }
+            )]
+        );
+    }
+
+    #[test]
+    fn a_hung_and_a_nearly_full_disk_are_reported_until_the_member_is_silent() {
+        let space = |free_mib: u64, total_mib: u64| DiskSpace {
+            free_bytes: free_mib << 20,
+            total_bytes: total_mib << 20,
+        };
+        assert!(!space(50_000, 1_000_000).is_nearly_full() && !space(31, 300).is_nearly_full());
+        let report = Report {
+            pending_sync: ms(6000),
+            space: Some(space(12, 300)),
+            ..Report::default()
+        };
+        let mut history = HealthHistory::default();
+        add(&mut history, 1, &[sample(1, report)]);
+        let expected = [
+            MemberFault::HungDisk(ms(6000)),
+            MemberFault::DiskNearlyFull(space(12, 300)),
+        ];
+        assert_eq!(faults(&history), expected.map(|fault| (1, fault)));
+        history.expire(Instant::now() + SAMPLE_AGE_MAX, |_| true);
+        assert_eq!(faults(&history), []);
+    }
+
+    #[test]
+    fn leadership_moves_only_to_a_disk_that_stays_much_faster() {
+        let mut history = HealthHistory::default();
+        add(
+            &mut history,
+            TRANSFER_SAMPLES - 1,
+            &[syncing(400), syncing(5), syncing(5)],
+        );
+        assert!(!history.is_much_faster(2, 1));
+        add(&mut history, 1, &[syncing(400), syncing(5), syncing(200)]);
+        assert!(history.is_much_faster(2, 1) && !history.is_much_faster(3, 1));
+        let of_old_release = Sample {
+            report: None,
+            ..syncing(5)
+        };
+        history.add(2, of_old_release);
+        assert!(!history.is_much_faster(2, 1));
+    }
+}

@@ -1,0 +1,228 @@
+//! Samples every member's disk, link and clock, logs their faults, and moves leadership away from a slow disk.
+//!
+//! Every member probes every other one. A probe involves neither openraft nor the disk, so a member whose disk hangs still reports
+//! that, and followers know the delays that their next election will meet.
+
+use crate::core::RaftCore;
+use crate::handle::RaftHandle;
+use crate::health::{DiskSpace, MemberFault, MemberHealth, Report, SAMPLE_INTERVAL, Sample};
+use crate::log_retention::DiskUsage;
+use crate::net::ConnectionKind;
+use crate::timing::RESPONSE_DEADLINE;
+use holdfast_common::NodeId;
+use holdfast_common::histogram::DurationHistogram;
+use holdfast_proto::raft as pb;
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// The measurements of this coordinator's disk.
+#[derive(Debug, Clone, Copy)]
+pub struct DiskMetrics {
+    /// The times from writes to the log until they were durable.
+    pub syncs: DurationHistogram,
+    /// The last of them, or that of a write which has already waited longer.
+    pub sync: Duration,
+    /// Bytes of the log's files.
+    pub log_bytes: u64,
+    /// Of the data directory, if it is known.
+    pub space: Option<DiskSpace>,
+}
+
+/// A task that is started again only once it has ended.
+#[derive(Default)]
+struct Repeated(Option<JoinHandle<()>>);
+
+impl Repeated {
+    fn start(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        if self.0.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.0 = Some(tokio::spawn(task));
+        }
+    }
+}
+
+pub(crate) async fn run(core: Weak<RaftCore>) {
+    let mut probes: BTreeMap<u64, Repeated> = BTreeMap::new();
+    let mut idle_sync = Repeated::default();
+    let mut transfer = Repeated::default();
+    let mut logged = Vec::new();
+    loop {
+        {
+            let Some(core) = core.upgrade().filter(|core| !core.has_failed()) else {
+                return;
+            };
+            let membership = core.raft_metrics().membership_config;
+            let is_member = |id: u64| id == core.id() || membership.get_node(&id).is_some();
+            probes.retain(|id, _| is_member(*id));
+            for (id, node) in membership.nodes().filter(|(id, _)| **id != core.id()) {
+                let addr = core.peers.addr(*id, node);
+                probes
+                    .entry(*id)
+                    .or_default()
+                    .start(probe(Arc::clone(&core), *id, addr));
+            }
+            if core.log.syncs().is_idle() {
+                idle_sync.start(sync_idle_log(Arc::clone(&core)));
+            }
+            let own = sample(Some(core.own_health()), core.clock.now_ms(), Duration::ZERO);
+            let (round_trip, quorum_sync) = {
+                let mut health = core.health.lock();
+                health.add(core.id(), own);
+                health.expire(own.at, is_member);
+                (health.round_trip(), health.quorum_sync())
+            };
+            core.timing.observe_members(round_trip, quorum_sync);
+            logged = log_changes(&core, &logged);
+            if let Some(target) = core.much_faster_follower() {
+                transfer.start(leave_slow_disk(Arc::clone(&core), target));
+            }
+        }
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+/// Uses the heartbeats' connection: no entries delay it, and it is open when this coordinator becomes the leader.
+async fn probe(core: Arc<RaftCore>, id: u64, addr: String) {
+    let Ok(mut client) = core.peers.client(&addr, ConnectionKind::Heartbeat) else {
+        return;
+    };
+    let request = pb::ProbeRequest {
+        cluster_name: core.config.cluster_name.clone(),
+        from: core.id(),
+    };
+    let began = Instant::now();
+    match tokio::time::timeout(RESPONSE_DEADLINE, client.probe(request)).await {
+        Ok(Ok(response)) if response.get_ref().node_id == id => {
+            let sample = sample(response.into_inner().health, core.clock.now_ms(), began.elapsed());
+            core.health.lock().add(id, sample);
+        }
+        // The name may resolve to the right process by now.
+        _ => core
+            .peers
+            .discard_old(&addr, ConnectionKind::Heartbeat, RESPONSE_DEADLINE),
+    }
+}
+
+fn sample(health: Option<pb::Health>, now_ms: u64, round_trip: Duration) -> Sample {
+    let sent_ms = now_ms.saturating_sub(u64::try_from(round_trip.as_millis() / 2).unwrap_or(0));
+    let report = health.map(|health| Report {
+        sync: Duration::from_micros(health.sync_micros),
+        pending_sync: Duration::from_micros(health.pending_sync_micros),
+        space: (health.total_bytes > 0).then_some(DiskSpace {
+            free_bytes: health.free_bytes,
+            total_bytes: health.total_bytes,
+        }),
+        clock_offset_ms: health.clock_ms.wrapping_sub(sent_ms).cast_signed(),
+    });
+    Sample {
+        at: Instant::now(),
+        round_trip,
+        report,
+    }
+}
+
+async fn sync_idle_log(core: Arc<RaftCore>) {
+    if let Err(error) = core.log.sync().await {
+        core.fail(format!("storage failed: failed to sync the Raft log: {error}"));
+    }
+}
+
+async fn leave_slow_disk(core: Arc<RaftCore>, target: u64) {
+    let sync_ms = core.log.syncs().current().as_millis();
+    tracing::warn!(
+        sync_ms,
+        to = target,
+        "the leader's disk is slow to sync; transferring leadership"
+    );
+    if let Err(error) = core.transfer_leader(Some(NodeId(target))).await {
+        tracing::warn!(%error, "failed to transfer leadership");
+    }
+}
+
+/// Logs the faults that have begun or ended since `before`, and returns the current ones.
+fn log_changes(core: &RaftCore, before: &[(NodeId, MemberFault)]) -> Vec<(NodeId, MemberFault)> {
+    let members = core.member_health().into_iter();
+    let faults = members.flat_map(|member| member.faults.into_iter().map(move |fault| (member.id, fault)));
+    let now: Vec<(NodeId, MemberFault)> = faults.collect();
+    let is_among = |(id, fault): &(NodeId, MemberFault), all: &[(NodeId, MemberFault)]| {
+        all.iter()
+            .any(|(of, other)| of == id && discriminant(other) == discriminant(fault))
+    };
+    for (id, fault) in now.iter().filter(|fault| !is_among(fault, before)) {
+        tracing::warn!("coordinator {id} {fault}");
+    }
+    for (id, fault) in before.iter().filter(|fault| !is_among(fault, &now)) {
+        tracing::info!("no longer observed: coordinator {id} {fault}");
+    }
+    now
+}
+
+impl RaftCore {
+    /// This coordinator's response to probes.
+    pub(crate) fn own_health(&self) -> pb::Health {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let space = self.disk_usage.lock().space;
+        pb::Health {
+            sync_micros: micros(self.log.syncs().current()),
+            pending_sync_micros: micros(self.log.syncs().pending()),
+            free_bytes: space.map_or(0, |space| space.free_bytes),
+            total_bytes: space.map_or(0, |space| space.total_bytes),
+            clock_ms: self.clock.now_ms(),
+        }
+    }
+
+    fn member_health(&self) -> Vec<MemberHealth> {
+        self.health.lock().members(self.config.profile.slow_link())
+    }
+}
+
+impl RaftHandle {
+    /// This coordinator, and the members that have responded to it in the last seconds.
+    #[must_use]
+    pub fn member_health(&self) -> Vec<MemberHealth> {
+        self.core.member_health()
+    }
+
+    /// See [`DiskMetrics`].
+    #[must_use]
+    pub fn disk_metrics(&self) -> DiskMetrics {
+        let DiskUsage { log_bytes, space } = *self.core.disk_usage.lock();
+        DiskMetrics {
+            syncs: self.core.log.syncs().histogram(),
+            sync: self.core.log.syncs().current(),
+            log_bytes,
+            space,
+        }
+    }
+
+    /// What this coordinator knows that delays or prevents an election, as clauses of a sentence.
+    #[must_use]
+    pub fn election_obstacles(&self) -> Vec<String> {
+        let responding = self.member_health();
+        let obstacles = |id: u64| match responding.iter().find(|member| member.id.0 == id) {
+            None => vec![format!("coordinator {id} is not responding")],
+            Some(member) => {
+                let faults = member.faults.iter();
+                let delays = faults.filter(|fault| !matches!(fault, MemberFault::WrongClock { .. }));
+                delays.map(|fault| format!("coordinator {id} {fault}")).collect()
+            }
+        };
+        let membership = self.core.raft_metrics().membership_config;
+        membership.voter_ids().flat_map(obstacles).collect()
+    }
+
+    /// The round-trip time to the farthest member that responds.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        self.core.timing.timeouts().round_trip
+    }
+
+    /// How much longer than on fast machines a response of the leader, or an election, may take.
+    #[must_use]
+    pub fn expected_delay(&self) -> Duration {
+        self.core.timing.timeouts().commit_deadline(Duration::ZERO)
+    }
+}
