@@ -18,6 +18,14 @@ groups:
         annotations:
           summary: >-
             The cluster has no leader, so jobs commit no output. A majority of the coordinators must be up.
+      - alert: HoldfastCoordinatorFault
+        expr: >-
+          max by (job, kind) (holdfast_problems{kind=~"coordinator-(disk|link|clock)-.+"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            A coordinator has the problem {{ $labels.kind }}. `holdfast status` names the coordinator, and has advice.
       - alert: HoldfastWorkerMemoryHigh
         expr: >-
           max by (job, tm_id) (holdfast_taskmanager_memoryUsedBytes / holdfast_taskmanager_memoryLimitBytes) > 0.8

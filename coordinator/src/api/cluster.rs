@@ -75,6 +75,8 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
     let consensus = problem_views::ConsensusHealth {
         digest_mismatch: api.deps.handle.metrics().digest_mismatch,
         heartbeat_interval_ms: u64::try_from(interval.as_millis()).unwrap_or(0),
+        election_obstacles: api.deps.handle.election_obstacles(),
+        machine_faults: super::machine_faults::problems(&api.deps.handle.member_health()),
     };
     let cluster = with_contacts(api, own_cluster(api, moment)).await;
     let mut found = problem_views::problems(moment.cluster_snapshot(), &cluster, &consensus);
@@ -115,19 +117,28 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
     found
 }
 
+/// Why no leader serves, as far as this coordinator can tell.
+pub(super) fn no_leader_cause(api: &Api) -> String {
+    let raft = &api.deps.handle;
+    raft.waiting_to_join().unwrap_or_else(|| {
+        let mut clauses = raft.election_obstacles();
+        clauses.push("a majority of the coordinators must be up and reach each other".to_owned());
+        clauses.join("; ")
+    })
+}
+
 /// 200 while this coordinator works and knows a leader that a majority follows.
 pub(crate) async fn health(State(api): ApiState) -> Response {
     let metrics = api.deps.handle.metrics();
     let last_error = if let Some(fatal) = metrics.fatal {
         Some(format!("this coordinator has failed: {fatal}"))
     } else if metrics.leadership.is_leader && !metrics.leadership.quorum_ok {
-        Some("this coordinator is the leader, but it has lost contact with a majority".to_owned())
+        Some(format!(
+            "this coordinator is the leader, but it has lost contact with a majority: {}",
+            no_leader_cause(&api)
+        ))
     } else if metrics.leadership.leader.is_none() {
-        let cause = api.deps.handle.waiting_to_join();
-        let cause = cause
-            .as_deref()
-            .unwrap_or("a majority of the coordinators must be up and reach each other");
-        Some(format!("no leader is known: {cause}"))
+        Some(format!("no leader is known: {}", no_leader_cause(&api)))
     } else {
         None
     };

@@ -10,7 +10,7 @@ use holdfast_rest::model::ClusterInfo;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// A user who checks the cluster while its leader hangs wants the known state at once.
+/// A user who checks the cluster while its leader hangs wants the known state at once. A slow link adds its round trips.
 const DEADLINE: Duration = Duration::from_millis(250);
 
 /// Asks the coordinator that `own` names as the leader. `None` if that is this one, if no leader is known, or if the response
@@ -34,7 +34,11 @@ pub(super) async fn get<T: DeserializeOwned>(api: &Api, member: &MemberInfo, pat
     };
     let answer = api
         .forwarder
-        .send(&member.addr.rest, &request, DEADLINE)
+        .send(
+            &member.addr.rest,
+            &request,
+            DEADLINE + api.deps.handle.round_trip() * 3,
+        )
         .await
         .ok()?;
     let body = axum::body::to_bytes(answer.into_body(), usize::MAX).await.ok()?;

@@ -20,6 +20,7 @@ mod hosts;
 mod jobs;
 mod kv;
 mod leader_view;
+mod machine_faults;
 mod members;
 mod metrics;
 mod operations;

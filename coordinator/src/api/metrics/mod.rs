@@ -4,6 +4,7 @@
 //! ZooKeeper port. Only the leader exports those of the cluster, its jobs and the data tree, so that a sum over
 //! coordinators is correct. No label names a subtask, so the number of series does not grow with the parallelism.
 
+mod machines;
 mod page;
 mod recoveries;
 mod registry;
@@ -300,6 +301,7 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
 pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
     let mut page = Page::default();
     raft(&mut page, &api.deps.handle.metrics());
+    machines::add(&mut page, &api.deps.handle);
     for (endpoint, expires_ms) in holdfast_runtime::security::expiries() {
         page.add(
             Metric::CertificateExpiry,

@@ -28,6 +28,13 @@ metrics! {
     RaftApplied = "gauge" "holdfast_raft_applied" "Index of the last entry that this coordinator has applied.";
     RaftSnapshot = "gauge" "holdfast_raft_snapshot" "Index of the last entry in this coordinator's snapshot.";
     RaftMembers = "gauge" "holdfast_raft_members" "Members of the Raft group, by role.";
+    RaftSyncDuration = "histogram" "holdfast_raft_sync_duration_seconds" "From a write to the Raft log until it is durable.";
+    RaftSyncCurrent = "gauge" "holdfast_raft_sync_seconds" "The last such time, or that of a write which has already waited longer.";
+    RaftLogBytes = "gauge" "holdfast_raft_log_bytes" "Size of the Raft log's files.";
+    RaftDiskFree = "gauge" "holdfast_raft_disk_free_bytes" "Free space on the disk of the Raft log.";
+    RaftDiskTotal = "gauge" "holdfast_raft_disk_total_bytes" "Size of that disk.";
+    RaftRoundTrip = "gauge" "holdfast_raft_peer_round_trip_seconds" "The last round trip to another coordinator.";
+    RaftClockOffset = "gauge" "holdfast_raft_peer_clock_offset_seconds" "How far another coordinator's clock is ahead of this one's.";
     RaftFatal = "gauge" "holdfast_raft_fatal" "1 if consensus has stopped on this coordinator: the process must be replaced.";
     DigestMismatch = "gauge" "holdfast_state_digest_mismatch" "1 if coordinators computed different states from the same log: stop and report.";
     CertificateExpiry = "gauge" "holdfast_certificate_expiry_timestamp_seconds" "When a certificate of this coordinator expires, seconds since the epoch.";

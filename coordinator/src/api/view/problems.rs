@@ -12,6 +12,8 @@ use holdfast_rest::model::{ClusterInfo, EventTimeStall, JobWarning, ProblemInfo,
 
 /// A job that has failed for good is a problem for this long; the list of jobs has it afterwards.
 const FAILED_MS: u64 = 15 * 60_000;
+/// The kind of a coordinator's hung disk.
+pub const DISK_HUNG: &str = "coordinator-disk-hung";
 const JOB_FAILED: &str = "job-failed";
 const JOB_NEEDS_SLOTS: &str = "job-needs-slots";
 /// Entries by which a coordinator that answers may be behind.
@@ -47,6 +49,10 @@ pub struct ConsensusHealth {
     pub digest_mismatch: Option<String>,
     /// `heartbeat.interval` in milliseconds.
     pub heartbeat_interval_ms: u64,
+    /// What delays or prevents an election, as clauses of a sentence.
+    pub election_obstacles: Vec<String>,
+    /// The problems of the coordinators' disks, links and clocks.
+    pub machine_faults: Vec<ProblemInfo>,
 }
 
 /// All problems, errors first.
@@ -157,7 +163,12 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<Pr
     } else if cluster.leader.is_none() {
         let advice = "start coordinators until a majority is up and they reach each other; running jobs continue \
              meanwhile, but commit nothing";
-        found.push(error("no-leader", "there is no leader".to_owned(), advice));
+        let message = [
+            &["there is no leader".to_owned()],
+            consensus.election_obstacles.as_slice(),
+        ]
+        .concat();
+        found.push(error("no-leader", message.join("; "), advice));
     }
     if let Some(mismatch) = &consensus.digest_mismatch {
         let advice = "keep the data directories of all coordinators, and report it as a bug";
@@ -176,7 +187,11 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<Pr
         let behind = newest
             .zip(member.last_log)
             .map_or(0, |(newest, its)| newest - its);
-        let problem = if member.responding == Some(false) {
+        // A hung disk may keep a member from responding to heartbeats, and says more than that.
+        let is_hung = |fault: &ProblemInfo| fault.kind == DISK_HUNG && fault.coordinator == Some(member.id);
+        let problem = if consensus.machine_faults.iter().any(is_hung) {
+            continue;
+        } else if member.responding == Some(false) {
             let message = format!("coordinator {} is not responding", member.id);
             let advice = format!(
                 "start it again at {}; if its machine or disk is gone, replace it with 'holdfast members replace {}'",
@@ -198,6 +213,7 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<Pr
             ..problem
         });
     }
+    found.extend(consensus.machine_faults.iter().cloned());
     let expiring = cluster
         .certificates
         .iter()
