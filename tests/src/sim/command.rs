@@ -35,6 +35,9 @@ pub struct Command {
     /// The full stack with ZooKeeper's clients and gateways, instead of a job and workers.
     #[arg(long, conflicts_with = "core")]
     zookeeper: bool,
+    /// The full stack on disks and links that stay slow, instead of faults that heal.
+    #[arg(long, conflicts_with_all = ["core", "zookeeper", "mutants"])]
+    slow: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -68,6 +71,7 @@ impl Command {
         match (self.core, self.zookeeper) {
             (true, _) => Simulator::Core,
             (_, true) => Simulator::ZooKeeper,
+            _ if self.slow => Simulator::Slow,
             _ => Simulator::FullStack,
         }
     }
@@ -129,6 +133,7 @@ pub fn run(command: &Command) -> ExitCode {
         trace: command.trace,
         virtual_seconds: command.virtual_seconds,
         zookeeper: command.zookeeper,
+        slow: command.slow,
     };
     if let Some(names) = &command.mutants {
         let (seeds, json) = (command.seeds.clone(), command.output == Output::Json);
@@ -315,7 +320,7 @@ fn replay(command: &Command, seed: u64) -> String {
 /// What many seeds of the full stack should have met, and have not.
 fn never_met(command: &Command, tally: &Tally) -> Vec<&'static str> {
     let required: Vec<&'static str> = match command.simulator() {
-        Simulator::Core => Vec::new(),
+        Simulator::Core | Simulator::Slow => Vec::new(),
         Simulator::FullStack => steps::REQUIRED
             .into_iter()
             .chain(state_faults::REQUIRED)

@@ -21,6 +21,8 @@ pub enum Simulator {
     FullStack,
     /// Coordinators and gateways that serve ZooKeeper's clients.
     ZooKeeper,
+    /// Whole clusters whose disks and links stay slow.
+    Slow,
 }
 
 impl Simulator {
@@ -30,6 +32,7 @@ impl Simulator {
             Self::Core => Some("--core"),
             Self::FullStack => None,
             Self::ZooKeeper => Some("--zookeeper"),
+            Self::Slow => Some("--slow"),
         }
     }
 
@@ -38,6 +41,7 @@ impl Simulator {
             Self::Core => "core",
             Self::FullStack => "full-stack",
             Self::ZooKeeper => "ZooKeeper",
+            Self::Slow => "slow",
         }
     }
 }
@@ -51,6 +55,8 @@ pub struct Options {
     pub virtual_seconds: u64,
     /// The full stack serves ZooKeeper's clients instead of a job.
     pub zookeeper: bool,
+    /// The full stack stays slow, and must serve all the same.
+    pub slow: bool,
 }
 
 /// What became of a seed.

@@ -147,6 +147,7 @@ pub fn run(
         Simulator::Core => (MUTANTS, SEEDS),
         Simulator::FullStack => (FULL_MUTANTS, FULL_SEEDS),
         Simulator::ZooKeeper => (ZOOKEEPER_MUTANTS, FULL_SEEDS),
+        Simulator::Slow => (&[][..], FULL_SEEDS),
     };
     if let Some(name) = names.iter().find(|name| mutants.iter().all(|m| m.bug != **name)) {
         eprintln!(

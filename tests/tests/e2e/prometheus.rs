@@ -19,6 +19,9 @@ use test_kit::wait::{self, LATER, SOON};
 /// The alerts of the second test.
 const OF_SECURE_CLUSTER: [&str; 2] = ["CertificateExpires", "WorkerMemoryHigh"];
 
+/// The alert of the last test.
+const OF_FAULTY_MACHINE: &str = "CoordinatorFault";
+
 fn shipped(name: &str) -> Result<String> {
     Ok(std::fs::read_to_string(
         binary::workspace().join("deploy/monitoring").join(name),
@@ -234,7 +237,7 @@ fn prometheus_alerts_fire_under_their_faults_and_the_dashboard_has_data() {
             .lines()
             .filter_map(|line| line.trim().strip_prefix("- alert: Holdfast"));
         let expected: BTreeSet<String> = names
-            .filter(|name| !OF_SECURE_CLUSTER.contains(name))
+            .filter(|name| !OF_SECURE_CLUSTER.contains(name) && *name != OF_FAULTY_MACHINE)
             .map(str::to_owned)
             .collect();
         ensure!(
@@ -300,4 +303,23 @@ fn prometheus_sees_a_failover_and_the_loss_of_all_coordinators() {
         );
         Ok(())
     });
+}
+
+#[test]
+#[ignore = "needs Prometheus"]
+fn prometheus_alerts_on_a_slow_disk_and_a_wrong_clock() {
+    with_cluster(
+        "prometheus-machine",
+        Options::sized(3, 1).no_restart(),
+        |cluster| {
+            let prometheus = Prometheus::start(cluster, "prometheus.yml")?;
+            prometheus.wait_data("sum(up) == 3")?;
+            let faulty = cluster.followers()?.remove(0);
+            prometheus.expect(&[OF_FAULTY_MACHINE], || {
+                crate::slow_coordinators::restart_on_faulty_machine(cluster, &faulty)
+            })?;
+            prometheus.wait_data(r#"ALERTS{kind="coordinator-disk-slow", alertstate="firing"}"#)?;
+            prometheus.wait_data(r#"ALERTS{kind="coordinator-clock-wrong", alertstate="firing"}"#)
+        },
+    );
 }

@@ -1,1 +1,104 @@
-//! To be written.
+//! A coordinator on a faulty machine is reported and does not stay the leader, and large writes do not fill a disk.
+
+use anyhow::{Context, Result, ensure};
+use holdfast_tree::wire::CreateMode;
+use std::os::unix::fs::PermissionsExt;
+use test_kit::binary;
+use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::process::Process;
+use test_kit::rest::Call;
+use test_kit::wait::{self, LATER, SOON};
+use test_kit::zookeeper::ZooKeeperClient;
+
+const SYNC_DELAY_US: u64 = 300_000;
+const CLOCK_AHEAD_NS: i64 = 3600 * 1_000_000_000;
+
+/// Restarts a coordinator with slow syncs and a clock that is an hour ahead.
+pub fn restart_on_faulty_machine(cluster: &mut Cluster, process: &Process) -> Result<()> {
+    let shim = std::env::current_exe()?.with_file_name("libholdfast_shim.so");
+    ensure!(shim.is_file(), "there is no {}", shim.display());
+    let (clock, launcher) = (
+        cluster.home().join("clock"),
+        cluster.home().join("faulty-machine"),
+    );
+    std::fs::write(&clock, [CLOCK_AHEAD_NS, 0].map(i64::to_ne_bytes).concat())?;
+    let script = format!(
+        "#!/bin/sh\nLD_PRELOAD='{}' SHIM_DIR='{}' SHIM_FSYNC_DELAY_US={SYNC_DELAY_US} SHIM_CLOCK_FILE='{}' exec '{}' \"$@\"\n",
+        shim.display(),
+        cluster.home().canonicalize()?.display(),
+        clock.display(),
+        binary::holdfast()?.display()
+    );
+    std::fs::write(&launcher, script)?;
+    std::fs::set_permissions(&launcher, std::fs::Permissions::from_mode(0o755))?;
+    let mut command_line = cluster.command_line(process)?;
+    command_line
+        .args
+        .insert(0, launcher.to_string_lossy().into_owned());
+    cluster.kill_9(process)?;
+    cluster.start_as("/bin/sh".as_ref(), &command_line)
+}
+
+fn metric(cluster: &Cluster, process: &Process, name: &str) -> Result<f64> {
+    let rest = process.rest.as_deref().context("no REST address")?;
+    let page = cluster
+        .rest()
+        .call_at(rest, &Call::get("/metrics"), SOON)?
+        .ok()?
+        .text();
+    let line = page.lines().find(|line| line.starts_with(name));
+    let value = line.and_then(|line| line.rsplit(' ').next());
+    Ok(value.with_context(|| format!("no {name} in {page}"))?.parse()?)
+}
+
+#[test]
+fn a_slow_disk_and_a_wrong_clock_are_reported_and_leadership_leaves_the_disk() {
+    with_cluster("slow-coordinator", Options::sized(3, 1).no_restart(), |cluster| {
+        let faulty = cluster.followers()?.remove(0);
+        let id = faulty.number()?;
+        restart_on_faulty_machine(cluster, &faulty)?;
+        wait::until_true("both problems", LATER, || {
+            let problems = cluster.rest().get("/problems", SOON)?;
+            let all = problems["problems"].as_array().context("no problems")?;
+            let has = |kind: &str| {
+                all.iter()
+                    .any(|problem| problem["kind"] == kind && problem["coordinator"] == id)
+            };
+            Ok(has("coordinator-disk-slow") && has("coordinator-clock-wrong"))
+        })?;
+        let sync = metric(cluster, &faulty, "holdfast_raft_sync_seconds")?;
+        ensure!(sync >= 0.3, "a sync takes {sync} s");
+        let offset = metric(cluster, &faulty, "holdfast_raft_peer_clock_offset_seconds")?;
+        ensure!(
+            (offset + 3600.0).abs() < 10.0,
+            "the others' clocks are {offset} s ahead"
+        );
+
+        wait::until_true("the transfer to the slow disk", LATER, || {
+            Ok(cluster.cli(&["members", "transfer", &id.to_string()])?.code == Some(0))
+        })?;
+        wait::until_true("another leader", LATER, || Ok(cluster.leader()?.number()? != id))?;
+        let log = std::fs::read_to_string(faulty.log.as_ref().context("no log file")?)?;
+        ensure!(log.contains("the leader's disk is slow to sync"), "{log}");
+        Ok(())
+    });
+}
+
+#[test]
+fn overwriting_one_large_znode_does_not_fill_the_disk() {
+    const WRITTEN_MIB: usize = 320;
+    const LOG_BYTES_MAX: f64 = 160.0 * 1024.0 * 1024.0;
+    with_cluster("log-bytes", Options::sized(1, 0).with_zookeeper(), |cluster| {
+        let mut client = ZooKeeperClient::connect(&cluster.zookeeper_addresses()?[0])?;
+        client.create("/large", b"", CreateMode::Persistent)?;
+        let data = vec![7; 512 << 10];
+        for _ in 0..WRITTEN_MIB * 2 {
+            client.set("/large", &data)?;
+        }
+        let coordinator = cluster.leader()?;
+        wait::until_true("a short log", LATER, || {
+            let bytes = metric(cluster, &coordinator, "holdfast_raft_log_bytes")?;
+            Ok(bytes > 0.0 && bytes < LOG_BYTES_MAX)
+        })
+    });
+}

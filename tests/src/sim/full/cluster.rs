@@ -375,6 +375,26 @@ impl Cluster {
         is_made
     }
 
+    /// From now on each sync of a coordinator takes between three quarters of this time and all of it.
+    pub fn set_sync_time(&mut self, id: NodeId, time: Duration) {
+        let percents: Vec<u64> = (0..16).map(|_| self.rng.between(75, 100)).collect();
+        let times = percents
+            .iter()
+            .map(|percent| time * u32::try_from(*percent).unwrap_or(100) / 100);
+        testing::set_sync_times(&self.data_dir(&format!("c{id}")), times.collect());
+    }
+
+    /// The same for each round trip between two processes.
+    pub fn set_round_trip(&mut self, time: Duration) {
+        for (i, a) in self.everybody.iter().enumerate() {
+            for b in &self.everybody[i + 1..] {
+                self.sim.set_link_latency(a.as_str(), b.as_str(), time * 3 / 8);
+                self.sim
+                    .set_link_max_message_latency(a.as_str(), b.as_str(), time / 2);
+            }
+        }
+    }
+
     /// Whether a fault of snapshot storage lasts.
     #[must_use]
     pub fn is_storage_failing(&self) -> bool {

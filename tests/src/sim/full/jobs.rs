@@ -37,8 +37,25 @@ impl Submission {
     /// # Errors
     /// If it cannot be planned.
     pub fn new(seed: u64, shape: &ClusterSpec, dir: &Path, seconds: u64) -> Result<Self, String> {
+        Self::plan(seed, shape, dir, (seconds, 400), "3 s")
+    }
+
+    /// Plans a job of few rows that outlasts the seed, and whose checkpoints may take long.
+    ///
+    /// # Errors
+    /// If it cannot be planned.
+    pub fn endless(seed: u64, shape: &ClusterSpec, dir: &Path) -> Result<Self, String> {
+        Self::plan(seed, shape, dir, (3600, 10), "10 min")
+    }
+
+    fn plan(
+        seed: u64,
+        shape: &ClusterSpec,
+        dir: &Path,
+        (seconds, rate): (u64, u64),
+        checkpoint_timeout: &str,
+    ) -> Result<Self, String> {
         let mut rng = SeededRng::new(seed, "job");
-        let rate = 400;
         let numbers = Numbers {
             rows: seconds * rate,
             rate,
@@ -53,7 +70,7 @@ impl Submission {
             .set("restart-strategy.type", "fixed-delay")
             .set("restart-strategy.fixed-delay.attempts", "1000000")
             .set("restart-strategy.fixed-delay.delay", "50 ms")
-            .set("execution.checkpointing.timeout", "3 s");
+            .set("execution.checkpointing.timeout", checkpoint_timeout);
         let numbers = match shape.has_standby {
             true => numbers.set("execution.state-recovery.standby.enabled", "true"),
             false => numbers,

@@ -19,6 +19,7 @@ pub mod output;
 pub mod process;
 mod replacing;
 pub mod shape;
+mod slow;
 pub mod state_faults;
 pub mod steps;
 pub mod trace;
@@ -80,6 +81,9 @@ pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String>
     watch_panics();
     if options.zookeeper {
         return zookeeper::live(seed, dir, faults_ms);
+    }
+    if options.slow {
+        return slow::live(seed, dir);
     }
     let mut life = SimulationRun::new(seed, dir, faults_ms)?;
     while life.now_ms() < faults_ms && !life.observer.has_panic() {

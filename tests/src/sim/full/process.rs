@@ -15,7 +15,7 @@ use std::time::Duration;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// Set for the child: `seed,virtual seconds,trace,zookeeper`.
+/// Set for the child: `seed,virtual seconds,trace,zookeeper,slow`.
 const SEED: &str = "HOLDFAST_SIM_SEED";
 /// A tick takes milliseconds; a process that shows none for so long, in real time, loops.
 const TICK_DEADLINE: Duration = Duration::from_secs(60);
@@ -59,8 +59,8 @@ pub fn try_run_seed(seed: u64, options: &Options) -> Result<Outcome, String> {
         .env(
             SEED,
             format!(
-                "{seed},{},{},{}",
-                options.virtual_seconds, options.trace, options.zookeeper
+                "{seed},{},{},{},{}",
+                options.virtual_seconds, options.trace, options.zookeeper, options.slow
             ),
         )
         .stdin(Stdio::null())
@@ -133,6 +133,7 @@ pub fn child_main() -> bool {
         virtual_seconds: parts.next().and_then(|t| t.parse().ok()).unwrap_or(0),
         trace: parts.next() == Some("true"),
         zookeeper: parts.next() == Some("true"),
+        slow: parts.next() == Some("true"),
     };
     determinism::enable(seed);
     // The product's own log, interleaved with the simulator's events.

@@ -71,6 +71,18 @@ impl ClusterSpec {
         }
     }
 
+    /// The shape of a seed's cluster that starts fast, and has a small job and no other clients.
+    #[must_use]
+    pub fn generate_quiet(seed: u64) -> Self {
+        Self {
+            clients: 0,
+            latency: NEAR,
+            has_many_keys: false,
+            has_standby: false,
+            ..Self::generate(seed)
+        }
+    }
+
     /// A session timeout that faults outlast, and that leaves time for a dozen round trips.
     pub(super) fn session_timeout_ms(&self, seed: u64) -> u64 {
         match self.latency {
