@@ -234,6 +234,9 @@ pub struct Hello {
     /// Whether the server refuses clients without SASL. A leader that does so admits no gateway that does not.
     #[prost(bool, tag = "3")]
     pub requires_sasl: bool,
+    /// Of the server's build; 0 from release 0.3. A gateway applies the batches itself, and so must know their rules.
+    #[prost(uint32, tag = "4")]
+    pub feature_level: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscription {
