@@ -41,7 +41,7 @@ pub struct SubmissionOutcome {
 /// Whether a submission was applied. Only the first variant changes anything.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SubmissionStatus {
-    /// One result for each connect, each client's request and each import, in order. Expiries and sweeps have none.
+    /// One result for each connect, each client's request and each import, in order. Other operations have none.
     Applied(Vec<OperationResult>),
     /// It was applied before.
     Repeated,
@@ -58,19 +58,17 @@ pub struct OperationResult {
     pub zxid: i64,
     /// What the client is told.
     pub result: ReplyResult,
+    /// The number of [`BatchOutcome::changes`] up to the operation's last one. Their events precede the reply.
+    pub changes: usize,
 }
 
 impl DataTree {
-    /// Applies an encoded [`pb::Batch`] at the log's time. A batch that cannot be decoded only advances the position.
+    /// Applies an encoded [`pb::Batch`] at the time of its entry. A batch that cannot be decoded only advances the position.
     ///
-    /// The tree keeps no reference to `batch`.
+    /// The time is a leader's clock, and may be earlier than that of the batch before. The tree keeps no reference to `batch`.
     pub fn apply(&mut self, batch: &Bytes, now_ms: u64) -> BatchOutcome {
         self.position += 1;
-        let mut editor = TreeEditor {
-            tree: self,
-            now_ms: i64::try_from(now_ms).unwrap_or(i64::MAX),
-            outcome: BatchOutcome::default(),
-        };
+        let mut editor = TreeEditor::new(self, now_ms);
         for submission in pb::Batch::decode(batch.clone()).unwrap_or_default().submissions {
             let pb::Submission {
                 origin,
@@ -118,13 +116,14 @@ impl DataTree {
 }
 
 impl TreeEditor<'_> {
-    fn apply_all(&mut self, operations: Vec<pb::Operation>) -> Vec<OperationResult> {
+    pub(crate) fn apply_all(&mut self, operations: Vec<pb::Operation>) -> Vec<OperationResult> {
         use pb::operation::Kind;
         let mut results = Vec::new();
         let mut answer = |result, editor: &Self| {
             results.push(OperationResult {
                 zxid: editor.tree.zxid,
                 result,
+                changes: editor.outcome.changes.len(),
             })
         };
         for kind in operations.into_iter().filter_map(|operation| operation.kind) {
@@ -143,7 +142,7 @@ impl TreeEditor<'_> {
                 Kind::ExpireSession(id) => self.close_session(id),
                 Kind::DeleteIfDue(path) => self.delete_if_due(&path),
                 Kind::ImportNodes(import) => answer(self.import(&import), self),
-                Kind::SetLimits(_) => {}
+                Kind::SetLimits(limits) => self.tree.limits = Some(limits.into()),
             }
         }
         results

@@ -29,7 +29,7 @@ impl TreeEditor<'_> {
             for record in records {
                 editor.import_node(record)?;
             }
-            if editor.tree.nodes.bytes() > bytes_before.max(crate::limits::TREE_BYTES_MAX) {
+            if editor.tree.nodes.bytes() > bytes_before.max(editor.tree.limits().bytes_max) {
                 return Err(ErrorCode::QuotaExceeded);
             }
             Ok(Reply::Empty)
@@ -51,7 +51,9 @@ impl TreeEditor<'_> {
             if parent.owner().is_some() {
                 return Err(ErrorCode::BadArguments);
             }
-            self.tree.nodes.check_room(1, 0)?;
+            if self.tree.stats().nodes >= self.tree.limits().nodes_max {
+                return Err(ErrorCode::QuotaExceeded);
+            }
             // The parent's own record has counted this child.
             return self.insert(path.into(), node, |_| {});
         };

@@ -4,7 +4,7 @@
 //! the tree, and keeps its own connections' watches in a [`WatchTable`]. Results, `Stat`s, events and the order in which errors
 //! are detected are those of ZooKeeper 3.9.
 //!
-//! Unlike ZooKeeper, the tree has fixed [`limits`], refuses quota nodes, and always lets a sequence number wrap around after
+//! Unlike ZooKeeper, the tree has [`limits`], refuses quota nodes, and always lets a sequence number wrap around after
 //! 2147483647, as ZooKeeper's manual says. ZooKeeper does so only while the parent has other writes in progress.
 
 pub mod acl;
@@ -15,6 +15,7 @@ mod node;
 mod path;
 mod read;
 mod records;
+mod replay;
 mod store;
 mod tree;
 mod watches;
@@ -23,7 +24,9 @@ mod write;
 
 pub use acl::Acl;
 pub use apply::{BatchOutcome, OperationResult, SubmissionOutcome, SubmissionStatus};
+pub use limits::TreeLimits;
 pub use read::TreeReader;
 pub use records::{TreeLoadError, TreeLoader};
+pub use replay::BatchReplay;
 pub use tree::{DataTree, TreeSession, TreeStats};
 pub use watches::{NodeChange, WatchTable};

@@ -1,5 +1,6 @@
 //! The rules of reads, and of the requests that set and remove watches.
 
+use bytes::Bytes;
 use holdfast_proto::zookeeper as pb;
 
 use crate::acl;
@@ -9,7 +10,8 @@ use crate::path;
 use crate::tree::DataTree;
 use crate::watches::{WatchModes, WatchTable};
 use crate::wire::{
-    ErrorCode, EventKind, MultiResult, ReadRequest, Reply, ReplyResult, WatchEvent, WatchLists,
+    ErrorCode, EventKind, MultiResult, ReadRequest, Reply, ReplyResult, Stat, WatchEvent, WatchLists,
+    encode_name,
 };
 
 /// The zxid of an event that stands for any number of missed changes.
@@ -65,13 +67,11 @@ impl WatchTable {
                 })
             }
             ReadRequest::GetChildren { path, watch } => {
-                tree.readable(path, reader)?;
-                watch_if(*watch, path, WatchModes::CHILDREN);
+                self.watch_children(tree, reader, path, *watch)?;
                 Ok(Reply::Children(tree.nodes.children(path)))
             }
             ReadRequest::GetChildren2 { path, watch } => {
-                let stat = tree.readable(path, reader)?.stat();
-                watch_if(*watch, path, WatchModes::CHILDREN);
+                let stat = self.watch_children(tree, reader, path, *watch)?;
                 Ok(Reply::Children2 {
                     children: tree.nodes.children(path),
                     stat,
@@ -120,6 +120,21 @@ impl WatchTable {
         }
     }
 
+    /// Does what `getChildren2` does except for listing the children, which [`DataTree::encode_children`] can do later.
+    pub fn watch_children(
+        &mut self,
+        tree: &DataTree,
+        reader: &TreeReader<'_>,
+        path: &str,
+        watch: bool,
+    ) -> Result<Stat, ErrorCode> {
+        let stat = tree.readable(path, reader)?.stat();
+        if watch {
+            self.add(reader.connection, path, WatchModes::CHILDREN);
+        }
+        Ok(stat)
+    }
+
     /// Fires each one-shot watch whose change the client has missed, and sets all others.
     fn restore(&mut self, tree: &DataTree, connection: u64, lists: &WatchLists, fired: &mut Vec<WatchEvent>) {
         let seen = lists.last_zxid_seen;
@@ -152,6 +167,14 @@ impl WatchTable {
 }
 
 impl DataTree {
+    /// The names of a node's children, as the payload of a [`crate::wire::SplitReply`]. It checks no ACL.
+    pub fn encode_children(&self, path: &str) -> Bytes {
+        let mut encoded = Vec::new();
+        self.nodes
+            .visit_children(path, |name| encode_name(name, &mut encoded));
+        encoded.into()
+    }
+
     fn readable(&self, path: &str, reader: &TreeReader<'_>) -> Result<&Znode, ErrorCode> {
         let node = self.nodes.get(path)?;
         node.acl.check(acl::READ, reader.identities)?;

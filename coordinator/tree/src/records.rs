@@ -39,7 +39,7 @@ impl DataTree {
         let header = Body::Header(pb::TreeHeader {
             zxid: self.zxid,
             position: self.position,
-            limits: None,
+            limits: self.limits.map(Into::into),
         });
         let origins = self.origins.iter().map(|(&origin, state)| {
             Body::Origin(pb::OriginRecord {
@@ -85,6 +85,7 @@ impl TreeLoader {
                 let tree = self.tree.insert(DataTree::without_nodes());
                 tree.zxid = header.zxid;
                 tree.position = header.position;
+                tree.limits = header.limits.map(Into::into);
             }
             (Body::Header(_), _) | (_, None) => return Err(TreeLoadError::Header),
             (Body::Origin(record), Some(tree)) => {

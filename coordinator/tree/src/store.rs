@@ -5,7 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::acl::Acl;
-use crate::limits::{NODES_MAX, TREE_BYTES_MAX};
+use crate::limits::TreeSize;
 use crate::node::Znode;
 use crate::path::{NodeKey, NodeKeyRef, SubtreeKeys};
 use crate::wire::ErrorCode;
@@ -22,6 +22,8 @@ pub(crate) struct NodeStore {
 struct NodeIndex {
     digest: u64,
     bytes: u64,
+    /// Each with its ACL, whether or not that is shared.
+    ephemerals: TreeSize,
     /// Childless containers and TTL nodes, by the time at which they are due for deletion.
     due: OrdSet<(u64, Arc<str>)>,
     /// Each distinct ACL but the open one, with the number of its nodes.
@@ -31,7 +33,12 @@ struct NodeIndex {
 impl NodeIndex {
     fn add(&mut self, path: &Arc<str>, node: &Znode) {
         self.digest = self.digest.wrapping_add(node.digest(path));
-        self.bytes += (path.len() + node.data.len()) as u64;
+        let bytes = (path.len() + node.data.len()) as u64;
+        self.bytes += bytes;
+        if node.owner().is_some() {
+            self.ephemerals.nodes += 1;
+            self.ephemerals.bytes += bytes + node.acl.bytes();
+        }
         if let Some(due_at_ms) = node.due_at_ms() {
             self.due.insert((due_at_ms, path.clone()));
         }
@@ -39,7 +46,12 @@ impl NodeIndex {
 
     fn subtract(&mut self, path: &Arc<str>, node: &Znode) {
         self.digest = self.digest.wrapping_sub(node.digest(path));
-        self.bytes -= (path.len() + node.data.len()) as u64;
+        let bytes = (path.len() + node.data.len()) as u64;
+        self.bytes -= bytes;
+        if node.owner().is_some() {
+            self.ephemerals.nodes -= 1;
+            self.ephemerals.bytes -= bytes + node.acl.bytes();
+        }
         if let Some(due_at_ms) = node.due_at_ms() {
             self.due.remove(&(due_at_ms, path.clone()));
         }
@@ -123,16 +135,6 @@ impl NodeStore {
         Ok((&key.path, node))
     }
 
-    /// Checks that the tree may grow by this much.
-    pub(crate) fn check_room(&self, nodes: usize, bytes: u64) -> Result<(), ErrorCode> {
-        let is_full = self.len() + nodes > NODES_MAX || (bytes > 0 && self.bytes() + bytes > TREE_BYTES_MAX);
-        if is_full {
-            Err(ErrorCode::QuotaExceeded)
-        } else {
-            Ok(())
-        }
-    }
-
     /// The bytes by which one more node with this ACL enlarges the tree.
     pub(crate) fn added_acl_bytes(&self, acl: &Acl) -> u64 {
         if acl.is_open() || self.index.acls.contains_key(acl) {
@@ -153,11 +155,16 @@ impl NodeStore {
 
     /// The names of a node's children, in order.
     pub(crate) fn children(&self, path: &str) -> Vec<String> {
+        let mut names = Vec::new();
+        self.visit_children(path, |name| names.push(name.to_owned()));
+        names
+    }
+
+    pub(crate) fn visit_children(&self, path: &str, mut visit: impl FnMut(&str)) {
         let keys = SubtreeKeys::new(path);
-        self.nodes
-            .range(keys.generation(1))
-            .map(|(key, _)| key.path[keys.prefix_bytes()..].to_owned())
-            .collect()
+        for (key, _) in self.nodes.range(keys.generation(1)) {
+            visit(&key.path[keys.prefix_bytes()..]);
+        }
     }
 
     /// Visits only the node's own subtree, and nothing for the root.
@@ -191,6 +198,10 @@ impl NodeStore {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.index.bytes
+    }
+
+    pub(crate) fn ephemerals(&self) -> TreeSize {
+        self.index.ephemerals
     }
 
     pub(crate) fn digest(&self) -> u64 {

@@ -7,6 +7,7 @@ use imbl::{OrdMap, OrdSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::acl::{self, Acl};
+use crate::limits::TreeLimits;
 use crate::node::{NodeData, NodeLifetime, Znode};
 use crate::path;
 use crate::store::NodeStore;
@@ -21,7 +22,8 @@ pub struct DataTree {
     pub(crate) nodes: NodeStore,
     pub(crate) sessions: OrdMap<i64, TreeSession>,
     pub(crate) origins: OrdMap<u64, OriginState>,
-    ephemerals: u64,
+    /// `None` until a leader has set them.
+    pub(crate) limits: Option<TreeLimits>,
     /// The sum of the digests of all sessions and origins.
     clients_digest: u64,
 }
@@ -63,6 +65,11 @@ impl TreeSession {
     /// The number of nodes that end with it.
     pub fn ephemeral_count(&self) -> usize {
         self.ephemerals.len()
+    }
+
+    /// Their paths, in order.
+    pub fn ephemerals(&self) -> impl Iterator<Item = &str> {
+        self.ephemerals.iter().map(|path| &**path)
     }
 
     /// Copies `password`: a slice would keep its whole log entry in memory.
@@ -129,7 +136,7 @@ impl DataTree {
             nodes: NodeStore::default(),
             sessions: OrdMap::new(),
             origins: OrdMap::new(),
-            ephemerals: 0,
+            limits: None,
             clients_digest: 0,
         }
     }
@@ -152,7 +159,16 @@ impl DataTree {
             self.zxid.cast_unsigned(),
             self.position,
         ];
-        xxh3_64(parts.map(u64::to_le_bytes).as_flattened())
+        let digest = xxh3_64(parts.map(u64::to_le_bytes).as_flattened());
+        // Without limits it is the digest that release 0.3 computes.
+        self.limits.map_or(digest, |limits| {
+            let fields = [
+                limits.nodes_max,
+                limits.bytes_max,
+                limits.request_bytes_max as u64,
+            ];
+            xxh3_64_with_seed(fields.map(u64::to_le_bytes).as_flattened(), digest)
+        })
     }
 
     /// The open session with this id.
@@ -169,7 +185,7 @@ impl DataTree {
     pub fn stats(&self) -> TreeStats {
         TreeStats {
             nodes: self.nodes.len() as u64,
-            ephemerals: self.ephemerals,
+            ephemerals: self.nodes.ephemerals().nodes,
             sessions: self.sessions.len() as u64,
             bytes: self.nodes.bytes(),
         }
@@ -184,18 +200,13 @@ impl DataTree {
     pub(crate) fn insert_node(&mut self, path: Arc<str>, node: Znode) {
         if let Some(session) = node.owner().and_then(|owner| self.sessions.get_mut(&owner)) {
             session.ephemerals.insert(path.clone());
-            self.ephemerals += 1;
         }
         self.nodes.insert(path, node);
     }
 
     /// Takes a removed node off its session's list.
     pub(crate) fn disown(&mut self, path: &str, node: &Znode) {
-        let Some(owner) = node.owner() else {
-            return;
-        };
-        self.ephemerals -= 1;
-        if let Some(session) = self.sessions.get_mut(&owner) {
+        if let Some(session) = node.owner().and_then(|owner| self.sessions.get_mut(&owner)) {
             session.ephemerals.remove(path);
         }
     }

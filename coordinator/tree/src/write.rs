@@ -7,7 +7,7 @@ use holdfast_proto::zookeeper as pb;
 
 use crate::acl::{self, Acl};
 use crate::apply::BatchOutcome;
-use crate::limits::SESSION_EPHEMERALS_MAX;
+use crate::limits::{SESSION_EPHEMERALS_MAX, TreeSize};
 use crate::node::{NodeData, NodeLifetime, Znode};
 use crate::path;
 use crate::tree::DataTree;
@@ -31,7 +31,15 @@ pub(crate) struct TreeWriter<'a> {
     pub(crate) identities: &'a [pb::Identity],
 }
 
-impl TreeEditor<'_> {
+impl<'a> TreeEditor<'a> {
+    pub(crate) fn new(tree: &'a mut DataTree, now_ms: u64) -> Self {
+        Self {
+            tree,
+            now_ms: i64::try_from(now_ms).unwrap_or(i64::MAX),
+            outcome: BatchOutcome::default(),
+        }
+    }
+
     /// Applies one request as a transaction with the next zxid.
     pub(crate) fn write(&mut self, writer: TreeWriter<'_>, request: WriteRequest) -> ReplyResult {
         // ZooKeeper 3.9 accepts `check` only in a multi.
@@ -178,7 +186,7 @@ impl TreeEditor<'_> {
             return Err(ErrorCode::QuotaExceeded);
         }
         let bytes = (path.len() + node.data.len()) as u64 + self.tree.nodes.added_acl_bytes(&node.acl);
-        self.tree.nodes.check_room(1, bytes)
+        self.tree.check_room(path, node, TreeSize { nodes: 1, bytes })
     }
 
     fn delete(&mut self, writer: TreeWriter<'_>, path: &str, version: i32) -> Result<(), ErrorCode> {
@@ -206,8 +214,8 @@ impl TreeEditor<'_> {
         version: i32,
     ) -> Result<Stat, ErrorCode> {
         let node = self.permitted_node(writer, path, acl::WRITE)?;
-        let growth = data.map_or(0, <[u8]>::len).saturating_sub(node.data.len());
-        self.tree.nodes.check_room(0, growth as u64)?;
+        let bytes = data.map_or(0, <[u8]>::len).saturating_sub(node.data.len()) as u64;
+        self.tree.check_room(path, node, TreeSize { nodes: 0, bytes })?;
         check_version(node.version, version)?;
 
         let zxid = self.tree.zxid;
@@ -234,12 +242,12 @@ impl TreeEditor<'_> {
         let acl = Acl::from_request(acl, writer.identities)?;
         let node = self.permitted_node(writer, path, acl::ADMIN)?;
         check_version(node.aversion, version)?;
-        let growth = self
+        let bytes = self
             .tree
             .nodes
             .added_acl_bytes(&acl)
             .saturating_sub(self.tree.nodes.freed_acl_bytes(&node.acl));
-        self.tree.nodes.check_room(0, growth)?;
+        self.tree.check_room(path, node, TreeSize { nodes: 0, bytes })?;
 
         let (_, node) = self.tree.nodes.update(path, |node| {
             node.acl = acl;

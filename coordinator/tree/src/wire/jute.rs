@@ -115,7 +115,7 @@ impl JuteReader {
 }
 
 /// Appends fields to a frame.
-pub(super) struct JuteWriter<'a>(&'a mut Vec<u8>);
+pub(super) struct JuteWriter<'a>(pub(super) &'a mut Vec<u8>);
 
 /// Appends a frame to `out`: its length, and what `body` writes.
 pub(super) fn frame(out: &mut Vec<u8>, body: impl FnOnce(&mut JuteWriter<'_>)) {

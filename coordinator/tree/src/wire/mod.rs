@@ -13,15 +13,16 @@ mod request;
 pub use connect::{ConnectRequest, ConnectResponse};
 pub use error_code::ErrorCode;
 pub use opcode::{CLOSE_SESSION, is_write};
+pub(crate) use reply::encode_name;
 pub use reply::{
-    EventKind, MultiResult, Reply, ReplyResult, ServerFrame, Stat, WatchEvent, encode_reply,
+    EventKind, MultiResult, Reply, ReplyResult, ServerFrame, SplitReply, Stat, WatchEvent, encode_reply,
     encode_sasl_error,
 };
 pub use request::{
     ClientRequest, CreateForm, CreateMode, CreateRequest, ReadRequest, WatchLists, WatcherType, WriteRequest,
 };
 
-/// The greatest length of a client's frame: the default of ZooKeeper's `jute.maxbuffer`. Replies have no limit.
+/// The greatest length of a client's frame by default, as with ZooKeeper's `jute.maxbuffer`. Replies have no limit.
 pub const FRAME_BYTES_MAX: usize = 1_048_575;
 
 /// Why a frame cannot be decoded.

@@ -149,6 +149,41 @@ pub fn encode_reply(xid: i32, zxid: i64, result: &ReplyResult, out: &mut Vec<u8>
     });
 }
 
+/// The reply to `getData`, `getChildren` or `getChildren2`, around a payload that is sent without being copied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SplitReply {
+    /// The bytes of the data, or the number of the children.
+    pub count: i32,
+    /// The data, or the encoded names.
+    pub payload: Bytes,
+    /// Absent in the reply to `getChildren`.
+    pub stat: Option<Stat>,
+}
+
+impl SplitReply {
+    /// Appends the part of the frame before the payload to `out`, and returns the part after it.
+    pub fn encode(&self, xid: i32, zxid: i64, out: &mut Vec<u8>) -> Vec<u8> {
+        const HEADER_BYTES: usize = 20;
+        let mut trailer = Vec::new();
+        if let Some(stat) = &self.stat {
+            JuteWriter(&mut trailer).stat(stat);
+        }
+        let length = HEADER_BYTES + self.payload.len() + trailer.len();
+        JuteWriter(out)
+            .int(length as i32)
+            .int(xid)
+            .long(zxid)
+            .int(0)
+            .int(self.count);
+        trailer
+    }
+}
+
+/// Appends one name of a list to `out`.
+pub(crate) fn encode_name(name: &str, out: &mut Vec<u8>) {
+    JuteWriter(out).string(name);
+}
+
 /// Appends the frame that refuses a `sasl` request. It is the only error with a body: Java's client reads a token in any case.
 pub fn encode_sasl_error(xid: i32, error: ErrorCode, out: &mut Vec<u8>) {
     frame(out, |out| {

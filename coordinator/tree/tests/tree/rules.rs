@@ -2,7 +2,9 @@
 
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::wire::CreateMode::{Ephemeral, Persistent, PersistentSequential, Ttl};
-use holdfast_tree::wire::{ErrorCode, EventKind, ReadRequest, Reply, WatchLists, WriteRequest};
+use holdfast_tree::wire::{
+    CreateForm, CreateRequest, ErrorCode, EventKind, ReadRequest, Reply, WatchLists, WriteRequest,
+};
 use pb::node_record::Lifetime;
 
 use crate::harness::{TreeHarness, create, delete, record, set};
@@ -230,4 +232,37 @@ fn zxids_continue_after_the_newest_of_an_imports_source() {
         .unwrap();
     harness.write(create("/lock", Ephemeral)).unwrap();
     assert_eq!(harness.stat("/lock").unwrap().czxid, (7 << 32) + 1);
+}
+
+#[test]
+fn a_clock_that_was_ahead_delays_only_the_nodes_that_were_written_then() {
+    const DAY_MS: u64 = 86_400_000;
+    let lease = |path: &str| {
+        WriteRequest::Create(CreateRequest {
+            form: CreateForm::Ttl(1_000),
+            ..CreateRequest::new(path, "", Ttl)
+        })
+    };
+    let mut harness = TreeHarness::new();
+    harness.now_ms = DAY_MS;
+    harness.write(lease("/early")).unwrap();
+    harness.write(lease("/renewed")).unwrap();
+    harness.now_ms = 5_000;
+    harness.write(lease("/later")).unwrap();
+    harness.write(set("/renewed", "")).unwrap();
+    assert_eq!(harness.stat("/later").unwrap().ctime_ms, 5_000);
+    for (now_ms, remaining) in [
+        (6_000, &["/early", "/later", "/renewed"][..]),
+        (6_001, &["/early"]),
+        (DAY_MS + 1_001, &[]),
+    ] {
+        harness.now_ms = now_ms;
+        let mut paths = vec!["/early", "/later", "/renewed"];
+        for path in &paths {
+            harness.run(pb::operation::Kind::DeleteIfDue((*path).to_owned()));
+        }
+        paths.retain(|path| harness.stat(path).is_ok());
+        assert_eq!(paths, remaining);
+        assert_eq!(harness.tree.due_for_deletion(now_ms).count(), 0);
+    }
 }
