@@ -1,14 +1,15 @@
 //! ZooKeeper's protocol in a coordinator: the leader's side always, and a server if a port is configured.
 
 use crate::leader::{EnsembleGrpc, EnsembleService, FEED_CAPACITY, LeaderContext};
-use crate::port::{ClientPorts, SessionEnd};
-use crate::server::{ServerCore, ServerMode};
-use crate::settings::ServerSettings;
+use crate::port::ClientPorts;
+use crate::server::{FollowerCounts, ServerCore, ServerMode};
+use crate::settings::{LimitSettings, ServerSettings};
 use crate::shared::{ServerThread, SharedServer};
 use crate::uplink::{AttachError, AttachRetries, LeaderLink};
 use crate::{ServerStats, ZooKeeperError};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::{Configuration, options};
+use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
 use holdfast_common::{Incarnation, NodeId};
 use holdfast_proto::zookeeper as pb;
@@ -17,6 +18,9 @@ use pb::ensemble_server::EnsembleServer;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// A follower that is behind by more entries does not count as synced.
+const SYNCED_ENTRIES_MAX: u64 = 1_000;
 
 /// For metrics and `status`.
 #[derive(Clone, Default)]
@@ -54,6 +58,7 @@ pub struct EmbeddedDeps {
 pub struct EmbeddedZooKeeper {
     cluster_name: String,
     sweep_interval: Duration,
+    limits: LimitSettings,
     service: Arc<EnsembleService>,
     settings: ServerSettings,
 }
@@ -76,6 +81,7 @@ impl EmbeddedZooKeeper {
         Ok(Self {
             cluster_name: cluster_name.to_owned(),
             sweep_interval: config.get(&options::ZOOKEEPER_SWEEP_INTERVAL)?,
+            limits: LimitSettings::read(config, holdfast_runtime::host::memory_bytes())?,
             service: EnsembleService::new(cluster_name, settings.requires_sasl),
             settings,
         })
@@ -98,6 +104,7 @@ impl EmbeddedZooKeeper {
             clock: deps.clock,
             incarnation: deps.incarnation,
             sweep_interval: self.sweep_interval,
+            limits: self.limits,
         });
         let (mut is_running, leader_side) = oneshot::channel();
         let leading = Arc::clone(&self.service).run(context);
@@ -120,7 +127,9 @@ impl EmbeddedZooKeeper {
         let ports = ClientPorts::bind(&settings).await?;
         tracing::info!(address = ports.address, "serving ZooKeeper clients");
         let requires_sasl = settings.requires_sasl;
-        let server = SharedServer::new(ServerCore::new(settings, deps.random));
+        let raft = deps.raft.clone();
+        let core = ServerCore::new(settings, deps.random).with_followers(move || follower_counts(&raft));
+        let server = SharedServer::new(core);
         running.handle.server = Some((Arc::clone(&server), ports.address.clone()));
         let member = EnsembleMember {
             raft: deps.raft,
@@ -129,6 +138,7 @@ impl EmbeddedZooKeeper {
                 cluster_name: self.cluster_name,
                 subscription: None,
                 requires_sasl,
+                feature_level: FEATURE_LEVEL,
             },
             server: Arc::clone(&server),
         };
@@ -137,7 +147,7 @@ impl EmbeddedZooKeeper {
                 biased;
                 () = member.follow_log() => ZooKeeperError::Stopped,
                 () = member.follow_leader() => ZooKeeperError::Stopped,
-                error = ports.serve(server, SessionEnd::Timeout) => error,
+                error = ports.serve(server, None) => error,
             }
         }))?);
         Ok(running)
@@ -161,6 +171,26 @@ impl RunningZooKeeper {
     }
 }
 
+fn follower_counts(raft: &RaftHandle) -> FollowerCounts {
+    let metrics = raft.metrics();
+    let silent = raft.silent_members();
+    let mut counts = FollowerCounts::default();
+    for member in metrics
+        .members
+        .iter()
+        .filter(|member| member.voter && member.id != metrics.id)
+    {
+        let is_connected = !silent.contains(&member.id);
+        let keeps_up = member
+            .last_log
+            .is_some_and(|last_log| last_log + SYNCED_ENTRIES_MAX >= metrics.last_log);
+        counts.all += 1;
+        counts.connected += usize::from(is_connected);
+        counts.synced += usize::from(is_connected && keeps_up);
+    }
+    counts
+}
+
 /// Connects a coordinator's server to its log and to the leader.
 struct EnsembleMember {
     raft: RaftHandle,
@@ -175,8 +205,7 @@ impl EnsembleMember {
             let (tree, mut batches) = self.raft.subscribe_tree(FEED_CAPACITY);
             self.server.with(|core| core.on_tree_replaced(tree));
             while let Some(applied) = batches.recv().await {
-                self.server
-                    .with(|core| core.on_batch(applied.tree.clone(), &applied.outcome));
+                self.server.with(|core| core.on_batch(&applied));
             }
             tokio::task::yield_now().await;
         }

@@ -2,7 +2,8 @@
 
 use crate::ZooKeeperError;
 use crate::gateway::client_process;
-use crate::server::{ClientPeer, ConnectionId};
+use crate::gateway::session_end::EarlySessionEnd;
+use crate::server::{ClientPeer, ConnectionId, ConnectionOutput};
 use crate::settings::ServerSettings;
 use crate::shared::{ConnectionWakers, SharedServer};
 use bytes::BytesMut;
@@ -22,17 +23,11 @@ use tokio::task::JoinSet;
 const TICK: Duration = Duration::from_millis(50);
 /// The most that one read takes, and so the most work before another connection has its turn.
 const READ_BYTES: usize = 32 << 10;
-/// A connection keeps an output buffer up to this size.
-const KEPT_BYTES_MAX: usize = 64 << 10;
 /// How long the input of a closed connection is still read. Unread input would reset it, and discard the last replies.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// When the session of a client that has exited without closing it ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SessionEnd {
-    Timeout,
-    ProcessExit,
-}
+/// Which sessions end when their client's process exits. Without it all wait for their timeout.
+type SessionEnd = Option<Arc<EarlySessionEnd>>;
 
 struct ClientPort {
     listener: BoundListener,
@@ -87,8 +82,9 @@ impl ClientPorts {
                 Ok(listener) => listener,
                 Err(error) => return ZooKeeperError::Thread(error),
             };
-            tasks.spawn(accept(listener, Arc::clone(&server), session_end));
+            tasks.spawn(accept(listener, Arc::clone(&server), session_end.clone()));
         }
+        tasks.spawn(serve_costly_reads(Arc::clone(&server)));
         tasks.spawn(async move {
             loop {
                 tokio::time::sleep(TICK).await;
@@ -97,6 +93,15 @@ impl ClientPorts {
         });
         tasks.join_next().await;
         ZooKeeperError::Stopped
+    }
+}
+
+/// Never returns. Between two rounds the sockets are polled, and every other task that is ready runs.
+async fn serve_costly_reads(server: Arc<SharedServer>) {
+    loop {
+        server.has_costly_reads.notified().await;
+        server.with(|core| core.serve_round());
+        tokio::task::yield_now().await;
     }
 }
 
@@ -119,7 +124,7 @@ async fn accept(listener: Listener, server: Arc<SharedServer>, session_end: Sess
                 return;
             },
             stream = listener.next(|error| tracing::warn!(%error, "failed to accept a ZooKeeper connection")) => {
-                connections.spawn(serve_connection(stream, Arc::clone(&server), session_end));
+                connections.spawn(serve_connection(stream, Arc::clone(&server), session_end.clone()));
             }
         }
     }
@@ -164,10 +169,10 @@ async fn serve_connection(stream: NetStream, server: Arc<SharedServer>, session_
         }
     };
     let watching = async {
-        if let (SessionEnd::ProcessExit, Some((client, local)), Ok(session)) =
-            (session_end, addresses, session.await)
+        if let (Some(sessions), Some((client, local)), Ok(session)) = (session_end, addresses, session.await)
         {
-            client_process::end_session_at_exit(&server, id, session, (client, local), closed).await;
+            client_process::end_session_at_exit(&server, &sessions, id, session, (client, local), closed)
+                .await;
         }
     };
     tokio::join!(exchanging, watching);
@@ -207,7 +212,7 @@ async fn write(
     report_session: oneshot::Sender<(i64, i32)>,
 ) -> io::Result<()> {
     let mut report_session = Some(report_session);
-    let mut buffer = Vec::new();
+    let mut buffer = ConnectionOutput::default();
     while let Some(has_more) =
         server.with(|core| core.take_output(id, &mut buffer).then(|| core.has_output(id)))
     {
@@ -220,10 +225,11 @@ async fn write(
         {
             let _ = report.send(session);
         }
-        writer.write_all(&buffer).await?;
+        for slice in buffer.slices() {
+            writer.write_all(slice).await?;
+        }
         writer.flush().await?;
         buffer.clear();
-        buffer.shrink_to(KEPT_BYTES_MAX);
         if has_more {
             tokio::task::yield_now().await;
         }

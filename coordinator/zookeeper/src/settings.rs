@@ -1,10 +1,20 @@
 //! The `zookeeper.*` settings of a server.
 
+use crate::gateway::session_end::EarlySessionEnd;
 use crate::{ZooKeeperError, jaas};
-use holdfast_common::config::{Configuration, options};
+use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::limits::ZOOKEEPER_REQUEST_BYTES_MAX;
+use holdfast_tree::TreeLimits;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// By default the tree has one node, and one byte, for so many bytes of memory. A full tree then takes less than half
+/// of it. The rest is left for snapshots, and for the older trees that they and slow readers keep.
+const MEMORY_PER_NODE: u64 = 2 << 10;
+const MEMORY_PER_BYTE: u64 = 8;
+/// The values of `zookeeper.max-request-size`.
+const REQUEST_BYTES: std::ops::RangeInclusive<u64> = 1 << 10..=ZOOKEEPER_REQUEST_BYTES_MAX as u64;
 
 /// It has passwords, and so no `Debug`.
 pub(crate) struct ServerSettings {
@@ -32,7 +42,48 @@ pub(crate) struct ServerSettings {
 /// # Errors
 /// What a start would fail with.
 pub fn check_settings(config: &Configuration) -> Result<(), ZooKeeperError> {
+    LimitSettings::read(config, 0)?;
+    EarlySessionEnd::read(config)?;
     ServerSettings::read(config, 0).map(drop)
+}
+
+/// The limits that this coordinator gives the tree while it leads.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LimitSettings {
+    pub(crate) tree: TreeLimits,
+    /// A port or a limit is set. Otherwise the log gets no limits before the tree's first write: the cluster may never use it.
+    pub(crate) expects_clients: bool,
+}
+
+impl LimitSettings {
+    /// `memory_bytes` is the process's limit, or 0 if that is not known.
+    pub(crate) fn read(config: &Configuration, memory_bytes: u64) -> Result<Self, ConfigError> {
+        let nodes = config.get_optional(&options::ZOOKEEPER_NODES_MAX)?;
+        let bytes = config
+            .get_optional(&options::ZOOKEEPER_BYTES_MAX)?
+            .map(|size| size.0);
+        let request_bytes = config
+            .get_optional(&options::ZOOKEEPER_REQUEST_BYTES_MAX)?
+            .map(|size| size.0);
+        if let Some(bytes) = request_bytes.filter(|bytes| !REQUEST_BYTES.contains(bytes)) {
+            return Err(ConfigError::Invalid {
+                key: options::ZOOKEEPER_REQUEST_BYTES_MAX.info.key,
+                value: bytes.to_string(),
+                reason: "expected a size from 1 KiB to 16 MiB".to_owned(),
+            });
+        }
+        let fixed = TreeLimits::FIXED;
+        let ports = [&options::ZOOKEEPER_PORT, &options::ZOOKEEPER_SECURE_PORT];
+        Ok(Self {
+            tree: TreeLimits {
+                nodes_max: nodes.unwrap_or(fixed.nodes_max.max(memory_bytes / MEMORY_PER_NODE)),
+                bytes_max: bytes.unwrap_or(fixed.bytes_max.max(memory_bytes / MEMORY_PER_BYTE)),
+                request_bytes_max: request_bytes.map_or(fixed.request_bytes_max, |bytes| bytes as usize),
+            },
+            expects_clients: nodes.or(bytes).or(request_bytes).is_some()
+                || ports.iter().any(|port| config.is_set(port.info.key)),
+        })
+    }
 }
 
 impl ServerSettings {
@@ -77,5 +128,43 @@ impl ServerSettings {
         requested_ms
             .max(self.session_timeout_ms_min)
             .min(self.session_timeout_ms_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn the_limits_follow_memory_unless_they_are_set() {
+        let read = |settings: &[(&str, &str)], memory_bytes: u64| {
+            LimitSettings::read(
+                &Configuration::from_pairs(settings.iter().copied()).unwrap(),
+                memory_bytes,
+            )
+        };
+        let small = read(&[], 1 << 30).unwrap();
+        assert_eq!((small.tree, small.expects_clients), (TreeLimits::FIXED, false));
+        let large = read(&[], 32 << 30).unwrap().tree;
+        assert_eq!((large.nodes_max, large.bytes_max), (16 << 20, 4 << 30));
+        let settings = [
+            ("zookeeper.max-nodes", "10"),
+            ("zookeeper.max-data-size", "1 kb"),
+            ("zookeeper.max-request-size", "16 mb"),
+        ];
+        let set = read(&settings, 32 << 30).unwrap();
+        let expected = TreeLimits {
+            nodes_max: 10,
+            bytes_max: 1 << 10,
+            request_bytes_max: 16 << 20,
+        };
+        assert_eq!((set.tree, set.expects_clients), (expected, true));
+        for size in ["17 mb", "0"] {
+            assert!(
+                read(&[("zookeeper.max-request-size", size)], 0).is_err(),
+                "{size}"
+            );
+        }
     }
 }

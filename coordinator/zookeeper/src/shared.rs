@@ -28,6 +28,8 @@ pub(crate) struct SharedServer {
     started: Instant,
     /// There is a message for the leader.
     pub(crate) has_message: Notify,
+    /// Reads wait for their turn.
+    pub(crate) has_costly_reads: Notify,
 }
 
 impl SharedServer {
@@ -39,6 +41,7 @@ impl SharedServer {
             }),
             started: Instant::now(),
             has_message: Notify::new(),
+            has_costly_reads: Notify::new(),
         })
     }
 
@@ -58,6 +61,9 @@ impl SharedServer {
         }
         if core.has_message() {
             self.has_message.notify_one();
+        }
+        if core.has_costly_reads() {
+            self.has_costly_reads.notify_one();
         }
         result
     }

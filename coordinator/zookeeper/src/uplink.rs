@@ -3,8 +3,8 @@
 use crate::server::ServerMode;
 use crate::shared::SharedServer;
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
+use futures::stream::{BoxStream, FuturesUnordered};
+use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
 use holdfast_proto::zookeeper as pb;
 use pb::ensemble_client::EnsembleClient;
 use pb::from_leader::Body;
@@ -14,8 +14,12 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-/// A leader that owes an answer and sends nothing for this long is given up. Attaching again is harmless.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Attaching takes at most five round trips. While it lasts, a further connection is tried at each interval: the first may be dead,
+/// or only slow.
+const ATTACH_DEADLINE: Duration = Duration::from_secs(12);
+const DIAL_INTERVAL: Duration = Duration::from_secs(2);
+/// At which a silent stream is looked at.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Between two attempts to attach: while an election may be under way, and after that.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const SLOW_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -36,7 +40,7 @@ pub(crate) enum AttachError {
     Rpc(#[from] Status),
     #[error("invalid address; expected host:port")]
     Address(#[from] tonic::transport::Error),
-    #[error("timed out after {LEADER_TIMEOUT:?}")]
+    #[error("timed out after {ATTACH_DEADLINE:?}")]
     Timeout,
 }
 
@@ -45,6 +49,8 @@ pub(crate) struct LeaderLink {
     /// The state machine bounds what it sends.
     to_leader: mpsc::UnboundedSender<pb::ToLeader>,
     from_leader: LeaderMessages,
+    /// The leader's epoch; 0 if it does not say.
+    pub(crate) epoch: u64,
 }
 
 impl LeaderLink {
@@ -60,7 +66,8 @@ impl LeaderLink {
         let opening = async {
             let mut from_leader = call(UnboundedReceiverStream::new(outgoing)).await?;
             match from_leader.next().await.transpose()?.and_then(|first| first.body) {
-                Some(Body::Attached(_)) => Ok(Self {
+                Some(Body::Attached(attached)) => Ok(Self {
+                    epoch: attached.epoch,
                     to_leader,
                     from_leader,
                 }),
@@ -70,16 +77,25 @@ impl LeaderLink {
                 _ => Err(AttachError::NotLeader { leader_rpc: None }),
             }
         };
-        tokio::time::timeout(LEADER_TIMEOUT, opening)
+        tokio::time::timeout(ATTACH_DEADLINE, opening)
             .await
             .map_err(|_| AttachError::Timeout)?
     }
 
-    /// Over a new connection: an earlier one to the same address may be dead without knowing it.
+    /// Over a new connection: an earlier one to the same address may be dead without knowing it. The first answer counts.
     pub(crate) async fn dial(address: &str, hello: pb::Hello) -> Result<Self, AttachError> {
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            attempts.push(Self::dial_once(address, hello.clone()));
+            if let Ok(Some(result)) = tokio::time::timeout(DIAL_INTERVAL, attempts.next()).await {
+                return result;
+            }
+        }
+    }
+
+    async fn dial_once(address: &str, hello: pb::Hello) -> Result<Self, AttachError> {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?;
-        let channel =
-            holdfast_runtime::channel(&endpoint.connect_timeout(CONNECT_DEADLINE).tcp_nodelay(true));
+        let channel = holdfast_runtime::channel(&endpoint.tcp_nodelay(true));
         let mut client = EnsembleClient::new(channel).max_decoding_message_size(RPC_MESSAGE_BYTES_MAX);
         Self::open(hello, |outgoing| async move {
             Ok(client.attach(outgoing).await?.into_inner().boxed())
@@ -87,7 +103,8 @@ impl LeaderLink {
         .await
     }
 
-    /// Runs until the stream ends or falls silent. `on_other` gets what only gateways are sent, and returns whether to go on.
+    /// Runs until the stream ends or falls silent. `on_other` gets what only gateways are sent, which includes the answers that
+    /// list members. It returns whether to go on.
     pub(crate) async fn run(
         mut self,
         server: &SharedServer,
@@ -102,7 +119,12 @@ impl LeaderLink {
                 message = self.from_leader.next() => {
                     silent_since = Instant::now();
                     match message.and_then(Result::ok).and_then(|message| message.body) {
-                        Some(Body::HeartbeatAck(ack)) => server.with(|core| core.on_heartbeat_ack(ack)),
+                        Some(Body::HeartbeatAck(ack)) => {
+                            server.with(|core| core.on_heartbeat_ack(&ack));
+                            if !ack.members.is_empty() && !on_other(Body::HeartbeatAck(ack)) {
+                                return;
+                            }
+                        }
                         Some(other) => if !on_other(other) {
                             return;
                         },
@@ -110,7 +132,7 @@ impl LeaderLink {
                     }
                 }
                 () = server.has_message.notified() => {}
-                () = tokio::time::sleep(LEADER_TIMEOUT / 4) => {}
+                () = tokio::time::sleep(SILENCE_CHECK_INTERVAL) => {}
             }
             let is_answer_owed = server.with(|core| {
                 let was_owed = core.awaits_leader();
@@ -122,7 +144,7 @@ impl LeaderLink {
             });
             if !is_answer_owed {
                 silent_since = Instant::now();
-            } else if silent_since.elapsed() > LEADER_TIMEOUT {
+            } else if server.with(|core| core.has_timed_out(silent_since.elapsed())) {
                 return;
             }
         }

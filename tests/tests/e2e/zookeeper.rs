@@ -24,7 +24,7 @@ pub fn ensemble() -> Options {
     Options::sized(3, 0).with_zookeeper()
 }
 
-fn one_coordinator() -> Options {
+pub fn one_coordinator() -> Options {
     Options::sized(1, 0).with_zookeeper()
 }
 
@@ -240,11 +240,11 @@ fn a_gateway_keeps_its_clients_when_the_leader_freezes() {
 }
 
 /// A client in a process of its own, which owns one ephemeral node. Dropping it kills the process.
-struct ShellClient(Child);
+pub struct ShellClient(Child);
 
 impl ShellClient {
     /// Returns once the gateway watches the process.
-    fn start(gateway: &GatewayProcess, path: &str) -> Result<Self> {
+    pub fn start(gateway: &GatewayProcess, path: &str) -> Result<Self> {
         let mut frames = Vec::new();
         new_session(SESSION_TIMEOUT).encode(&mut frames);
         ClientRequest::from(WriteRequest::Create(CreateRequest::new(
@@ -287,7 +287,8 @@ impl Drop for ShellClient {
 
 #[test]
 fn a_gateway_ends_a_session_when_its_process_exits_and_not_when_its_socket_closes() {
-    with_cluster("zookeeper-gateway-exit", one_coordinator(), |cluster| {
+    let options = one_coordinator().set("zookeeper.gateway.end-sessions-at-exit", "true");
+    with_cluster("zookeeper-gateway-exit", options, |cluster| {
         let gateway = GatewayProcess::start(cluster)?;
         let mut observer = connect(&cluster.leader()?)?;
         observer.create("/clients", b"", CreateMode::Persistent)?;

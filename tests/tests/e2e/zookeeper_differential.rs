@@ -171,7 +171,7 @@ impl DifferentialRun {
             }
             2..5 => self.reconnect(index, server, random),
             5..9 => self.exchange(index, &[random.auth()], random),
-            9..20 => {
+            9..35 => {
                 let count = random.rng.random_range(2..10);
                 let mut pipelined: Vec<_> = (0..count).map(|_| random.request()).collect();
                 // Until ZooKeeper has applied a `setACL`, it checks later writes against the old ACL.
@@ -224,9 +224,10 @@ impl DifferentialRun {
                     .with_context(|| format!("the reply to {request:?}"))?;
                 let zxids = self.sessions[index].as_ref().map(ZooKeeperClient::last_zxid_seen);
                 self.comparison.zxids(zxids).context("the reply's header")?;
+                // Each event has the same place among the replies.
+                self.compare_events(index, false)
+                    .with_context(|| format!("before the reply to {request:?}"))?;
             }
-            // The writer's own events precede its reply.
-            self.compare_events(index, false)?;
             let has_write = requests
                 .iter()
                 .any(|request| matches!(request, ClientRequest::Write(_)));

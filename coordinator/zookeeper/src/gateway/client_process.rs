@@ -1,9 +1,10 @@
-//! Ends a session as soon as its client's process has exited.
+//! Ends a session as soon as its client's process has exited, if [`EarlySessionEnd`] applies to it.
 //!
 //! A closed connection proves nothing: its client may live on and believe in its locks for two thirds of the timeout. The
 //! proof is the exit of every process that held the client's socket when the session was granted, with the socket closed by
 //! then. Without it the session waits for its timeout.
 
+use super::session_end::EarlySessionEnd;
 use super::socket_table;
 use crate::server::ConnectionId;
 use crate::shared::SharedServer;
@@ -24,6 +25,7 @@ static WARNED: Once = Once::new();
 /// `closed` completes when the connection has ended.
 pub(crate) async fn end_session_at_exit(
     server: &SharedServer,
+    sessions: &EarlySessionEnd,
     connection: ConnectionId,
     (session, timeout_ms): (i64, i32),
     (client, local): (SocketAddr, SocketAddr),
@@ -62,7 +64,9 @@ pub(crate) async fn end_session_at_exit(
             has_exited && is_socket_closed(client, local).await && tokio::time::timeout(CLOSE_WAIT, closed).await.is_ok()
         }
     };
-    if is_proved && server.with(|core| core.end_session(session, connection)) {
+    if is_proved
+        && server.with(|core| core.end_session(session, connection, |stored| sessions.applies_to(stored)))
+    {
         let session = format_args!("{session:#x}");
         tracing::info!(%session, %client, "the client's process has exited; closing its session");
     }

@@ -2,29 +2,35 @@
 //! leader's batches. Its clients stay connected when any coordinator dies, and it can see their processes exit.
 
 pub(crate) mod client_process;
+mod coordinators;
+pub(crate) mod session_end;
 mod socket_table;
 
 use crate::ZooKeeperError;
-use crate::port::{ClientPorts, SessionEnd};
+use crate::port::ClientPorts;
 use crate::server::{ServerCore, ServerMode};
 use crate::settings::ServerSettings;
 use crate::shared::{ServerThread, SharedServer};
 use crate::uplink::{AttachError, AttachRetries, LeaderLink};
+use coordinators::KnownCoordinators;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use holdfast_common::clock::SharedRandom;
-use holdfast_common::config::{Configuration, options, validation};
+use holdfast_common::config::{Configuration, validation};
+use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_machine::AppliedBatch;
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::{DataTree, TreeLoadError, TreeLoader};
+use parking_lot::Mutex;
 use pb::from_leader::Body;
+use session_end::EarlySessionEnd;
 use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 2181;
-/// Coordinators that were added after the gateway was configured, and that it has learnt of.
-const LEARNT_MAX: usize = 16;
-/// When the leader has been silent for this long, the gateway asks the other coordinators whether one of them leads.
+/// When the leader has been silent for this long, the gateway asks the other coordinators whether one of them leads. On a slow
+/// link that is harmless: the stream stays until one does.
 const SILENCE_MS_MAX: u64 = 400;
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,17 +50,12 @@ pub fn run_gateway<'a>(
         }
         let configured: Vec<String> = validation::peers(config)?.into_values().collect();
         let cluster_name = validation::cluster_name(config)?;
-        let session_end = match config
-            .get_optional(&options::ZOOKEEPER_END_AT_EXIT)?
-            .unwrap_or(true)
-        {
-            true => SessionEnd::ProcessExit,
-            false => SessionEnd::Timeout,
-        };
+        let session_end = EarlySessionEnd::read(config)?.map(Arc::new);
         let hello = pb::Hello {
             cluster_name,
             subscription: None,
             requires_sasl: settings.requires_sasl,
+            feature_level: FEATURE_LEVEL,
         };
         let ports = ClientPorts::bind(&settings).await?;
         tracing::info!(address = ports.address, "the ZooKeeper gateway is up");
@@ -62,8 +63,7 @@ pub fn run_gateway<'a>(
         let mut gateway = GatewayUplink {
             server: Arc::clone(&server),
             hello,
-            configured_count: configured.len(),
-            coordinators: configured,
+            coordinators: Arc::new(Mutex::new(KnownCoordinators::new(configured))),
             tree: None,
         };
         let mut thread = ServerThread::spawn(Box::pin(async move {
@@ -83,18 +83,30 @@ pub fn run_gateway<'a>(
 
 /// Returns when the leader is silent and another coordinator leads. The stream to a machine that has died does not end, and
 /// its timeout is longer than the shortest lease.
-async fn other_leader(server: &SharedServer, others: Vec<String>, hello: pb::Hello) {
-    loop {
-        tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
-        if server.with(|core| core.leader_silence_ms()) < SILENCE_MS_MAX {
-            continue;
+async fn other_leader(server: &SharedServer, others: impl Fn() -> Vec<String>, hello: pb::Hello, epoch: u64) {
+    let until_silence_is = |is_silent: bool| async move {
+        while (server.with(|core| core.leader_silence_ms()) >= SILENCE_MS_MAX) != is_silent {
+            tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
         }
-        let attempts: FuturesUnordered<_> = others
-            .iter()
-            .map(|address| LeaderLink::dial(address, hello.clone()))
-            .collect();
-        if attempts.any(|attempt| std::future::ready(attempt.is_ok())).await {
-            return;
+    };
+    // Another address may be one of the same leader, or of one that it has replaced.
+    let is_other = |link: LeaderLink| link.epoch == 0 || link.epoch > epoch;
+    let hello = &hello;
+    let until_it_leads = |address: String| async move {
+        while !LeaderLink::dial(&address, hello.clone())
+            .await
+            .is_ok_and(is_other)
+        {
+            tokio::time::sleep(SILENCE_CHECK_INTERVAL).await;
+        }
+    };
+    loop {
+        until_silence_is(true).await;
+        let mut probes: FuturesUnordered<_> = others().into_iter().map(until_it_leads).collect();
+        tokio::select! {
+            biased;
+            Some(()) = probes.next() => return,
+            () = until_silence_is(false) => {}
         }
     }
 }
@@ -103,15 +115,14 @@ struct GatewayUplink {
     server: Arc<SharedServer>,
     /// Without a subscription.
     hello: pb::Hello,
-    /// RPC addresses: the configured ones, then the learnt ones.
-    coordinators: Vec<String>,
-    configured_count: usize,
+    coordinators: Arc<Mutex<KnownCoordinators>>,
     tree: Option<DataTree>,
 }
 
 impl GatewayUplink {
     async fn follow_leader(&mut self) -> ZooKeeperError {
         let server = Arc::clone(&self.server);
+        let coordinators = Arc::clone(&self.coordinators);
         let mut last_leader = String::new();
         loop {
             let (leader, link) = match self.attach().await {
@@ -122,13 +133,12 @@ impl GatewayUplink {
                 tracing::info!(leader, "attached to the leader");
                 last_leader = leader;
             }
-            let others = self
-                .coordinators
-                .iter()
-                .filter(|address| **address != last_leader)
-                .cloned()
-                .collect();
-            let replaced = other_leader(&server, others, self.hello.clone());
+            let others = || {
+                let mut addresses = coordinators.lock().addresses();
+                addresses.retain(|address| *address != last_leader);
+                addresses
+            };
+            let replaced = other_leader(&server, others, self.hello.clone(), link.epoch);
             let mut loader = TreeLoader::default();
             let on_message = |body| {
                 let applied = self.apply(body, &mut loader);
@@ -165,10 +175,10 @@ impl GatewayUplink {
                 (LeaderLink::dial(&address, hello).await, address)
             }
         };
-        let mut attempts: FuturesUnordered<_> = self
-            .coordinators
-            .iter()
-            .map(|address| dial(address.clone(), Duration::ZERO))
+        let addresses = self.coordinators.lock().addresses();
+        let mut attempts: FuturesUnordered<_> = addresses
+            .into_iter()
+            .map(|address| dial(address, Duration::ZERO))
             .collect();
         let mut retries = AttachRetries::new();
         while let Some((result, address)) = attempts.next().await {
@@ -181,17 +191,13 @@ impl GatewayUplink {
                 AttachError::Rpc(status)
                     if status.code() == tonic::Code::PermissionDenied
                         && self.tree.is_none()
-                        && self.is_configured(&address) =>
+                        && self.coordinators.lock().is_configured(&address) =>
                 {
                     return Err(ZooKeeperError::Refused(status.message().to_owned()));
                 }
                 AttachError::NotLeader {
                     leader_rpc: Some(leader),
-                } if !self.coordinators.contains(leader) => {
-                    if self.coordinators.len() >= self.configured_count + LEARNT_MAX {
-                        self.coordinators.remove(self.configured_count);
-                    }
-                    self.coordinators.push(leader.clone());
+                } if self.coordinators.lock().add_redirect(leader) => {
                     attempts.push(dial(leader.clone(), Duration::ZERO));
                 }
                 _ => {}
@@ -202,18 +208,19 @@ impl GatewayUplink {
         Err(ZooKeeperError::Stopped)
     }
 
-    fn is_configured(&self, address: &str) -> bool {
-        self.coordinators[..self.configured_count]
-            .iter()
-            .any(|known| known == address)
-    }
-
     fn apply(&mut self, body: Body, loader: &mut TreeLoader) -> Result<(), TreeLoadError> {
         match (body, &mut self.tree) {
             (Body::Batch(logged), Some(tree)) => {
                 let outcome = tree.apply(&logged.batch, logged.now_ms);
-                self.server.with(|core| core.on_batch(tree.clone(), &outcome));
+                let applied = AppliedBatch {
+                    tree: tree.clone(),
+                    now_ms: logged.now_ms,
+                    batch: logged.batch,
+                    outcome,
+                };
+                self.server.with(|core| core.on_batch(&applied));
             }
+            (Body::HeartbeatAck(ack), _) => self.coordinators.lock().set_members(ack.members),
             (Body::Tree(chunk), _) => {
                 chunk
                     .records

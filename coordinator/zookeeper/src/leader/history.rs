@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 /// Seconds of writes under full load. A gateway that is further behind gets the whole tree, and drops its clients.
 const BYTES_MAX: usize = 16 << 20;
+/// At least so many of the largest requests are kept.
+const LARGEST_REQUESTS_MIN: usize = 16;
 /// What a batch takes beside its bytes.
 const OVERHEAD_BYTES: usize = 256;
 
@@ -52,7 +54,8 @@ impl BatchHistory {
             logged,
         });
         self.tree = applied.tree.clone();
-        let mut bytes_max = BYTES_MAX;
+        let largest_bytes = self.tree.limits().request_bytes_max;
+        let mut bytes_max = BYTES_MAX.max(largest_bytes.saturating_mul(LARGEST_REQUESTS_MIN));
         if Arc::strong_count(&self.transfers) > 1 {
             bytes_max += usize::try_from(self.tree.stats().bytes).unwrap_or(0);
         }

@@ -8,6 +8,7 @@ mod history;
 mod stream;
 mod term;
 
+use crate::settings::LimitSettings;
 use history::BatchHistory;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::SharedClock;
@@ -26,6 +27,7 @@ pub(crate) struct LeaderContext {
     pub(crate) clock: SharedClock,
     pub(crate) incarnation: Incarnation,
     pub(crate) sweep_interval: Duration,
+    pub(crate) limits: LimitSettings,
 }
 
 /// The gRPC service, and what it shares with the leader's tasks.

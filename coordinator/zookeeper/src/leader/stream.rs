@@ -2,9 +2,10 @@
 
 use super::term::LeaderTerm;
 use super::{EnsembleGrpc, EnsembleService, LeaderContext};
+use crate::server::{UNANSWERED_MAX, UNAPPLIED_SUBMISSIONS_MAX};
 use crate::uplink::LeaderMessages;
 use futures::{Stream, StreamExt};
-use holdfast_common::features::{FIRST_LEVEL, ZOOKEEPER};
+use holdfast_common::features::{FIRST_LEVEL, TREE_LIMITS, ZOOKEEPER};
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::DataTree;
 use pb::from_leader::Body;
@@ -82,15 +83,22 @@ impl EnsembleService {
                 .rpc;
             return send(outgoing, Body::Redirect(pb::Redirect { leader_rpc })).await;
         };
-        send(outgoing, Body::Attached(pb::Attached::default())).await?;
-        // A server has one heartbeat under way.
-        let (heartbeats, unanswered) = mpsc::channel(1);
+        send(outgoing, Body::Attached(pb::Attached { epoch: term.epoch.0 })).await?;
+        // Both hold all that a server has under way, so that its heartbeats never wait behind writes to a slow log.
+        let (heartbeats, unanswered) = mpsc::channel(UNANSWERED_MAX);
+        let (submissions, mut unqueued) = mpsc::channel(UNAPPLIED_SUBMISSIONS_MAX);
+        let queueing = async {
+            while let Some(submission) = unqueued.recv().await
+                && term.submissions.send(submission).await.is_ok()
+            {}
+        };
+        let is_gateway = hello.subscription.is_some();
         let forwarding = async {
             while let Some(message) = incoming.next().await {
                 let is_accepted = match message.body {
                     // Origin 0 is the leader's own.
                     Some(pb::to_leader::Body::Submission(submission)) if submission.origin != 0 => {
-                        term.submissions.send(submission).await.is_ok()
+                        submissions.send(submission).await.is_ok()
                     }
                     Some(pb::to_leader::Body::Heartbeat(heartbeat)) => {
                         heartbeats.send(heartbeat).await.is_ok()
@@ -106,8 +114,9 @@ impl EnsembleService {
             biased;
             () = term.submissions.closed() => Ok(()),
             () = forwarding => Ok(()),
-            result = answer_heartbeats(context, &term, unanswered, outgoing) => result,
-            result = self.send_batches(context, hello.subscription, outgoing) => result,
+            () = queueing => Ok(()),
+            result = answer_heartbeats(context, &term, is_gateway, unanswered, outgoing) => result,
+            result = self.send_batches(context, &hello, outgoing) => result,
         }
     }
 
@@ -127,6 +136,7 @@ impl EnsembleService {
                  'zookeeper.sasl.jaas-file' as they do",
             ));
         }
+        check_gateway_level(hello, &context.raft.state().zookeeper)?;
         let (is_founded, level) = {
             let state = context.raft.state();
             (state.cluster.is_some(), state.feature_level.max(FIRST_LEVEL))
@@ -150,10 +160,10 @@ impl EnsembleService {
     async fn send_batches(
         &self,
         context: &LeaderContext,
-        subscription: Option<pb::Subscription>,
+        hello: &pb::Hello,
         outgoing: &ToServer,
     ) -> Result<(), Status> {
-        let Some(subscription) = subscription else {
+        let Some(subscription) = hello.subscription else {
             return std::future::pending().await;
         };
         // The gateway may be ahead of what a new leader has applied so far, and of a leader that has been replaced.
@@ -173,10 +183,12 @@ impl EnsembleService {
         let mut transfer = None;
         loop {
             let batches = sent.and_then(|position| history.borrow_and_update().after(position, OUTGOING_MAX));
+            check_gateway_level(hello, &history.borrow().tree)?;
             match batches {
                 None => {
                     let (tree, begun) = history.borrow_and_update().begin_transfer();
                     transfer = Some(begun);
+                    check_gateway_level(hello, &tree)?;
                     send_tree(&tree, outgoing).await?;
                     sent = Some(tree.position());
                 }
@@ -195,35 +207,84 @@ impl EnsembleService {
     }
 }
 
-/// A session is renewed only after a quorum has confirmed that this coordinator still leads. A later leader begins its
-/// timeouts after that.
+/// A gateway that does not know the tree's limits would get other results than the coordinators.
+fn check_gateway_level(hello: &pb::Hello, tree: &DataTree) -> Result<(), Status> {
+    if hello.subscription.is_some() && hello.feature_level < TREE_LIMITS && tree.stored_limits().is_some() {
+        return Err(Status::failed_precondition(format!(
+            "the cluster has feature level {TREE_LIMITS}, which this ZooKeeper gateway does not support: upgrade the gateway"
+        )));
+    }
+    Ok(())
+}
+
+/// Answers in order, and several at a time. A gateway also learns the members.
 async fn answer_heartbeats(
     context: &LeaderContext,
     term: &LeaderTerm,
-    mut unanswered: mpsc::Receiver<pb::Heartbeat>,
+    is_gateway: bool,
+    unanswered: mpsc::Receiver<pb::Heartbeat>,
     outgoing: &ToServer,
 ) -> Result<(), Status> {
-    while let Some(heartbeat) = unanswered.recv().await {
-        context
-            .raft
-            .read_index()
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
-        let ack = {
-            let state = context.raft.state();
-            if state.epoch() != term.epoch {
-                break;
+    let mut acks = ReceiverStream::new(unanswered)
+        .map(|heartbeat| answer_heartbeat(context, term, heartbeat))
+        .buffered(UNANSWERED_MAX);
+    let mut sent_members = Vec::new();
+    while let Some(ack) = acks.next().await {
+        let mut ack = ack?;
+        if is_gateway {
+            let members = member_addresses(context);
+            if members != sent_members {
+                ack.members.clone_from(&members);
+                sent_members = members;
             }
-            pb::HeartbeatAck {
-                id: heartbeat.id,
-                position: state.zookeeper.position(),
-                expired: term.sessions.renew(&state.zookeeper, &heartbeat.sessions),
-                members: Vec::new(),
-            }
-        };
+        }
         send(outgoing, Body::HeartbeatAck(ack)).await?;
     }
     Ok(())
+}
+
+/// The sessions are renewed at once, so that a slow quorum expires none. The server learns of it only after a quorum has confirmed
+/// that this coordinator still leads. A later leader begins its timeouts after that.
+async fn answer_heartbeat(
+    context: &LeaderContext,
+    term: &LeaderTerm,
+    heartbeat: pb::Heartbeat,
+) -> Result<pb::HeartbeatAck, Status> {
+    let refused = term
+        .sessions
+        .renew(&context.raft.state().zookeeper, &heartbeat.sessions);
+    context
+        .raft
+        .read_index()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
+    let state = context.raft.state();
+    if state.epoch() != term.epoch {
+        return Err(Status::unavailable("the leader has changed"));
+    }
+    // Only now is the tree up to date, with the sessions that were opened or have ended just before.
+    let tree = &state.zookeeper;
+    let ended = heartbeat
+        .sessions
+        .into_iter()
+        .filter(|id| tree.session(*id).is_none());
+    let mut expired = term.sessions.renew(tree, &refused);
+    expired.extend(ended);
+    expired.sort_unstable();
+    expired.dedup();
+    Ok(pb::HeartbeatAck {
+        id: heartbeat.id,
+        position: tree.position(),
+        expired,
+        members: Vec::new(),
+    })
+}
+
+fn member_addresses(context: &LeaderContext) -> Vec<String> {
+    let members = context.raft.metrics().members.into_iter();
+    members
+        .map(|member| context.raft.member_addr(member.id).unwrap_or(member.addr).rpc)
+        .collect()
 }
 
 async fn send_tree(tree: &DataTree, outgoing: &ToServer) -> Result<(), Status> {
@@ -263,4 +324,26 @@ async fn send(outgoing: &ToServer, body: Body) -> Result<(), Status> {
 
 fn stream_closed() -> Status {
     Status::cancelled("the stream is closed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_tree::TreeLimits;
+
+    #[test]
+    fn a_gateway_of_an_earlier_release_is_refused_once_the_tree_has_limits() {
+        let hello = |feature_level| pb::Hello {
+            subscription: Some(pb::Subscription::default()),
+            feature_level,
+            ..pb::Hello::default()
+        };
+        let mut tree = DataTree::default();
+        assert!(check_gateway_level(&hello(0), &tree).is_ok());
+        let kind = pb::operation::Kind::SetLimits(TreeLimits::FIXED.into());
+        let submissions = Vec::from_iter(crate::leader::term::own_submission([kind]));
+        tree.apply(&pb::Batch { submissions }.encode_to_vec().into(), 0);
+        assert!(check_gateway_level(&hello(0), &tree).is_err());
+        assert!(check_gateway_level(&hello(TREE_LIMITS), &tree).is_ok());
+    }
 }

@@ -6,7 +6,7 @@ use super::deadlines::SessionDeadlines;
 use super::{EnsembleService, LeaderContext};
 use crate::server::SUBMISSION_BYTES;
 use holdfast_common::LeaderEpoch;
-use holdfast_common::features::ZOOKEEPER;
+use holdfast_common::features::{ENTRY_TIME, TREE_LIMITS, ZOOKEEPER};
 use holdfast_machine::{AppliedBatch, Command, Proposal, Response};
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::DataTree;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 /// The interval at which sessions are expired.
 const TICK: Duration = Duration::from_millis(100);
-/// Submissions that wait for the next entry. When it is full, the streams are not read.
+/// Submissions that wait for the next entry. When it is full, they wait in their streams.
 const QUEUE_MAX: usize = 256;
 /// Sessions that one entry expires.
 const EXPIRIES_MAX: usize = 1_000;
@@ -152,6 +152,19 @@ async fn lead(service: &EnsembleService, context: &LeaderContext, epoch: LeaderE
     }
 }
 
+/// `None` without operations.
+pub(super) fn own_submission(kinds: impl IntoIterator<Item = Kind>) -> Option<pb::Submission> {
+    let operations: Vec<_> = kinds
+        .into_iter()
+        .map(|kind| pb::Operation { kind: Some(kind) })
+        .collect();
+    (!operations.is_empty()).then_some(pb::Submission {
+        origin: 0,
+        sequence: 0,
+        operations,
+    })
+}
+
 struct BatchProposer<'a> {
     context: &'a LeaderContext,
     epoch: LeaderEpoch,
@@ -179,24 +192,28 @@ impl BatchProposer<'_> {
                 _ = ticks.tick() => None,
                 first = next => first,
             };
-            let submissions = match first {
+            let is_tick = first.is_none();
+            let mut submissions = match first {
                 Some(first) => self.gather(first, &mut left_over),
                 None if own_epoch(self.context) != Some(self.epoch) => return,
                 None if !leadership.borrow().quorum_ok => {
                     self.sessions.renew_all(&self.context.raft.state().zookeeper);
                     continue;
                 }
-                None => match self.own_operations() {
-                    operations if operations.is_empty() => continue,
-                    operations => vec![pb::Submission {
-                        origin: 0,
-                        sequence: 0,
-                        operations,
-                    }],
-                },
+                None => Vec::from_iter(own_submission(self.own_operations())),
             };
+            if let Some(limits) = own_submission(self.changed_limits(!submissions.is_empty())) {
+                submissions.insert(0, limits);
+            }
+            if submissions.is_empty() {
+                continue;
+            }
             if !self.propose(submissions).await {
                 return;
+            }
+            // On a slow log the next tick is due already, and the clients' writes would never get their turn.
+            if is_tick {
+                ticks.reset();
             }
         }
     }
@@ -219,8 +236,28 @@ impl BatchProposer<'_> {
         submissions
     }
 
+    /// This coordinator's limits, if the tree has others.
+    fn changed_limits(&self, has_writes: bool) -> Option<Kind> {
+        let state = self.context.raft.state();
+        let limits = self.context.limits;
+        let is_used = has_writes || limits.expects_clients || state.zookeeper.position() > 0;
+        if !is_used
+            || state.feature_level < TREE_LIMITS
+            || state.zookeeper.stored_limits() == Some(limits.tree)
+        {
+            return None;
+        }
+        tracing::info!(
+            nodes = limits.tree.nodes_max,
+            bytes = limits.tree.bytes_max,
+            request_bytes = limits.tree.request_bytes_max,
+            "setting the limits of the ZooKeeper tree"
+        );
+        Some(Kind::SetLimits(limits.tree.into()))
+    }
+
     /// The expiries and deletions that are due.
-    fn own_operations(&mut self) -> Vec<pb::Operation> {
+    fn own_operations(&mut self) -> Vec<Kind> {
         let state = self.context.raft.state();
         let mut deadlines = self.sessions.lock();
         let expired: Vec<i64> = deadlines.expired().take(EXPIRIES_MAX).collect();
@@ -242,10 +279,12 @@ impl BatchProposer<'_> {
         if Instant::now() >= *self.next_sweep {
             *self.next_sweep = Instant::now() + self.context.sweep_interval;
             let mut bytes = 0;
-            for path in state
-                .zookeeper
-                .due_for_deletion(state.now_ms.max(self.context.clock.now_ms()))
-            {
+            // The time with which the tree will check each deletion.
+            let now_ms = match state.feature_level >= ENTRY_TIME {
+                true => self.context.clock.now_ms(),
+                false => self.context.clock.now_ms().max(state.now_ms),
+            };
+            for path in state.zookeeper.due_for_deletion(now_ms) {
                 kinds.push(Kind::DeleteIfDue(path.to_owned()));
                 bytes += path.len() + 16;
                 if bytes > SUBMISSION_BYTES / 2 {
@@ -255,9 +294,6 @@ impl BatchProposer<'_> {
             }
         }
         kinds
-            .into_iter()
-            .map(|kind| pb::Operation { kind: Some(kind) })
-            .collect()
     }
 
     /// Returns whether the batch was applied.

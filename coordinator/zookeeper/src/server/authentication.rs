@@ -75,7 +75,7 @@ impl ServerContext {
 
     /// As in ZooKeeper, these replies carry no zxid.
     fn reply_to_login(&mut self, connection: &mut ClientConnection, xid: i32, result: &ReplyResult) {
-        wire::encode_reply(xid, 0, result, &mut connection.output);
+        wire::encode_reply(xid, 0, result, &mut connection.output.tail);
         self.counters.packets_sent += 1;
     }
 
@@ -84,7 +84,7 @@ impl ServerContext {
             true => ErrorCode::SessionClosedRequireSasl,
             false => ErrorCode::AuthFailed,
         };
-        wire::encode_sasl_error(xid, code, &mut connection.output);
+        wire::encode_sasl_error(xid, code, &mut connection.output.tail);
         self.counters.packets_sent += 1;
         let reason = "SASL authentication has failed: the user or password is wrong, or the mechanism is not DIGEST-MD5";
         self.refuse(connection, format_args!("{reason}"));

@@ -1,9 +1,12 @@
 //! The state of one client connection, and the framing of its bytes.
 
+use super::answers::QueuedAnswer;
+use super::costly::TurnState;
+use super::output::ConnectionOutput;
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_proto::zookeeper as pb;
-use holdfast_tree::OperationResult;
-use holdfast_tree::wire::{ConnectRequest, FRAME_BYTES_MAX};
+use holdfast_tree::TreeReader;
+use holdfast_tree::wire::{ConnectRequest, ReadRequest, ReplyResult};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
@@ -13,7 +16,7 @@ pub(crate) type ConnectionId = u64;
 /// The length before each frame.
 const PREFIX_BYTES: usize = 4;
 /// A connect request has 45 bytes.
-const FIRST_FRAME_BYTES_MAX: usize = 4096;
+pub(super) const FIRST_FRAME_BYTES_MAX: usize = 4096;
 /// The socket is not read while this many bytes of requests wait.
 const INPUT_BYTES_MAX: usize = 128 << 10;
 
@@ -36,11 +39,26 @@ pub(super) enum ConnectionPhase {
     Closing,
 }
 
-/// A write that is submitted and not answered.
-pub(super) struct PendingWrite {
+/// A request that has begun, and has no place among the answers yet.
+pub(super) struct PendingRequest {
     pub(super) xid: i32,
     pub(super) bytes: usize,
-    pub(super) submitted_ms: u64,
+    pub(super) begun_ms: u64,
+    pub(super) kind: PendingKind,
+}
+
+pub(super) enum PendingKind {
+    /// It is submitted.
+    Write,
+    Read(ReadRequest),
+    /// Waits for this heartbeat.
+    Sync {
+        path: String,
+        heartbeat: u64,
+    },
+    Ping,
+    /// Its result does not depend on the tree.
+    Known(ReplyResult),
 }
 
 /// What is at the front of the input.
@@ -69,21 +87,23 @@ pub(super) struct ClientConnection {
     /// Whether the connect request had its optional last byte, which the response then has too.
     pub(super) has_read_only_flag: bool,
 
-    /// Requests that have not begun. A read stays here until the writes before it are answered, and so holds back the writes
-    /// after it.
+    /// Requests that have not begun. From here each goes through `pending` and `answers` to `output`.
     pub(super) input: BytesMut,
-    pub(super) writes: VecDeque<PendingWrite>,
-    pub(super) write_bytes: usize,
-    /// Of the first `writes`.
-    pub(super) results: VecDeque<OperationResult>,
-    /// The heartbeat that the `sync` at the front of the input waits for.
-    pub(super) sync_heartbeat: Option<u64>,
-    pub(super) output: Vec<u8>,
-    /// The size of the output that its task has taken and is writing.
+    /// The first waits for the log, or for a heartbeat.
+    pub(super) pending: VecDeque<PendingRequest>,
+    /// The writes among them.
+    pub(super) writes: usize,
+    /// Of `pending`, and of the costly reads in `answers`.
+    pub(super) request_bytes: usize,
+    /// The first waits for a lease, for room in the output or for its turn.
+    pub(super) answers: VecDeque<QueuedAnswer>,
+    pub(super) turn: TurnState,
+    pub(super) output: ConnectionOutput,
+    /// The size of the output that its task has taken and is writing, and the shared payloads in it.
     pub(super) writing_bytes: usize,
-    /// Its last request may have visited much of the tree. The next one waits until the reply is taken, so that the other
-    /// connections and the heartbeats get their turn.
-    pub(super) must_yield: bool,
+    pub(super) writing_payloads: Vec<Bytes>,
+    /// When its task last took output.
+    pub(super) sent_ms: u64,
     /// Its socket is not being read.
     pub(super) is_paused: bool,
 
@@ -93,6 +113,8 @@ pub(super) struct ClientConnection {
     pub(super) unconfirmed_since_ms: Option<u64>,
     /// The next heartbeat names it.
     pub(super) is_due: bool,
+    /// The newest heartbeat that has named it.
+    pub(super) last_heartbeat: u64,
 }
 
 impl ClientConnection {
@@ -111,24 +133,32 @@ impl ClientConnection {
             connect_response: None,
             has_read_only_flag: false,
             input: BytesMut::new(),
-            writes: VecDeque::new(),
-            write_bytes: 0,
-            results: VecDeque::new(),
-            sync_heartbeat: None,
-            output: Vec::new(),
+            pending: VecDeque::new(),
+            writes: 0,
+            request_bytes: 0,
+            answers: VecDeque::new(),
+            turn: TurnState::Idle,
+            output: ConnectionOutput::default(),
             writing_bytes: 0,
-            must_yield: false,
+            writing_payloads: Vec::new(),
+            sent_ms: 0,
             is_paused: false,
             lease_until_ms: 0,
             unconfirmed_since_ms: None,
             is_due: false,
+            last_heartbeat: 0,
         }
     }
 
     /// A client gives up on a silent connection after two thirds of its timeout, so a server may answer for one third after
     /// the leader has renewed the session.
     pub(super) fn lease_ms(&self) -> u64 {
-        u64::from(self.timeout_ms.unsigned_abs()).div_ceil(3)
+        self.session_ms().div_ceil(3)
+    }
+
+    /// The session's timeout.
+    pub(super) fn session_ms(&self) -> u64 {
+        self.timeout_ms.unsigned_abs().into()
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -139,21 +169,30 @@ impl ClientConnection {
         matches!(self.phase, ConnectionPhase::Closing)
     }
 
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.output.len() + self.writing_bytes
+    /// Whether answers wait behind output that the client has not read for its whole timeout.
+    pub(super) fn is_blocked(&self, now_ms: u64) -> bool {
+        !self.answers.is_empty() && !self.output.is_empty() && now_ms >= self.sent_ms + self.session_ms()
+    }
+
+    pub(super) fn reader(&self) -> TreeReader<'_> {
+        TreeReader {
+            connection: self.id,
+            session: self.session,
+            identities: &self.identities,
+        }
     }
 
     pub(super) fn has_identity(&self, scheme: &str) -> bool {
         self.identities.iter().any(|identity| identity.scheme == scheme)
     }
 
-    pub(super) fn next_frame(&self) -> NextFrame {
+    pub(super) fn next_frame(&self, request_bytes_max: usize) -> NextFrame {
         let Some(prefix) = self.input.first_chunk::<PREFIX_BYTES>() else {
             return NextFrame::Incomplete;
         };
         let bytes_max = match self.phase {
             ConnectionPhase::New => FIRST_FRAME_BYTES_MAX,
-            _ => FRAME_BYTES_MAX,
+            _ => request_bytes_max,
         };
         match u32::from_be_bytes(*prefix) as usize {
             bytes if bytes > bytes_max => NextFrame::InvalidLength(*prefix),
@@ -173,8 +212,9 @@ impl ClientConnection {
         self.input.split_to(frame_bytes).freeze()
     }
 
-    pub(super) fn wants_input(&self) -> bool {
-        self.input.len() < INPUT_BYTES_MAX || matches!(self.next_frame(), NextFrame::Incomplete)
+    pub(super) fn wants_input(&self, request_bytes_max: usize) -> bool {
+        self.input.len() < INPUT_BYTES_MAX
+            || matches!(self.next_frame(request_bytes_max), NextFrame::Incomplete)
     }
 }
 

@@ -10,10 +10,25 @@ use holdfast_tree::wire::{ConnectRequest, ConnectResponse, ErrorCode};
 use pb::operation::Kind;
 
 const PASSWORD_BYTES: usize = 16;
-/// A client waits for a leader for a third of its timeout, within these bounds. Then it should try another server.
+/// A client waits for a silent leader for a third of its timeout, within these bounds. Then it should try another server.
 const LEADER_WAIT_MS: (u64, u64) = (2_000, 5_000);
 
+fn leader_wait_ms(connection: &ClientConnection) -> u64 {
+    connection.lease_ms().clamp(LEADER_WAIT_MS.0, LEADER_WAIT_MS.1)
+}
+
 impl ServerContext {
+    /// Whether a connection past its deadline waits for a log that is only slow. Every server would be as slow, so the client may
+    /// wait for its whole timeout.
+    pub(super) fn awaits_slow_log(&self, connection: &ClientConnection) -> bool {
+        let is_recent = |answer_ms: u64| self.now_ms < answer_ms + leader_wait_ms(connection);
+        matches!(
+            connection.phase,
+            ConnectionPhase::Checking(..) | ConnectionPhase::Connecting
+        ) && self.heartbeats.last_answer_ms().is_some_and(is_recent)
+            && self.now_ms < connection.deadline_ms + connection.session_ms()
+    }
+
     pub(super) fn advance_handshake(&mut self, connection: &mut ClientConnection) {
         match &connection.phase {
             ConnectionPhase::New => self.read_connect_request(connection),
@@ -31,7 +46,7 @@ impl ServerContext {
     }
 
     fn read_connect_request(&mut self, connection: &mut ClientConnection) {
-        let request = match connection.next_frame() {
+        let request = match self.next_frame(connection) {
             NextFrame::Incomplete => return,
             NextFrame::Complete(bytes) => ConnectRequest::decode(connection.take_frame(bytes)).ok(),
             NextFrame::InvalidLength(_) => None,
@@ -44,8 +59,7 @@ impl ServerContext {
         self.counters.packets_received += 1;
         connection.timeout_ms = self.settings.session_timeout_ms(request.timeout_ms);
         connection.has_read_only_flag = request.read_only.is_some();
-        connection.deadline_ms =
-            self.now_ms + connection.lease_ms().clamp(LEADER_WAIT_MS.0, LEADER_WAIT_MS.1);
+        connection.deadline_ms = self.now_ms + leader_wait_ms(connection);
         connection.phase = ConnectionPhase::Checking(request, self.heartbeats.request());
         self.awaiting_heartbeat.insert(connection.id);
     }
@@ -100,7 +114,7 @@ impl ServerContext {
         self.close(connection);
         connection.session = 0;
         connection.timeout_ms = 0;
-        connection.output = encode_response(connection, Bytes::from_static(&[0; PASSWORD_BYTES]));
+        connection.output.tail = encode_response(connection, Bytes::from_static(&[0; PASSWORD_BYTES]));
         self.counters.packets_sent += 1;
     }
 }

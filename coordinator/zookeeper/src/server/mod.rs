@@ -2,34 +2,44 @@
 //! and its time is an argument.
 //!
 //! It keeps ZooKeeper's order. A connection's replies follow the order of its requests. A read sees the connection's earlier
-//! writes and none of its later ones. A watch event precedes every reply that shows its change.
+//! writes and none of its later ones. A watch event precedes every reply that shows its change, and follows
+//! the replies to the writes before that change.
 
+mod answers;
 mod authentication;
 mod batches;
 mod connection;
+mod costly;
 mod handshake;
 mod heartbeats;
+mod limits;
 mod outbox;
+mod output;
 mod requests;
 #[cfg(test)]
 mod tests;
 mod words;
 
 pub(crate) use connection::{ClientPeer, ConnectionId};
-pub(crate) use outbox::SUBMISSION_BYTES;
+pub(crate) use heartbeats::UNANSWERED_MAX;
+pub(crate) use outbox::{SUBMISSION_BYTES, UNAPPLIED_SUBMISSIONS_MAX};
+pub(crate) use output::ConnectionOutput;
+pub(crate) use words::FollowerCounts;
 
 use crate::settings::ServerSettings;
 use bytes::{Bytes, BytesMut};
 use connection::{ClientConnection, ConnectionPhase};
+use costly::ReadTurns;
 use heartbeats::ServerHeartbeats;
 use holdfast_common::clock::SharedRandom;
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::wire::CLOSE_SESSION;
-use holdfast_tree::{DataTree, WatchTable};
+use holdfast_tree::{DataTree, TreeSession, WatchTable};
 use outbox::SubmissionOutbox;
 use pb::to_leader::Body;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
+use std::time::Duration;
 
 /// How long a client may take to send its connect request, or to read its last replies.
 const CLIENT_TIMEOUT_MS: u64 = 10_000;
@@ -83,10 +93,21 @@ struct RequestLatency {
     max_ms: u64,
 }
 
+impl RequestLatency {
+    fn add(&mut self, latency_ms: u64) {
+        self.requests += 1;
+        self.total_ms += latency_ms;
+        self.min_ms = Some(self.min_ms.map_or(latency_ms, |min_ms| min_ms.min(latency_ms)));
+        self.max_ms = self.max_ms.max(latency_ms);
+    }
+}
+
 pub(crate) struct ServerCore {
     connections: BTreeMap<ConnectionId, ClientConnection>,
     by_address: BTreeMap<IpAddr, u32>,
     context: ServerContext,
+    /// Asks consensus, for `mntr` at the leader.
+    followers: Box<dyn Fn() -> FollowerCounts + Send>,
 }
 
 /// All that connections share. It is apart from them, so that both can be borrowed at once.
@@ -106,6 +127,7 @@ struct ServerContext {
     awaiting_heartbeat: BTreeSet<ConnectionId>,
     /// They wait for space in the outbox, and get it in turn.
     awaiting_space: VecDeque<ConnectionId>,
+    turns: ReadTurns,
     signals: Vec<(ConnectionId, ConnectionSignal)>,
     /// Of the replies since the output limit was last checked.
     unchecked_bytes: usize,
@@ -125,9 +147,10 @@ impl ServerCore {
             tree: DataTree::default(),
             watches: WatchTable::default(),
             by_session: BTreeMap::new(),
-            heartbeats: ServerHeartbeats::default(),
+            heartbeats: ServerHeartbeats::new(),
             awaiting_heartbeat: BTreeSet::new(),
             awaiting_space: VecDeque::new(),
+            turns: ReadTurns::default(),
             signals: Vec::new(),
             unchecked_bytes: 0,
             counters: ServerStats::default(),
@@ -138,6 +161,14 @@ impl ServerCore {
             connections: BTreeMap::new(),
             by_address: BTreeMap::new(),
             context,
+            followers: Box::new(FollowerCounts::default),
+        }
+    }
+
+    pub(crate) fn with_followers(self, followers: impl Fn() -> FollowerCounts + Send + 'static) -> Self {
+        Self {
+            followers: Box::new(followers),
+            ..self
         }
     }
 
@@ -157,7 +188,7 @@ impl ServerCore {
             outstanding_requests: self
                 .connections
                 .values()
-                .map(|connection| connection.writes.len() as u64)
+                .map(|connection| connection.writes as u64)
                 .sum(),
             ..self.context.counters
         }
@@ -214,21 +245,26 @@ impl ServerCore {
                 .on_activity(connection, self.context.now_ms);
         }
         self.advance(id);
+        let request_bytes_max = self.context.tree.limits().request_bytes_max;
         self.connections.get_mut(&id).is_some_and(|connection| {
-            connection.is_paused = !connection.wants_input();
+            connection.is_paused = !connection.wants_input(request_bytes_max);
             !connection.is_paused
         })
     }
 
     /// Swaps the connection's output into the empty `buffer`. Returns false if there is none and never will be.
-    pub(crate) fn take_output(&mut self, id: ConnectionId, buffer: &mut Vec<u8>) -> bool {
+    pub(crate) fn take_output(&mut self, id: ConnectionId, buffer: &mut ConnectionOutput) -> bool {
         let Some(connection) = self.connections.get_mut(&id) else {
             return false;
         };
         std::mem::swap(&mut connection.output, buffer);
         let is_over = buffer.is_empty() && connection.is_closing();
         connection.writing_bytes = buffer.len();
-        if std::mem::take(&mut connection.must_yield) || buffer.len() >= requests::REPLY_BYTES_MAX {
+        connection.writing_payloads = buffer.payloads().cloned().collect();
+        if !buffer.is_empty() {
+            connection.sent_ms = self.context.now_ms;
+        }
+        if buffer.len() >= requests::REPLY_BYTES_MAX {
             self.advance(id);
         }
         !is_over
@@ -268,14 +304,20 @@ impl ServerCore {
         Some((connection.session, connection.timeout_ms))
     }
 
-    /// Closes a session on behalf of its client, unless it has moved to another connection. Returns whether it is tried.
-    pub(crate) fn end_session(&mut self, session: i64, connection: ConnectionId) -> bool {
-        let is_owner = self
+    /// Closes a session on behalf of its client if `is_chosen`, unless it has moved to another connection. Returns whether it is
+    /// tried.
+    pub(crate) fn end_session(
+        &mut self,
+        session: i64,
+        connection: ConnectionId,
+        is_chosen: impl FnOnce(&TreeSession) -> bool,
+    ) -> bool {
+        let is_ended = self
             .context
             .tree
             .session(session)
-            .is_some_and(|stored| stored.connection == connection);
-        if is_owner {
+            .is_some_and(|stored| stored.connection == connection && is_chosen(stored));
+        if is_ended {
             let requests = vec![Bytes::copy_from_slice(&CLOSE_SESSION.to_be_bytes())];
             let close = pb::ClientWrites {
                 session,
@@ -287,15 +329,16 @@ impl ServerCore {
                 .outbox
                 .push(connection, pb::operation::Kind::Writes(close));
         }
-        is_owner
+        is_ended
     }
 
     /// Closes the connections that have waited too long. Call it several times a second.
     pub(crate) fn on_tick(&mut self) {
         let context = &mut self.context;
+        let mut pinged = Vec::new();
         for connection in self.connections.values_mut() {
             if !connection.is_open() {
-                if context.now_ms >= connection.deadline_ms {
+                if context.now_ms >= connection.deadline_ms && !context.awaits_slow_log(connection) {
                     context.abort(connection);
                 }
             } else if context.is_unconfirmed_for_too_long(connection) {
@@ -304,9 +347,22 @@ impl ServerCore {
                     tracing::warn!(%client, "the leader has not renewed a ZooKeeper session in time; closing its connection");
                 }
                 context.close(connection);
+            } else if connection.is_blocked(context.now_ms) {
+                // Its answers may keep old trees in memory.
+                context.refuse(
+                    connection,
+                    format_args!("the client has not read its replies within its session timeout"),
+                );
+                context.abort(connection);
+            } else if connection.queue_overdue_ping(context.now_ms, context.tree.zxid()) {
+                pinged.push(connection.id);
             }
         }
-        self.enforce_output_limit();
+        context.turns.on_tick(context.now_ms);
+        for id in pinged {
+            self.advance(id);
+        }
+        self.enforce_buffer_limit();
     }
 
     /// There is a new stream to the leader, on which all that is unapplied is sent again.
@@ -325,22 +381,33 @@ impl ServerCore {
     }
 
     pub(crate) fn awaits_leader(&self) -> bool {
-        self.context.heartbeats.unanswered_since_ms().is_some()
+        self.context.heartbeats.silent_since_ms().is_some()
     }
 
-    /// How long the leader has owed an answer.
+    /// How long the leader has owed an answer and given none.
     pub(crate) fn leader_silence_ms(&self) -> u64 {
-        let sent_ms = self.context.heartbeats.unanswered_since_ms();
-        sent_ms.map_or(0, |sent_ms| self.context.now_ms - sent_ms)
+        let since_ms = self.context.heartbeats.silent_since_ms();
+        since_ms.map_or(0, |since_ms| self.context.now_ms - since_ms)
+    }
+
+    /// Whether to give up a stream on which nothing has arrived for this long. If so, the next stream gets more time.
+    pub(crate) fn has_timed_out(&mut self, silence: Duration) -> bool {
+        let context = &mut self.context;
+        let has_timed_out = silence > context.heartbeats.leader_timeout(context.now_ms);
+        if has_timed_out {
+            context.heartbeats.observe_delay(context.now_ms, silence);
+        }
+        has_timed_out
     }
 
     /// The next message for the leader.
     pub(crate) fn next_message(&mut self) -> Option<pb::ToLeader> {
         let context = &mut self.context;
         let body = if context.heartbeats.is_due(context.now_ms) {
-            Body::Heartbeat(context.heartbeats.send(context.now_ms, |id| {
+            Body::Heartbeat(context.heartbeats.send(context.now_ms, |id, heartbeat| {
                 let connection = self.connections.get_mut(&id)?;
                 connection.is_due = false;
+                connection.last_heartbeat = heartbeat;
                 Some(connection.session)
             }))
         } else {
@@ -364,13 +431,13 @@ impl ServerCore {
         if output_before == 0 && !connection.output.is_empty() {
             self.context.signals.push((id, ConnectionSignal::Writable));
         }
-        if connection.is_paused && connection.wants_input() {
+        if connection.is_paused && connection.wants_input(self.context.tree.limits().request_bytes_max) {
             connection.is_paused = false;
             self.context.signals.push((id, ConnectionSignal::Readable));
         }
         self.enforce_watch_limit();
-        if self.context.unchecked_bytes >= requests::UNSENT_CHECK_BYTES {
-            self.enforce_output_limit();
+        if self.context.unchecked_bytes >= limits::BUFFERED_CHECK_BYTES {
+            self.enforce_buffer_limit();
         }
     }
 }
@@ -390,13 +457,17 @@ impl ServerContext {
         connection.phase = ConnectionPhase::Closing;
         connection.deadline_ms = self.now_ms + CLIENT_TIMEOUT_MS;
         connection.input = BytesMut::new();
+        connection.pending.clear();
+        connection.writes = 0;
+        connection.answers.clear();
         self.signals.push((connection.id, ConnectionSignal::Writable));
     }
 
     /// Ends a connection without its output.
     fn abort(&mut self, connection: &mut ClientConnection) {
         self.close(connection);
-        connection.output = Vec::new();
+        connection.output = ConnectionOutput::default();
+        connection.writing_payloads.clear();
         connection.writing_bytes = 0;
         self.signals.push((connection.id, ConnectionSignal::Aborted));
     }

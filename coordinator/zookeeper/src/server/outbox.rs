@@ -13,6 +13,8 @@ pub(crate) const SUBMISSION_BYTES: usize = 256 << 10;
 const UNAPPLIED_BYTES_MAX: usize = 2 << 20;
 /// Covers the encoding of an operation, of a write in it, or of an identity.
 const OVERHEAD_BYTES: usize = 64;
+/// What follows from these two.
+pub(crate) const UNAPPLIED_SUBMISSIONS_MAX: usize = UNAPPLIED_BYTES_MAX / OVERHEAD_BYTES;
 
 #[derive(Default)]
 struct OwnSubmission {

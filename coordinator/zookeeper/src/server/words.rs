@@ -1,19 +1,31 @@
 //! The four-letter words, in the layout that monitoring tools parse.
 
-use super::connection::{ClientConnection, ConnectionId, ConnectionPhase, NextFrame};
+use super::connection::{ClientConnection, ConnectionId, ConnectionPhase, FIRST_FRAME_BYTES_MAX, NextFrame};
 use super::{ServerCore, ServerMode};
 use std::fmt::Display;
 
 /// Clients choose features by it: the release of ZooKeeper whose protocol is spoken, then this program.
 const VERSION: &str = concat!("3.9.0-holdfast-", env!("CARGO_PKG_VERSION"));
+/// Tools match a date after the version, in this format. The binary does not record when it was built.
+const BUILT_ON: &str = "built on 01/01/1970 00:00 GMT";
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
+
+/// The other voters, as the leader sees them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FollowerCounts {
+    pub(crate) all: usize,
+    /// Those that answer the leader.
+    pub(crate) connected: usize,
+    /// Those of them that keep up with its log.
+    pub(crate) synced: usize,
+}
 
 /// Four letters in the place of the first frame's length.
 pub(super) fn word_of(connection: &ClientConnection) -> Option<[u8; 4]> {
     if !matches!(connection.phase, ConnectionPhase::New) {
         return None;
     }
-    match connection.next_frame() {
+    match connection.next_frame(FIRST_FRAME_BYTES_MAX) {
         NextFrame::InvalidLength(letters) if letters.iter().all(u8::is_ascii_lowercase) => Some(letters),
         _ => None,
     }
@@ -42,7 +54,7 @@ impl ServerCore {
     pub(super) fn answer_word(&mut self, id: ConnectionId, letters: [u8; 4]) {
         let answer = self.word_text(&String::from_utf8_lossy(&letters));
         if let Some(connection) = self.connections.get_mut(&id) {
-            connection.output = answer.into_bytes();
+            connection.output.tail = answer.into_bytes();
             self.context.close(connection);
         }
     }
@@ -66,14 +78,18 @@ impl ServerCore {
             ("isro", Some(_)) => "rw".to_owned(),
             ("isro", None) => "null".to_owned(),
             ("conf", _) => self.configuration(),
-            ("srvr" | "stat" | "mntr" | "cons" | "wchs", None) => NOT_SERVING.to_owned(),
-            ("srvr", Some(mode)) => format!("Zookeeper version: {VERSION}\n{}", self.summary(mode)),
+            ("srvr" | "stat" | "mntr" | "cons" | "wchs" | "dump", None) => NOT_SERVING.to_owned(),
+            ("srvr", Some(mode)) => {
+                format!("Zookeeper version: {VERSION}, {BUILT_ON}\n{}", self.summary(mode))
+            }
             ("stat", Some(mode)) => format!(
-                "Zookeeper version: {VERSION}\nClients:\n{}\n{}",
+                "Zookeeper version: {VERSION}, {BUILT_ON}\nClients:\n{}\n{}",
                 self.clients(),
                 self.summary(mode)
             ),
+            ("mntr", Some(ServerMode::Leader)) => self.metrics(ServerMode::Leader) + &self.leader_metrics(),
             ("mntr", Some(mode)) => self.metrics(mode),
+            ("dump", Some(_)) => self.dump(),
             ("cons", Some(_)) => self.clients() + "\n",
             ("wchs", Some(_)) => {
                 let watches = &self.context.watches;
@@ -125,7 +141,7 @@ impl ServerCore {
         lines(
             "\t",
             &[
-                ("zk_version", &VERSION),
+                ("zk_version", &format!("{VERSION}, {BUILT_ON}")),
                 ("zk_server_state", &mode.as_str()),
                 ("zk_avg_latency", &self.average_latency_ms()),
                 ("zk_min_latency", &latency.min_ms.unwrap_or(0)),
@@ -145,6 +161,46 @@ impl ServerCore {
         )
     }
 
+    fn leader_metrics(&self) -> String {
+        let followers = (self.followers)();
+        lines(
+            "\t",
+            &[
+                ("zk_quorum_size", &(followers.all + 1)),
+                // ZooKeeper 3.6 has renamed the first to the second.
+                ("zk_followers", &followers.connected),
+                ("zk_learners", &followers.connected),
+                ("zk_synced_followers", &followers.synced),
+            ],
+        )
+    }
+
+    /// All sessions of the ensemble, and the ephemeral nodes of each.
+    fn dump(&self) -> String {
+        let tree = &self.context.tree;
+        let mut text = format!(
+            "SessionTracker dump:\nGlobal Sessions({}):\n",
+            tree.stats().sessions
+        );
+        text.extend(
+            tree.sessions()
+                .map(|(id, session)| format!("{id:#x}\t{}ms\n", session.timeout_ms)),
+        );
+        let owners = || {
+            tree.sessions()
+                .filter(|(_, session)| session.ephemeral_count() > 0)
+        };
+        text += &format!(
+            "ephemeral nodes dump:\nSessions with Ephemerals ({}):\n",
+            owners().count()
+        );
+        for (id, session) in owners() {
+            text += &format!("{id:#x}:\n");
+            text.extend(session.ephemerals().flat_map(|path| ["\t", path, "\n"]));
+        }
+        text
+    }
+
     fn configuration(&self) -> String {
         let settings = &self.context.settings;
         lines(
@@ -162,8 +218,7 @@ impl ServerCore {
 
     fn clients(&self) -> String {
         let line = |connection: &ClientConnection| {
-            let (queued, session, timeout) =
-                (connection.writes.len(), connection.session, connection.timeout_ms);
+            let (queued, session, timeout) = (connection.writes, connection.session, connection.timeout_ms);
             format!(
                 " /{}[1](queued={queued},sid={session:#x},to={timeout})\n",
                 connection.address

@@ -21,7 +21,7 @@ pub enum CoordinatorFault {
     Kill,
     /// SIGSTOP.
     Freeze,
-    /// Its relayed links are cut. Its own clients still reach it, and so does a gateway that has learnt its own address.
+    /// Its relayed links are cut. Its own clients still reach it, and so does a gateway, which learns its own address.
     CutOff,
 }
 
@@ -110,6 +110,14 @@ impl GatewayProcess {
             let address = address.with_context(|| format!("{} has no RPC address", coordinator.name()))?;
             peers.push(format!("{id}@{address}"));
         }
+        Self::start_with_peers(cluster, &peers.join(","))
+    }
+
+    /// As [`Self::start`], with this value of `high-availability.raft.peers`.
+    ///
+    /// # Errors
+    /// If it grants no session.
+    pub fn start_with_peers(cluster: &Cluster, peers: &str) -> Result<Self> {
         let mut ports = PortLocks::default();
         let port = ports.pick(FIRST_PORT, 1)?[0];
         let mut command = Command::new(binary::holdfast()?);
@@ -117,7 +125,7 @@ impl GatewayProcess {
             .args(["zookeeper", "gateway", "--port", &port.to_string(), "--dir"])
             .arg(cluster.dir())
             .arg("-D")
-            .arg(format!("high-availability.raft.peers={}", peers.join(",")));
+            .arg(format!("high-availability.raft.peers={peers}"));
         let mut process = Daemon::start(command, cluster.home().join("gateway.log"))?;
         let address = format!("127.0.0.1:{port}");
         wait::until_true("a session at the gateway", SOON, || {

@@ -1,13 +1,14 @@
 //! Servers around one log, with clients that the test drives byte by byte.
 
-use crate::server::{ClientPeer, ConnectionId, ServerCore, ServerMode};
+use crate::server::{ClientPeer, ConnectionId, ConnectionOutput, ServerCore, ServerMode};
 use crate::settings::ServerSettings;
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_common::clock::Random;
 use holdfast_common::config::Configuration;
+use holdfast_machine::AppliedBatch;
 use holdfast_proto::zookeeper as pb;
+use holdfast_tree::DataTree;
 use holdfast_tree::wire::{ClientRequest, ConnectRequest, ConnectResponse, ReplyResult, ServerFrame};
-use holdfast_tree::{BatchOutcome, DataTree};
 use pb::to_leader::Body;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(super) const TIMEOUT_MS: i32 = 6_000;
+pub(super) const TICK_MS: u64 = 50;
 
 struct CountingRandom(AtomicU64);
 
@@ -29,12 +31,16 @@ pub(super) struct ScriptedServer {
     /// Sent, and not in the log yet.
     pub(super) in_flight: VecDeque<pb::Submission>,
     /// In the log, and not applied here yet.
-    unapplied: VecDeque<(DataTree, BatchOutcome)>,
+    unapplied: VecDeque<Arc<AppliedBatch>>,
+    /// With the times at which they arrive.
+    acks: VecDeque<(u64, pb::HeartbeatAck)>,
 }
 
 pub(super) struct ScriptedEnsemble {
     pub(super) servers: Vec<ScriptedServer>,
     pub(super) tree: DataTree,
+    /// The time from a heartbeat to its answer.
+    pub(super) heartbeat_ms: u64,
     now_ms: u64,
 }
 
@@ -57,11 +63,13 @@ impl ScriptedEnsemble {
                 core,
                 in_flight: VecDeque::new(),
                 unapplied: VecDeque::new(),
+                acks: VecDeque::new(),
             }
         };
         Self {
             servers: (0..servers).map(server).collect(),
             tree: DataTree::default(),
+            heartbeat_ms: 0,
             now_ms: 0,
         }
     }
@@ -74,10 +82,16 @@ impl ScriptedEnsemble {
         }
     }
 
-    /// The server sends what it has. The leader answers a heartbeat at once.
+    /// The server sends what it has. It gets the answers to its heartbeats that are due.
     pub(super) fn send(&mut self, server: usize) {
         let server = &mut self.servers[server];
-        while let Some(message) = server.core.next_message() {
+        loop {
+            while let Some((_, ack)) = server.acks.pop_front_if(|(at_ms, _)| *at_ms <= self.now_ms) {
+                server.core.on_heartbeat_ack(&ack);
+            }
+            let Some(message) = server.core.next_message() else {
+                return;
+            };
             match message.body.unwrap() {
                 Body::Submission(submission) => server.in_flight.push_back(submission),
                 Body::Heartbeat(mut heartbeat) => {
@@ -90,7 +104,7 @@ impl ScriptedEnsemble {
                         expired: heartbeat.sessions,
                         members: Vec::new(),
                     };
-                    server.core.on_heartbeat_ack(ack);
+                    server.acks.push_back((self.now_ms + self.heartbeat_ms, ack));
                 }
                 Body::Hello(_) => unreachable!("the uplink sends it"),
             }
@@ -98,11 +112,31 @@ impl ScriptedEnsemble {
     }
 
     pub(super) fn commit(&mut self, submissions: Vec<pb::Submission>) {
-        let outcome = self
-            .tree
-            .apply(&pb::Batch { submissions }.encode_to_vec().into(), self.now_ms);
+        let batch = pb::Batch { submissions }.encode_to_vec().into();
+        let outcome = self.tree.apply(&batch, self.now_ms);
+        let applied = Arc::new(AppliedBatch {
+            tree: self.tree.clone(),
+            now_ms: self.now_ms,
+            batch,
+            outcome,
+        });
         for server in &mut self.servers {
-            server.unapplied.push_back((self.tree.clone(), outcome.clone()));
+            server.unapplied.push_back(Arc::clone(&applied));
+        }
+    }
+
+    /// Puts all that a server has sent into one entry.
+    pub(super) fn commit_sent(&mut self, server: usize) {
+        self.send(server);
+        let submissions = self.servers[server].in_flight.drain(..).collect();
+        self.commit(submissions);
+    }
+
+    /// Time passes, and heartbeats are answered. Nothing is committed or applied.
+    pub(super) fn pass_time_with_heartbeats(&mut self, ms: u64) {
+        for _ in 0..ms / TICK_MS {
+            self.pass_time(TICK_MS);
+            (0..self.servers.len()).for_each(|server| self.send(server));
         }
     }
 
@@ -110,8 +144,7 @@ impl ScriptedEnsemble {
     pub(super) fn apply_next(&mut self, server: usize) -> bool {
         let server = &mut self.servers[server];
         let next = server.unapplied.pop_front();
-        next.map(|(tree, outcome)| server.core.on_batch(tree, &outcome))
-            .is_some()
+        next.map(|applied| server.core.on_batch(&applied)).is_some()
     }
 
     /// Runs until nothing is under way.
@@ -150,6 +183,18 @@ impl ScriptedEnsemble {
 
     /// Opens a session, or resumes that of `earlier`.
     pub(super) fn connect(&mut self, server: usize, earlier: Option<&ScriptedClient>) -> ScriptedClient {
+        let mut client = self.begin_connect(server, earlier);
+        self.run();
+        assert!(self.read(&mut client).is_empty() && client.handshake.is_some());
+        client
+    }
+
+    /// Only sends the connect request.
+    pub(super) fn begin_connect(
+        &mut self,
+        server: usize,
+        earlier: Option<&ScriptedClient>,
+    ) -> ScriptedClient {
         let earlier = earlier.and_then(|client| client.handshake.as_ref());
         let request = ConnectRequest {
             last_zxid_seen: 0,
@@ -158,12 +203,10 @@ impl ScriptedEnsemble {
             password: earlier.map_or(Bytes::new(), |earlier| earlier.password.clone()),
             read_only: Some(false),
         };
-        let mut client = self.accept(server).unwrap();
+        let client = self.accept(server).unwrap();
         let mut frame = Vec::new();
         request.encode(&mut frame);
         self.write(&client, &frame);
-        self.run();
-        assert!(self.read(&mut client).is_empty() && client.handshake.is_some());
         client
     }
 
@@ -186,14 +229,14 @@ impl ScriptedEnsemble {
     pub(super) fn read(&mut self, client: &mut ScriptedClient) -> Vec<ServerFrame> {
         let mut frames = Vec::new();
         loop {
-            let mut buffer = Vec::new();
-            client.is_closed = !self.servers[client.server]
-                .core
-                .take_output(client.id, &mut buffer);
+            let core = &mut self.servers[client.server].core;
+            core.serve_round();
+            let mut buffer = ConnectionOutput::default();
+            client.is_closed = !core.take_output(client.id, &mut buffer);
             if buffer.is_empty() {
                 return frames;
             }
-            let mut bytes = Bytes::from(buffer);
+            let mut bytes = Bytes::from(buffer.slices().concat());
             while !bytes.is_empty() {
                 let length = bytes.get_u32() as usize;
                 let frame = bytes.split_to(length);

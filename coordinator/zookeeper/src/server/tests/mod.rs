@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod harness;
+mod load;
+mod slow;
 
-use super::ServerMode;
+use super::{ConnectionOutput, FollowerCounts, ServerMode};
 use harness::{ScriptedEnsemble, TIMEOUT_MS};
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::wire::{
@@ -51,7 +53,10 @@ enum ScriptStep {
     Write,
     Read,
     Send,
-    Commit,
+    /// So many submissions of both servers go into one entry.
+    Commit(usize),
+    /// The leases end, so that replies wait.
+    Pause,
     Apply,
     /// The stream breaks. Of what was on it, so many submissions reach the log later.
     LeaderChange(usize),
@@ -63,7 +68,8 @@ fn steps() -> impl Strategy<Value = Vec<(usize, ScriptStep)>> {
         3 => Just(ScriptStep::Write),
         2 => Just(ScriptStep::Read),
         3 => Just(ScriptStep::Send),
-        2 => Just(ScriptStep::Commit),
+        2 => (1..5_usize).prop_map(ScriptStep::Commit),
+        1 => Just(ScriptStep::Pause),
         3 => Just(ScriptStep::Apply),
         1 => (0..3_usize).prop_map(ScriptStep::LeaderChange),
         1 => Just(ScriptStep::CommitLate),
@@ -96,9 +102,17 @@ proptest! {
                     expected[at].push(version + i32::from(is_write));
                 }
                 ScriptStep::Send => ensemble.send(at),
-                ScriptStep::Commit => {
-                    let next = ensemble.servers[at].in_flight.pop_front();
-                    ensemble.commit(Vec::from_iter(next));
+                ScriptStep::Commit(count) => {
+                    let next = (0..count).filter_map(|turn| ensemble.servers[(at + turn) % 2].in_flight.pop_front()).collect();
+                    ensemble.commit(next);
+                }
+                ScriptStep::Pause => {
+                    // With trees that are up to date, and sessions that are renewed.
+                    for server in 0..2 {
+                        while ensemble.apply_next(server) {}
+                        ensemble.pass_time_with_heartbeats(300);
+                    }
+                    ensemble.pass_time(LEASE_MS);
                 }
                 ScriptStep::Apply => drop(ensemble.apply_next(at)),
                 ScriptStep::LeaderChange(survivors) => {
@@ -115,7 +129,7 @@ proptest! {
                 match frame {
                     ServerFrame::Event(_) => events += 1,
                     ServerFrame::Reply { result: Ok(Reply::Stat(stat)), .. } => {
-                        prop_assert!(events >= stat.version, "a reply precedes its event");
+                        prop_assert_eq!(events, stat.version, "an event is out of its place");
                         versions.push(stat.version);
                     }
                     other => prop_assert!(false, "{other:?}"),
@@ -177,9 +191,7 @@ fn a_sync_waits_until_the_server_has_caught_up() {
     let mut ensemble = ScriptedEnsemble::new(2, &[]);
     let (mut writer, mut reader) = (ensemble.connect(0, None), ensemble.connect(1, None));
     ensemble.request(&mut writer, &create("/a", 0));
-    ensemble.send(0);
-    let submissions = ensemble.servers[0].in_flight.drain(..).collect();
-    ensemble.commit(submissions);
+    ensemble.commit_sent(0);
     ensemble.request(&mut reader, &ClientRequest::Sync { path: "/".into() });
     ensemble.request(&mut reader, &exists("/a", false));
     ensemble.send(1);
@@ -208,7 +220,7 @@ fn a_session_that_has_moved_is_not_ended_for_its_old_connection() {
     ensemble.call(&mut old, &create("/lock", EPHEMERAL)).unwrap();
     let session = old.handshake.as_ref().unwrap().session;
     // The close is on its way when the session moves.
-    assert!(ensemble.servers[0].core.end_session(session, old.id));
+    assert!(ensemble.servers[0].core.end_session(session, old.id, |_| true));
     ensemble.send(0);
     let delayed: Vec<_> = ensemble.servers[0].in_flight.drain(..).collect();
     let mut new = ensemble.connect(1, Some(&old));
@@ -216,7 +228,8 @@ fn a_session_that_has_moved_is_not_ended_for_its_old_connection() {
     ensemble.call(&mut new, &exists("/lock", false)).unwrap();
     assert!(ensemble.read(&mut old).is_empty() && old.is_closed);
 
-    assert!(ensemble.servers[1].core.end_session(session, new.id));
+    assert!(!ensemble.servers[1].core.end_session(session, new.id, |_| false));
+    assert!(ensemble.servers[1].core.end_session(session, new.id, |_| true));
     ensemble.run();
     assert_eq!(ensemble.tree.stats().ephemerals, 0);
     assert_eq!(ensemble.connect(0, Some(&new)).handshake.unwrap().timeout_ms, 0);
@@ -308,16 +321,127 @@ fn a_replaced_tree_closes_the_connections_but_not_their_sessions() {
     assert_eq!(resumed.handshake, client.handshake);
 }
 
+fn answer(ensemble: &mut ScriptedEnsemble, word: &str) -> String {
+    let client = ensemble.accept(0).unwrap();
+    ensemble.write(&client, word.as_bytes());
+    let mut text = ConnectionOutput::default();
+    ensemble.servers[0].core.take_output(client.id, &mut text);
+    String::from_utf8(text.tail).unwrap()
+}
+
+#[test]
+fn words_have_what_tools_read() {
+    let mut ensemble = ScriptedEnsemble::new(1, &[("zookeeper.four-letter-words", "*")]);
+    let mut client = ensemble.connect(0, None);
+    ensemble.call(&mut client, &create("/lock", EPHEMERAL)).unwrap();
+    let session = client.handshake.unwrap().session;
+    let dump = answer(&mut ensemble, "dump");
+    assert!(
+        dump.ends_with(&format!(
+            "Sessions with Ephemerals (1):\n{session:#x}:\n\t/lock\n"
+        )),
+        "{dump}"
+    );
+    assert!(
+        answer(&mut ensemble, "srvr")
+            .lines()
+            .next()
+            .unwrap()
+            .contains(", built on ")
+    );
+    assert!(!answer(&mut ensemble, "mntr").contains("zk_followers"));
+    ensemble.servers[0].core.followers = Box::new(|| FollowerCounts {
+        all: 4,
+        connected: 3,
+        synced: 2,
+    });
+    ensemble.servers[0].core.on_attached(ServerMode::Leader);
+    let metrics = answer(&mut ensemble, "mntr");
+    for line in [
+        "zk_quorum_size\t5\n",
+        "zk_followers\t3\n",
+        "zk_synced_followers\t2\n",
+    ] {
+        assert!(metrics.contains(line), "{metrics}");
+    }
+}
+
+/// Each frame as a word: the path of an event, the version in a reply, or else the reply's error or `ok`.
+fn outline(frames: &[ServerFrame]) -> String {
+    let word = |frame: &ServerFrame| match frame {
+        ServerFrame::Event(event) => event.path.to_string(),
+        ServerFrame::Reply { result, .. } => match result {
+            Ok(Reply::Stat(stat)) => stat.version.to_string(),
+            Ok(_) => "ok".to_owned(),
+            Err(error) => format!("{error:?}"),
+        },
+    };
+    frames.iter().map(word).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_pipeline_takes_one_entry_and_each_read_and_watch_has_its_place_in_it() {
+    let mut ensemble = ScriptedEnsemble::new(2, &[]);
+    let (mut client, mut other) = (ensemble.connect(0, None), ensemble.connect(1, None));
+    let sync = ClientRequest::Sync { path: "/".into() };
+    for request in [
+        exists("/a", false),
+        create("/a", 0),
+        exists("/a", true),
+        set("/", 1),
+        sync,
+    ] {
+        ensemble.request(&mut client, &request);
+    }
+    ensemble.send(0);
+    for request in [
+        exists("/b", false),
+        set("/a", 1),
+        exists("/a", false),
+        set("/a", 1),
+    ] {
+        ensemble.request(&mut client, &request);
+    }
+    ensemble.request(&mut other, &create("/b", 0));
+    ensemble.send(1);
+    // The answer to the heartbeat of the `sync` has come; the other client's write lies between the two submissions.
+    ensemble.send(0);
+    let mut submissions: Vec<_> = ensemble.servers[0].in_flight.drain(..).collect();
+    assert_eq!(submissions.len(), 2);
+    submissions.insert(1, ensemble.servers[1].in_flight.pop_front().unwrap());
+    ensemble.commit(submissions);
+    ensemble.apply_next(0);
+    assert_eq!(
+        outline(&ensemble.read(&mut client)),
+        "NoNode ok 0 1 ok 0 /a 1 1 2"
+    );
+}
+
+#[test]
+fn a_write_behind_a_sync_stands_in_for_its_heartbeat() {
+    let mut ensemble = ScriptedEnsemble::new(2, &[]);
+    let (mut client, mut other) = (ensemble.connect(0, None), ensemble.connect(1, None));
+    ensemble.request(&mut other, &set("/", 1));
+    ensemble.commit_sent(1);
+    ensemble.heartbeat_ms = 1_000;
+    let close = ClientRequest::Write(WriteRequest::CloseSession);
+    for request in [
+        ClientRequest::Sync { path: "/".into() },
+        exists("/", false),
+        set("/", 1),
+        close,
+    ] {
+        ensemble.request(&mut client, &request);
+    }
+    ensemble.run();
+    ensemble.run();
+    assert_eq!(outline(&ensemble.read(&mut client)), "ok 1 2 ok");
+    assert!(client.is_closed);
+}
+
 #[test]
 fn words_follow_the_whitelist_and_the_leader() {
     let mut ensemble = ScriptedEnsemble::new(1, &[("zookeeper.four-letter-words", "ruok, isro")]);
-    let answer = |ensemble: &mut ScriptedEnsemble, word: &str| {
-        let client = ensemble.accept(0).unwrap();
-        ensemble.write(&client, word.as_bytes());
-        let mut text = Vec::new();
-        ensemble.servers[0].core.take_output(client.id, &mut text);
-        String::from_utf8(text).unwrap()
-    };
     assert!(answer(&mut ensemble, "srvr").contains("not currently serving"));
     ensemble.run();
     assert_eq!(answer(&mut ensemble, "isro\n"), "rw");
@@ -326,42 +450,6 @@ fn words_follow_the_whitelist_and_the_leader() {
     ensemble.servers[0].core.on_detached();
     assert_eq!(answer(&mut ensemble, "ruok"), "imok");
     assert!(answer(&mut ensemble, "srvr").contains("not currently serving"));
-}
-
-#[test]
-fn requests_that_walk_the_tree_are_answered_one_at_a_time() {
-    let mut ensemble = ScriptedEnsemble::new(1, &[]);
-    let mut client = ensemble.connect(0, None);
-    let answered = |ensemble: &ScriptedEnsemble| ensemble.servers[0].core.stats().packets_sent;
-    let before = answered(&ensemble);
-    for _ in 0..5 {
-        let count = ReadRequest::GetAllChildrenNumber { path: "/".into() };
-        ensemble.request(&mut client, &ClientRequest::Read(count));
-    }
-    assert_eq!(answered(&ensemble), before + 1);
-    assert_eq!(ensemble.read(&mut client).len(), 5);
-}
-
-#[test]
-fn unread_replies_are_bounded_for_all_connections_together() {
-    let mut ensemble = ScriptedEnsemble::new(1, &[]);
-    let mut reading = ensemble.connect(0, None);
-    ensemble.call(&mut reading, &set("/", 1_000_000)).unwrap();
-    let get = ReadRequest::GetData {
-        path: "/".into(),
-        watch: false,
-    };
-    let large = ClientRequest::Read(ReadRequest::MultiRead(vec![get; 16]));
-    let fitting = super::requests::UNSENT_BYTES_MAX / 16_000_000;
-    for _ in 0..fitting + 2 {
-        let mut deaf = ensemble.connect(0, None);
-        ensemble.request(&mut deaf, &large);
-        // Its task takes the reply, and cannot write it.
-        ensemble.servers[0].core.take_output(deaf.id, &mut Vec::new());
-    }
-    ensemble.servers[0].core.on_tick();
-    assert_eq!(ensemble.servers[0].core.stats().refused_connections, 2);
-    ensemble.call(&mut reading, &exists("/", false)).unwrap();
 }
 
 #[test]
