@@ -82,7 +82,10 @@ pub(super) fn sources(file: Option<&Path>, flags: &[String]) -> Result<ParsedFil
     errors.extend(unknown);
     for flag in flags {
         match from_flag(flag) {
-            Ok(entry) => entries.push(entry),
+            Ok(mut entry) => {
+                zoo_cfg::rename_max_buffer(&mut entry);
+                entries.push(entry);
+            }
             Err(error) => errors.push(error),
         }
     }

@@ -136,7 +136,7 @@ fn zookeeper_ops_three_coordinators_start_from_zoo_cfg_without_storage() -> Resu
     ensure!(granted == Duration::from_secs(20), "{granted:?} is not 20 ticks");
     let log = std::fs::read_to_string(home.join("1.log"))?;
     ensure!(
-        log.contains("have no effect in Holdfast: initLimit") && !log.contains("ERROR"),
+        log.contains("initLimit has no effect: none is needed") && !log.contains("ERROR"),
         "{log}"
     );
 

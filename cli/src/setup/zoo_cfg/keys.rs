@@ -1,5 +1,6 @@
 //! The keys of a `zoo.cfg` that stand alone: those that Holdfast has under another name, and those that it refuses.
 
+use holdfast_common::config::load::Entry;
 use holdfast_common::config::{OptionInfo, options};
 
 /// Keys whose value Holdfast takes as it is.
@@ -58,6 +59,26 @@ pub(super) fn renamed(key: &str) -> Option<&'static str> {
         .map(|(_, info)| info.key)
 }
 
+/// ZooKeeper's limit of a request. It is a property of the JVM, and so it is accepted as a flag too.
+pub(super) const MAX_BUFFER: &str = "jute.maxbuffer";
+
+/// Gives [`MAX_BUFFER`] Holdfast's name. Returns its bytes if it is that key, and a number as Java reads it.
+pub(in crate::setup) fn rename_max_buffer(entry: &mut Entry) -> Option<u64> {
+    if entry.key != MAX_BUFFER {
+        return None;
+    }
+    options::ZOOKEEPER_REQUEST_BYTES_MAX
+        .info
+        .key
+        .clone_into(&mut entry.key);
+    let bytes = match entry.value.to_ascii_lowercase().strip_prefix("0x") {
+        Some(digits) => u64::from_str_radix(digits, 16).ok()?,
+        None => entry.value.parse().ok()?,
+    };
+    entry.value = bytes.to_string();
+    Some(bytes)
+}
+
 /// Whether a key asks for protection between the servers, which `security.ssl.internal.*` gives.
 pub(super) fn protects_quorum(key: &str) -> bool {
     key == "sslQuorum" || key.starts_with("quorum.auth.") && key.ends_with("Sasl")
@@ -107,14 +128,16 @@ pub(super) fn refusal(key: &str, value: &str) -> Option<&'static str> {
     })
 }
 
-/// For a setting without effect whose absence clients will notice: how they will.
+/// For a setting without effect that an operator relies on: what happens instead.
 pub(super) fn consequence(key: &str, value: &str) -> Option<&'static str> {
     Some(match key {
         "skipACL" if value == "yes" => "ACLs are always checked, so clients may get NoAuth",
         "superUser" | "X509AuthenticationProvider.superUser" => {
             "ACLs restrict this user; only the digest user of 'zookeeper.super-user.secret' passes all of them"
         }
-        "jute.maxbuffer" => "a request of more than 1,048,575 bytes closes its connection",
+        "initLimit" | "syncLimit" => {
+            "none is needed, because the timeouts follow the measured sync and round-trip times"
+        }
         _ => return None,
     })
 }

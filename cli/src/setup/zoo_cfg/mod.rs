@@ -8,6 +8,8 @@ mod keys;
 mod properties;
 mod servers;
 
+pub(super) use keys::rename_max_buffer;
+
 use super::config;
 use crate::args::ProcessArgs;
 use crate::error::CliError;
@@ -17,6 +19,7 @@ use holdfast_common::config::file::{ParsedFile, decode};
 use holdfast_common::config::load::{Entry, LoadError, Loaded, Origin, Problem, assemble, in_order};
 use holdfast_common::config::peers::format_peers;
 use holdfast_common::config::{ConfigOption, Configuration, options};
+use holdfast_common::limits::ZOOKEEPER_REQUEST_BYTES_MAX;
 use servers::{ClientAddress, EnsembleServer, SERVER_FORM, parse_port};
 use std::path::{Path, PathBuf};
 
@@ -98,6 +101,7 @@ impl ZooCfg {
         self.client_ports(&own, &servers);
         self.ensemble(&own, servers)?;
         self.session_timeouts();
+        self.max_buffer();
         self.tls();
         self.enforced_authentication();
         // As in ZooKeeper, a file without a list allows only this word.
@@ -350,6 +354,21 @@ impl ZooCfg {
             let millis = millis.unwrap_or(ticks * tick_ms.unwrap_or(DEFAULT_TICK_MS));
             self.set(option, format!("{millis} ms"), entry.as_ref().or(tick.as_ref()));
         }
+    }
+
+    /// Files often have far more than their clients need, so a larger value does not stop the start.
+    fn max_buffer(&mut self) {
+        let Some(mut entry) = self.take(keys::MAX_BUFFER) else {
+            return;
+        };
+        let limit = ZOOKEEPER_REQUEST_BYTES_MAX as u64;
+        if let Some(bytes) = rename_max_buffer(&mut entry).filter(|bytes| *bytes > limit) {
+            entry.value = limit.to_string();
+            self.warnings.push(format!(
+                "jute.maxbuffer is lowered from {bytes} to {limit} bytes: a larger request closes its connection"
+            ));
+        }
+        self.settings.entries.push(entry);
     }
 
     fn tls(&mut self) {

@@ -77,10 +77,14 @@ fn a_usual_file_gives_a_whole_coordinator() {
     ];
     let warnings = dir.expect(&text.replace('\n', "\r\n"), &[], &expected);
     assert!(
-        warnings.ends_with("Holdfast: initLimit, syncLimit, autopurge.purgeInterval"),
+        warnings.ends_with("Holdfast: autopurge.purgeInterval"),
         "{warnings}"
     );
-    assert_eq!(warnings.lines().count(), 1);
+    assert!(
+        warnings.contains("syncLimit has no effect: none is needed"),
+        "{warnings}"
+    );
+    assert_eq!(warnings.lines().count(), 3);
 }
 
 #[test]
@@ -258,13 +262,31 @@ fn data_of_zookeeper_gets_a_warning_that_names_the_import() {
 
 #[test]
 fn a_key_whose_absence_clients_notice_has_its_own_warning() {
-    let text = "clientPort=2181\nsecureClientPort=0\nskipACL=yes\njute.maxbuffer=10485760\ninitLimit=5";
+    let text = "clientPort=2181\nsecureClientPort=0\nskipACL=yes\njute.maxbuffer=104857600\ninitLimit=5";
     let warnings = DataDir::new().expect(text, &[], &[("zookeeper.secure-port", "")]);
     for start in [
         "skipACL has no effect: ACLs",
-        "jute.maxbuffer has no effect: a request",
+        "jute.maxbuffer is lowered from 104857600 to 16777216 bytes",
     ] {
         assert!(warnings.lines().any(|line| line.starts_with(start)), "{warnings}");
+    }
+}
+
+#[test]
+fn jute_maxbuffer_sets_the_size_of_a_request() {
+    for (line, flags, bytes) in [
+        ("jute.maxbuffer=8388608", &[][..], 8 << 20),
+        ("jute.maxbuffer=0x9fffff", &[], 0x9f_ffff),
+        ("jute.maxbuffer=50000000", &[], 16 << 20),
+        ("jute.maxbuffer=8388608", &["jute.maxbuffer=0x400000"], 4 << 20),
+    ] {
+        let (config, _) = DataDir::new()
+            .load(&format!("clientPort=2181\n{line}"), flags)
+            .unwrap();
+        let size = config
+            .get_optional(&options::ZOOKEEPER_REQUEST_BYTES_MAX)
+            .unwrap();
+        assert_eq!(size.map(|size| size.0), Some(bytes), "{line} {flags:?}");
     }
 }
 

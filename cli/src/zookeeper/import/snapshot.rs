@@ -29,12 +29,13 @@ pub enum SourceTreeError {
     NoRoot(String),
     /// Only a source with a raised `jute.maxbuffer` has such a node.
     #[error(
-        "{0} has {1} bytes of data, and Holdfast's limit is {FRAME_BYTES_MAX}; import the other subtrees with --path"
+        "{0} has {1} bytes of data, and Holdfast's limit is {2}; raise 'zookeeper.max-request-size', or import the other \
+         subtrees with --path"
     )]
-    NodeTooLarge(String, usize),
+    NodeTooLarge(String, usize, u64),
     /// It cannot fit, even into an empty tree.
-    #[error("the tree exceeds Holdfast's limit of {0} {1}; import a subtree with --path")]
-    TreeTooLarge(u64, &'static str),
+    #[error("the tree exceeds Holdfast's limit of {0} {1}; raise '{2}', or import a subtree with --path")]
+    TreeTooLarge(u64, &'static str, &'static str),
 }
 
 /// A copy of a subtree.
@@ -81,6 +82,7 @@ struct SourceWalk<'a> {
     session: &'a mut SourceSession,
     tree: SourceTree,
     queue: VecDeque<ListedNode>,
+    node_bytes_max: u64,
 }
 
 /// Reads the subtree at `root`, as long as it is within the limits of `target`.
@@ -99,6 +101,7 @@ pub async fn read(
         session,
         tree: SourceTree::default(),
         queue: ancestors.chain([root]).map(listed).collect(),
+        node_bytes_max: target.request_bytes_max.unwrap_or(FRAME_BYTES_MAX as u64),
     };
     walk.sync().await?;
     while !walk.queue.is_empty() {
@@ -113,10 +116,18 @@ pub async fn read(
             described = rest;
         }
         if walk.tree.nodes.len() as u64 > target.znodes_max {
-            return Err(SourceTreeError::TreeTooLarge(target.znodes_max, "znodes"));
+            return Err(SourceTreeError::TreeTooLarge(
+                target.znodes_max,
+                "znodes",
+                "zookeeper.max-nodes",
+            ));
         }
         if walk.tree.data_bytes > target.bytes_max {
-            return Err(SourceTreeError::TreeTooLarge(target.bytes_max, "bytes"));
+            return Err(SourceTreeError::TreeTooLarge(
+                target.bytes_max,
+                "bytes",
+                "zookeeper.max-data-size",
+            ));
         }
     }
     if walk.tree.unreadable.is_empty() {
@@ -267,8 +278,12 @@ impl SourceWalk<'_> {
         children_stat: &Stat,
     ) -> Result<(), SourceTreeError> {
         let data_bytes = data.map_or(0, <[u8]>::len);
-        if data_bytes > FRAME_BYTES_MAX {
-            return Err(SourceTreeError::NodeTooLarge(node.listed.path, data_bytes));
+        if data_bytes as u64 > self.node_bytes_max {
+            return Err(SourceTreeError::NodeTooLarge(
+                node.listed.path,
+                data_bytes,
+                self.node_bytes_max,
+            ));
         }
         self.tree.data_bytes += data_bytes as u64;
         self.tree.first_stats.push(node.stat);

@@ -21,12 +21,13 @@ pub fn zookeeper(tree: &DataTree, server: Option<ZooKeeperServerInfo>) -> ZooKee
     ZooKeeperInfo {
         in_use: server.is_some() || tree.position() > 0,
         znodes: stats.nodes,
-        znodes_max: limits::NODES_MAX as u64,
+        znodes_max: tree.limits().nodes_max,
         ephemerals: stats.ephemerals,
         bytes: stats.bytes,
-        bytes_max: limits::TREE_BYTES_MAX,
+        bytes_max: tree.limits().bytes_max,
         sessions: stats.sessions,
         sessions_max: limits::SESSIONS_MAX as u64,
+        request_bytes_max: Some(tree.limits().request_bytes_max as u64),
         servers: server.into_iter().collect(),
     }
 }

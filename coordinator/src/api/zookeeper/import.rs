@@ -19,7 +19,9 @@ use prost::Message;
 /// The route, without `/v1`.
 pub(crate) const IMPORT_PATH: &str = "/zookeeper/import";
 /// The largest node in base64, with its ACL.
-pub(crate) const IMPORT_BODY_BYTES_MAX: usize = 2 << 20;
+pub(crate) const IMPORT_BODY_BYTES_MAX: usize = 24 << 20;
+/// What a log entry may have beyond the largest request of a client.
+const ENTRY_MARGIN_BYTES: usize = 256 << 10;
 /// Clients' batches that may be applied between the comparison and the import's own.
 const FEED_BATCHES_MAX: usize = 1024;
 const ROOT: &str = "/";
@@ -74,6 +76,16 @@ async fn write(api: &Api, records: Vec<pb::NodeRecord>, zxid: i64) -> Result<(),
         .map(|record| record.path.clone())
         .unwrap_or_default();
     let batch = batch_of(records, zxid);
+    let tree_limits = api.deps.handle.state().zookeeper.limits();
+    if batch.len() > tree_limits.request_bytes_max + ENTRY_MARGIN_BYTES {
+        let message = format!(
+            "failed to import the nodes from {first_path} on: they have {} bytes, and a request's limit is {} \
+             (zookeeper.max-request-size)",
+            batch.len(),
+            tree_limits.request_bytes_max
+        );
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
+    }
     let (_, mut feed) = api.deps.handle.subscribe_tree(FEED_BATCHES_MAX);
     let command = Command::ZooKeeper {
         epoch: None,
@@ -98,9 +110,10 @@ async fn write(api: &Api, records: Vec<pb::NodeRecord>, zxid: i64) -> Result<(),
         Some(ErrorCode::QuotaExceeded) => (
             StatusCode::TOO_MANY_REQUESTS,
             format!(
-                "the tree would exceed {} znodes or {} bytes, or an ACL {} entries or {} bytes",
-                limits::NODES_MAX,
-                limits::TREE_BYTES_MAX,
+                "the tree would exceed {} znodes (zookeeper.max-nodes) or {} bytes (zookeeper.max-data-size), or an ACL {} \
+                 entries or {} bytes",
+                tree_limits.nodes_max,
+                tree_limits.bytes_max,
                 limits::ACL_ENTRIES_MAX,
                 limits::ACL_BYTES_MAX
             ),
