@@ -5,7 +5,7 @@ import {count, moment, sentence, span} from './format.js';
 import {card, empty, notice} from './parts.js';
 import {get} from './rest.js';
 
-const LANES = {'leader-change': 'Leader', 'worker-lost': 'Workers', restart: 'Restarts', update: 'Updates', rescale: 'Rescales'};
+const LANES = {'leader-change': 'Leader', 'worker-lost': 'Workers', 'worker-blocked': 'Blocks', restart: 'Restarts', update: 'Updates', rescale: 'Rescales'};
 const PAGE_EVENTS = 20;
 
 const CHANGE_MEANINGS = {
@@ -68,9 +68,9 @@ function eventItem(event, linksJobs) {
     h('div.story',
       h('h3', sentence(event.title),
         linksJobs && event.jid && [' · ', h('a', {href: `#/jobs/${event.jid}/timeline`}, event['job-name'] || event.jid)],
-        h('span.total', event.kind === 'worker-lost' && h('span.remark', 'detected after '), event.open ? 'in progress' : span(event.duration))),
+        !event.kind.endsWith('blocked') && h('span.total', event.kind === 'worker-lost' && h('span.remark', 'detected after '), event.open ? 'in progress' : span(event.duration))),
       h('p.cause', sentence(event.cause)),
-      event.kind !== 'worker-lost' && phases(event)),
+      !event.kind.startsWith('worker-') && phases(event)),
     costs(event));
 }
 

@@ -136,6 +136,8 @@ async fn follow_epoch(api: &Api, election: &Election) {
                 tidy_at = Instant::now() + TIDY_PAUSE;
             }
         }
+        let blocks = super::view::blocklist::blocks(moment.cluster_snapshot());
+        builder.observe_blocks(moment.now_ms, &moment.state, blocks);
         let may_write = moment.state.feature_level >= holdfast_common::features::TIMELINE;
         drop(moment);
         if !builder.unwritten().eq(api.unwritten.borrow().iter()) {

@@ -3,17 +3,19 @@
 //! `step` is a function of (core, time, log's state, input) that returns effects. It does no IO and reads no clock, so
 //! every rule of the leader is tested without any.
 
+use super::blocklist::{Blocklist, BlocklistSettings, BlocklistStep};
+use super::delay::MeasuredDelay;
 use super::input::{Effect, FromWorker, LeaderInput, LogLevel, Now, Registration, SessionId};
 use super::invariants::assert_effects;
 use super::registry::{LostWorker, RegistryChange, WorkerEntry, WorkerRegistry};
-use super::supervisor::{Ctx, JobSupervisor, Slots, Tickets};
+use super::supervisor::{Ctx, JobSupervisor, Purpose, Slots, Tickets};
 use crate::live::{LiveView, LiveWorker};
 use holdfast_common::markers::WORKER_LOST;
 use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
 use holdfast_machine::state::State;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{CacheCheckpoint, HeartbeatReply, Refused, Released, TaskReport};
+use holdfast_proto::control::{CacheCheckpoint, HeartbeatReply, Refused, Released, TaskReport, WorkerHealth};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Every so many heartbeats a worker's attempts are compared with the log.
@@ -34,16 +36,26 @@ pub struct CoreConfig {
     pub heartbeat_interval_ms: u64,
     /// `heartbeat.timeout`.
     pub heartbeat_timeout_ms: u64,
+    /// How long the claim of the epoch took: a read and a write of the log.
+    pub claim_ms: u64,
+    /// `cluster.resource-blocklist.*`.
+    pub blocklist: BlocklistSettings,
 }
 
 /// The leader's mind.
 pub struct LeaderCore {
     pub(super) config: CoreConfig,
     pub(super) registry: WorkerRegistry,
+    blocklist: Blocklist,
     jobs: BTreeMap<JobId, JobSupervisor>,
     done: BTreeSet<JobId>,
     slots: Slots,
     pub(super) tickets: Tickets,
+    /// By ticket, when the open proposals were made.
+    proposed_ms: BTreeMap<u64, u64>,
+    log_write: MeasuredDelay,
+    /// The longest heartbeat timeout of any worker at the last tick.
+    longest_timeout_ms: u64,
     deposed: bool,
 }
 
@@ -57,11 +69,18 @@ impl LeaderCore {
     /// A new leader: it expects the workers that the log knows, and redials them at once to learn who is gone.
     #[must_use]
     pub fn new(config: CoreConfig, now: Now, state: &State) -> (Self, Vec<Effect>) {
-        let mut registry = WorkerRegistry::new(config.heartbeat_interval_ms, config.heartbeat_timeout_ms);
+        let mut registry = WorkerRegistry::new(config.heartbeat_interval_ms, config.heartbeat_timeout_ms)
+            .after_claim(config.claim_ms);
         registry.wake(now.mono_ms);
+        let mut log_write = MeasuredDelay::default();
+        log_write.observe(now.mono_ms, config.claim_ms);
         let mut core = Self {
+            blocklist: Blocklist::new(config.blocklist),
+            longest_timeout_ms: config.heartbeat_timeout_ms,
             config,
             registry,
+            proposed_ms: BTreeMap::new(),
+            log_write,
             jobs: BTreeMap::new(),
             done: BTreeSet::new(),
             slots: Slots::default(),
@@ -140,12 +159,18 @@ impl LeaderCore {
             LeaderInput::Applied => self.reconcile_all(now, state, &mut out),
             LeaderInput::Tick => {
                 let changes = self.registry.tick(now.mono_ms);
+                self.longest_timeout_ms = self.registry.longest_timeout_ms(now.mono_ms);
                 self.carry_out(now, state, changes, &mut out);
                 self.remove_unknown(state, &mut out);
                 self.reconcile_all(now, state, &mut out);
             }
         }
         self.release_leaving(now, state, &mut out);
+        for effect in &out {
+            if let Effect::Propose { ticket, .. } = effect {
+                self.proposed_ms.insert(*ticket, now.mono_ms);
+            }
+        }
         assert_effects(state, &out);
         out
     }
@@ -181,7 +206,8 @@ impl LeaderCore {
             .jobs
             .iter()
             .filter_map(|(id, s)| s.next_deadline(state.jobs.get(id)?, now));
-        jobs.chain(self.registry.next_deadline()).min()
+        let others = [self.registry.next_deadline(), self.blocklist.next_deadline()];
+        jobs.chain(others.into_iter().flatten()).min()
     }
 
     /// When to step again with [`LeaderInput::Tick`]. A deadline that was due in the last tick and had no effect is checked again
@@ -224,7 +250,7 @@ impl LeaderCore {
         LiveView {
             epoch: Some(self.config.epoch),
             workers,
-            blocks: state.blocks.clone(),
+            blocks: self.blocklist.blocks(),
             jobs,
         }
     }
@@ -299,6 +325,7 @@ impl LeaderCore {
                 memory_used_bytes,
                 cpu_time_ms,
                 memory,
+                health,
             } => {
                 self.registry.reported_copies(worker, local_states);
                 let mut concerned = self.registry.jobs_of(worker);
@@ -310,16 +337,17 @@ impl LeaderCore {
                 if sequence.is_multiple_of(STALE_LOOK)
                     && let Some(entry) = self.registry.get(worker).cloned()
                 {
-                    self.ensure_registered(state, &entry, out);
+                    // A slow log would get the same entry once more each time.
+                    if !self.tickets.any_open(&Purpose::Worker) {
+                        self.ensure_registered(state, &entry, out);
+                    }
                     self.cancel_stale(state, &entry, session, out);
                     self.remove_copies(state, &entry, session, out);
                 }
+                let reply = self.heartbeat_reply(now, worker, sequence, health.map(|health| *health));
                 out.push(Effect::Send {
                     session,
-                    body: Box::new(Body::HeartbeatReply(HeartbeatReply {
-                        sequence,
-                        ..HeartbeatReply::default()
-                    })),
+                    body: Box::new(Body::HeartbeatReply(reply)),
                 });
                 // The other jobs are reconciled at the next tick, at most one interval away. With many workers and jobs,
                 // reconciling all at each heartbeat would leave no time for the next heartbeat.
@@ -378,6 +406,26 @@ impl LeaderCore {
         self.with_job(now, state, job, out, |s, ctx| s.on_message(ctx, worker, message));
     }
 
+    fn heartbeat_reply(
+        &mut self,
+        now: Now,
+        worker: Incarnation,
+        sequence: u64,
+        health: Option<WorkerHealth>,
+    ) -> HeartbeatReply {
+        let probe = health.and_then(|health| {
+            self.registry.delayed(worker, now.mono_ms, health.round_trip_ms);
+            self.blocklist
+                .heartbeat(now.mono_ms, self.registry.get(worker)?, health)
+        });
+        HeartbeatReply {
+            sequence,
+            timeout_ms: self.longest_timeout_ms,
+            log_write_ms: self.log_write.peak_ms(now.mono_ms),
+            probe,
+        }
+    }
+
     /// Has a worker remove the copies of checkpoints that no job will restore there.
     fn remove_copies(&self, state: &State, entry: &WorkerEntry, session: SessionId, out: &mut Vec<Effect>) {
         for (id, local) in &entry.local_states {
@@ -420,16 +468,24 @@ impl LeaderCore {
             self.deposed = true;
             return;
         }
+        if let Some(proposed_ms) = self.proposed_ms.remove(&ticket) {
+            self.log_write
+                .observe(now.mono_ms, now.mono_ms.saturating_sub(proposed_ms));
+        }
         match self.tickets.take(ticket) {
             Some((Some(job), purpose)) => {
                 self.with_job(now, state, job, out, |s, ctx| s.answered(ctx, purpose, response));
             }
-            Some((None, _)) => {
+            Some((None, purpose)) => {
                 if let Response::Rejected(rejection) = response {
+                    let what = match purpose {
+                        Purpose::Blocklist => "block",
+                        _ => "registration",
+                    };
                     self.log_message(
                         out,
                         LogLevel::Warn,
-                        format!("the log rejected a worker's registration: {rejection}"),
+                        format!("the log rejected a worker's {what}: {rejection}"),
                     );
                 }
                 // The worker may have gone meanwhile.
@@ -446,6 +502,7 @@ impl LeaderCore {
                 now,
                 state,
                 registry: &mut self.registry,
+                blocklist: &mut self.blocklist,
                 slots: &self.slots,
                 out,
                 tickets: &mut self.tickets,
@@ -476,6 +533,7 @@ impl LeaderCore {
             now,
             state,
             registry: &mut self.registry,
+            blocklist: &mut self.blocklist,
             slots: &self.slots,
             out,
             tickets: &mut self.tickets,
@@ -498,6 +556,14 @@ impl LeaderCore {
     }
 
     fn reconcile_all(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
+        self.blocklist.reconcile(&mut BlocklistStep {
+            now,
+            state,
+            registry: &self.registry,
+            tickets: &mut self.tickets,
+            epoch: self.config.epoch,
+            out,
+        });
         self.done.retain(|id| state.jobs.contains_key(id));
         for (id, job) in &state.jobs {
             if !self.done.contains(id) {
@@ -535,6 +601,7 @@ impl LeaderCore {
             now,
             state,
             registry: &mut self.registry,
+            blocklist: &mut self.blocklist,
             slots: &self.slots,
             out,
             tickets: &mut self.tickets,
@@ -547,6 +614,7 @@ impl LeaderCore {
         if gone || self.jobs.get(&id).is_some_and(JobSupervisor::is_done) {
             self.jobs.remove(&id);
             self.slots.forget(id);
+            self.blocklist.forget_deployments(id);
             if !gone {
                 self.done.insert(id);
             }

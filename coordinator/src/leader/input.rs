@@ -9,7 +9,7 @@ use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::recovery::JobRecord;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{LocalState, MemoryReport, TaskReport, TaskStatus};
+use holdfast_proto::control::{LocalState, MemoryReport, TaskReport, TaskStatus, WorkerHealth};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SinkCommittables};
 use holdfast_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,6 +158,8 @@ pub struct Registration {
     pub reports: Vec<ReportedAttempt>,
     /// The copies of checkpoints on its disk.
     pub local_states: LocalStates,
+    /// The jobs whose sources are paused there.
+    pub paused_jobs: BTreeSet<JobId>,
 }
 
 /// What a worker runs of an attempt.
@@ -194,6 +196,8 @@ pub enum FromWorker {
         cpu_time_ms: u64,
         /// Its memory limit and available memory, if known.
         memory: Option<MemoryReport>,
+        /// Its delays, suspicions and probes; `None` from an older version.
+        health: Option<Box<WorkerHealth>>,
     },
     /// Its share of the attempt could run.
     Deployed {
@@ -214,6 +218,8 @@ pub enum FromWorker {
         damaged: bool,
         /// It is of a version that plans the script differently.
         plan_mismatch: bool,
+        /// The worker that it could not connect to.
+        unreachable_peer: Option<Incarnation>,
     },
     /// A task has changed its state.
     TaskState {

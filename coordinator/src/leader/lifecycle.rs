@@ -78,6 +78,7 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
             return;
         }
         let term = leadership.borrow().term;
+        let elected = Instant::now();
         let claimed = tokio::select! {
             () = stop.cancelled() => return,
             () = lost(deps.log.watch_leadership(), term) => None,
@@ -89,7 +90,16 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
         };
         tracing::info!(node = %deps.node, %epoch, term, "{LEADERSHIP_CLAIMED}");
         let began = Instant::now();
-        let ended = serve(&deps, (epoch, term), cluster, &manifests, stop.clone()).await;
+        let config = CoreConfig {
+            node: deps.node,
+            epoch,
+            cluster,
+            heartbeat_interval_ms: millis(deps.heartbeat_interval),
+            heartbeat_timeout_ms: millis(deps.heartbeat_timeout),
+            claim_ms: millis(began - elected),
+            blocklist: deps.blocklist,
+        };
+        let ended = serve(&deps, config, term, &manifests, stop.clone()).await;
         tracing::info!(node = %deps.node, %epoch, reason = ?ended, "this coordinator is no longer the leader");
         if ended == StopReason::Stopped {
             return;
@@ -108,11 +118,12 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
 
 async fn serve(
     deps: &LeaderDeps,
-    (epoch, term): (LeaderEpoch, u64),
-    cluster: ClusterId,
+    config: CoreConfig,
+    term: u64,
     manifests: &Arc<ManifestCache>,
     stop: CancellationToken,
 ) -> StopReason {
+    let cluster = config.cluster;
     let clock: SharedClock = Arc::new(LogClock::new(Arc::clone(&deps.clock), deps.log.state().now_ms));
     let io = LeaderIo {
         log: Arc::clone(&deps.log),
@@ -123,13 +134,6 @@ async fn serve(
         cluster,
         manifests: Arc::clone(manifests),
         cleanup_permits: Arc::default(),
-    };
-    let config = CoreConfig {
-        node: deps.node,
-        epoch,
-        cluster,
-        heartbeat_interval_ms: millis(deps.heartbeat_interval),
-        heartbeat_timeout_ms: millis(deps.heartbeat_timeout),
     };
     let (events, inbox) = mpsc::channel(LEADER_QUEUE_MAX);
     let services = Services::new(config, io, Arc::clone(&deps.random), inbox, deps.live.clone());

@@ -16,6 +16,7 @@ pub mod collect;
 pub mod commit;
 pub mod core;
 mod crash;
+pub mod delay;
 pub mod error;
 pub mod independent;
 pub mod input;

@@ -2,9 +2,13 @@
 //! heartbeats, closed streams, refused connections and time. It holds no durable state: the core also proposes registrations
 //! and removals to the log.
 //!
+//! `heartbeat.timeout` is the least silence after which a worker is lost. The timeout grows with the delays of its heartbeats and
+//! of the leader's own steps. A silence that has reached the timeout was a failure and not a delay, so it does not count.
+//!
 //! A lost worker that was replaced under its name and returns after a leader change evicts its replacement, because only the
 //! former leader knew which incarnation was older.
 
+use super::delay::MeasuredDelay;
 use super::input::{LocalStates, Registration, ReportedAttempt, SessionId};
 use crate::live::WorkerHardware;
 use crate::warnings;
@@ -24,9 +28,8 @@ const JUST_STARTED_MS: u64 = 10_000;
 /// A worker that missed this many heartbeats, or was silent for half of the timeout, gets no new slots, though it is not
 /// lost yet.
 const MISSED_HEARTBEATS: u64 = 4;
-/// The leader checks its workers at least once per heartbeat interval. After this many intervals without a check, it was
-/// stalled.
-const STALL_INTERVALS: u64 = 4;
+/// Shorter heartbeat intervals count as this, because timers and ticks are not more exact.
+const INTERVAL_MS_MIN: u64 = 50;
 /// How long a new leader waits for a worker whose address refuses connections. The worker may still register, because a
 /// firewall may block coordinators from workers' data ports. After a full cluster restart it may also just be starting, and
 /// the job is better spread over all workers than placed on the first.
@@ -76,6 +79,10 @@ pub struct WorkerEntry {
     pub reports: BTreeMap<JobId, ReportedAttempt>,
     /// The copies of checkpoints on its disk.
     pub local_states: LocalStates,
+    /// The jobs whose sources were paused there when it registered.
+    pub paused_jobs: BTreeSet<JobId>,
+    /// How late its messages have been, or how long its round trips.
+    pub delay: MeasuredDelay,
 }
 
 /// What follows from an event.
@@ -132,6 +139,10 @@ pub struct WorkerRegistry {
     ticked_ms: u64,
     interval_ms: u64,
     timeout_ms: u64,
+    /// How late this leader's steps have been.
+    own_delay: MeasuredDelay,
+    /// How long this leader's claim took. It is the only measure of the network before workers have registered.
+    claim_ms: u64,
 }
 
 impl WorkerRegistry {
@@ -145,16 +156,76 @@ impl WorkerRegistry {
         }
     }
 
-    /// Called in every step. If this process was stalled (stopped, suspended or starved), it could not have received
-    /// heartbeats, so all deadlines are extended by that time.
+    /// For a leader whose claim took so long.
+    #[must_use]
+    pub fn after_claim(self, claim_ms: u64) -> Self {
+        Self { claim_ms, ..self }
+    }
+
+    /// Called in every step, which is due at least once per heartbeat interval. While this process was stalled (stopped,
+    /// suspended or starved) it could not receive heartbeats, so all deadlines are extended by that time.
     pub fn wake(&mut self, now_ms: u64) {
-        let gap_ms = now_ms.saturating_sub(self.last_step_ms);
-        if self.last_step_ms > 0 && gap_ms > STALL_INTERVALS * self.interval_ms.max(50) {
-            for entry in self.workers.values_mut() {
-                entry.last_contact_ms = entry.last_contact_ms.saturating_add(gap_ms).min(now_ms);
-            }
+        let gap_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_step_ms, now_ms));
+        let late_ms = gap_ms.saturating_sub(self.interval_ms.max(INTERVAL_MS_MIN));
+        if late_ms == 0 || self.workers.is_empty() {
+            return;
         }
-        self.last_step_ms = now_ms;
+        for entry in self.workers.values_mut() {
+            entry.last_contact_ms = entry.last_contact_ms.saturating_add(late_ms).min(now_ms);
+        }
+        for until_ms in self.refusing.values_mut() {
+            *until_ms = until_ms.saturating_add(late_ms);
+        }
+        if late_ms < self.own_delay.timeout_ms(now_ms, self.timeout_ms) {
+            self.own_delay.observe(now_ms, late_ms);
+        }
+    }
+
+    /// Records by how much a worker's message was late, or how long a round trip of it took.
+    pub fn delayed(&mut self, incarnation: Incarnation, now_ms: u64, delay_ms: u64) {
+        let timeout_ms = self.get(incarnation).map(|entry| self.timeout_of(entry, now_ms));
+        if let Some(entry) = self.workers.get_mut(&incarnation)
+            && Some(delay_ms) < timeout_ms
+        {
+            entry.delay.observe(now_ms, delay_ms);
+        }
+    }
+
+    fn timeout_of(&self, entry: &WorkerEntry, now_ms: u64) -> u64 {
+        entry
+            .delay
+            .timeout_ms(now_ms, self.own_delay.timeout_ms(now_ms, self.timeout_ms))
+    }
+
+    /// The longest heartbeat timeout that any worker has now.
+    #[must_use]
+    pub fn longest_timeout_ms(&self, now_ms: u64) -> u64 {
+        self.iter()
+            .map(|entry| self.timeout_of(entry, now_ms))
+            .fold(self.timeout_ms, u64::max)
+    }
+
+    /// The longest recent delay of any worker.
+    #[must_use]
+    pub fn longest_delay_ms(&self, now_ms: u64) -> u64 {
+        self.iter()
+            .map(|entry| entry.delay.peak_ms(now_ms))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// The time within which a worker's next heartbeat is expected to arrive and be answered.
+    #[must_use]
+    pub fn reply_ms(&self, incarnation: Incarnation, now_ms: u64) -> u64 {
+        let delay_ms = self
+            .get(incarnation)
+            .map_or(0, |entry| entry.delay.peak_ms(now_ms));
+        2 * (self.interval_ms.max(INTERVAL_MS_MIN) + delay_ms.max(self.own_delay.peak_ms(now_ms)))
+    }
+
+    /// See [`RETURN_WAIT_MS`]. A registration takes about twice as many round trips as the claim did.
+    fn return_wait_ms(&self) -> u64 {
+        RETURN_WAIT_MS.max(2 * self.claim_ms)
     }
 
     /// A worker that the log knows when the leader begins.
@@ -175,6 +246,8 @@ impl WorkerRegistry {
             last_contact_wall_ms: 0,
             reports: BTreeMap::new(),
             local_states: LocalStates::new(),
+            paused_jobs: BTreeSet::new(),
+            delay: MeasuredDelay::default(),
         };
         self.workers.insert(entry.incarnation, entry);
         vec![
@@ -244,6 +317,11 @@ impl WorkerRegistry {
             },
             leaving: hello.leaving,
             local_states: hello.local_states,
+            paused_jobs: hello.paused_jobs,
+            delay: self
+                .get(hello.incarnation)
+                .map(|entry| entry.delay)
+                .unwrap_or_default(),
             link: WorkerConnection::Attached(hello.session),
             last_contact_ms: now_ms,
             last_contact_wall_ms: wall_ms,
@@ -272,8 +350,9 @@ impl WorkerRegistry {
     ) -> Option<Incarnation> {
         let incarnation = *self.sessions.get(&session)?;
         let entry = self.workers.get_mut(&incarnation)?;
-        entry.last_contact_ms = now_ms;
+        let gap_ms = now_ms.saturating_sub(std::mem::replace(&mut entry.last_contact_ms, now_ms));
         entry.last_contact_wall_ms = wall_ms;
+        self.delayed(incarnation, now_ms, gap_ms.saturating_sub(self.interval_ms));
         Some(incarnation)
     }
 
@@ -373,7 +452,7 @@ impl WorkerRegistry {
     pub fn redialed(&mut self, incarnation: Incarnation, refused: bool) -> Vec<RegistryChange> {
         match self.workers.get(&incarnation).map(|entry| entry.link) {
             Some(WorkerConnection::Expected) if refused => {
-                let until_ms = self.last_step_ms.saturating_add(RETURN_WAIT_MS);
+                let until_ms = self.last_step_ms.saturating_add(self.return_wait_ms());
                 self.refusing.entry(incarnation).or_insert(until_ms);
                 Vec::new()
             }
@@ -419,11 +498,13 @@ impl WorkerRegistry {
     }
 
     /// The timeout of a silent worker. An expected worker may still have a stream to the former leader, which is partitioned
-    /// or frozen. It searches for a new leader only after its own timeout, and then needs time to find it.
-    fn silence_timeout_ms(&self, link: WorkerConnection) -> u64 {
-        match link {
-            WorkerConnection::Expected => self.timeout_ms.saturating_add(self.timeout_ms / 2),
-            WorkerConnection::Attached(_) | WorkerConnection::Suspected => self.timeout_ms,
+    /// or frozen. It searches for a new leader only after `heartbeat.timeout`, and then needs time to find it.
+    fn silence_timeout_ms(&self, entry: &WorkerEntry) -> u64 {
+        // As of the last contact, so that it does not shrink during the silence.
+        let timeout_ms = self.timeout_of(entry, entry.last_contact_ms);
+        match entry.link {
+            WorkerConnection::Expected => timeout_ms.saturating_add((timeout_ms / 2).max(2 * self.claim_ms)),
+            WorkerConnection::Attached(_) | WorkerConnection::Suspected => timeout_ms,
         }
     }
 
@@ -451,9 +532,9 @@ impl WorkerRegistry {
     }
 
     fn lost_at(&self, entry: &WorkerEntry, replaced: &BTreeSet<Incarnation>) -> u64 {
-        let mut silence_timeout_ms = self.silence_timeout_ms(entry.link);
+        let mut silence_timeout_ms = self.silence_timeout_ms(entry);
         if replaced.contains(&entry.incarnation) {
-            silence_timeout_ms = silence_timeout_ms.min(RETURN_WAIT_MS);
+            silence_timeout_ms = silence_timeout_ms.min(self.return_wait_ms());
         }
         let silent_ms = entry.last_contact_ms.saturating_add(silence_timeout_ms);
         let refusing_ms = self.refusing.get(&entry.incarnation).copied();
@@ -464,14 +545,14 @@ impl WorkerRegistry {
     pub fn tick(&mut self, now_ms: u64) -> Vec<RegistryChange> {
         self.ticked_ms = now_ms;
         let replaced = self.replaced();
-        let silent: Vec<(Incarnation, WorkerConnection)> = self
+        let silent: Vec<(Incarnation, WorkerConnection, u64)> = self
             .workers
             .values()
             .filter(|e| now_ms >= self.lost_at(e, &replaced))
-            .map(|e| (e.incarnation, e.link))
+            .map(|e| (e.incarnation, e.link, self.silence_timeout_ms(e)))
             .collect();
         let mut changes = Vec::new();
-        for (incarnation, link) in silent {
+        for (incarnation, link, timeout_ms) in silent {
             let reason = match link {
                 WorkerConnection::Expected if self.refusing.contains_key(&incarnation) => {
                     "it was down when the new leader was elected: its address refuses connections".to_owned()
@@ -481,12 +562,11 @@ impl WorkerRegistry {
                      have replaced it"
                         .to_owned()
                 }
-                WorkerConnection::Expected => format!(
-                    "it did not register with the new leader within {} ms",
-                    self.silence_timeout_ms(link)
-                ),
-                WorkerConnection::Attached(_) => format!("{HEARTBEAT_TIMED_OUT} {} ms", self.timeout_ms),
-                WorkerConnection::Suspected => format!("{RECONNECT_TIMED_OUT} {} ms", self.timeout_ms),
+                WorkerConnection::Expected => {
+                    format!("it did not register with the new leader within {timeout_ms} ms")
+                }
+                WorkerConnection::Attached(_) => format!("{HEARTBEAT_TIMED_OUT} {timeout_ms} ms"),
+                WorkerConnection::Suspected => format!("{RECONNECT_TIMED_OUT} {timeout_ms} ms"),
             };
             changes.extend(self.lose(incarnation, &reason));
             if let WorkerConnection::Attached(session) = link {
@@ -580,7 +660,11 @@ impl WorkerRegistry {
     /// Whether it is attached and its last heartbeat is recent enough for it to get work.
     #[must_use]
     pub fn is_fit(&self, entry: &WorkerEntry, now_ms: u64) -> bool {
-        let bearable_ms = (MISSED_HEARTBEATS * self.interval_ms.max(50)).min(self.timeout_ms.div_ceil(2));
+        let usual_ms = MISSED_HEARTBEATS * self.interval_ms.max(INTERVAL_MS_MIN);
+        let delayed_ms = self.interval_ms + 2 * entry.delay.peak_ms(entry.last_contact_ms);
+        let bearable_ms = usual_ms
+            .max(delayed_ms)
+            .min(self.timeout_of(entry, entry.last_contact_ms).div_ceil(2));
         matches!(entry.link, WorkerConnection::Attached(_))
             && now_ms.saturating_sub(entry.last_contact_ms) < bearable_ms
     }

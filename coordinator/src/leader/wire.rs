@@ -58,6 +58,11 @@ pub fn hello(session: SessionId, register: Register) -> Result<Registration, Wor
         age_ms: register.age_ms,
         leaving: register.leaving,
         local_states: local_states(register.local_states)?,
+        paused_jobs: register
+            .paused_jobs
+            .iter()
+            .map(|id| job(id))
+            .collect::<Result<_, _>>()?,
         reports: reports(register.attempts)?,
     })
 }
@@ -77,6 +82,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
             memory_used_bytes: m.memory_used_bytes,
             cpu_time_ms: m.cpu_time_ms,
             memory: m.memory,
+            health: m.health.map(Box::new),
         },
         Body::Deployed(m) => FromWorker::Deployed {
             job: job(&m.job_id)?,
@@ -88,6 +94,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
             plan_mismatch: m.plan_mismatch || is_first_release_plan_mismatch(&m.reason),
             reason: m.reason,
             damaged: m.checkpoint_damaged,
+            unreachable_peer: Incarnation::from_bytes(&m.unreachable_peer).ok(),
         },
         Body::TaskState(m) => FromWorker::TaskState {
             job: job(&m.job_id)?,

@@ -10,12 +10,15 @@ use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::TIMELINE_EVENTS_MAX;
 use holdfast_common::{Incarnation, JobId};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
+use holdfast_machine::blocklist::WorkerBlock;
 use holdfast_machine::state::{Attempt, Job, State};
 use holdfast_proto::command::{Failover, FailoverKind};
 use std::collections::BTreeMap;
 
 /// Lost workers that a restart may still be blamed on.
 const LOSSES_MAX: usize = 1024;
+/// The leader measures a block's time on another clock than the one that stamps events.
+const EXPIRY_SLACK_MS: u64 = 50;
 
 /// Where a job's rows come in and go out: vertices with their parallelism.
 #[derive(Debug, Clone, Default)]
@@ -66,6 +69,8 @@ pub struct TimelineBuilder {
     change: LeaderChange,
     workers: BTreeMap<Incarnation, String>,
     losses: BTreeMap<Incarnation, WorkerLoss>,
+    /// By resource id.
+    blocks: BTreeMap<String, WorkerBlock>,
     /// Of each job the newest attempt that was seen to run.
     ran: BTreeMap<JobId, Attempt>,
     restarts: BTreeMap<JobId, Restart>,
@@ -83,6 +88,7 @@ impl TimelineBuilder {
             change: LeaderChange::new(election, state),
             workers: names(state),
             losses: BTreeMap::new(),
+            blocks: BTreeMap::new(),
             ran: BTreeMap::new(),
             restarts: BTreeMap::new(),
             unwritten: BTreeMap::new(),
@@ -135,6 +141,45 @@ impl TimelineBuilder {
             if self.change.event != before {
                 self.note(self.change.event.clone());
             }
+        }
+    }
+
+    /// Adds an event for each block that has begun or ended. `blocks` are those in force.
+    pub fn observe_blocks(
+        &mut self,
+        now_ms: UnixMillis,
+        state: &State,
+        blocks: &BTreeMap<String, WorkerBlock>,
+    ) {
+        if self.blocks == *blocks {
+            return;
+        }
+        let before = std::mem::replace(&mut self.blocks, blocks.clone());
+        for block in blocks
+            .values()
+            .filter(|block| before.get(&block.resource_id) != Some(*block))
+        {
+            let event = block_event(FailoverKind::WorkerBlocked, block, block.since_ms, &block.cause);
+            // An earlier leader may have recorded it.
+            if !state.timeline.contains_key(&event.id) {
+                self.note(event);
+            }
+        }
+        for block in before
+            .values()
+            .filter(|block| !blocks.contains_key(&block.resource_id))
+        {
+            let worker = state.workers.get(&block.resource_id);
+            let cause = if now_ms.saturating_add(EXPIRY_SLACK_MS) >= block.until_ms {
+                "its block expired"
+            } else if block.incarnation.is_some()
+                && worker.is_none_or(|worker| !block.covers(worker.incarnation))
+            {
+                "its process is gone"
+            } else {
+                "an operator lifted its block"
+            };
+            self.note(block_event(FailoverKind::WorkerUnblocked, block, now_ms, cause));
         }
     }
 
@@ -253,6 +298,24 @@ impl TimelineBuilder {
         if before.as_ref() != Some(&event) {
             self.note(event);
         }
+    }
+}
+
+fn block_event(kind: FailoverKind, block: &WorkerBlock, at_ms: UnixMillis, cause: &str) -> TimelineEvent {
+    // An id has the limit of a whole name.
+    let name: String = block.resource_id.chars().take(200).collect();
+    let record = Failover {
+        kind: kind.into(),
+        cause: brief(cause),
+        began_ms: at_ms,
+        worker: Some(block.resource_id.clone()),
+        closed: true,
+        ..Failover::default()
+    };
+    TimelineEvent {
+        id: format!("block-{name}-{}-{}", block.since_ms, record.kind),
+        job: None,
+        record,
     }
 }
 

@@ -359,6 +359,33 @@ fn a_silent_worker_was_lost_at_its_last_message() {
 }
 
 #[test]
+fn a_block_and_its_end_are_events_with_their_causes() {
+    use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
+    let mut play = Play::running();
+    let block = WorkerBlock {
+        resource_id: "worker-1".to_owned(),
+        incarnation: None,
+        kind: BlockKind::Manual,
+        cause: "maintenance".to_owned(),
+        since_ms: 2100,
+        until_ms: 9000,
+    };
+    let blocks = [(block.resource_id.clone(), block)].into();
+    let builder = play.builder.as_mut().unwrap();
+    builder.observe_blocks(2110, &play.state, &blocks);
+    builder.observe_blocks(9010, &play.state, &Default::default());
+    let events = builder.unwritten().map(|event| &event.record);
+    let events: Vec<_> = events
+        .map(|record| (record.kind(), record.began_ms, &*record.cause))
+        .collect();
+    let expected = [
+        (FailoverKind::WorkerBlocked, 2100, "maintenance"),
+        (FailoverKind::WorkerUnblocked, 9010, "its block expired"),
+    ];
+    assert_eq!(events, expected);
+}
+
+#[test]
 fn a_graceful_shutdown_is_named_as_the_cause() {
     let mut play = Play::running();
     let leaving = Leaving {

@@ -22,7 +22,7 @@ pub struct TimelineInfo {
 pub struct TimelineEventInfo {
     /// A stable id.
     pub id: String,
-    /// `leader-change`, `worker-lost`, `restart`, `update` or `rescale`.
+    /// `leader-change`, `worker-lost`, `worker-blocked`, `worker-unblocked`, `restart`, `update` or `rescale`.
     pub kind: String,
     /// What happened, for display.
     pub title: String,
@@ -40,7 +40,7 @@ pub struct TimelineEventInfo {
     pub leader: Option<u64>,
     /// The one before.
     pub former_leader: Option<u64>,
-    /// The worker that was lost.
+    /// The worker that was lost, blocked or unblocked.
     pub worker: Option<String>,
     /// The job that restarted.
     pub jid: Option<String>,

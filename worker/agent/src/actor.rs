@@ -12,6 +12,7 @@ use super::reported_warnings::ReportedWarnings;
 use super::run::WorkerError;
 use super::shutdown::{GracefulShutdown, overdue};
 use super::source_pause::SourcePauses;
+use super::suspicions::Suspicions;
 use super::uploads::Uploads;
 use crate::snapshots::follow::CheckpointFollowers;
 use crate::snapshots::local::LocalCopies;
@@ -21,9 +22,9 @@ use holdfast_common::markers::SHUTDOWN_TIMED_OUT;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_plan_cache::PlanCache;
-use holdfast_proto::control::Leaving;
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
+use holdfast_proto::control::{Leaving, ProbeReport};
 use holdfast_storage::SnapshotStore;
 use holdfast_worker::engine::{EngineEvent, EngineEvents, TaskEngine};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,21 +68,35 @@ pub(super) enum BackgroundResult {
     Takeover(Option<LeaderEpoch>),
 }
 
+type LeaderSearch = Pin<Box<dyn Future<Output = DiscoveryResult> + Send>>;
+
 /// The connection to the leader.
 enum LeaderConnection {
-    Discovering(Pin<Box<dyn Future<Output = DiscoveryResult> + Send>>),
+    Discovering(LeaderSearch),
     Attached(Box<AttachedLeader>),
 }
 
 struct AttachedLeader {
     session: LeaderStream,
     last_message: Instant,
+    /// For how long this process has not run since then.
+    stalled: Duration,
     sequence: u64,
     /// Bytes of this process's log up to which this leader has it.
     log_end: u64,
     interval: Duration,
+    /// `heartbeat.timeout`, which measured delays may lengthen.
     timeout: Duration,
     next_heartbeat: Instant,
+    /// The heartbeat whose round trip is being measured, and when it was sent.
+    timed: Option<(u64, Instant)>,
+    /// The longest since the last heartbeat.
+    round_trip: Duration,
+    /// While this leader is silent, but may only be slow: the search for one that has replaced it.
+    successor: Option<LeaderSearch>,
+    /// The last round that this leader has asked for, and its probes.
+    probe_round: u64,
+    probes: JoinSet<ProbeReport>,
 }
 
 /// The fields of the registration that change while the agent runs.
@@ -142,6 +157,9 @@ pub struct Agent {
     graceful_shutdown: Option<GracefulShutdown>,
     /// What this leader knows of the tasks' warnings.
     reported: ReportedWarnings,
+    pub(super) suspicions: Arc<Suspicions>,
+    /// How long writes to the Raft log have lately taken, as the last leader said.
+    log_write: Duration,
 }
 
 impl Agent {
@@ -180,6 +198,8 @@ impl Agent {
             started: Instant::now(),
             graceful_shutdown: None,
             reported: ReportedWarnings::default(),
+            suspicions: Suspicions::start(),
+            log_write: Duration::ZERO,
         };
         agent.discover();
         agent
@@ -265,7 +285,11 @@ impl Agent {
         }
         if self.graceful_shutdown.is_none() {
             tracing::info!("worker received a shutdown signal; waiting for its jobs to move");
-            self.graceful_shutdown = Some(GracefulShutdown::new(self.config.stop_timeout, has_leader));
+            self.graceful_shutdown = Some(GracefulShutdown::new(
+                self.config.stop_timeout,
+                self.log_write,
+                has_leader,
+            ));
             self.registration
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -1,6 +1,7 @@
 //! The asynchronous phase of a checkpoint: runs the sinks' prepare jobs, uploads the state, and acknowledges or declines.
 
 use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
+use crate::suspicions::Suspicions;
 use holdfast_common::ClusterId;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::COMMITTABLES_TASK_BYTES_MAX;
@@ -44,6 +45,7 @@ pub async fn make_durable(
     cluster: ClusterId,
     captured: PendingSnapshot,
     over: CancellationToken,
+    suspicions: Arc<Suspicions>,
 ) -> Body {
     let begun = Instant::now();
     let origin = captured.origin;
@@ -90,7 +92,10 @@ pub async fn make_durable(
         );
         return declined(origin, text, false);
     }
-    let uploaded = writer.write(&store, cluster, origin, captured.state, &over).await;
+    let upload = writer.write(&store, cluster, origin, captured.state, &over);
+    let uploaded = suspicions
+        .watch_storage(upload, |result| matches!(result, Err(UploadError::Storage(_))))
+        .await;
     let acknowledged = uploaded.and_then(|written| {
         inject::point(points::WORKER_UPLOAD_AFTER).map_err(UploadError::Injected)?;
         Ok(written)

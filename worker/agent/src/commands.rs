@@ -50,7 +50,11 @@ impl Agent {
     /// Carries out a command. `Some` if this worker is not wanted any more.
     pub(super) fn execute(&mut self, body: Body) -> Option<String> {
         let outcome = match body {
-            Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) => Ok(()),
+            Body::Welcome(_) | Body::NotLeader(_) => Ok(()),
+            Body::HeartbeatReply(reply) => {
+                self.heartbeat_answered(reply);
+                Ok(())
+            }
             // It has ended the loop.
             Body::Released(_) => Ok(()),
             Body::Members(m) => {
@@ -199,6 +203,7 @@ impl Agent {
             store: self.store.clone(),
             copies: self.followers.copies(),
             config: Arc::clone(&self.config),
+            suspicions: self.suspicions.clone(),
             old,
             command,
         };

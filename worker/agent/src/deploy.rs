@@ -4,6 +4,7 @@ use super::actor::AgentConfig;
 use super::plans::{self, ReplanError};
 use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
+use crate::suspicions::Suspicions;
 use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, bugs, points};
@@ -60,6 +61,8 @@ pub struct DeployWork {
     pub copies: Arc<LocalCopies>,
     /// This worker.
     pub config: Arc<AgentConfig>,
+    /// Learns of a restore that fails or is slow.
+    pub suspicions: Arc<Suspicions>,
     /// The attempt that runs here and is replaced.
     pub old: Option<AttemptId>,
     /// The leader's command.
@@ -120,16 +123,11 @@ async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Resul
         .transpose();
     let mapping = mapping.map_err(|error| DeployError::InvalidMapping(error.into()))?;
     let restore = match &restore {
-        Some(restore) => Some(
-            fetch(
-                &objects,
-                restore,
-                &graph,
-                mapping,
-                &vertices_here(&graph, &my_slots),
-            )
-            .await?,
-        ),
+        Some(restore) => {
+            let vertices = vertices_here(&graph, &my_slots);
+            let fetching = fetch(&objects, restore, &graph, mapping, &vertices);
+            Some(work.suspicions.watch_storage(fetching, Result::is_err).await?)
+        }
         None => None,
     };
     let settings = settings(&work.config, command)?;
@@ -204,7 +202,12 @@ pub fn reply(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) ->
             reason: error.to_string(),
             checkpoint_damaged: matches!(&error, DeployError::Restore(error) if error.is_damaged()),
             plan_mismatch: matches!(&error, DeployError::Plan(error) if error.is_version_mismatch()),
-            unreachable_peer: Default::default(),
+            unreachable_peer: match &error {
+                DeployError::Engine(EngineError::Connect(error)) => error.unreachable_peer(),
+                _ => None,
+            }
+            .map(|peer| peer.to_bytes().to_vec().into())
+            .unwrap_or_default(),
         }),
     }
 }

@@ -71,19 +71,20 @@ enum DiscoveryUpdate {
 }
 
 /// Searches until there is a leader that is not older than `seen`, at the coordinators that were configured and at the `others`
-/// that a leader has named.
+/// that a leader has named. The coordinator `except` is not asked.
 pub async fn discover(
     [coordinators, others]: [Vec<(u64, String)>; 2],
     register: MakeRegister,
     seen: LeaderEpoch,
+    except: Option<u64>,
     random: SharedRandom,
 ) -> DiscoveryResult {
     let (reports, mut inbox) = mpsc::channel(COORDINATORS_MAX);
     let mut known: BTreeSet<String> = BTreeSet::new();
     let mut tasks = JoinSet::new();
     let configured: BTreeSet<u64> = coordinators.iter().map(|(id, _)| *id).collect();
-    for (_, addr) in coordinators {
-        if known.insert(addr.clone()) {
+    for (id, addr) in coordinators {
+        if Some(id) != except && known.insert(addr.clone()) {
             tasks.spawn(register_with_retries(
                 addr,
                 register.clone(),
@@ -102,7 +103,7 @@ pub async fn discover(
         match inbox.recv().await {
             Some(DiscoveryUpdate::Found(found)) => return found,
             Some(DiscoveryUpdate::Hint(id, addr)) => {
-                if known.len() < COORDINATORS_MAX && known.insert(addr.clone()) {
+                if Some(id) != except && known.len() < COORDINATORS_MAX && known.insert(addr.clone()) {
                     let asking =
                         register_with_retries(addr, register.clone(), seen, random.clone(), reports.clone());
                     let wait = if configured.contains(&id) {

@@ -19,12 +19,14 @@ mod leaderless;
 mod nested_results;
 mod offsets;
 mod plans;
+mod probes;
 mod reported_warnings;
 mod results;
 mod run;
 mod shutdown;
 pub mod snapshots;
 mod source_pause;
+mod suspicions;
 mod takeover;
 mod uploads;
 

@@ -69,6 +69,21 @@ impl SourcePauses {
         }
     }
 
+    /// The jobs whose readers are held.
+    pub(super) fn paused_jobs(&self) -> std::collections::BTreeSet<JobId> {
+        let is_paused = |flags: &Weak<PauseFlags>| {
+            flags
+                .upgrade()
+                .is_some_and(|flags| flags.is_paused.load(Ordering::SeqCst))
+        };
+        let readers = self.readers.lock();
+        readers
+            .iter()
+            .filter(|(_, flags)| is_paused(flags))
+            .map(|(job, _)| *job)
+            .collect()
+    }
+
     /// Ends a job's readers.
     pub(super) fn drain(&self, job: JobId) {
         for reader in self.of_job(job) {

@@ -207,6 +207,12 @@ impl TaskEngine {
         self.inner.me.addr.clone()
     }
 
+    /// Its data connections.
+    #[must_use]
+    pub fn connections(&self) -> &ConnectionManager {
+        &self.inner.manager
+    }
+
     /// Builds the attempt's tasks, restores their state and connects them. They emit nothing before
     /// [`Self::start_attempt`].
     ///

@@ -4,7 +4,7 @@
 use super::codec::encode_rows;
 use super::error::ExchangeError;
 use super::frame::{Frame, FrameError, Signal};
-use super::liveness::LastActivity;
+use super::liveness::{DelayMeter, LastActivity};
 use crate::flow::cell::{Mail, TaskCell};
 use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, QueuedEvent};
 use crate::flow::event::{StreamEvent, batch_bytes};
@@ -60,7 +60,7 @@ pub struct PeerConnection {
     outgoing: Mutex<SendQueue>,
     notify: Notify,
     channels: Mutex<BTreeMap<u32, ChannelState>>,
-    /// Silence after which the peer is gone.
+    /// The least silence after which the peer is gone.
     heartbeat_timeout: Duration,
     stop: CancellationToken,
 }
@@ -180,7 +180,7 @@ impl PeerConnection {
         })
     }
 
-    /// Silence after which the peer is gone.
+    /// The least silence after which the peer is gone.
     #[must_use]
     pub fn heartbeat_timeout(&self) -> Duration {
         self.heartbeat_timeout
@@ -217,7 +217,7 @@ impl PeerConnection {
     }
 
     /// Moves frames until the connection is lost or the link is stopped. A loss fails every task that still needs it.
-    pub async fn run<R, W>(self: Arc<Self>, reader: R, writer: W)
+    pub async fn run<R, W>(self: Arc<Self>, reader: R, writer: W, delays: &DelayMeter)
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
@@ -230,8 +230,8 @@ impl PeerConnection {
             error = self.write_frames(BufWriter::with_capacity(64 << 10, writer)) => {
                 FrameError::Io(error).to_string()
             }
-            () = last_activity.lost(self.heartbeat_timeout, || self.send_keepalive()) => {
-                format!("{HEARTBEAT_TIMED_OUT} {} ms", self.heartbeat_timeout.as_millis())
+            timeout = last_activity.lost(self.heartbeat_timeout, delays, || self.send_keepalive()) => {
+                format!("{HEARTBEAT_TIMED_OUT} {} ms", timeout.as_millis())
             }
         };
         self.lose(&lost);

@@ -1,6 +1,7 @@
 //! Errors of the data exchange between workers.
 
 use arrow::error::ArrowError;
+use holdfast_common::Incarnation;
 use holdfast_common::limits::EXCHANGE_FRAME_BYTES_MAX;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub enum ExchangeError {
     /// The peer rejected the connection, and would reject a retry.
     #[error("worker {address} rejected the connection: {reason}")]
     Rejected {
+        /// The peer's process.
+        peer: Incarnation,
         /// The peer's data address.
         address: String,
         /// The peer's reason.
@@ -33,6 +36,8 @@ pub enum ExchangeError {
     /// The peer did not accept the connection before the deadline.
     #[error("connecting to worker {address} timed out after {} s: {last_error}", waited.as_secs())]
     ConnectTimeout {
+        /// The peer's process.
+        peer: Incarnation,
         /// The peer's data address.
         address: String,
         /// The time since the first try.
@@ -40,4 +45,29 @@ pub enum ExchangeError {
         /// Why the last try failed.
         last_error: String,
     },
+}
+
+impl ExchangeError {
+    /// The worker to which no connection could be made.
+    #[must_use]
+    pub fn unreachable_peer(&self) -> Option<Incarnation> {
+        match self {
+            Self::Rejected { peer, .. } | Self::ConnectTimeout { peer, .. } => Some(*peer),
+            _ => None,
+        }
+    }
+}
+
+/// Why one try to connect to a peer has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    /// The peer answers that it does not have the attempt yet.
+    #[error("{0}")]
+    NotYet(String),
+    /// The peer does not answer.
+    #[error("{0}")]
+    Unreachable(String),
+    /// Another try would fail in the same way.
+    #[error("{0}")]
+    Never(String),
 }

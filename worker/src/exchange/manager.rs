@@ -1,8 +1,9 @@
 //! The connection manager: accepts peers whose attempt is deployed here, and connects to peers during a deployment.
 
 use super::connection::PeerConnection;
-use super::error::ExchangeError;
+use super::error::{DialError, ExchangeError};
 use super::frame::{Frame, Handshake};
+use super::liveness::{DelayMeter, TIMEOUT_MAX};
 use super::socket;
 use holdfast_common::limits::{
     CONNECT_DEADLINE, DEPLOY_DEADLINE, EXCHANGE_CONNECT_DEADLINE, EXCHANGE_CONNECT_RETRY, RPC_DEADLINE,
@@ -11,11 +12,15 @@ use holdfast_common::{AttemptId, Incarnation, JobId};
 use holdfast_runtime::security::Endpoint;
 use holdfast_runtime::{Listener, NetStream};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+/// A try that takes longer makes its peer a suspect, long before it times out.
+const SLOW_TRY: Duration = Duration::from_secs(1);
 
 /// A worker at the other end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +45,9 @@ pub struct ConnectionManager {
     me: Peer,
     runtime: Handle,
     attempts: Mutex<BTreeMap<(JobId, AttemptId), ExpectedPeer>>,
+    delays: Arc<DelayMeter>,
+    /// Peers that tries have not reached, until that is reported.
+    unreachable: Mutex<BTreeSet<Incarnation>>,
 }
 
 impl ConnectionManager {
@@ -51,6 +59,8 @@ impl ConnectionManager {
             me,
             runtime: runtime.clone(),
             attempts: Mutex::default(),
+            delays: Arc::default(),
+            unreachable: Mutex::default(),
         });
         let weak = Arc::downgrade(&manager);
         runtime.spawn(async move {
@@ -82,9 +92,35 @@ impl ConnectionManager {
         self.attempts.lock().remove(&(job, attempt));
     }
 
+    /// The delays that this worker has seen.
+    #[must_use]
+    pub fn delays(&self) -> &DelayMeter {
+        &self.delays
+    }
+
+    /// The peers that deployments have failed to reach, or have been slow to reach, since the last call.
+    #[must_use]
+    pub fn take_unreachable(&self) -> BTreeSet<Incarnation> {
+        std::mem::take(&mut *self.unreachable.lock())
+    }
+
+    /// Exchanges a handshake with a peer, for an attempt that does not exist. Every version answers that.
+    ///
+    /// # Errors
+    /// If a deployment could not connect to the peer either.
+    pub async fn probe(&self, peer: &Peer) -> Result<(), DialError> {
+        match self
+            .handshake(peer, &self.hello(JobId(0), AttemptId(0), peer))
+            .await
+        {
+            Ok(_) | Err(DialError::NotYet(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn accept(&self, mut stream: NetStream) {
         let _ = stream.set_nodelay();
-        let hello = match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
+        let hello = match timeout(self.delays.timeout(RPC_DEADLINE), Frame::read(&mut stream)).await {
             Ok(Ok(Frame::Hello(hello))) => hello,
             Ok(Ok(_)) => return refuse(stream, "the first frame is not a handshake".to_owned(), false).await,
             Ok(Err(error)) => return refuse(stream, error.to_string(), false).await,
@@ -98,7 +134,7 @@ impl ConnectionManager {
         let welcome = Frame::Welcome.encode();
         // If this fails, so will the first read: the link reports it.
         let _ = timeout(RPC_DEADLINE, stream.write_all(&welcome)).await;
-        run(connection, stream).await;
+        run(connection, stream, self.delays.clone()).await;
     }
 
     /// The link of a peer that may connect; otherwise why not, and whether it may try again.
@@ -145,21 +181,14 @@ impl ConnectionManager {
         peer: &Peer,
         connection: Arc<PeerConnection>,
     ) -> Result<(), ExchangeError> {
-        let hello = Frame::Hello(Handshake {
-            job,
-            attempt,
-            from: self.me.incarnation,
-            to: peer.incarnation,
-            from_addr: self.me.addr.clone(),
-        })
-        .encode();
+        let hello = self.hello(job, attempt, peer);
         let began = Instant::now();
         let mut deadline = began + EXCHANGE_CONNECT_DEADLINE;
         let mut last = "no answer".to_owned();
         while Instant::now() < deadline {
-            match timeout_at(deadline, handshake(&peer.addr, &hello)).await {
+            match timeout_at(deadline, self.watched_handshake(peer, &hello)).await {
                 Ok(Ok(stream)) => {
-                    self.runtime.spawn(run(connection, stream));
+                    self.runtime.spawn(run(connection, stream, self.delays.clone()));
                     return Ok(());
                 }
                 // It lives, and reads its state, for as long as a deployment may take.
@@ -170,6 +199,7 @@ impl ConnectionManager {
                 Ok(Err(DialError::Unreachable(reason))) => last = reason,
                 Ok(Err(DialError::Never(reason))) => {
                     return Err(ExchangeError::Rejected {
+                        peer: peer.incarnation,
                         address: peer.addr.clone(),
                         reason,
                     });
@@ -181,27 +211,78 @@ impl ConnectionManager {
             sleep(pause).await;
         }
         Err(ExchangeError::ConnectTimeout {
+            peer: peer.incarnation,
             address: peer.addr.clone(),
             waited: began.elapsed(),
             last_error: last,
         })
     }
+
+    fn hello(&self, job: JobId, attempt: AttemptId, peer: &Peer) -> bytes::Bytes {
+        let hello = Frame::Hello(Handshake {
+            job,
+            attempt,
+            from: self.me.incarnation,
+            to: peer.incarnation,
+            from_addr: self.me.addr.clone(),
+        });
+        hello.encode()
+    }
+
+    /// One try, which reports its peer if it fails or is slow.
+    async fn watched_handshake(&self, peer: &Peer, hello: &[u8]) -> Result<NetStream, DialError> {
+        let mut trying = std::pin::pin!(self.handshake(peer, hello));
+        loop {
+            let outcome = timeout(SLOW_TRY, &mut trying).await;
+            if !matches!(outcome, Ok(Ok(_) | Err(DialError::NotYet(_)))) {
+                self.unreachable.lock().insert(peer.incarnation);
+            }
+            if let Ok(outcome) = outcome {
+                return outcome;
+            }
+        }
+    }
+
+    /// One try.
+    async fn handshake(&self, peer: &Peer, hello: &[u8]) -> Result<NetStream, DialError> {
+        let late = |what: &str| DialError::Unreachable(format!("{what} timed out"));
+        let broken = |error: std::io::Error| DialError::Unreachable(error.to_string());
+        let mut stream = timeout(
+            self.delays.timeout(CONNECT_DEADLINE),
+            holdfast_runtime::connect_internal(&peer.addr),
+        )
+        .await
+        .map_err(|_| late("connecting"))?
+        .map_err(|e| DialError::Unreachable(format!("cannot connect: {e}")))?;
+        stream.set_nodelay().map_err(broken)?;
+        stream.write_all(hello).await.map_err(broken)?;
+        stream.flush().await.map_err(broken)?;
+        match timeout(self.delays.timeout(RPC_DEADLINE), Frame::read(&mut stream)).await {
+            Ok(Ok(Frame::Welcome)) => Ok(stream),
+            Ok(Ok(Frame::Refused { later: true, reason })) => Err(DialError::NotYet(reason)),
+            Ok(Ok(Frame::Refused { later: false, reason })) => Err(DialError::Never(reason)),
+            Ok(Ok(_)) => Err(DialError::Never("unexpected reply to the handshake".to_owned())),
+            Ok(Err(error)) => Err(DialError::Unreachable(error.to_string())),
+            Err(_) => Err(late("the handshake")),
+        }
+    }
 }
 
 /// Moves a link's frames over a connection.
-async fn run(connection: Arc<PeerConnection>, stream: NetStream) {
-    if let Err(error) = socket::prepare(&stream, connection.heartbeat_timeout()) {
+async fn run(connection: Arc<PeerConnection>, stream: NetStream, delays: Arc<DelayMeter>) {
+    // The kernel must not give up before the longest timeout that the link may come to have.
+    if let Err(error) = socket::prepare(&stream, connection.heartbeat_timeout().max(TIMEOUT_MAX)) {
         // The link notices a silent peer by itself; the kernel would only notice it on its own side too.
         tracing::warn!(%error, "failed to set a socket option of a data connection");
     }
     match stream {
         NetStream::Tcp(stream) => {
             let (reader, writer) = stream.into_split();
-            connection.run(reader, writer).await;
+            connection.run(reader, writer, &delays).await;
         }
         NetStream::Tls(_) | NetStream::Simulated(_) => {
             let (reader, writer) = tokio::io::split(stream);
-            connection.run(reader, writer).await;
+            connection.run(reader, writer, &delays).await;
         }
     }
 }
@@ -218,35 +299,4 @@ enum HandshakeRejection {
     NotDeployedYet(String),
     /// A retry would be rejected too.
     Permanent(String),
-}
-
-/// Why a try has failed.
-enum DialError {
-    /// The peer answers that it does not have the attempt yet.
-    NotYet(String),
-    /// The peer does not answer.
-    Unreachable(String),
-    /// Another try would fail in the same way.
-    Never(String),
-}
-
-/// One try.
-async fn handshake(addr: &str, hello: &[u8]) -> Result<NetStream, DialError> {
-    let late = |what: &str| DialError::Unreachable(format!("{what} timed out"));
-    let broken = |error: std::io::Error| DialError::Unreachable(error.to_string());
-    let mut stream = timeout(CONNECT_DEADLINE, holdfast_runtime::connect_internal(addr))
-        .await
-        .map_err(|_| late("connecting"))?
-        .map_err(|e| DialError::Unreachable(format!("cannot connect: {e}")))?;
-    stream.set_nodelay().map_err(broken)?;
-    stream.write_all(hello).await.map_err(broken)?;
-    stream.flush().await.map_err(broken)?;
-    match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
-        Ok(Ok(Frame::Welcome)) => Ok(stream),
-        Ok(Ok(Frame::Refused { later: true, reason })) => Err(DialError::NotYet(reason)),
-        Ok(Ok(Frame::Refused { later: false, reason })) => Err(DialError::Never(reason)),
-        Ok(Ok(_)) => Err(DialError::Never("unexpected reply to the handshake".to_owned())),
-        Ok(Err(error)) => Err(DialError::Unreachable(error.to_string())),
-        Err(_) => Err(late("the handshake")),
-    }
 }

@@ -14,7 +14,8 @@ mod socket;
 
 pub use codec::{decode_rows, encode_rows};
 pub use connection::{ConnectionChannel, PeerConnection, RemoteOutput};
-pub use error::ExchangeError;
+pub use error::{DialError, ExchangeError};
+pub use liveness::DelayMeter;
 pub use manager::{ConnectionManager, InboundChannels, Peer};
 
 #[cfg(test)]

@@ -247,6 +247,28 @@ fn unexpected_peers_are_rejected() {
 }
 
 #[test]
+fn a_probe_passes_only_at_the_right_process_and_a_failing_dial_names_its_peer() {
+    run(async {
+        let (receiver, (manager, _)) = (receiver().await, manager(1).await);
+        manager.probe(&receiver.peer).await.unwrap();
+        let stranger = Peer {
+            incarnation: Incarnation(99),
+            ..receiver.peer.clone()
+        };
+        let error = manager.probe(&stranger).await.unwrap_err().to_string();
+        assert!(error.contains("this address belongs to process"), "{error}");
+        assert!(manager.take_unreachable().is_empty());
+        let connection = PeerConnection::new(stranger.addr.clone(), SILENCE, CancellationToken::new());
+        let error = manager
+            .dial(JOB, ATTEMPT, &stranger, connection)
+            .await
+            .unwrap_err();
+        assert_eq!(error.unreachable_peer(), Some(stranger.incarnation));
+        assert_eq!(manager.take_unreachable(), [stranger.incarnation].into());
+    });
+}
+
+#[test]
 fn a_damaged_frame_fails_the_task() {
     run(async {
         let receiver = receiver().await;
@@ -363,14 +385,14 @@ fn a_peer_times_out_unless_it_sends_keepalives() {
         let ((lonely, lonely_task), (first, first_task), (second, _)) = (ends(), ends(), ends());
         let spawn = |connection: Arc<PeerConnection>, io| {
             let (reader, writer) = tokio::io::split(io);
-            tokio::spawn(connection.run(reader, writer));
+            tokio::spawn(async move { connection.run(reader, writer, &Default::default()).await });
         };
         let began = std::time::Instant::now();
         spawn(lonely, cut_off);
         spawn(first, one);
         spawn(second, other);
         let reason = failure(&lonely_task).await;
-        assert!(reason.contains("no heartbeat received for 400 ms"), "{reason}");
+        assert!(reason.contains("no heartbeat received for "), "{reason}");
         assert!(began.elapsed() >= silence, "{:?}", began.elapsed());
         assert!(first_task.receive().is_empty(), "both ends live");
         drop(deaf);

@@ -1,6 +1,32 @@
-//! The cluster's blocklist.
+//! The cluster's blocklist: which workers jobs leave and avoid. Pure.
+//!
+//! `prober.rs` finds faulty workers, and `supervisor/relocation.rs` moves their jobs. A block takes effect at once, and goes into
+//! the log as soon as the feature level allows it. It only ranks workers: a job gets a blocked one rather than none.
 
+mod load;
+mod prober;
+mod round;
+
+use super::input::{Effect, LogLevel, Now};
+use super::placement::PlacementCandidate;
+use super::registry::{WorkerEntry, WorkerRegistry};
+use super::supervisor::{Purpose, Tickets};
 use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::features::BLOCKLIST;
+use holdfast_common::{Incarnation, JobId, LeaderEpoch};
+use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::State;
+use holdfast_proto::control::{ProbeRequest, WorkerHealth};
+use prober::Prober;
+use round::Blame;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// From so many failed deployments on, a job avoids a worker, which may for example lack a directory that only this job needs.
+const DEPLOY_FAILURES_MIN: u32 = 2;
+/// As how many failed deployments a block counts, if jobs can run on the worker at all, and if they cannot.
+const WORKING_PENALTY: u32 = 3;
+const BROKEN_PENALTY: u32 = 10;
 
 /// The settings `cluster.resource-blocklist.*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,4 +49,349 @@ impl BlocklistSettings {
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         })
     }
+}
+
+/// How far a block has come on its way into the log and out of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BlockStage {
+    /// The feature level keeps it out of the log.
+    InMemory,
+    Proposed,
+    Logged,
+    /// It has ended, and its removal is proposed.
+    Lifting,
+}
+
+/// A block as this leader knows it.
+#[derive(Debug, Clone)]
+pub struct KnownBlock {
+    /// The block.
+    pub block: WorkerBlock,
+    /// When this leader first saw it.
+    pub seen_ms: u64,
+    expires_ms: u64,
+    stage: BlockStage,
+}
+
+impl KnownBlock {
+    /// It lasts no longer than its length from now on, whatever the clock of its proposer showed.
+    fn new(block: WorkerBlock, stage: BlockStage, now: Now) -> Self {
+        let left_ms = block.until_ms.saturating_sub(now.wall_ms.max(block.since_ms));
+        Self {
+            block,
+            seen_ms: now.mono_ms,
+            expires_ms: now.mono_ms.saturating_add(left_ms),
+            stage,
+        }
+    }
+
+    fn is(&self, other: &WorkerBlock) -> bool {
+        let block = &self.block;
+        (block.kind, block.since_ms, block.until_ms) == (other.kind, other.since_ms, other.until_ms)
+    }
+}
+
+/// The inputs and the effects of [`Blocklist::reconcile`].
+pub struct BlocklistStep<'a> {
+    /// Time.
+    pub now: Now,
+    /// The log's state.
+    pub state: &'a State,
+    /// The workers.
+    pub registry: &'a WorkerRegistry,
+    /// Proposals.
+    pub tickets: &'a mut Tickets,
+    /// This leader's fencing number.
+    pub epoch: LeaderEpoch,
+    /// What is to be done.
+    pub out: &'a mut Vec<Effect>,
+}
+
+impl BlocklistStep<'_> {
+    fn propose(&mut self, command: Command) {
+        self.out.push(Effect::Propose {
+            ticket: self.tickets.issue(None, Purpose::Blocklist),
+            command: Box::new(command),
+        });
+    }
+
+    fn log(&mut self, level: LogLevel, message: String) {
+        self.out.push(Effect::Log {
+            level,
+            job: None,
+            message,
+        });
+    }
+}
+
+/// The blocked workers, and the evidence against the others.
+#[derive(Debug)]
+pub struct Blocklist {
+    settings: BlocklistSettings,
+    /// By resource id.
+    blocks: BTreeMap<String, KnownBlock>,
+    prober: Prober,
+    /// Faulty workers that were logged as beyond the limit of blocks.
+    spared: BTreeSet<Incarnation>,
+    /// Since each job last ran.
+    deploy_failures: BTreeMap<JobId, BTreeMap<Incarnation, u32>>,
+}
+
+impl Blocklist {
+    /// Knows nothing before it is reconciled.
+    #[must_use]
+    pub fn new(settings: BlocklistSettings) -> Self {
+        Self {
+            settings,
+            blocks: BTreeMap::new(),
+            prober: Prober::default(),
+            spared: BTreeSet::new(),
+            deploy_failures: BTreeMap::new(),
+        }
+    }
+
+    /// The block of a worker's process.
+    #[must_use]
+    pub fn get(&self, resource_id: &str, incarnation: Incarnation) -> Option<&KnownBlock> {
+        in_force(&self.blocks, resource_id, incarnation)
+    }
+
+    /// Whether a worker is blocked.
+    #[must_use]
+    pub fn has(&self, worker: &WorkerEntry) -> bool {
+        self.get(&worker.resource_id, worker.incarnation).is_some()
+    }
+
+    /// The blocks that are in force, by resource id.
+    #[must_use]
+    pub fn blocks(&self) -> BTreeMap<String, WorkerBlock> {
+        let all = self
+            .blocks
+            .iter()
+            .filter(|(_, known)| known.stage != BlockStage::Lifting);
+        all.map(|(name, known)| (name.clone(), known.block.clone()))
+            .collect()
+    }
+
+    /// Takes the evidence of a heartbeat. Returns the probes that the worker is to run.
+    pub fn heartbeat(
+        &mut self,
+        now_ms: u64,
+        worker: &WorkerEntry,
+        health: WorkerHealth,
+    ) -> Option<ProbeRequest> {
+        if !self.settings.is_enabled {
+            return None;
+        }
+        self.prober.heartbeat(now_ms, worker, health)
+    }
+
+    /// Counts a job's failed deployment against a worker. Returns how many there have been since the job last ran.
+    pub fn deploy_failed(&mut self, job: JobId, worker: Incarnation) -> u32 {
+        let failures = self
+            .deploy_failures
+            .entry(job)
+            .or_default()
+            .entry(worker)
+            .or_default();
+        *failures = failures.saturating_add(1);
+        *failures
+    }
+
+    /// The job runs, or is gone.
+    pub fn forget_deployments(&mut self, job: JobId) {
+        self.deploy_failures.remove(&job);
+    }
+
+    /// The candidates with the least against them that have `needed` free slots together; all, if there are fewer slots.
+    #[must_use]
+    pub fn healthiest(
+        &self,
+        job: JobId,
+        candidates: &[PlacementCandidate],
+        needed: u32,
+    ) -> Vec<PlacementCandidate> {
+        let mut free_by_penalty: BTreeMap<u32, u64> = BTreeMap::new();
+        for candidate in candidates {
+            *free_by_penalty.entry(self.penalty(job, candidate)).or_default() +=
+                u64::from(candidate.free_slots);
+        }
+        let mut free = 0;
+        let worst = free_by_penalty.into_iter().find_map(|(penalty, slots)| {
+            free += slots;
+            (free >= u64::from(needed)).then_some(penalty)
+        });
+        let is_taken =
+            |candidate: &&PlacementCandidate| worst.is_none_or(|worst| self.penalty(job, candidate) <= worst);
+        candidates.iter().filter(is_taken).cloned().collect()
+    }
+
+    fn penalty(&self, job: JobId, worker: &PlacementCandidate) -> u32 {
+        let failures = self
+            .deploy_failures
+            .get(&job)
+            .and_then(|of| of.get(&worker.incarnation));
+        let failures = failures
+            .copied()
+            .filter(|failures| *failures >= DEPLOY_FAILURES_MIN);
+        let kind = self
+            .get(&worker.resource_id, worker.incarnation)
+            .map(|known| known.block.kind);
+        failures.unwrap_or(0).saturating_add(match kind {
+            None => 0,
+            Some(BlockKind::Manual | BlockKind::Cpu) => WORKING_PENALTY,
+            Some(BlockKind::Network | BlockKind::Storage) => BROKEN_PENALTY,
+        })
+    }
+
+    /// Follows the log, blocks the workers that probes have found faulty, and lifts the blocks that have ended.
+    pub fn reconcile(&mut self, step: &mut BlocklistStep<'_>) {
+        self.follow_log(step);
+        let blocks = &self.blocks;
+        let is_blocked =
+            |worker: &WorkerEntry| in_force(blocks, &worker.resource_id, worker.incarnation).is_some();
+        for blame in self.prober.advance(step.now.mono_ms, step.registry, &is_blocked) {
+            self.block(step, blame);
+        }
+        self.blocks.retain(|_, known| advance(step, known));
+        self.spared.retain(|worker| step.registry.get(*worker).is_some());
+    }
+
+    /// When the next block expires. The leader's regular ticks drive the probes.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<u64> {
+        let all = self
+            .blocks
+            .values()
+            .filter(|known| known.stage != BlockStage::Lifting);
+        all.map(|known| known.expires_ms).min()
+    }
+
+    fn follow_log(&mut self, step: &mut BlocklistStep<'_>) {
+        let state = step.state;
+        if !self.blocks.is_empty() && !step.tickets.any_open(&Purpose::Blocklist) {
+            // Every proposal is answered, so the state shows what came of it.
+            for known in self
+                .blocks
+                .values_mut()
+                .filter(|known| known.stage != BlockStage::InMemory)
+            {
+                known.stage = BlockStage::Logged;
+            }
+        }
+        for (name, logged) in &state.blocks {
+            let is_replaced =
+                |known: &KnownBlock| known.stage == BlockStage::Proposed && logged.kind != BlockKind::Manual;
+            if self
+                .blocks
+                .get(name)
+                .is_none_or(|known| !known.is(logged) && !is_replaced(known))
+            {
+                let known = KnownBlock::new(logged.clone(), BlockStage::Logged, step.now);
+                announce(step, &known);
+                self.blocks.insert(name.clone(), known);
+            }
+        }
+        self.blocks.retain(|name, known| {
+            let stays = state.blocks.contains_key(name)
+                || matches!(known.stage, BlockStage::InMemory | BlockStage::Proposed);
+            if !stays {
+                step.log(LogLevel::Info, format!("worker '{name}' is no longer blocked"));
+            }
+            stays
+        });
+    }
+
+    fn block(&mut self, step: &mut BlocklistStep<'_>, blame: Blame) {
+        let registry = step.registry;
+        let Some(worker) = registry.get(blame.worker) else {
+            return;
+        };
+        // One end of a link is enough.
+        let mut involved = blame
+            .suspect
+            .workers()
+            .into_iter()
+            .filter_map(|id| registry.get(id));
+        if involved.any(|worker| self.has(worker)) {
+            return;
+        }
+        let (name, workers) = (&worker.resource_id, registry.iter().count());
+        let blocked = registry.iter().filter(|worker| self.has(worker)).count();
+        if blocked >= (workers / 3).max(1) {
+            if self.spared.insert(worker.incarnation) {
+                let text = format!(
+                    "worker '{name}' is faulty and is not blocked, because {blocked} of {workers} workers are blocked \
+                     already: {}",
+                    blame.cause
+                );
+                step.log(LogLevel::Warn, text);
+            }
+            return;
+        }
+        let block = WorkerBlock {
+            resource_id: name.clone(),
+            incarnation: Some(worker.incarnation),
+            kind: blame.suspect.kind(),
+            cause: blame.cause,
+            since_ms: step.now.wall_ms,
+            until_ms: step.now.wall_ms.saturating_add(self.settings.timeout_ms),
+        };
+        let known = KnownBlock::new(block, BlockStage::InMemory, step.now);
+        announce(step, &known);
+        self.blocks.insert(name.clone(), known);
+    }
+}
+
+fn in_force<'a>(
+    blocks: &'a BTreeMap<String, KnownBlock>,
+    resource_id: &str,
+    incarnation: Incarnation,
+) -> Option<&'a KnownBlock> {
+    let known = blocks.get(resource_id)?;
+    (known.stage != BlockStage::Lifting && known.block.covers(incarnation)).then_some(known)
+}
+
+fn announce(step: &mut BlocklistStep<'_>, known: &KnownBlock) {
+    let text = format!(
+        "worker '{}' is blocked for {} s: {}",
+        known.block.resource_id,
+        (known.expires_ms - known.seen_ms).div_ceil(1000),
+        known.block.cause
+    );
+    step.log(LogLevel::Warn, text);
+}
+
+/// Proposes a block or its end, if that is due. False if the block is to be forgotten.
+fn advance(step: &mut BlocklistStep<'_>, known: &mut KnownBlock) -> bool {
+    let is_gone = known
+        .block
+        .incarnation
+        .is_some_and(|id| step.registry.get(id).is_none());
+    let has_ended = is_gone || step.now.mono_ms >= known.expires_ms;
+    let epoch = Some(step.epoch);
+    match known.stage {
+        BlockStage::InMemory if has_ended => {
+            step.log(
+                LogLevel::Info,
+                format!("worker '{}' is no longer blocked", known.block.resource_id),
+            );
+            return false;
+        }
+        BlockStage::InMemory if step.state.feature_level >= BLOCKLIST => {
+            known.stage = BlockStage::Proposed;
+            let block = known.block.clone();
+            step.propose(Command::BlockWorker { epoch, block });
+        }
+        BlockStage::Proposed | BlockStage::Logged if has_ended => {
+            known.stage = BlockStage::Lifting;
+            step.propose(Command::UnblockWorker {
+                epoch,
+                resource_id: known.block.resource_id.clone(),
+                if_since_ms: Some(known.block.since_ms),
+            });
+        }
+        _ => {}
+    }
+    true
 }

@@ -130,6 +130,78 @@ fn a_stalled_leader_times_out_no_worker() {
     assert!(registry.get(Incarnation(1)).is_none(), "its silence did go on");
 }
 
+/// One worker, whose messages follow each other after these pauses, and a leader that ticks on time. Returns how many of them
+/// arrive before it is lost, and the length of the silence for which it is.
+fn heard(pauses_ms: &[u64]) -> (usize, u64) {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    registry.attach(hello("w1", 1, 10), 0, 0);
+    let (mut count, mut last_ms, mut now_ms) = (0, 0, 0);
+    while registry.tick(now_ms).is_empty() {
+        now_ms += 100;
+        registry.wake(now_ms);
+        if pauses_ms.get(count) == Some(&(now_ms - last_ms)) {
+            registry.on_message(10, now_ms, 0);
+            (count, last_ms) = (count + 1, now_ms);
+        }
+    }
+    (count, now_ms - last_ms)
+}
+
+#[test]
+fn the_timeout_follows_the_delays_of_heartbeats() {
+    assert_eq!(heard(&[200; 10]), (10, 2_000));
+    assert_eq!(
+        heard(&[200, 700, 200]),
+        (3, 2_000),
+        "round trips of 500 ms are within the floor"
+    );
+    assert_eq!(heard(&[200, 1_000, 3_000, 9_000]), (4, 30_000));
+    let calm_again = [vec![1_500], vec![200; 100]].concat();
+    assert_eq!(heard(&calm_again), (101, 2_000));
+}
+
+#[test]
+fn a_round_trip_that_was_a_failure_does_not_lengthen_the_timeout() {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    registry.attach(hello("w1", 1, 10), 0, 0);
+    registry.delayed(Incarnation(1), 0, 5_000);
+    assert_eq!(registry.longest_timeout_ms(0), 2_000);
+    registry.delayed(Incarnation(1), 0, 900);
+    assert_eq!(registry.longest_timeout_ms(0), 3_600);
+}
+
+#[test]
+fn a_starved_leader_does_not_count_its_own_stalls() {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    registry.attach(hello("w1", 1, 10), 0, 0);
+    for now_ms in (600..=5_400).step_by(600) {
+        registry.wake(now_ms);
+        assert!(registry.tick(now_ms).is_empty(), "{now_ms}");
+    }
+    registry.wake(6_000);
+    assert!(is_lost(&registry.tick(6_000), 1));
+}
+
+#[test]
+fn a_leader_whose_claim_was_slow_waits_longer_for_its_workers() {
+    for (is_refused, lost_ms) in [(false, 10_000), (true, 8_000)] {
+        let mut registry = WorkerRegistry::new(200, 2000).after_claim(4_000);
+        let worker = RegisteredWorker {
+            resource_id: "w1".into(),
+            incarnation: Incarnation(1),
+            data_addr: "127.0.0.1:1".into(),
+            slots: 1,
+            version: String::new(),
+            pid: 1,
+            registered_ms: 0,
+        };
+        registry.expect(&worker, 0);
+        registry.redialed(Incarnation(1), is_refused);
+        assert!(registry.tick(lost_ms - 1).is_empty());
+        assert!(is_lost(&registry.tick(lost_ms), 1));
+    }
+}
+
 /// A new leader that expects a worker whose address refuses it.
 fn refused() -> WorkerRegistry {
     let mut registry = WorkerRegistry::new(200, 2000);

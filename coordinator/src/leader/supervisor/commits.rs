@@ -422,7 +422,7 @@ fn last_checkpoint(job: &Job, task: &CommitTask) -> Option<Restore> {
     })
 }
 
-/// Workers that can be asked to commit: those of the attempt first, and last those that are about to go.
+/// Workers that can be asked to commit: those of the attempt first, and last those that are about to go or are blocked.
 fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
     let assigned: BTreeSet<Incarnation> = job
         .attempt
@@ -436,7 +436,10 @@ fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
         .map(|entry| entry.incarnation)
         .partition(|worker| assigned.contains(worker));
     first.extend(rest);
-    first.sort_by_key(|worker| ctx.registry.is_leaving(*worker));
+    first.sort_by_key(|worker| {
+        let entry = ctx.registry.get(*worker);
+        entry.map(|entry| (ctx.blocklist.has(entry), entry.leaving))
+    });
     first
 }
 

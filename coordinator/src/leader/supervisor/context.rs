@@ -1,6 +1,7 @@
 //! The context of one supervisor step, and the tickets that route responses of the log back to the supervisor.
 
 use super::Slots;
+use crate::leader::blocklist::Blocklist;
 use crate::leader::input::{Effect, LogLevel, Now};
 use crate::leader::registry::WorkerRegistry;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
@@ -13,6 +14,8 @@ use std::collections::BTreeMap;
 pub enum Purpose {
     /// A worker's registration or removal.
     Worker,
+    /// A worker's block, or its end.
+    Blocklist,
     /// A new attempt in place of this one.
     StartAttempt(Option<AttemptId>),
     /// All tasks run.
@@ -87,6 +90,8 @@ pub struct Ctx<'a> {
     pub state: &'a State,
     /// The workers.
     pub registry: &'a mut WorkerRegistry,
+    /// Those that jobs leave and avoid.
+    pub blocklist: &'a mut Blocklist,
     /// Slots of every job.
     pub slots: &'a Slots,
     /// What is to be done.
@@ -115,6 +120,12 @@ impl Ctx<'_> {
         for worker in job.attempt.iter().flat_map(|a| super::workers_of(&a.assignment)) {
             self.send(worker, body.clone());
         }
+    }
+
+    /// Slots that are reserved for jobs that restart or move.
+    pub(super) fn slots_owed(&self) -> u32 {
+        self.slots
+            .owed(|worker| self.registry.get(worker).is_none_or(|entry| entry.leaving))
     }
 
     pub(super) fn log(&mut self, level: LogLevel, job: JobId, message: String) {

@@ -31,9 +31,14 @@ impl JobSupervisor {
                 reason,
                 damaged,
                 plan_mismatch,
+                unreachable_peer,
                 ..
             } if self.is_active(job, attempt) || self.is_being_adopted(job, attempt) => {
-                self.deploy_failed(job, worker, &reason, (damaged, plan_mismatch))
+                // Either end may be at fault, and the faulty one collects more failures.
+                if let Some(peer) = unreachable_peer {
+                    ctx.blocklist.deploy_failed(job.id, peer);
+                }
+                self.deploy_failed(ctx, job, worker, &reason, (damaged, plan_mismatch))
             }
             FromWorker::TaskState {
                 attempt,
@@ -200,7 +205,7 @@ impl JobSupervisor {
         match purpose {
             Purpose::StartAttempt(replaced) => self.attempt_started(ctx, job, replaced, response),
             Purpose::AttemptRunning => {
-                self.unfit.clear();
+                ctx.blocklist.forget_deployments(job.id);
                 if refused.is_none() && job.attempts > 1 {
                     self.cleanup.request_sweep();
                 }
@@ -214,7 +219,11 @@ impl JobSupervisor {
             Purpose::Complete(id) => self.completion_decided(ctx, job, id, refused),
             Purpose::CommitDone(id) => self.commits.recorded(id),
             Purpose::Cleanup => self.cleanup_answered(ctx, refused.is_some()),
-            Purpose::Worker | Purpose::Damaged | Purpose::EndJob | Purpose::CheckpointFailed => {}
+            Purpose::Worker
+            | Purpose::Blocklist
+            | Purpose::Damaged
+            | Purpose::EndJob
+            | Purpose::CheckpointFailed => {}
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct DetectedFailure {
     pub(super) terminal: bool,
     /// A worker went, which is not the job's doing.
     pub(super) worker_lost: bool,
-    /// A worker was stopped in order, and nothing has failed.
+    /// A worker was stopped in order or is blocked, and nothing has failed.
     pub(super) is_move: bool,
     /// That worker was at its memory limit, and this job is the likely cause.
     pub(super) worker_was_full: bool,
@@ -93,16 +93,19 @@ impl JobSupervisor {
         lost.is_none()
     }
 
-    /// The same for an attempt that does not run yet, which is not worth starting on a worker that waits to leave.
-    pub(super) fn check_workers_stay(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+    /// The same for an attempt that does not run yet, which is not worth starting on a worker that waits to leave or is
+    /// blocked.
+    pub(super) fn check_workers_stay(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> bool {
         if !self.check_workers(ctx, attempt) {
             return false;
         }
-        let leaving = leaving_slot(ctx, attempt);
-        if let Some(slot) = leaving {
-            self.fail(DetectedFailure::moved(slot, "the attempt had not started yet"));
-        }
-        leaving.is_none()
+        let how = "the attempt had not started yet";
+        let moved = leaving_slot(ctx, attempt).map(|slot| DetectedFailure::moved(slot, how));
+        let Some(moved) = moved.or_else(|| Some(self.planned_move(ctx, job, attempt)?.failure(how))) else {
+            return true;
+        };
+        self.fail(moved);
+        false
     }
 
     /// Nothing of the attempt has run yet: its end cannot be the job's doing. What runs first are its sinks, which make the
@@ -236,6 +239,7 @@ impl JobSupervisor {
         }
         self.commits.forget();
         self.plans.running = None;
+        self.relocation.attempt_ended();
         // Failures that were reported while the proposal was pending are the same failure, seen by other tasks.
         self.pending_failures.failure = None;
         if let Some(attempt) = &job.attempt {

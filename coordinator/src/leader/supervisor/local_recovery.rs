@@ -105,7 +105,10 @@ impl JobSupervisor {
                     .slots
                     .saturating_sub(ctx.slots.used_beside(job.id, entry.incarnation)),
             };
-            let staying = ctx.registry.iter().filter(|entry| !entry.leaving);
+            let staying = ctx
+                .registry
+                .iter()
+                .filter(|entry| !entry.leaving && !ctx.blocklist.has(entry));
             self.copies.standbys = choose_standbys(&slots, &staying.map(candidate).collect::<Vec<_>>());
         }
         let mut followed = self.preloads(job);

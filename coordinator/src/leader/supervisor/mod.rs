@@ -20,6 +20,7 @@ mod operations;
 mod phase;
 mod plans;
 mod records;
+mod relocation;
 mod settings;
 mod slots;
 mod stale_tasks;
@@ -42,11 +43,12 @@ use operations::OperationQueue;
 use phase::JobPhase;
 use plans::Plans;
 use records::JobRecordWriter;
+use relocation::Relocation;
 use settings::{JobSettings, job_settings};
 pub use slots::{JobSlots, Slots};
 use stale_tasks::StaleTasks;
 use standstill::DryRuns;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Wait before something that the log refused is tried again.
 const RETRY_MS: u64 = 100;
@@ -72,8 +74,7 @@ pub struct JobSupervisor {
     searches: Searches,
     records: JobRecordWriter,
     operations: OperationQueue,
-    /// How often workers could not build their share of an attempt since one ran.
-    unfit: BTreeMap<Incarnation, u32>,
+    relocation: Relocation,
     /// How often in a row workers have stopped the job for lack of memory.
     memory_stops: u32,
 }
@@ -100,7 +101,7 @@ impl JobSupervisor {
             searches: Searches::default(),
             records: JobRecordWriter::new(job),
             operations: OperationQueue::new(job),
-            unfit: BTreeMap::new(),
+            relocation: Relocation::default(),
             memory_stops: 0,
             settings,
         }
@@ -206,7 +207,7 @@ impl JobSupervisor {
             JobPhase::Ended(_) | JobPhase::Cancelling(_) => {
                 (assigned.filter(|w| self.stale_tasks.are_on(*w)).collect(), 0)
             }
-            _ => (assigned.collect(), 0),
+            _ => (assigned.collect(), self.relocation.slots_owed()),
         };
         JobSlots { workers, owed }
     }

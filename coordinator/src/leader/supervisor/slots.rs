@@ -9,7 +9,8 @@ pub struct JobSlots {
     /// Those it holds, by worker.
     pub workers: Vec<Incarnation>,
     /// How many it will need again: it has run, and waits for its next attempt. A job that has not run yet must leave them,
-    /// or a moment's failure would cost this one its place for good. All that have run fit in beside each other.
+    /// or a moment's failure would cost this one its place for good. All that have run fit in beside each other. A job that is
+    /// leaving a blocked worker is owed the slots that replace that worker's.
     pub owed: u32,
 }
 

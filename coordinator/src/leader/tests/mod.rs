@@ -2,6 +2,7 @@
 //! gRPC.
 #![allow(clippy::unwrap_used)]
 
+mod blocklist;
 mod damage;
 mod failures;
 pub(crate) mod fakes;

@@ -1,7 +1,7 @@
 //! Random faults, then a liveness phase: after everything heals, the job runs, checkpoints complete, and a job whose input
 //! ends finishes with everything committed. The harness checks the named rules of every message on the way.
 
-use super::harness::LeaderHarness;
+use super::harness::{LeaderHarness, Outage};
 use holdfast_machine::state::JobStatus;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ enum Fault {
     Storage(bool),
     Quorum(bool),
     HoldCommits(bool),
+    Block(usize, u64),
+    WorkerStorage(usize, bool),
     DamageNewest,
 }
 
@@ -38,6 +40,8 @@ fn fault() -> impl Strategy<Value = Fault> {
         1 => any::<bool>().prop_map(Fault::Quorum),
         1 => any::<bool>().prop_map(Fault::HoldCommits),
         1 => Just(Fault::DamageNewest),
+        2 => (0usize..3, 1u64..1_000).prop_map(|(i, ms)| Fault::Block(i, ms)),
+        1 => (0usize..3, any::<bool>()).prop_map(|(i, up)| Fault::WorkerStorage(i, up)),
     ]
 }
 
@@ -60,6 +64,11 @@ fn inflict(harness: &mut LeaderHarness, fault: &Fault) {
         Fault::Quorum(true) => harness.quorum_is_back(),
         Fault::Quorum(false) => harness.quorum = false,
         Fault::HoldCommits(hold) => harness.hold_commits = hold,
+        Fault::Block(i, timeout_ms) => {
+            let now_ms = harness.now_ms;
+            super::blocklist::block_by_hand(harness, &format!("w{i}"), now_ms, timeout_ms);
+        }
+        Fault::WorkerStorage(i, up) => harness.workers[i].health.storage = (!up).then_some(Outage::Refuses),
         Fault::DamageNewest => {
             let path = harness.job().latest_restorable().map(|c| c.manifest_path.clone());
             harness.damaged.extend(path);
@@ -72,6 +81,7 @@ fn heal(harness: &mut LeaderHarness) {
     harness.hold_commits = false;
     harness.quorum_is_back();
     for i in 0..harness.workers.len() {
+        harness.workers[i].health.storage = None;
         if harness.workers[i].alive && !harness.workers[i].leaving {
             // Its stream may have died with it: it finds out and comes back.
             harness.workers[i].frozen = false;
@@ -92,7 +102,8 @@ proptest! {
     ) {
         let mut harness = LeaderHarness::new(3, 2, 3, seed);
         harness.lead();
-        harness.submit(3, &[("execution.checkpointing.interval", "100 ms"), ("restart-strategy.exponential-delay.max-backoff", "200 ms")]);
+        let backoff = ("restart-strategy.exponential-delay.max-backoff", "200 ms");
+        harness.submit(3, &[("execution.checkpointing.interval", "100 ms"), backoff]);
         let mut attempts: BTreeMap<u32, u64> = BTreeMap::new();
         for fault in &faults {
             inflict(&mut harness, fault);

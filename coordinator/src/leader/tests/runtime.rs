@@ -421,6 +421,8 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
         cluster: ClusterId(1),
         heartbeat_interval_ms: 1_000,
         heartbeat_timeout_ms: 60_000,
+        claim_ms: 0,
+        blocklist: super::harness::BLOCKLIST,
     };
     let (events, inbox) = mpsc::channel(8);
     let (live, _reader) = watch::channel(Arc::new(LiveView::default()));
@@ -453,6 +455,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
             memory_used_bytes: 0,
             cpu_time_ms: 0,
             memory: None,
+            health: None,
         };
         // The channel is full with `Welcome`, so the response does not fit.
         let message = Box::new(heartbeat);

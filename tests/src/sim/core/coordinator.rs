@@ -6,6 +6,7 @@ use super::log::Waiter;
 use super::plan::Profile;
 use super::simulation::{Completion, Event, Proc, Queued, Simulation};
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId, VertexId};
+use holdfast_coordinator::leader::blocklist::BlocklistSettings;
 use holdfast_coordinator::leader::core::{CoreConfig, LeaderCore};
 use holdfast_coordinator::leader::error::JobPlanError;
 use holdfast_coordinator::leader::input::{Effect, LeaderInput, Now};
@@ -162,6 +163,11 @@ impl Simulation {
             cluster,
             heartbeat_interval_ms: HEARTBEAT_MS,
             heartbeat_timeout_ms: TIMEOUT_MS,
+            claim_ms: 0,
+            blocklist: BlocklistSettings {
+                is_enabled: true,
+                timeout_ms: 600_000,
+            },
         };
         let now = self.now_of(node, self.now_us);
         let (core, effects) = LeaderCore::new(config, now, &self.nodes[node].state);

@@ -137,8 +137,9 @@ impl Agent {
             .uploads
             .token(&self.fencing, (of.job, of.attempt), of.checkpoint);
         let writer = self.uploads.writer(of.job, of.attempt);
+        let suspicions = self.suspicions.clone();
         self.tasks.spawn(async move {
-            let body = make_durable(engine, store, writer, cluster, captured, over).await;
+            let body = make_durable(engine, store, writer, cluster, captured, over, suspicions).await;
             BackgroundResult::Send(Box::new(body))
         });
     }

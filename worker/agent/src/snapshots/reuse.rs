@@ -36,6 +36,8 @@ impl ExcludedObjects {
 #[derive(Debug, Clone, Default)]
 pub struct ReusableObjects {
     kept: BTreeMap<ContentDigest, ObjectRef>,
+    /// All objects that are sure to stay, also runs, which have no digest.
+    retained: Vec<ObjectRef>,
     /// The newest snapshot that was acknowledged.
     last: (CheckpointId, Vec<(ContentDigest, KeyedObject)>),
 }
@@ -58,21 +60,27 @@ impl ReusableObjects {
         let named = objects.iter().filter_map(|(_, keyed)| keyed.object.as_ref());
         let named: BTreeSet<&str> = named.map(|object| object.path.as_str()).collect();
         self.kept.retain(|_, object| named.contains(object.path.as_str()));
+        self.retained
+            .retain(|object| named.contains(object.path.as_str()));
         // An aborted one may end after its successor.
         if checkpoint > self.last.0 {
             self.last = (checkpoint, objects);
         }
     }
 
-    /// The objects of the newest snapshot.
-    pub(super) fn named(&self) -> impl Iterator<Item = &ObjectRef> {
-        self.last.1.iter().filter_map(|(_, keyed)| keyed.object.as_ref())
+    /// The objects that must exist. Those of the newest snapshot need not: the leader deletes them if its checkpoint has failed.
+    pub(super) fn retained(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.retained.iter()
     }
 
     /// The checkpoint is complete.
     pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         if checkpoint == self.last.0 {
             let objects = self.last.1.iter();
+            self.retained = objects
+                .clone()
+                .filter_map(|(_, keyed)| keyed.object.clone())
+                .collect();
             self.kept = objects
                 .filter_map(|(digest, keyed)| Some((*digest, keyed.object.clone()?)))
                 .collect();

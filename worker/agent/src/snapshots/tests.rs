@@ -178,6 +178,28 @@ async fn what_is_unchanged_since_a_complete_checkpoint_is_named_again() {
 }
 
 #[tokio::test]
+async fn missing_objects_are_damage_only_if_their_checkpoint_is_complete() {
+    for (name, is_complete) in [("swept", false), ("lost", true)] {
+        let task = Task::new(name, FEATURE_LEVEL, &[]);
+        let written = task.write(1, &chunks(LARGE)).await.unwrap();
+        if is_complete {
+            task.writer.notify_checkpoint_complete(CheckpointId(1));
+        }
+        let objects = written.keyed.into_iter().map(|keyed| keyed.object.unwrap().path);
+        let paths: Vec<String> = objects.collect();
+        task.store.delete(paths.clone()).await.unwrap();
+        // So that they are checked now, and not within twenty seconds.
+        task.writer.exclude(CheckpointId(0), &paths);
+        let damage = task.write(2, &chunks(LARGE)).await.unwrap().damage;
+        assert_eq!(
+            damage.len(),
+            if is_complete { paths.len() } else { 0 },
+            "{damage:?}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn checkpoints_that_are_not_incremental_share_nothing() {
     let settings = [
         ("execution.checkpointing.incremental", "false"),

@@ -54,7 +54,7 @@ impl ObjectVerifier {
         self.damaged.lock().extend(paths);
     }
 
-    /// Checks those of the last snapshot's objects that are due, and the `suspects`. Returns the newly found damage.
+    /// Checks those of the `named` objects that are due, and the `suspects`. Returns the newly found damage.
     /// Unavailable storage does not count as damage.
     pub(super) async fn verify(
         self: &Arc<Self>,

@@ -213,7 +213,7 @@ impl SnapshotWriter {
         let verifier = self.verifiers.lock().entry(task).or_default().clone();
         let mut excluded = self.excluded.lock().clone();
         let damage = match self.format.reuses {
-            true => verifier.verify(store, reusable.named(), &excluded.paths).await,
+            true => verifier.verify(store, reusable.retained(), &excluded.paths).await,
             false => Vec::new(),
         };
         let reader = (!holdfast_runtime::is_simulated()).then(|| Arc::new(StoredObjects::new(store.clone())));

@@ -169,7 +169,8 @@ impl JobSupervisor {
         };
         let needed = change.planned.switch.plan.parallelism;
         let previous = by_overlap(&attempt.assignment, needed, job.max_parallelism);
-        match place(needed, &candidates(ctx, job), &previous, Prefer::Previous) {
+        let healthiest = ctx.blocklist.healthiest(job.id, &candidates(ctx, job), needed);
+        match place(needed, &healthiest, &previous, Prefer::Previous) {
             Ok(slots) => change.slots = slots,
             Err(shortage) if needed > job.parallelism => return Err(shortage),
             // A worker is silent for a moment, or leaves.

@@ -5,9 +5,9 @@
 //! have changed.
 
 use crate::leader::scaling::{Demand, share};
-use crate::leader::supervisor::phase::{JobPhase, free};
+use crate::leader::supervisor::phase::{JobPhase, candidates};
 use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose};
-use holdfast_common::features;
+use holdfast_common::{Incarnation, features};
 use holdfast_machine::command::Command;
 use holdfast_machine::operations::{OperationKind, OperationRequest, OperationStatus, ParallelismBounds};
 use holdfast_machine::state::{Job, JobStatus, SlotAssignment};
@@ -25,7 +25,8 @@ pub(super) struct Scaling {
     pub(super) planned_slots: Vec<SlotAssignment>,
 }
 
-/// The parallelism that the job's share of the slots allows now; `None` if that is below its lower bound.
+/// The parallelism that the job's share of the slots allows now; `None` if that is below its lower bound. Blocked
+/// workers count only if it cannot run without them.
 fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
     let is_active = |job: &&Job| !job.status.is_terminal() && job.status != JobStatus::Cancelling;
     let mut jobs: Vec<&Job> = ctx
@@ -41,14 +42,26 @@ fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
         None => (job.id, job.parallelism..=job.parallelism),
     };
     let demands: Vec<Demand> = jobs.into_iter().map(demand).collect();
-    let staying = ctx.registry.iter().filter(|entry| !entry.leaving);
-    let share = share(
-        job.id,
-        &demands,
-        staying.map(|entry| u64::from(entry.slots)).sum(),
-    );
-    let free = u32::try_from(free(ctx, job)).unwrap_or(u32::MAX);
-    Some(share.unwrap_or(bounds.lower).min(free)).filter(|target| *target >= bounds.lower)
+    let candidates = candidates(ctx, job);
+    let counting = |with_blocked: bool| {
+        let counts =
+            |name: &str, worker: Incarnation| with_blocked || ctx.blocklist.get(name, worker).is_none();
+        let staying = ctx
+            .registry
+            .iter()
+            .filter(|entry| !entry.leaving && counts(&entry.resource_id, entry.incarnation));
+        let share = share(
+            job.id,
+            &demands,
+            staying.map(|entry| u64::from(entry.slots)).sum(),
+        );
+        let usable = candidates
+            .iter()
+            .filter(|c| counts(&c.resource_id, c.incarnation));
+        let free = usable.map(|c| c.free_slots).fold(0, u32::saturating_add);
+        Some(share.unwrap_or(bounds.lower).min(free)).filter(|target| *target >= bounds.lower)
+    };
+    counting(false).or_else(|| counting(true))
 }
 
 impl JobSupervisor {

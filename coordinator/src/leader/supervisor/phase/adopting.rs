@@ -11,7 +11,8 @@ use holdfast_common::Incarnation;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::markers::ATTEMPT_ADOPTED;
 use holdfast_machine::command::Command;
-use holdfast_machine::state::{Attempt, Job, JobStatus};
+use holdfast_machine::operations::Operation;
+use holdfast_machine::state::{Attempt, Job, JobStatus, SlotAssignment};
 use holdfast_proto::control::TaskStatus;
 use std::collections::BTreeSet;
 
@@ -158,6 +159,14 @@ impl JobSupervisor {
             .any(|operation| operation.ended_ms >= Some(newest_ms))
         {
             // The sources may be paused for an operation that has failed, and only a checkpoint resumes them.
+            self.tracker.request_at(ctx.now.mono_ms);
+        }
+        let is_paused = |slot: &SlotAssignment| {
+            let worker = ctx.registry.get(slot.incarnation);
+            worker.is_some_and(|worker| worker.paused_jobs.contains(&job.id))
+        };
+        if attempt.assignment.iter().any(is_paused) && !job.operations.iter().any(Operation::is_open) {
+            // They were paused for a move, which this leader may not make.
             self.tracker.request_at(ctx.now.mono_ms);
         }
         self.cleanup.request_sweep();

@@ -150,6 +150,7 @@ impl JobSupervisor {
 
     pub(crate) fn deploy_failed(
         &mut self,
+        ctx: &mut Ctx<'_>,
         job: &Job,
         worker: Incarnation,
         reason: &str,
@@ -161,12 +162,10 @@ impl JobSupervisor {
                 .damage
                 .get_or_insert((checkpoint, reason.to_owned()));
         }
-        let mut refusals = 0;
-        if !damaged {
-            let unfit = self.unfit.entry(worker).or_default();
-            *unfit += 1;
-            refusals = *unfit;
-        }
+        let refusals = match damaged {
+            true => 0,
+            false => ctx.blocklist.deploy_failed(job.id, worker),
+        };
         self.fail(DetectedFailure {
             task: String::new(),
             worker: name_in(job, worker),
@@ -190,7 +189,7 @@ impl JobSupervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
-        let goes_on = self.check_workers_stay(ctx, attempt)
+        let goes_on = self.check_workers_stay(ctx, job, attempt)
             && (!is_inherited(ctx, attempt.id) || self.check_inherited(ctx, job, attempt));
         if !goes_on {
             self.propose_pending_failures(ctx, job);

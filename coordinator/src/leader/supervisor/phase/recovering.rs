@@ -12,7 +12,7 @@ impl JobSupervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
-        if !self.check_workers_stay(ctx, attempt) {
+        if !self.check_workers_stay(ctx, job, attempt) {
             self.propose_pending_failures(ctx, job);
             return;
         }
@@ -32,7 +32,7 @@ impl JobSupervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
-        if !self.check_workers_stay(ctx, attempt) {
+        if !self.check_workers_stay(ctx, job, attempt) {
             self.propose_pending_failures(ctx, job);
             return;
         }

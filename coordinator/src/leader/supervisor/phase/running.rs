@@ -1,5 +1,5 @@
-//! Running: the leader monitors the attempt's tasks and triggers checkpoints. If a worker is shutting down, the attempt ends
-//! at a dedicated checkpoint, so that the next attempt reprocesses no row.
+//! Running: the leader monitors the attempt's tasks and triggers checkpoints. If a worker is shutting down or is blocked, the
+//! attempt ends at a dedicated checkpoint, so that the next attempt reprocesses no row.
 
 use super::JobPhase;
 use crate::leader::input::TaskKey;
@@ -8,7 +8,7 @@ use crate::leader::supervisor::{Ctx, JobSupervisor, leaving_slot, worker_name, w
 use crate::leader::topology::JobTopology;
 use crate::leader::tracker::{CheckpointTracker, StopProgress};
 use holdfast_common::Incarnation;
-use holdfast_machine::state::{Attempt, Job, JobStatus};
+use holdfast_machine::state::{Attempt, Job, JobStatus, SlotAssignment};
 use holdfast_proto::control::TaskStatus;
 
 /// How long to wait for the error message of a task that a heartbeat reports as failed.
@@ -82,7 +82,11 @@ impl JobSupervisor {
             self.record_running(ctx, job, attempt.id);
             return;
         }
-        if let Some(detected) = self.move_reason(ctx, job, attempt) {
+        let moved = match leaving_slot(ctx, attempt) {
+            Some(slot) => self.move_reason(ctx, job, slot),
+            None => self.leave_blocked(ctx, job, attempt, all_finished),
+        };
+        if let Some(detected) = moved {
             self.fail(detected);
             self.propose_pending_failures(ctx, job);
             return;
@@ -92,10 +96,9 @@ impl JobSupervisor {
         }
     }
 
-    /// Triggers a checkpoint if a worker is shutting down. Returns why the attempt ends, once there is nothing more to wait
+    /// Triggers a checkpoint for a worker that is shutting down. Returns why the attempt ends, once there is nothing more to wait
     /// for.
-    fn move_reason(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> Option<DetectedFailure> {
-        let slot = leaving_slot(ctx, attempt)?;
+    fn move_reason(&mut self, ctx: &Ctx<'_>, job: &Job, slot: &SlotAssignment) -> Option<DetectedFailure> {
         if self.is_draining(job) {
             return Some(DetectedFailure::moved(
                 slot,

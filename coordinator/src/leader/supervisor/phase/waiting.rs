@@ -26,10 +26,6 @@ const FAILURES_WITHOUT_PROGRESS: usize = 10;
 /// Failures that precede the last one by more than this are ignored.
 const RECENT_MS: u64 = 3_600_000;
 
-/// A worker that has failed twice to deploy the job, for example without a mounted disk, gets it only if no other worker has
-/// free slots.
-const UNFIT_AFTER: u32 = 2;
-
 /// No attempt runs.
 #[derive(Debug)]
 pub(crate) struct WaitingPhase {
@@ -139,8 +135,7 @@ impl JobSupervisor {
             return;
         }
         let kept = if job.attempt.is_none() {
-            ctx.slots
-                .owed(|worker| ctx.registry.get(worker).is_none_or(|entry| entry.leaving))
+            ctx.slots_owed()
         } else {
             0
         };
@@ -158,7 +153,9 @@ impl JobSupervisor {
         let waited_ms = waiting
             .isolated_since_ms
             .map_or(0, |since_ms| ctx.now.mono_ms.saturating_sub(since_ms));
-        let Some(candidates) = separate(ctx, job, candidates, waited_ms) else {
+        let healthiest = ctx.blocklist.healthiest(job.id, &candidates, job.parallelism);
+        let separated = separate(ctx, job, healthiest, waited_ms);
+        let Some(candidates) = separated.or_else(|| separate(ctx, job, candidates, waited_ms)) else {
             if waiting.isolated_since_ms.is_none() {
                 waiting.isolated_since_ms = Some(ctx.now.mono_ms);
                 let text =
@@ -167,18 +164,13 @@ impl JobSupervisor {
             }
             return;
         };
-        let is_fit = |c: &&PlacementCandidate| {
-            let failed = self.unfit.get(&c.incarnation);
-            failed.is_none_or(|failed| *failed < UNFIT_AFTER)
-        };
-        let others: Vec<PlacementCandidate> = candidates.iter().filter(is_fit).cloned().collect();
         let prefer = preference(ctx, job);
         let warm = self.copies.warm_slots(ctx, job, self.settings.recovery);
         let placed = match warm.filter(|warm| warm.len() == job.parallelism as usize) {
-            Some(warm) => place_warm(&warm, &others, prefer),
-            None => place(job.parallelism, &others, previous, prefer),
+            Some(warm) => place_warm(&warm, &candidates, prefer),
+            None => place(job.parallelism, &candidates, previous, prefer),
         };
-        match placed.or_else(|_| place(job.parallelism, &candidates, previous, prefer)) {
+        match placed {
             Err(shortage) => {
                 let text = match (&job.out_of_memory, kept) {
                     (Some(stop), _) => format!(
@@ -269,6 +261,7 @@ impl JobSupervisor {
         );
         self.commits.forget();
         self.searches.forget();
+        self.relocation.attempt_ended();
         self.plans.running = None;
         self.pending_failures.failure = None;
         self.tracker.restart(ctx.now.mono_ms);
@@ -316,7 +309,7 @@ fn has_room(ctx: &Ctx<'_>, job: &Job, assignment: &[SlotAssignment]) -> bool {
     })
 }
 
-pub(crate) fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
+fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
     fit(ctx, job).map(|(_, free)| u64::from(free)).sum()
 }
 

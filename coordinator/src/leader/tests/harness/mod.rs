@@ -5,8 +5,10 @@
 //! (`tests/src/sim/core`) can.
 
 mod effects;
+mod health;
 mod worker;
 
+pub use health::{FakeHealth, Outage};
 pub use worker::FakeWorker;
 
 use crate::leader::blocklist::BlocklistSettings;
@@ -41,6 +43,7 @@ pub struct LeaderHarness {
     pub state: State,
     pub core: Option<LeaderCore>,
     pub epoch: u64,
+    pub blocklist: BlocklistSettings,
     pub now_ms: u64,
     pub workers: Vec<FakeWorker>,
     pub inputs: VecDeque<LeaderInput>,
@@ -115,6 +118,7 @@ impl LeaderHarness {
             state: State::default(),
             core: None,
             epoch: 0,
+            blocklist: BLOCKLIST,
             now_ms: 1_000_000,
             workers: Vec::new(),
             inputs: VecDeque::new(),
@@ -239,6 +243,8 @@ impl LeaderHarness {
             cluster: ClusterId(1),
             heartbeat_interval_ms: 200,
             heartbeat_timeout_ms: 2000,
+            claim_ms: 0,
+            blocklist: self.blocklist,
         };
         let (core, effects) = LeaderCore::new(config, self.now(), &self.state);
         self.core = Some(core);
@@ -404,6 +410,11 @@ impl LeaderHarness {
             self.next_session += 1;
             worker.session = Some(self.next_session);
             worker.epoch = epoch;
+            worker.health.attached();
+            let paused = worker
+                .attempts
+                .iter()
+                .filter(|(_, attempt)| attempt.held.is_some());
             let hello = Registration {
                 session: self.next_session,
                 resource_id: worker.name.clone(),
@@ -417,6 +428,7 @@ impl LeaderHarness {
                 memory: worker.memory.clone(),
                 local_states: worker.local_states.clone(),
                 reports: worker.reports(),
+                paused_jobs: paused.map(|((job, _), _)| *job).collect(),
                 ..Registration::default()
             };
             self.inputs.push_back(LeaderInput::Attached(Box::new(hello)));

@@ -27,6 +27,7 @@ pub struct FakeWorker {
     pub epoch: u64,
     pub next_heartbeat_ms: u64,
     pub memory: Option<MemoryReport>,
+    pub health: FakeHealth,
     /// They outlive the process.
     pub local_states: crate::leader::input::LocalStates,
 }
@@ -64,8 +65,9 @@ impl LeaderHarness {
                 sequence: now_ms / 200,
                 local_states: worker.local_states.clone(),
                 memory_used_bytes: 0,
-                cpu_time_ms: 0,
+                cpu_time_ms: now_ms,
                 memory: worker.memory.clone(),
+                health: Some(Box::new(worker.health.report(now_ms))),
             };
             worker.outbox.push_back(heartbeat);
         }
@@ -86,7 +88,13 @@ impl LeaderHarness {
             self.died_of_commits += 1;
             return self.kill(i);
         }
-        let storage_up = self.storage_up;
+        match &body {
+            Body::HeartbeatReply(reply) => return self.probe(i, reply.probe.as_ref()),
+            Body::Deploy(deploy) if !self.connects(i, deploy) => return,
+            _ => {}
+        }
+        let outage = self.storage_outage(i);
+        let storage_up = outage.is_none();
         let worker = &mut self.workers[i];
         match body {
             Body::CacheCheckpoint(m) => crate::leader::tests::standbys::follow(worker, m),
@@ -100,6 +108,7 @@ impl LeaderHarness {
                         reason: "no such directory".into(),
                         damaged: false,
                         plan_mismatch: false,
+                        unreachable_peer: None,
                     });
                     return;
                 }
@@ -114,6 +123,7 @@ impl LeaderHarness {
                         reason: "this worker plans the script differently".into(),
                         damaged: false,
                         plan_mismatch: true,
+                        unreachable_peer: None,
                     });
                     return;
                 }
@@ -125,6 +135,7 @@ impl LeaderHarness {
                         reason: format!("{path} is damaged"),
                         damaged: true,
                         plan_mismatch: false,
+                        unreachable_peer: None,
                     });
                     return;
                 }
@@ -162,6 +173,10 @@ impl LeaderHarness {
                 a.seen = m.checkpoint;
                 self.excluded.push(m.missing_objects.clone());
                 a.held = m.pause_sources.then(|| a.held.unwrap_or(m.checkpoint));
+                worker.health.uploaded(outage);
+                if outage == Some(Outage::Hangs) {
+                    return;
+                }
                 let said: Vec<FromWorker> = a
                     .tasks
                     .iter()
@@ -174,6 +189,7 @@ impl LeaderHarness {
             }
             Body::Cancel(m) => {
                 let attempt = AttemptId(m.attempt);
+                worker.health.cancelled();
                 self.paused_at
                     .extend(worker.attempts.get(&(JOB, attempt)).map(|a| a.held));
                 worker.attempts.retain(|(_, a), _| *a > attempt);
@@ -307,6 +323,8 @@ impl FakeWorker {
                             vertex: task.0.0,
                             subtask: task.1,
                             status: status.into(),
+                            busy_ms: self.health.busy_ms,
+                            cpu_time_ms: self.health.cpu_ms,
                             ..TaskReport::default()
                         };
                         (*task, report)

@@ -1,0 +1,249 @@
+//! Turns suspicions into evidence. A failed connection, a slow upload or a thread without CPU may have any cause, so it only
+//! starts rounds of probes. A worker is faulty if several rounds in a row blame it. Without suspicions there are no probes.
+
+use super::load::LoadWindow;
+use super::round::{Blame, ProbeRound, Suspect};
+use crate::leader::delay::MeasuredDelay;
+use crate::leader::registry::{WorkerEntry, WorkerRegistry};
+use holdfast_common::Incarnation;
+use holdfast_common::backoff::Backoff;
+use holdfast_machine::blocklist::BlockKind;
+use holdfast_proto::control::{ProbeRequest, WorkerHealth};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Rounds in a row that must blame a worker.
+const STRIKES: u32 = 3;
+/// The most that they become for a suspect that fails now and then, as all do while a store drops some requests.
+const STRIKES_MAX: u32 = 10;
+/// Between the starts of two rounds for one suspect.
+const ROUND_PACE_MS: u64 = 1_000;
+/// Of a probe. It grows with the delays that are measured.
+const PROBE_TIMEOUT_MS: u64 = 2_000;
+/// Links, and also workers' access to storage, that one round probes: in an outage every worker suspects both.
+const SUSPECTS_PER_ROUND: usize = 16;
+/// Before a cleared suspect is probed again. Large uploads and slow sinks raise suspicions for as long as a job runs.
+const CLEARED_BACKOFF: Backoff = Backoff::from_millis(1_000, 4_000);
+/// The same for CPU, whose probe takes half a second of a processor.
+const CPU_CLEARED_BACKOFF: Backoff = Backoff::from_millis(4_000, 30_000);
+/// A suspect that raises no suspicion for this long starts afresh.
+const FORGET_AFTER_MS: u64 = 60_000;
+
+/// What is known about one suspect.
+#[derive(Debug, Default)]
+struct Suspicion {
+    /// It is to be probed.
+    is_open: bool,
+    due_ms: u64,
+    /// Who the last rounds have blamed, and how many they were.
+    strikes: Option<(Incarnation, u32)>,
+    /// How often a round has cleared it.
+    cleared: u32,
+    /// How often that was after a strike.
+    recoveries: u32,
+}
+
+impl Suspicion {
+    fn close(&mut self, suspect: Suspect, now_ms: u64) {
+        let backoff = match suspect {
+            Suspect::Cpu(_) => CPU_CLEARED_BACKOFF,
+            Suspect::Link { .. } | Suspect::Storage(_) => CLEARED_BACKOFF,
+        };
+        self.is_open = false;
+        self.strikes = None;
+        self.due_ms = now_ms.saturating_add(backoff.delay_ms(self.cleared));
+        self.cleared = self.cleared.saturating_add(1);
+    }
+}
+
+#[derive(Debug)]
+struct RunningRound {
+    round: ProbeRound,
+    started_ms: u64,
+    until_ms: u64,
+}
+
+/// The suspects of the cluster, and the round that probes them.
+#[derive(Debug, Default)]
+pub(super) struct Prober {
+    /// Of the workers that run probes.
+    loads: BTreeMap<Incarnation, LoadWindow>,
+    suspicions: BTreeMap<Suspect, Suspicion>,
+    running: Option<RunningRound>,
+    rounds: u64,
+    storage_delay: MeasuredDelay,
+}
+
+impl Prober {
+    /// Takes a heartbeat's suspicions and results. Returns the probes that the worker is to run.
+    pub(super) fn heartbeat(
+        &mut self,
+        now_ms: u64,
+        worker: &WorkerEntry,
+        health: WorkerHealth,
+    ) -> Option<ProbeRequest> {
+        let from = worker.incarnation;
+        let looks_starved =
+            self.loads
+                .entry(from)
+                .or_default()
+                .looks_starved(now_ms, worker, health.stalled_ms);
+        let peers = health
+            .unreachable_peers
+            .iter()
+            .filter_map(|id| Incarnation::from_bytes(id).ok());
+        let links = peers
+            .filter(|to| *to != from)
+            .map(|to| Suspect::Link { from, to });
+        let own = [
+            health.suspects_storage.then_some(Suspect::Storage(from)),
+            looks_starved.then_some(Suspect::Cpu(from)),
+        ];
+        for suspect in links.chain(own.into_iter().flatten()) {
+            self.suspicions.entry(suspect).or_default().is_open = true;
+        }
+        let round = &mut self.running.as_mut()?.round;
+        if let Some(report) = health.probed {
+            round.record(from, report);
+        }
+        round.request(from).cloned()
+    }
+
+    /// Ends a round that is over, and begins one that is due. Returns the workers that are now known to be faulty.
+    pub(super) fn advance(
+        &mut self,
+        now_ms: u64,
+        registry: &WorkerRegistry,
+        is_blocked: &dyn Fn(&WorkerEntry) -> bool,
+    ) -> Vec<Blame> {
+        self.loads.retain(|worker, _| registry.get(*worker).is_some());
+        self.suspicions.retain(|suspect, suspicion| {
+            let is_unblocked =
+                |worker: Incarnation| registry.get(worker).is_some_and(|worker| !is_blocked(worker));
+            let is_recent = suspicion.is_open || now_ms < suspicion.due_ms.saturating_add(FORGET_AFTER_MS);
+            is_recent && suspect.workers().into_iter().all(is_unblocked)
+        });
+        let is_over = |running: &mut RunningRound| running.round.is_complete() || now_ms >= running.until_ms;
+        let faulty = match self.running.take_if(is_over) {
+            Some(ended) => self.judge(now_ms, registry, &ended),
+            None => Vec::new(),
+        };
+        // The faulty ones are about to be blocked, and must not be witnesses.
+        if self.running.is_none() && faulty.is_empty() {
+            self.running = self.begin(now_ms, registry, is_blocked);
+        }
+        faulty
+    }
+
+    fn judge(&mut self, now_ms: u64, registry: &WorkerRegistry, ended: &RunningRound) -> Vec<Blame> {
+        if let Some(delay_ms) = ended.round.storage_delay_ms() {
+            self.storage_delay.observe(now_ms, delay_ms);
+        }
+        let mut faulty = Vec::new();
+        for suspect in ended.round.witnesses.keys() {
+            let Some(suspicion) = self.suspicions.get_mut(suspect) else {
+                continue;
+            };
+            // A worker that has stopped altogether is left to the heartbeat timeout.
+            let blame = ended.round.blame(registry, *suspect);
+            let Some(blame) = blame.filter(|blame| !registry.is_silent(blame.worker, now_ms)) else {
+                suspicion.recoveries += u32::from(suspicion.strikes.is_some());
+                suspicion.close(*suspect, now_ms);
+                continue;
+            };
+            let before = suspicion.strikes.filter(|(worker, _)| *worker == blame.worker);
+            let strikes = before.map_or(0, |(_, strikes)| strikes) + 1;
+            suspicion.strikes = Some((blame.worker, strikes));
+            suspicion.due_ms = ended.started_ms + ROUND_PACE_MS;
+            if strikes >= (STRIKES + suspicion.recoveries).min(STRIKES_MAX) {
+                suspicion.close(*suspect, now_ms);
+                faulty.push(blame);
+            }
+        }
+        faulty
+    }
+
+    fn begin(
+        &mut self,
+        now_ms: u64,
+        registry: &WorkerRegistry,
+        is_blocked: &dyn Fn(&WorkerEntry) -> bool,
+    ) -> Option<RunningRound> {
+        let suspects = self.due(now_ms, registry);
+        if suspects.is_empty() {
+            return None;
+        }
+        let open = self.suspicions.iter().filter(|(_, suspicion)| suspicion.is_open);
+        let suspected: BTreeSet<Incarnation> = open.flat_map(|(suspect, _)| suspect.workers()).collect();
+        let can_witness = |worker: &&WorkerEntry| registry.is_fit(worker, now_ms) && !is_blocked(worker);
+        let mut all: Vec<(bool, u32, Incarnation)> = registry
+            .iter()
+            .filter(can_witness)
+            .filter_map(|worker| {
+                let id = worker.incarnation;
+                Some((suspected.contains(&id), self.loads.get(&id)?.busy_threads, id))
+            })
+            .collect();
+        all.sort_unstable();
+        // A handshake under TLS takes three round trips, and a witness must pass in half of the time.
+        let network_ms = 6 * registry.longest_delay_ms(now_ms);
+        let timeout_ms = self
+            .storage_delay
+            .timeout_ms(now_ms, PROBE_TIMEOUT_MS)
+            .max(network_ms);
+        let mut round = ProbeRound::new(self.rounds + 1, timeout_ms);
+        for (suspect, cleared) in suspects {
+            let involved = suspect.workers();
+            let mut witnesses: Vec<Incarnation> = all
+                .iter()
+                .map(|(.., id)| *id)
+                .filter(|id| !involved.contains(id))
+                .collect();
+            if witnesses.is_empty() && suspect.kind() != BlockKind::Network {
+                continue;
+            }
+            // A witness may be faulty itself, so others follow after a round without a finding.
+            let first = cleared as usize % witnesses.len().max(1);
+            witnesses.rotate_left(first);
+            witnesses.truncate(if suspect.kind() == BlockKind::Cpu { 1 } else { 2 });
+            let load = self.loads.get(&involved[0]).zip(registry.get(involved[0]));
+            let threads = load.map_or(1, |(load, worker)| load.probe_threads(worker));
+            round.add(registry, suspect, witnesses, threads);
+        }
+        // A heartbeat's reply carries the request, and a later heartbeat the report.
+        let transit_ms = round
+            .workers()
+            .map(|worker| registry.reply_ms(worker, now_ms))
+            .max()?;
+        self.rounds += 1;
+        Some(RunningRound {
+            round,
+            started_ms: now_ms,
+            until_ms: now_ms.saturating_add(timeout_ms).saturating_add(2 * transit_ms),
+        })
+    }
+
+    /// The suspects of the next round, each with how often it was cleared. Those with strikes come first, and then the oldest.
+    fn due(&self, now_ms: u64, registry: &WorkerRegistry) -> Vec<(Suspect, u32)> {
+        let is_due = |(suspect, suspicion): &(&Suspect, &Suspicion)| {
+            let is_heard = |worker: Incarnation| !registry.is_silent(worker, now_ms);
+            suspicion.is_open && suspicion.due_ms <= now_ms && suspect.workers().into_iter().all(is_heard)
+        };
+        let mut due: Vec<(&Suspect, &Suspicion)> = self.suspicions.iter().filter(is_due).collect();
+        due.sort_by_key(|(_, suspicion)| (suspicion.strikes.is_none(), suspicion.due_ms));
+        let limits = [
+            (BlockKind::Network, SUSPECTS_PER_ROUND),
+            (BlockKind::Storage, SUSPECTS_PER_ROUND),
+            // Probes of CPU that share a machine would take it from each other.
+            (BlockKind::Cpu, 1),
+        ];
+        let mut taken = Vec::new();
+        for (kind, limit) in limits {
+            let of_kind = due
+                .iter()
+                .filter(|(suspect, _)| suspect.kind() == kind)
+                .take(limit);
+            taken.extend(of_kind.map(|(suspect, suspicion)| (**suspect, suspicion.cleared)));
+        }
+        taken
+    }
+}

@@ -1,0 +1,141 @@
+//! What may be wrong with a fake worker that sends its heartbeats, and how it answers probes.
+
+use super::*;
+use holdfast_proto::control::{CpuProbeResult, Deploy, ProbeReport, ProbeRequest, ProbeResult, WorkerHealth};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outage {
+    Refuses,
+    Hangs,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct FakeHealth {
+    /// Of connections to its data port, of those that it makes, and of its access to storage.
+    pub inbound: Option<Outage>,
+    pub outbound: Option<Outage>,
+    pub storage: Option<Outage>,
+    /// The workers that only this one cannot reach.
+    pub cut_off_from: BTreeSet<usize>,
+    /// The percentage of a processor that it gets, if not all.
+    pub cpu_percent: Option<u64>,
+    /// Its tasks are busy all the time, and use this percentage of a processor.
+    pub busy_at_percent: Option<u64>,
+    /// Its timers are late for this percentage of the time.
+    pub stalled_percent: u64,
+    /// The rounds of probes that it has run.
+    pub probes: u32,
+    pub busy_ms: u64,
+    pub cpu_ms: u64,
+    stalled_ms: u64,
+    dialling: Vec<Incarnation>,
+    upload: Option<Outage>,
+    round: u64,
+    /// With the time at which its probes end.
+    probed: Option<(u64, ProbeReport)>,
+}
+
+impl FakeHealth {
+    pub(super) fn attached(&mut self) {
+        (self.round, self.probed) = (0, None);
+    }
+
+    pub(super) fn uploaded(&mut self, outage: Option<Outage>) {
+        self.upload = outage;
+    }
+
+    pub(super) fn cancelled(&mut self) {
+        self.dialling.clear();
+        self.upload = None;
+    }
+
+    /// For a heartbeat, which comes every 200 ms.
+    pub(super) fn report(&mut self, now_ms: u64) -> WorkerHealth {
+        if let Some(percent) = self.busy_at_percent {
+            self.busy_ms += 200;
+            self.cpu_ms += 2 * percent;
+        }
+        self.stalled_ms += 2 * self.stalled_percent;
+        let suspects_storage = self.upload.is_some();
+        self.upload.take_if(|outage| *outage == Outage::Refuses);
+        WorkerHealth {
+            round_trip_ms: 0,
+            stalled_ms: self.stalled_ms,
+            unreachable_peers: self
+                .dialling
+                .iter()
+                .map(|id| id.to_bytes().to_vec().into())
+                .collect(),
+            suspects_storage,
+            probed: self
+                .probed
+                .take_if(|(at_ms, _)| *at_ms <= now_ms)
+                .map(|(_, report)| report),
+        }
+    }
+}
+
+impl LeaderHarness {
+    pub(super) fn storage_outage(&self, i: usize) -> Option<Outage> {
+        self.workers[i]
+            .health
+            .storage
+            .or((!self.storage_up).then_some(Outage::Refuses))
+    }
+
+    fn link_outage(&self, from: usize, to: &[u8]) -> Option<Outage> {
+        let to = self.workers.iter().position(|w| w.incarnation.to_bytes() == to);
+        let (to, own) = (to.filter(|to| *to != from)?, &self.workers[from].health);
+        let cut = own.cut_off_from.contains(&to).then_some(Outage::Hangs);
+        own.outbound.or(self.workers[to].health.inbound).or(cut)
+    }
+
+    /// Whether a worker reaches all peers of a deployment. Otherwise it dials them until it is cancelled.
+    pub(super) fn connects(&mut self, i: usize, deploy: &Deploy) -> bool {
+        let peers = deploy.slots.iter().map(|slot| &slot.incarnation[..]);
+        let unreachable = peers.filter(|peer| self.link_outage(i, peer).is_some());
+        let dialling: Vec<Incarnation> = unreachable
+            .map(|peer| Incarnation::from_bytes(peer).unwrap())
+            .collect();
+        self.workers[i].health.dialling = dialling;
+        self.workers[i].health.dialling.is_empty()
+    }
+
+    pub(super) fn probe(&mut self, i: usize, request: Option<&ProbeRequest>) {
+        let Some(request) = request.filter(|request| request.round != self.workers[i].health.round) else {
+            return;
+        };
+        let result = |outage: Option<Outage>| ProbeResult {
+            error: outage.map(|outage| format!("it {outage:?}")),
+            took_ms: if outage == Some(Outage::Hangs) {
+                request.timeout_ms
+            } else {
+                1
+            },
+        };
+        let millicores = 10 * self.workers[i].health.cpu_percent.unwrap_or(100);
+        let report = ProbeReport {
+            round: request.round,
+            storage: request.storage.then(|| result(self.storage_outage(i))),
+            peers: request
+                .peers
+                .iter()
+                .map(|peer| result(self.link_outage(i, &peer.incarnation)))
+                .collect(),
+            cpu: (request.cpu_threads > 0).then_some(CpuProbeResult {
+                probe_millicores: millicores,
+                process_millicores: millicores,
+            }),
+        };
+        let took_ms = report
+            .peers
+            .iter()
+            .chain(&report.storage)
+            .map(|result| result.took_ms)
+            .max();
+        let health = &mut self.workers[i].health;
+        health.round = request.round;
+        health.probes += 1;
+        health.probed = Some((self.now_ms + took_ms.unwrap_or(500), report));
+    }
+}

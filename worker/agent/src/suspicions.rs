@@ -1,0 +1,81 @@
+//! Notices that this worker's storage or CPU may be faulty. The leader has that verified by probes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Work on storage that takes longer may hang. Its own deadline is much later.
+const SLOW_STORAGE: Duration = Duration::from_secs(2);
+/// Half the period of a cgroup's CPU quota, so that a throttled process is late for this timer.
+const STALL_TIMER: Duration = Duration::from_millis(50);
+
+/// What a worker has noticed.
+#[derive(Debug, Default)]
+pub struct Suspicions {
+    storage: AtomicBool,
+    stalled_us: AtomicU64,
+}
+
+impl Suspicions {
+    /// Begins to measure the process's stalls, until the result is dropped.
+    pub(super) fn start() -> Arc<Self> {
+        let suspicions = Arc::new(Self::default());
+        let weak = Arc::downgrade(&suspicions);
+        if !holdfast_runtime::is_simulated() {
+            tokio::spawn(async move {
+                loop {
+                    let due = Instant::now() + STALL_TIMER;
+                    sleep_until(due).await;
+                    let Some(suspicions) = weak.upgrade() else { return };
+                    let late_us = u64::try_from(due.elapsed().as_micros()).unwrap_or(0);
+                    suspicions.stalled_us.fetch_add(late_us, Relaxed);
+                }
+            });
+        }
+        suspicions
+    }
+
+    /// Runs an upload or a restore. Storage is suspected while it is slow, and if its result `is_failure`.
+    pub(super) async fn watch_storage<T>(
+        &self,
+        work: impl Future<Output = T>,
+        is_failure: impl FnOnce(&T) -> bool,
+    ) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match timeout(SLOW_STORAGE, &mut work).await {
+                Ok(result) => {
+                    self.storage.fetch_or(is_failure(&result), Relaxed);
+                    return result;
+                }
+                Err(_) => self.storage.store(true, Relaxed),
+            }
+        }
+    }
+
+    /// Whether storage was suspected since the last call.
+    pub(super) fn take_storage(&self) -> bool {
+        self.storage.swap(false, Relaxed)
+    }
+
+    /// By how much the process's timers have been late in all.
+    pub(super) fn stalled_ms(&self) -> u64 {
+        self.stalled_us.load(Relaxed) / 1000
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn storage_is_suspected_when_work_fails_or_is_slow() {
+        let suspicions = Suspicions::default();
+        for (takes_ms, fails, expected) in [(100, false, false), (100, true, true), (2_100, false, true)] {
+            let work = tokio::time::sleep(Duration::from_millis(takes_ms));
+            suspicions.watch_storage(work, |()| fails).await;
+            assert_eq!(suspicions.take_storage(), expected, "{takes_ms} ms");
+        }
+    }
+}
