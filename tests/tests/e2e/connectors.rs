@@ -15,8 +15,10 @@ const BIDS: u64 = 1_840_000;
 fn the_nexmark_example_counts_every_bid() {
     with_cluster("nexmark", Options::relaxed(), |cluster| {
         let script = binary::workspace().join("examples/nexmark.sql");
-        cluster
-            .cli(&["run", &script.to_string_lossy()])?
+        let (script, dir) = (script.to_string_lossy(), cluster.dir());
+        // The test binary generates two million events without optimisation, which takes minutes on a slow and busy machine.
+        let run = ["run", &script, "--dir", &dir.to_string_lossy()];
+        binary::run(cluster.home(), &run, LATER * 5)?
             .expect_code(0)?
             .expect_text("FINISHED")?;
         let rows = visible_lines(&cluster.home().join("holdfast-data/output/highest_price"))?;
