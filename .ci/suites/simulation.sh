@@ -12,10 +12,12 @@ slice() {
     simulate core 60 5 --core --jobs 1
     step "simulation: full stack, determinism" "$sim" --seeds 1..2 --check-determinism --jobs 1
     step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seed 1
+    step "simulation: slow disks and links" "$sim" --slow --seed 1
 }
 
 soak() {
     simulate core 5000 50 --core
     simulate "full stack" 500 10
     simulate "ZooKeeper's clients" 40 2 --zookeeper
+    simulate "slow disks and links" 100 2 --slow
 }

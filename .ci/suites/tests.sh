@@ -8,4 +8,5 @@ slice() {
 
 soak() {
     CRASH_MATRIX_WHOLE=1 slice
+    step "tests: faulty workers" ignored_e2e blocklist::
 }

@@ -5,6 +5,13 @@
 
 use std::time::Duration;
 
+/// Of the delays of workers. After a single pause, detection is as fast as before within half a minute.
+pub const WORKER_HALF_LIFE: Duration = Duration::from_secs(10);
+/// A worker's timeout outlasts a delay of so many times the recent peak.
+pub const WORKER_TIMEOUT_FACTOR: u32 = 4;
+/// No measurement raises a worker's timeout beyond this.
+pub const WORKER_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+
 /// The greatest sample, each halved for every half-life since it was taken. Times are durations since any fixed instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeakDelay {

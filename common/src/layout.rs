@@ -7,6 +7,7 @@
 //! <root>/<cluster>/records/<job>/<position>                                          a job as the log had it, for recovery
 //! <root>/<cluster>/takeovers/<generation>                                            stops the generation before
 //! <root>/<cluster>/backups/<position>                                                the replicated state, for recovery
+//! <root>/<cluster>/probe                                                             written by workers that probe their access
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
 //! ```
@@ -80,6 +81,12 @@ pub fn parse_record(path: &str) -> Option<(JobId, u64)> {
         [_, "records", job, position] => Some((job.parse().ok()?, position.parse().ok()?)),
         _ => None,
     }
+}
+
+/// The object that a worker writes to show that it can.
+#[must_use]
+pub fn probe(cluster: ClusterId) -> String {
+    format!("{cluster}/probe")
 }
 
 /// The backups that the leader stores.

@@ -102,7 +102,7 @@ options! {
     ZOOKEEPER_END_PATHS: String = "zookeeper.gateway.end-sessions-paths", None, Process, "Paths, separated by commas. A gateway ends a session with an ephemeral node at or below one of them when the process that opened its connection has exited.";
     ZOOKEEPER_NODES_MAX: u64 = "zookeeper.max-nodes", None, Process, "Nodes of the tree; by default one for each 2 KiB of the leader's memory limit, and at least 1,000,000. The leader's value applies to the ensemble.", Numbers(1, u64::MAX);
     ZOOKEEPER_BYTES_MAX: MemorySize = "zookeeper.max-data-size", None, Process, "Size of the tree's paths, data and ACLs; by default an eighth of the leader's memory limit, and at least 256 MiB. The leader's value applies to the ensemble.";
-    ZOOKEEPER_REQUEST_BYTES_MAX: MemorySize = "zookeeper.max-request-size", None, Process, "Size of a client's request: at most 16 MiB, and by default 1 MiB. The leader's value applies to the ensemble. ZooKeeper: `jute.maxbuffer`.";
+    ZOOKEEPER_REQUEST_BYTES_MAX: MemorySize = "zookeeper.max-request-size", None, Process, "Size of a client's request: from 1 KiB to 16 MiB, and by default 1 MiB. The leader's value applies to the ensemble. ZooKeeper: `jute.maxbuffer`.";
     ZOOKEEPER_SUPER_DIGEST: String = "zookeeper.super-user.secret", None, Process, "`user:base64(sha1(user:password))` of the `digest` user whom no ACL restricts. ZooKeeper: `DigestAuthenticationProvider.superDigest`.";
 
     // YARN; `holdfast-yarn` reads them

@@ -30,7 +30,7 @@ bugs! {
     LOST_TAIL_ACCEPTED = "lost-tail-accepted", "a damaged log (of raft-log) is cut off silently before the damage although it was acknowledged";
     // ZooKeeper's protocol (coordinator/tree, coordinator/zookeeper).
     ZOOKEEPER_REPEAT_APPLIED = "zookeeper-repeat-applied", "a submission that is sent again after a leader change is applied again";
-    ZOOKEEPER_WRITE_OVERTAKES_READ = "zookeeper-write-overtakes-read", "a session's write is submitted before its earlier read is answered";
+    ZOOKEEPER_WRITE_OVERTAKES_READ = "zookeeper-write-overtakes-read", "a read sees its session's next write";
     ZOOKEEPER_REPLY_BEFORE_EVENT = "zookeeper-reply-before-event", "replies are sent before the watch events of the changes that they show";
     ZOOKEEPER_PING_WITHOUT_LEADER = "zookeeper-ping-without-leader", "a server answers sessions that the leader has not renewed";
     // The leader's services (coordinator/src).
