@@ -1,7 +1,7 @@
 //! The recent peak of a measured delay, from which timeouts are derived.
 //!
-//! A mean follows a slower disk or link only after the timeout has fired, so a longer sample takes effect at once. It then decays,
-//! so that one pause does not slow failure detection for good.
+//! A mean follows a slower disk or link only after the timeout has fired, so a longer sample takes effect at once. It then
+//! decays, so that one pause does not slow failure detection for good.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ impl PeakDelay {
         }
     }
 
-    /// The peak at `now`. It falls linearly within a half-life, which needs no floating point and so is the same on every machine.
+    /// The peak at `now`. It falls linearly within a half-life, which needs no floating point and so is the same on every
+    /// machine.
     #[must_use]
     pub fn get(&self, now: Duration) -> Duration {
         let half_life = self.half_life.as_micros().max(1);

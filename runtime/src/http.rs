@@ -1,6 +1,6 @@
 //! Connections for clients of HTTP and gRPC, with TLS or without.
 
-use crate::resolver::Resolver;
+use crate::resolver::HostResolver;
 use crate::tls::TlsContext;
 use crate::{AddressBook, BoxFuture, NetStream};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
@@ -14,7 +14,7 @@ use tonic::codegen::{Service, StdError};
 /// Dials `http://` addresses. Whether it speaks TLS depends on how it was made, never on the address.
 #[derive(Clone)]
 pub struct HttpDialer {
-    tcp: HttpConnector<Resolver>,
+    tcp: HttpConnector<HostResolver>,
     tls: Option<Arc<TlsContext>>,
     deadline: Duration,
 }
@@ -23,7 +23,7 @@ impl HttpDialer {
     /// `deadline` is for the TCP connection; the handshake has its own.
     #[must_use]
     pub fn new(tls: Option<Arc<TlsContext>>, deadline: Duration) -> Self {
-        let mut tcp = HttpConnector::new_with_resolver(Resolver);
+        let mut tcp = HttpConnector::new_with_resolver(HostResolver);
         tcp.set_connect_timeout(Some(deadline));
         tcp.set_nodelay(true);
         Self { tcp, tls, deadline }

@@ -99,9 +99,9 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
 
 /// [`resolve`] for hyper, which sets the port.
 #[derive(Clone)]
-pub(crate) struct Resolver;
+pub(crate) struct HostResolver;
 
-impl Service<Name> for Resolver {
+impl Service<Name> for HostResolver {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;

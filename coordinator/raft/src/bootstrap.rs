@@ -162,8 +162,8 @@ pub(crate) async fn probe_identity(
     Ok(answer)
 }
 
-async fn probe(core: &RaftCore, id: Option<u64>, addr: &str) -> ProbeReply {
-    let answer = match probe_identity(core, id, addr, RESPONSE_DEADLINE).await {
+async fn probe(core: &RaftCore, id: Option<u64>, addr: &str, deadline: Duration) -> ProbeReply {
+    let answer = match probe_identity(core, id, addr, deadline).await {
         Ok(answer) => answer,
         Err(reply) => return reply,
     };
@@ -186,10 +186,10 @@ async fn probe(core: &RaftCore, id: Option<u64>, addr: &str) -> ProbeReply {
 
 /// Asks a configured peer. A member of the cluster may have taken the place of the one that the list names: what it knows
 /// of the cluster is as good.
-async fn ask(core: &RaftCore, id: u64, addr: &str) -> ProbeReply {
-    let reply = probe(core, Some(id), addr).await;
+async fn ask(core: &RaftCore, id: u64, addr: &str, deadline: Duration) -> ProbeReply {
+    let reply = probe(core, Some(id), addr, deadline).await;
     if matches!(reply, ProbeReply::Mistaken(_))
-        && let formed @ ProbeReply::Formed { .. } = probe(core, None, addr).await
+        && let formed @ ProbeReply::Formed { .. } = probe(core, None, addr, deadline).await
     {
         return formed;
     }
@@ -197,9 +197,10 @@ async fn ask(core: &RaftCore, id: u64, addr: &str) -> ProbeReply {
 }
 
 /// One round of questions to all configured peers, and what follows from it.
-pub(crate) async fn round(core: &Arc<RaftCore>) -> BootstrapAction {
+pub(crate) async fn round(core: &Arc<RaftCore>, deadline: Duration) -> BootstrapAction {
     let others = core.config.peers.iter().filter(|(id, _)| **id != core.config.id);
-    let probes = others.map(|(NodeId(id), addr)| async move { (*id, ask(core, *id, &addr.rpc).await) });
+    let probes =
+        others.map(|(NodeId(id), addr)| async move { (*id, ask(core, *id, &addr.rpc, deadline).await) });
     let replies: BTreeMap<u64, ProbeReply> = futures::future::join_all(probes).await.into_iter().collect();
     let decision = decide(
         core.id(),
@@ -232,7 +233,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             *core.waiting_to_join.lock() = None;
             return;
         }
-        let action = round(&core).await;
+        let action = round(&core, RESPONSE_DEADLINE).await;
         *core.waiting_to_join.lock() = match &action {
             BootstrapAction::Wait(reason) => {
                 Some(format!("the first start needs every coordinator: {reason}"))

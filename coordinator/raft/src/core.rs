@@ -10,7 +10,7 @@ use crate::health::HealthHistory;
 use crate::identity::IdentityFile;
 use crate::log_retention::DiskUsage;
 use crate::net::Peers;
-use crate::store::LogStore;
+use crate::store::LogStatus;
 use crate::timing::Timing;
 use crate::types::{DirId, NodeInfo, OpenraftMetrics, RaftMembership, StoredMembership, TypeConfig};
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -40,7 +40,7 @@ pub(crate) struct RaftCore {
     pub(crate) proposals: Semaphore,
     /// Held while members are changed.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    pub(crate) log: LogStore,
+    pub(crate) log: LogStatus,
     pub(crate) timing: Timing,
     /// No other lock is taken under it.
     pub(crate) election: Mutex<ElectionTimer>,
@@ -66,7 +66,7 @@ impl RaftCore {
     pub(crate) fn new(
         config: Arc<RaftConfig>,
         raft: GuardedRaft,
-        log: LogStore,
+        log: LogStatus,
         view: StateView,
         identity: Arc<IdentityFile>,
         peers: Arc<Peers>,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The end of a file's name while it is being written.
 pub(crate) const TEMPORARY: &str = ".tmp";
 
-/// The steps of a [`TemporaryFile`], for tests that fail in one of them.
+/// The steps of a [`UnfinishedFile`], for tests that fail in one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileStep {
     Create,
@@ -69,7 +69,7 @@ const SYNCED_BYTES: usize = 2 << 20;
 
 /// Makes `path` hold `parts`, one after another: either all of it, durably, or what was there before.
 pub(crate) fn replace_file(path: &Path, parts: &[&[u8]], faults: &dyn DiskFaults) -> io::Result<()> {
-    let mut file = TemporaryFile::create(temporary_of(path), faults)?;
+    let mut file = UnfinishedFile::create(temporary_of(path), faults)?;
     for part in parts {
         file.append(part, faults)?;
     }
@@ -77,14 +77,14 @@ pub(crate) fn replace_file(path: &Path, parts: &[&[u8]], faults: &dyn DiskFaults
 }
 
 /// A file that is being written. It is removed when it is dropped without a new name, because it may be all that fills the disk.
-pub(crate) struct TemporaryFile {
+pub(crate) struct UnfinishedFile {
     path: PathBuf,
     file: Arc<File>,
     unsynced_bytes: usize,
     is_renamed: bool,
 }
 
-impl TemporaryFile {
+impl UnfinishedFile {
     pub(crate) fn create(path: PathBuf, faults: &dyn DiskFaults) -> io::Result<Self> {
         faults.before(FileStep::Create)?;
         let mut options = OpenOptions::new();
@@ -133,7 +133,7 @@ impl TemporaryFile {
     }
 }
 
-impl Drop for TemporaryFile {
+impl Drop for UnfinishedFile {
     fn drop(&mut self) {
         if !self.is_renamed {
             // The next start removes it otherwise.

@@ -1,8 +1,8 @@
 //! Starts elections and answers pre-votes, as [`ElectionTimer`](crate::election_timeout::ElectionTimer) decides.
 //!
-//! openraft has one constant for its election timeout, its lease and the deadline of a vote. Failure detection needs it short, and
-//! a slow disk or link needs it long. So it is long, openraft's timer is off, and its lease is bypassed. Neither reads nor commits
-//! rely on a lease. Safety does depend on [`RaftCore::may_campaign`].
+//! openraft has one constant for its election timeout, its lease and the deadline of a vote. Failure detection needs it short,
+//! and a slow disk or link needs it long. So it is long, openraft's timer is off, and its lease is bypassed. Neither reads nor
+//! commits rely on a lease. Safety does depend on [`RaftCore::may_campaign`].
 
 use crate::core::RaftCore;
 use crate::types::{LeaderId, Raft, TypeConfig};

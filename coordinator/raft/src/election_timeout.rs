@@ -192,9 +192,9 @@ impl ElectionTimer {
         self.last_contact().is_some_and(|at| at > vacancy.since + LATE)
     }
 
-    /// When to send the next pre-vote. The only voter waits for no leader.
+    /// When to send the next pre-vote. The only voter does not wait for a first leader.
     pub(crate) fn due(&self, vote: Option<VoteChange>, is_only_voter: bool, timeouts: &Timeouts) -> Instant {
-        let leaderless = match is_only_voter {
+        let leaderless = match is_only_voter && self.contact.is_none() {
             true => self.started,
             false => self.leaderless_from(timeouts),
         };
@@ -269,6 +269,11 @@ mod tests {
     fn the_timeout_and_the_lease_follow_the_delays() {
         let (timer, start, fast) = follower();
         assert_eq!(timer.due(None, false, &fast), start + ms(850));
+        assert_eq!(
+            timer.due(None, true, &fast),
+            start + ms(850),
+            "its leader is removing itself"
+        );
         assert!(!timer.supports_campaign(start + ms(199), None, &fast));
         assert!(timer.supports_campaign(start + ms(200), None, &fast));
         let slow = Timeouts {
@@ -319,13 +324,7 @@ mod tests {
         };
         timer.on_leader_gone(start, LEADER, 0, &slow);
         let at = start + ms(2100);
-        let vote = |elections| {
-            Some(VoteChange {
-                at,
-                term: 4,
-                elections,
-            })
-        };
+        let vote = |elections| Some(VoteChange { at, elections });
         assert!(!timer.supports_campaign(at + ms(4000), vote(1), &slow));
         assert!(timer.supports_campaign(at + ms(4100), vote(2), &slow));
         assert_eq!(timer.due(vote(1), false, &slow), at + ms(4100 + 1025));

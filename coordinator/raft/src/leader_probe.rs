@@ -51,7 +51,9 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
                 let Some(core) = core.upgrade() else { return };
                 if gone {
                     tracing::info!(leader, term, "{LEADER_GONE}");
-                    core.record_leader_gone(LeaderId { term, node_id: leader });
+                    // The published term is behind while this coordinator writes its vote.
+                    let newest = core.election.lock().leader().filter(|newest| newest.node_id == leader);
+                    core.record_leader_gone(newest.unwrap_or(LeaderId { term, node_id: leader }));
                 }
                 let replaced = core.leadership.borrow().leader.is_some_and(|now| now.0 != leader);
                 drop(core);

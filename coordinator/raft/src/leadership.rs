@@ -22,7 +22,8 @@ pub(crate) fn leadership_of(core: &RaftCore, metrics: &OpenraftMetrics) -> Leade
     if let Some(leader) = newest.filter(|leader| leader.term > metrics.current_term) {
         return Leadership {
             leader: Some(NodeId(leader.node_id)),
-            term: leader.term,
+            // The reported term never goes back, so it must be durable.
+            term: metrics.current_term,
             ..Leadership::default()
         };
     }
@@ -43,7 +44,8 @@ pub(crate) fn leadership_of(core: &RaftCore, metrics: &OpenraftMetrics) -> Leade
     }
 }
 
-/// When a leader that has lost its quorum pauses its heartbeats: in every other period of two election timeouts.
+/// When a leader that has lost its quorum pauses its heartbeats: for two election timeouts at first, and then longer, because a
+/// follower's timeout grows with the pauses that it has seen.
 ///
 /// With five or more voters it may still reach one follower, which would then never vote for a new leader that the remaining
 /// quorum could elect. It sends heartbeats between the pauses, because no other leader may have been elected.
@@ -75,8 +77,10 @@ impl HeartbeatPause {
             led => led.insert((leadership.term, now)),
         };
         let silent = answered.unwrap_or(now - since).saturating_sub(leader_timeout);
-        let stretch = (leader_timeout * 2).as_nanos().max(1);
-        !silent.is_zero() && (silent.as_nanos() / stretch).is_multiple_of(2)
+        let stretch = silent.as_nanos() / (leader_timeout * 2).as_nanos().max(1);
+        // Heartbeats follow pauses of one, two, four, and from then on of eight stretches.
+        let is_beating = matches!(stretch, 1 | 4) || (stretch >= 9 && stretch.is_multiple_of(9));
+        !silent.is_zero() && !is_beating
     }
 }
 
@@ -229,7 +233,7 @@ mod tests {
 
     #[test]
     fn heartbeats_pause_only_after_the_timeout_and_resume() {
-        let expected: Vec<u64> = (9..24).chain(40..56).chain(72..80).collect();
+        let expected: Vec<u64> = (9..24).chain(40..72).collect();
         assert_eq!(held_back(Some), expected);
     }
 

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// The log may exceed the size of a snapshot by this much: twice what makes the next snapshot due.
 const LOG_BYTES_MAX: u64 = 128 << 20;
-/// With less free space, the log is kept as short as possible. A second of the fastest writers fits into it.
+/// With less free space, and less than half of the disk, the log is kept as short as possible. A second of the fastest writers
+/// fits into it.
 const FREE_BYTES_WANTED: u64 = 256 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -37,7 +38,7 @@ impl DiskUsage {
 
     fn is_short_of_space(&self) -> bool {
         self.space
-            .is_some_and(|space| space.free_bytes < FREE_BYTES_WANTED)
+            .is_some_and(|space| space.free_bytes < FREE_BYTES_WANTED.min(space.total_bytes / 2))
     }
 }
 

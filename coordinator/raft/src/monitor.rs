@@ -1,7 +1,7 @@
 //! Samples every member's disk, link and clock, logs their faults, and moves leadership away from a slow disk.
 //!
-//! Every member probes every other one. A probe involves neither openraft nor the disk, so a member whose disk hangs still reports
-//! that, and followers know the delays that their next election will meet.
+//! Every member probes every other one. A probe involves neither openraft nor the disk, so a member whose disk hangs still
+//! reports that, and followers know the delays that their next election will meet.
 
 use crate::core::RaftCore;
 use crate::handle::RaftHandle;
@@ -13,11 +13,17 @@ use holdfast_common::NodeId;
 use holdfast_common::histogram::DurationHistogram;
 use holdfast_proto::raft as pb;
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::ErrorKind;
 use std::mem::discriminant;
+use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+
+const SYNC_TEST_FILE: &str = "sync-test";
+const SYNC_TEST_TEXT: &str = "Holdfast writes this file to measure the disk while its Raft log is idle.\n";
 
 /// The measurements of this coordinator's disk.
 #[derive(Debug, Clone, Copy)]
@@ -64,8 +70,9 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
                     .or_default()
                     .start(probe(Arc::clone(&core), *id, addr));
             }
-            if core.log.syncs().is_idle() {
-                idle_sync.start(sync_idle_log(Arc::clone(&core)));
+            // A simulated log is not on the real disk.
+            if core.log.syncs().is_idle() && !holdfast_runtime::is_simulated() {
+                idle_sync.start(test_idle_disk(Arc::clone(&core)));
             }
             let own = sample(Some(core.own_health()), core.clock.now_ms(), Duration::ZERO);
             let (round_trip, quorum_sync) = {
@@ -124,9 +131,29 @@ fn sample(health: Option<pb::Health>, now_ms: u64, round_trip: Duration) -> Samp
     }
 }
 
-async fn sync_idle_log(core: Arc<RaftCore>) {
-    if let Err(error) = core.log.sync().await {
-        core.fail(format!("storage failed: failed to sync the Raft log: {error}"));
+/// Writes a file of its own, because the sync of an unchanged log need not reach the disk.
+async fn test_idle_disk(core: Arc<RaftCore>) {
+    let (syncs, path) = (
+        Arc::clone(core.log.syncs()),
+        core.config.data_dir.join(SYNC_TEST_FILE),
+    );
+    let write = move || {
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)?;
+        file.write_all_at(SYNC_TEST_TEXT.as_bytes(), 0)?;
+        file.sync_data()
+    };
+    // The log reports a full disk, and may still have room in its last block.
+    if let Ok(Err(error)) = holdfast_runtime::blocking(move || syncs.time_blocking(write)).await
+        && error.kind() != ErrorKind::StorageFull
+    {
+        let dir = core.config.data_dir.display();
+        core.fail(format!(
+            "storage failed: failed to write {SYNC_TEST_FILE} in {dir}: {error}"
+        ));
     }
 }
 

@@ -4,7 +4,7 @@
 //! header (protobuf: cluster name, log position, membership, length and crc32c of the body), body.
 
 use crate::codec::{meta_from, meta_to};
-use crate::disk::{DiskFaults, TemporaryFile};
+use crate::disk::{DiskFaults, UnfinishedFile};
 use crate::error::FileFormatError;
 use crate::snapshot_policy::FREE_BYTES_MIN;
 use crate::types::SnapshotMeta;
@@ -30,7 +30,7 @@ pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 pub(crate) enum SnapshotBody {
     Stored(StoredBody),
     /// In a complete file that is not the current snapshot yet.
-    Received(Box<SnapshotWriter>),
+    Received(Box<SnapshotFileWriter>),
     /// Of a coordinator whose disk has no space for it.
     Memory(Bytes),
 }
@@ -158,15 +158,15 @@ impl Read for BodyReader {
 }
 
 /// Writes a snapshot into a temporary file, which is removed unless [`Self::rename`] succeeds.
-pub(crate) struct SnapshotWriter {
-    file: TemporaryFile,
+pub(crate) struct SnapshotFileWriter {
+    file: UnfinishedFile,
     faults: Arc<dyn DiskFaults>,
     header: pb::SnapshotFileHeader,
     /// The room for the header.
     header_bytes: usize,
 }
 
-impl SnapshotWriter {
+impl SnapshotFileWriter {
     pub(crate) fn create(
         path: PathBuf,
         cluster_name: &str,
@@ -185,7 +185,7 @@ impl SnapshotWriter {
             ..header.clone()
         };
         let header_bytes = longest.encoded_len();
-        let mut file = TemporaryFile::create(path, faults.as_ref())?;
+        let mut file = UnfinishedFile::create(path, faults.as_ref())?;
         file.append(&vec![0; PREFIX_BYTES + header_bytes], faults.as_ref())?;
         Ok(Self {
             file,
@@ -243,7 +243,7 @@ impl SnapshotWriter {
     }
 }
 
-impl Write for SnapshotWriter {
+impl Write for SnapshotFileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.header.body_bytes += bytes.len() as u64;
         self.require_space(bytes.len() as u64)?;

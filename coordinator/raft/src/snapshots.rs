@@ -1,7 +1,7 @@
 //! The directory of snapshot files. The newest file is current.
 
 use crate::disk::{DiskFaults, TEMPORARY, sync_parent, sync_tree};
-use crate::snapshot_file::{CHUNK_BYTES, SnapshotBody, SnapshotWriter, StoredBody};
+use crate::snapshot_file::{CHUNK_BYTES, SnapshotBody, SnapshotFileWriter, StoredBody};
 use crate::types::SnapshotMeta;
 use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
@@ -118,11 +118,11 @@ impl SnapshotDir {
     }
 
     /// Begins a temporary file.
-    pub(crate) fn create(&self, meta: &SnapshotMeta) -> io::Result<SnapshotWriter> {
+    pub(crate) fn create(&self, meta: &SnapshotMeta) -> io::Result<SnapshotFileWriter> {
         let inner = &self.inner;
         let number = inner.files_created.fetch_add(1, Ordering::Relaxed);
         let path = inner.dir.join(format!("{number}.{EXTENSION}{TEMPORARY}"));
-        SnapshotWriter::create(path, &inner.cluster_name, meta, Arc::clone(&inner.faults))
+        SnapshotFileWriter::create(path, &inner.cluster_name, meta, Arc::clone(&inner.faults))
     }
 
     /// Stores the snapshot that `write` produces, unless a newer one is there. Returns the current one's body.
@@ -166,7 +166,7 @@ impl SnapshotDir {
     }
 
     /// Makes the file durable, and then removes the previous one.
-    fn make_current(&self, meta: &SnapshotMeta, writer: SnapshotWriter) -> io::Result<StoredBody> {
+    fn make_current(&self, meta: &SnapshotMeta, writer: SnapshotFileWriter) -> io::Result<StoredBody> {
         let _turn = self.inner.renaming.lock();
         if let Some(body) = self.covering(meta) {
             return Ok(body);

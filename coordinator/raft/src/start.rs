@@ -34,6 +34,8 @@ use tokio::runtime::Runtime;
 /// Consensus, its network and its timers: two threads that nothing else runs on.
 const THREADS: usize = 2;
 
+/// How long the start waits for the other coordinators. Later probes run in the background, and wait longer.
+const FIRST_PROBE_DEADLINE: Duration = Duration::from_millis(500);
 /// How long a candidate waits for a vote, which must become durable first. A later election does not wait for this.
 const VOTE_DEADLINE: Duration = Duration::from_secs(30);
 /// Entries kept behind a snapshot, so that a follower that was away shortly needs no snapshot. See also `log_retention`.
@@ -198,7 +200,7 @@ async fn start(
     serve(&core, listener, extra)?;
     if !core.identity.joined()
         && !crate::core::is_formed(core.raft_metrics().membership_config.membership())
-        && let BootstrapAction::Refuse(reason) = bootstrap::round(&core).await
+        && let BootstrapAction::Refuse(reason) = bootstrap::round(&core, FIRST_PROBE_DEADLINE).await
     {
         return Err(StartError::Identity(reason));
     }
@@ -279,11 +281,12 @@ async fn open(
         asked_for: Arc::default(),
         followers_have_clients: view.tree_feed.has_sessions(),
     };
+    let log_status = log.status().clone();
     let raft = Raft::new(
         config.id.0,
         Arc::new(openraft_config(&config)?),
         network,
-        log.clone(),
+        log,
         machine,
     )
     .await
@@ -295,7 +298,7 @@ async fn open(
     })?;
     let raft = GuardedRaft::new(raft);
     Ok(RaftCore::new(
-        config, raft, log, view, identity, peers, clock, random,
+        config, raft, log_status, view, identity, peers, clock, random,
     ))
 }
 

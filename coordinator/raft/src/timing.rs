@@ -54,10 +54,11 @@ impl Timeouts {
         self.profile.leader_timeout().max(gap * GAP_FACTOR) + sync
     }
 
-    /// For so long after a leader's message, a follower rejects pre-votes.
+    /// For so long after a leader's message, a follower rejects pre-votes. Only a measured round trip lengthens it: a leader
+    /// without a quorum pauses its heartbeats so that it ends.
     pub(crate) fn lease(&self) -> Duration {
         let gap = self.heartbeat_gap * GAP_FACTOR / 2;
-        self.profile.election_max().max(gap)
+        gap.clamp(self.profile.election_max(), self.member_timeout())
     }
 
     /// The age up to which a member's last acknowledgement shows that it responds. One heartbeat is in flight at a time.
@@ -87,7 +88,8 @@ impl Timeouts {
         time.saturating_mul(factor).min(ELECTION_BACKOFF_MAX.max(time))
     }
 
-    /// The deadline of something that needs an entry to commit. The entry may wait for an earlier sync, and for a new leader's first.
+    /// The deadline of something that needs an entry to commit. The entry may wait for an earlier sync, and for a new leader's
+    /// first.
     pub(crate) fn commit_deadline(&self, on_fast_machines: Duration) -> Duration {
         on_fast_machines + self.round() * 4
     }
@@ -98,7 +100,6 @@ impl Timeouts {
 pub(crate) struct VoteChange {
     /// When it became durable, or began to be written if it is not yet.
     pub(crate) at: Instant,
-    pub(crate) term: u64,
     /// The terms since the last one in which a leader was known; 0 if this one has a leader.
     pub(crate) elections: u32,
 }

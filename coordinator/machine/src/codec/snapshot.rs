@@ -131,7 +131,8 @@ impl State {
         };
         let has_trailer = read_exactly(&mut input, DIGEST_BYTES + CRC_BYTES, &mut buffer)?;
         let excess_bytes = io::copy(&mut input, &mut io::sink())?;
-        // Any bytes that are followed by their own CRC have the same CRC. A mismatch explains an invalid record, so it comes first.
+        // Any bytes that are followed by their own CRC have the same CRC. A mismatch explains an invalid record, so it comes
+        // first.
         if input.crc != crc32c::crc32c(&[0; CRC_BYTES]) {
             return Err(damaged("checksum mismatch: it is corrupt or truncated").into());
         }

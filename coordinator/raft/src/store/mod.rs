@@ -24,13 +24,14 @@ mod rocks;
 pub(crate) mod simulated;
 #[cfg(feature = "sled")]
 mod sled_store;
+mod status;
 mod sync_timer;
 
+pub(crate) use status::LogStatus;
 pub(crate) use sync_timer::SyncTimer;
 
 use crate::api::{LogStoreKind, StartError};
 use crate::disk::sync_tree;
-use crate::timing::VoteChange;
 use crate::types::{LogId, RaftEntry, TypeConfig, Vote};
 use holdfast_common::inject::{self, bugs, points};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -42,7 +43,6 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
@@ -146,17 +146,14 @@ pub(crate) fn open(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartErro
 #[derive(Clone)]
 pub(crate) struct LogStore {
     backend: Arc<dyn LogBackend>,
-    /// The last vote since the start. The backend may lack its flag `committed`: see `save_vote`.
-    vote: Arc<Mutex<Option<(Vote, VoteChange)>>>,
-    syncs: Arc<SyncTimer>,
+    status: LogStatus,
 }
 
 impl LogStore {
     pub(crate) fn new(backend: impl LogBackend) -> Self {
         Self {
             backend: Arc::new(backend),
-            vote: Arc::default(),
-            syncs: Arc::default(),
+            status: LogStatus::default(),
         }
     }
 
@@ -169,22 +166,8 @@ impl LogStore {
         self.backend.bounds()
     }
 
-    pub(crate) fn syncs(&self) -> &Arc<SyncTimer> {
-        &self.syncs
-    }
-
-    pub(crate) fn last_vote_change(&self) -> Option<VoteChange> {
-        self.vote.lock().map(|(_, change)| change)
-    }
-
-    /// Syncs the log without a new record, to measure the disk.
-    pub(crate) async fn sync(&self) -> io::Result<()> {
-        let (flushed, durable) = self.durability();
-        let backend = self.backend();
-        // Consensus holds the backend's lock during a sync when it begins a new file.
-        let write = holdfast_runtime::blocking(move || backend.append(Vec::new(), flushed));
-        believed(write.await.map_err(io::Error::other)?)?;
-        believed(durable.await)
+    pub(crate) fn status(&self) -> &LogStatus {
+        &self.status
     }
 
     /// Writes, and waits until that is durable.
@@ -192,33 +175,13 @@ impl LogStore {
         &self,
         write: impl FnOnce(&dyn LogBackend, Flushed) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (flushed, durable) = self.durability();
-        write(&*self.backend, flushed)?;
-        durable.await
-    }
-
-    /// A write's callback, and the future that it completes.
-    fn durability(&self) -> (Flushed, impl Future<Output = io::Result<()>> + use<>) {
         let (sender, durable) = oneshot::channel();
         let flushed = Flushed::new(move |result| {
             // The receiver is gone only if openraft has stopped.
             let _ = sender.send(result);
         });
-        let durable = async { durable.await.map_err(|_| io::Error::other(WRITER_GONE))? };
-        (self.syncs.time(flushed), durable)
-    }
-
-    fn set_vote(&self, vote: Vote) {
-        let mut current = self.vote.lock();
-        let term = vote.leader_id.term;
-        let elections = match *current {
-            _ if vote.committed => 0,
-            Some((_, last)) if last.term == term => last.elections.max(1),
-            Some((_, last)) => last.elections.saturating_add(1),
-            None => 1,
-        };
-        let at = Instant::now();
-        *current = Some((vote, VoteChange { at, term, elections }));
+        write(&*self.backend, self.status.syncs().time(flushed))?;
+        durable.await.map_err(|_| io::Error::other(WRITER_GONE))?
     }
 
     /// Nothing was ever promised or stored.
@@ -236,7 +199,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        if let Some((vote, _)) = *self.vote.lock() {
+        if let Some(vote) = self.status.vote() {
             return Ok(Some(vote));
         }
         self.backend.vote()
@@ -285,8 +248,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     /// When the candidate that has this coordinator's vote wins, openraft saves the same vote as committed. That promises nothing
-    /// new, because no other vote lies between the two. So it is not written, which saves two of an election's five syncs. After a
-    /// restart the coordinator knows no leader until its first heartbeat.
+    /// new, because no other vote lies between the two. So it is not written, which saves two of an election's five syncs.
+    /// After a restart the coordinator knows no leader until its first heartbeat.
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         inject::point(points::RAFT_VOTE_BEFORE)?;
         let is_durable = self
@@ -295,11 +258,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .is_some_and(|stored| stored.leader_id == vote.leader_id);
         if !is_durable && !inject::bug(bugs::VOTE_NOT_SAVED) {
             // Replication reads the vote to notice a new leader, so it must not find an old one meanwhile.
-            self.set_vote(*vote);
+            self.status.set_vote(*vote);
             self.until_durable(|backend, flushed| backend.save_vote(*vote, flushed))
                 .await?;
         }
-        self.set_vote(*vote);
+        self.status.set_vote(*vote);
         inject::point(points::RAFT_VOTE_AFTER)
     }
 
@@ -328,7 +291,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         });
         believed(
             self.backend
-                .append(entries.into_iter().collect(), self.syncs.time(flushed)),
+                .append(entries.into_iter().collect(), self.status.syncs().time(flushed)),
         )?;
         inject::point(points::RAFT_APPEND_AFTER)
     }

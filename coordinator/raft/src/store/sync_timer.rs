@@ -1,6 +1,7 @@
 //! Measures how long writes to the log take to become durable.
 //!
-//! One write is timed at a time. The writes of one group commit share their sync, so timing each would add cost and no information.
+//! One write is timed at a time. The writes of one group commit share their sync, so timing each would add cost and no
+//! information.
 
 use super::Flushed;
 use holdfast_common::histogram::DurationHistogram;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The least time without a write after which the disk is tested with an empty one.
+/// The least time without a write after which the disk is tested with another file.
 const IDLE: Duration = Duration::from_secs(1);
 /// A slow disk rests for so many sync times between two tests, which would otherwise delay most writes.
 const IDLE_SYNCS: u32 = 4;
@@ -51,6 +52,12 @@ impl SyncTimer {
             timer.record(began);
             flushed.done(result);
         })
+    }
+
+    /// Times a blocking write to another file of the same disk.
+    pub(crate) fn time_blocking<T>(self: &Arc<Self>, write: impl FnOnce() -> T) -> T {
+        let _timed = self.time(Flushed::new(drop));
+        write()
     }
 
     fn record(&self, began: Instant) {

@@ -50,34 +50,12 @@ async fn a_leader_that_is_partitioned_for_less_than_the_timeout_stays() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_members_waits_for_the_lease() {
     let cluster = Cluster::start(3).await;
-    let mut borne = false;
-    // A busy machine may depose the leader meanwhile.
-    for _ in 0..5 {
-        let leader = cluster.leader().await;
-        let others = cluster.others(leader);
-        others.iter().for_each(|to| cut(&cluster, leader, *to, true));
-        for other in &others {
-            cluster
-                .node(leader)
-                .core
-                .peers
-                .late
-                .send_if_modified(|late| late.insert(other.0));
-        }
-        tokio::time::sleep(PROFILE.election_max() + PROFILE.heartbeat() * 2).await;
-        let core = &cluster.node(leader).core;
-        let heal = async {
-            tokio::time::sleep(PROFILE.heartbeat()).await;
-            core.peers.late.send_modify(std::collections::BTreeSet::clear);
-            others.iter().for_each(|to| cut(&cluster, leader, *to, false));
-        };
-        let nothing = openraft::ChangeMembers::AddNodes(std::collections::BTreeMap::new());
-        borne = tokio::join!(core.change(nothing), heal).0.is_ok();
-        if borne {
-            break;
-        }
-    }
-    assert!(borne);
+    let core = &cluster.node(cluster.leader().await).core;
+    // The next look at the acknowledgements corrects this.
+    core.leadership
+        .send_modify(|leadership| leadership.quorum_ok = false);
+    let nothing = openraft::ChangeMembers::AddNodes(std::collections::BTreeMap::new());
+    core.change(nothing).await.unwrap();
     cluster.stop().await;
 }
 
@@ -129,6 +107,37 @@ async fn a_leader_that_reaches_one_of_four_is_replaced_all_the_same() {
     })
     .await;
     cluster.write("b").await;
+    cluster.stop().await;
+}
+
+/// The follower that the leader reaches has seen its pauses. They must neither lengthen its lease nor keep it from campaigning.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_that_forms_late_replaces_a_leader_that_reaches_one_of_four() {
+    let mut cluster = Cluster::start(5).await;
+    let leader = cluster.leader().await;
+    cluster.write("a").await;
+    let others = cluster.others(leader);
+    let set_cut = |cluster: &Cluster, a: NodeId, b: NodeId, is_cut: bool| {
+        cut(cluster, a, b, is_cut);
+        cut(cluster, b, a, is_cut);
+    };
+    cluster.crash(others[0]).await;
+    let (reached, parted, late) = (others[1], others[2], others[3]);
+    for (a, b) in [
+        (leader, parted),
+        (leader, late),
+        (late, reached),
+        (late, parted),
+        (reached, parted),
+    ] {
+        set_cut(&cluster, a, b, true);
+    }
+    tokio::time::sleep(PROFILE.leader_timeout() * 10).await;
+    for (a, b) in [(late, reached), (late, parted), (reached, parted)] {
+        set_cut(&cluster, a, b, false);
+    }
+    let leads = |id: &NodeId| cluster.node(*id).metrics().leadership.quorum_ok;
+    wait_until("another leader", || others[1..].iter().any(leads)).await;
     cluster.stop().await;
 }
 

@@ -199,6 +199,8 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_reported() {
     old.propose(put("a", 1)).await.unwrap();
 
     disk.begin();
+    let writer = old.clone();
+    let hung_write = tokio::spawn(async move { writer.propose(put("hung", 1)).await });
     wait_until("another leader", || leads().is_some_and(|at| at != first)).await;
     let new = &nodes[leads().unwrap()].0;
     new.propose(put("b", 2)).await.unwrap();
@@ -214,6 +216,7 @@ async fn a_leader_whose_disk_hangs_is_replaced_and_reported() {
     })
     .await;
     disk.end();
+    hung_write.abort();
     wait_until("the old leader has caught up", || {
         old.state().kv.contains_key("b")
     })
