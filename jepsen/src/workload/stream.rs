@@ -139,7 +139,7 @@ impl StreamWorkload {
         if turn.is_multiple_of(2) {
             u64::MAX
         } else {
-            rows * (20 + turn * 17 % 80) / 100
+            rows * (20 + turn % 80 * 17 % 80) / 100
         }
     }
 
@@ -406,5 +406,17 @@ impl Workload for StreamWorkload {
             std::fs::remove_dir_all(context.dir().join(INPUTS))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The sweep of crash points takes its seeds from a hash.
+    #[test]
+    fn every_seed_has_a_row_at_which_to_cancel() {
+        let workload = StreamWorkload::new(Kind::Files, u64::MAX);
+        assert_eq!(workload.cancel_at(100), 25);
     }
 }
