@@ -38,7 +38,7 @@ impl State {
             return (Response::Rejected(Rejection::Conflict(text)), None);
         }
         self.applied = index;
-        self.now_ms = self.now_ms.max(proposal.proposed_ms);
+        crate::time::advance(self, proposal.proposed_ms);
         let value = match &proposal.command {
             Command::ZooKeeper { epoch, batch } => {
                 return match self.fence(*epoch).and_then(|()| zookeeper::apply(self, batch)) {
@@ -130,6 +130,7 @@ impl State {
                 if_revision,
             } => kv::put(self, index, key, value, *if_revision),
             Command::TakeOver { .. } | Command::RecoverJob { .. } => crate::recovery::dispatch(self, command),
+            Command::Restore(step) => crate::restore::apply(self, index, step),
             Command::ChangeCatalog {
                 if_revision,
                 writes,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// One entry of the log, as the application sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
-    /// The proposer's clock. The state's time is the maximum over all entries.
+    /// The proposer's clock. It becomes the state's time; below feature level 4 only if it is later.
     pub proposed_ms: UnixMillis,
     /// Client and sequence number: applied once however often it is proposed.
     pub session: Option<SessionSeq>,
@@ -315,6 +315,8 @@ pub enum Command {
         /// As [`crate::recovery::rebuild`] gives it.
         job: Box<crate::state::Job>,
     },
+    /// A step of restoring a lost cluster's catalogs, key-value store and data tree. From feature level 4 on.
+    Restore(crate::restore::RestoreStep),
     /// Adds events to the failover timeline, or replaces them. From feature level 2 on.
     RecordTimeline {
         /// Current leader's epoch.

@@ -4,6 +4,7 @@
 //! [`State::apply`] asserts both.
 
 use crate::state::{Job, JobStatus, State};
+use holdfast_common::features::ENTRY_TIME;
 use holdfast_common::limits::{
     CHECKPOINT_HISTORY, CHECKPOINTS_PER_JOB_MAX, ENDED_JOBS_MAX, EXCEPTIONS_PER_JOB, FAILURE_TIMES_PER_JOB,
     KV_BYTES_MAX, KV_ENTRIES_MAX, KV_VALUE_BYTES_MAX, OPERATIONS_PER_JOB, SESSION_WINDOW, SESSIONS_MAX,
@@ -111,13 +112,12 @@ pub const INVARIANTS: &[Invariant] = &[
         sentence: "epochs, attempts, sessions and revisions are indexes of entries that have been applied",
         check: |s| {
             let attempts = s.jobs.values().filter_map(|j| j.attempt.as_ref()).map(|a| a.id.0);
-            let numbers = attempts
-                .chain(s.sessions.keys().copied())
-                .chain(s.kv.values().map(|e| e.revision))
-                .chain([s.epoch().0]);
+            let numbers = attempts.chain(s.sessions.keys().copied()).chain([s.epoch().0]);
+            let revision = s.kv.values().map(|e| e.revision).max();
             numbers
                 .max()
                 .filter(|n| *n > s.position())
+                .or(revision.filter(|n| *n > s.revision_at(s.applied)))
                 .map(|n| format!("{n} > applied {}", s.position()))
         },
     },
@@ -288,10 +288,11 @@ pub const INVARIANTS: &[Invariant] = &[
 pub const STEP_INVARIANTS: &[StepInvariant] = &[
     StepInvariant {
         name: "time-and-log-go-forward",
-        sentence: "the applied index, the time, the epoch, the feature level and the zxid never go back",
+        sentence: "the applied index, the epoch, the feature level, the zxid and revisions never go back, nor the time below level 4",
         check: |a, b| {
             let back = b.applied < a.applied
-                || b.now_ms < a.now_ms
+                || (b.now_ms < a.now_ms && b.feature_level < ENTRY_TIME)
+                || b.restore.revision_base < a.restore.revision_base
                 || b.epoch() < a.epoch()
                 || b.feature_level < a.feature_level
                 || b.zookeeper.zxid() < a.zookeeper.zxid();

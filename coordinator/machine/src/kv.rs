@@ -31,6 +31,7 @@ pub(crate) fn put(
         );
         return Err(Rejection::Limit(text));
     }
+    let revision = state.revision_at(index);
     let full = state.kv.len() >= KV_ENTRIES_MAX;
     let mut place = state.kv.get_mut(key);
     let current = place.as_ref().map_or(0, |entry| entry.revision);
@@ -57,7 +58,7 @@ pub(crate) fn put(
     state.kv_bytes = state.kv_bytes - before + after;
     let entry = KvEntry {
         value: value.clone(),
-        revision: index,
+        revision,
     };
     match &mut place {
         Some(place) => place.clone_from(&entry),

@@ -1,11 +1,12 @@
 //! The replicated state machine, which every coordinator computes from the log.
 //!
 //! [`State::apply`] is a pure function of (state, log index, proposal): no clock, no randomness, no IO, no floats, no
-//! iteration over unordered maps. Time enters only as the proposer's timestamp, and never runs backwards. Texts that `apply`
+//! iteration over unordered maps. Time enters only as the proposer's timestamp, and may go back ([`time`]). Texts that `apply`
 //! stores in the state (exceptions, failures of operations, and rejections of key-value requests, which sessions cache) are
 //! part of the digest that coordinators of different versions compare. Rewording one needs a feature level.
 
 mod apply;
+pub mod backup;
 pub mod blocklist;
 mod catalog;
 mod checkpoints;
@@ -17,8 +18,10 @@ mod jobs;
 mod kv;
 pub mod operations;
 pub mod recovery;
+pub mod restore;
 mod sessions;
 pub mod state;
+pub mod time;
 mod timeline;
 mod workers;
 mod zookeeper;

@@ -3,15 +3,16 @@
 //! A *job record* is a job's state at one log position, without secrets. The leader stores one whenever the job's
 //! [`RecordKey`] changes. Checkpoints need no record, because [`rebuild`] replays their completion from their manifests.
 //!
-//! Only jobs are recovered. Snapshot storage has neither the SQL catalogs, the key-value space nor ZooKeeper's data tree.
+//! The SQL catalogs, the key-value store and ZooKeeper's data tree come from a backup instead ([`crate::restore`]).
 
 use crate::apply::ApplyResult;
-use crate::command::{CheckpointDetails, Command, Rejection, Response};
+use crate::command::{CheckpointDetails, Command, Proposal, Rejection, Response};
 use crate::jobs::{bound_ended, push_exception, set_status};
 use crate::operations::{
     AfterSavepoint, Operation, OperationKind, OperationStep, ParallelismBounds, transitions,
 };
 use crate::state::{Attempt, Checkpoint, ClusterIdentity, Job, JobFailure, JobStatus, State};
+use holdfast_common::features::{BACKUPS, ENTRY_TIME};
 use holdfast_common::secrets::{hide_script, shown};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, LeaderEpoch, generation};
 use std::collections::BTreeMap;
@@ -58,6 +59,22 @@ impl State {
                 .as_ref()
                 .is_some_and(|own| job.submitted_ms < own.created_ms)
         })
+    }
+
+    /// Applies an entry that a surviving coordinator has, but does not know to be committed. It was either acknowledged, or its
+    /// client got no answer, so a client's write may take effect.
+    ///
+    /// The leader's decisions about jobs are skipped. Had another leader overruled one, the job would ignore its newest
+    /// checkpoints. Job records and manifests show those that were acted on.
+    pub fn apply_uncommitted(&mut self, index: u64, proposal: &Proposal) {
+        let concerns_data = matches!(
+            proposal.command,
+            Command::ZooKeeper { .. } | Command::SetFeatureLevel { .. }
+        );
+        if concerns_data || proposal.command.epoch().is_none() {
+            self.apply(index, proposal);
+        }
+        self.skip(index);
     }
 
     /// Checks that this cluster can take another one's place, or has taken it.
@@ -112,6 +129,10 @@ fn take_over(state: &mut State, id: ClusterId, generation: u32) -> ApplyResult {
     });
     state.jobs.clear();
     state.submissions.clear();
+    if state.feature_level >= BACKUPS {
+        // Also without a backup, clients must not get revisions that they have seen.
+        state.restore.revision_base = state.restore.revision_base.max(generation::number(generation, 0));
+    }
     // The leader's services work under the former id. A later epoch deposes them before they see a recovered job.
     let epoch = LeaderEpoch(state.position());
     if let Some(claim) = &mut state.leader {
@@ -140,6 +161,9 @@ fn admit(state: &mut State, job: &Job) -> ApplyResult {
     let mut job = job.clone();
     // The lost cluster's clock may have been ahead.
     job.submitted_ms = job.submitted_ms.min(taken_over_ms.saturating_sub(1));
+    if state.feature_level >= ENTRY_TIME {
+        crate::time::rewind_job(&mut job, now_ms);
+    }
     job.idempotency_key
         .take_if(|key| state.submissions.contains_key(key));
     state

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct State {
     /// The last entry applied.
     pub applied: u64,
-    /// Greatest stamp of any entry.
+    /// The time of the last entry; below feature level 4 the greatest of any entry.
     pub now_ms: UnixMillis,
     /// The cluster, once named.
     pub cluster: Option<ClusterIdentity>,
@@ -50,6 +50,8 @@ pub struct State {
     pub timeline: OrdMap<String, TimelineEntry>,
     /// The znodes and sessions of ZooKeeper's clients. Only [`crate::Command::ZooKeeper`] reads or changes it.
     pub zookeeper: DataTree,
+    /// The restore of a lost cluster's data.
+    pub restore: crate::restore::RestoreProgress,
 }
 
 /// An event of the failover timeline.
@@ -385,7 +387,7 @@ pub struct ClientSession {
 pub struct KvEntry {
     /// The value.
     pub value: Bytes,
-    /// Log index of the write. Writes of other keys may have the same.
+    /// [`State::revision_at`] the index of the write. Writes of other keys may have the same.
     pub revision: u64,
 }
 

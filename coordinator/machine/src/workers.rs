@@ -70,6 +70,7 @@ fn claim(state: &mut State, index: u64, node: NodeId, incarnation: Incarnation) 
             Arc::make_mut(job).status = JobStatus::Restarting;
         }
     }
+    crate::time::rewind(state);
     state.leader = Some(LeaderClaim {
         epoch,
         node,

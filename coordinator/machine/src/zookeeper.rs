@@ -12,7 +12,7 @@ use prost::bytes::Bytes;
 pub struct AppliedBatch {
     /// The tree after it.
     pub tree: DataTree,
-    /// The log's time, with which it was applied.
+    /// The state's time, with which it was applied.
     pub now_ms: UnixMillis,
     /// As it was proposed.
     pub batch: Bytes,
@@ -22,5 +22,8 @@ pub struct AppliedBatch {
 
 pub(crate) fn apply(state: &mut State, batch: &Bytes) -> Result<BatchOutcome, Rejection> {
     state.require_level(ZOOKEEPER, "ZooKeeper's protocol")?;
-    Ok(state.zookeeper.apply(batch, state.now_ms))
+    let ended_by_restore = state.install_due_tree();
+    let mut outcome = state.zookeeper.apply(batch, state.now_ms);
+    outcome.closed_sessions.extend(ended_by_restore);
+    Ok(outcome)
 }

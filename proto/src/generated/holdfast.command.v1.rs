@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61, 70, 71, 72, 80, 81, 90, 91, 100, 110, 111, 120"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -90,6 +90,8 @@ pub mod proposal {
         BlockWorker(super::WorkerBlock),
         #[prost(message, tag = "111")]
         UnblockWorker(super::UnblockWorker),
+        #[prost(message, tag = "120")]
+        Restore(super::RestoreStep),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -193,6 +195,99 @@ pub struct TakeOver {
     pub cluster_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub generation: u32,
+}
+/// Restores the catalogs, the key-value store and ZooKeeper's tree of a lost cluster. From feature level 4 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreStep {
+    #[prost(oneof = "restore_step::Step", tags = "1, 2, 3, 4")]
+    pub step: ::core::option::Option<restore_step::Step>,
+}
+/// Nested message and enum types in `RestoreStep`.
+pub mod restore_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "1")]
+        Begin(super::RestoreSource),
+        #[prost(message, tag = "2")]
+        Chunk(super::RestoreChunk),
+        #[prost(message, tag = "3")]
+        Commit(super::RestoreCommit),
+        #[prost(bool, tag = "4")]
+        Release(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSource {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub position: u64,
+    #[prost(uint64, tag = "3")]
+    pub time_ms: u64,
+    #[prost(int64, tag = "4")]
+    pub zxid: i64,
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
+    #[prost(uint64, tag = "6")]
+    pub znodes: u64,
+    #[prost(uint64, tag = "7")]
+    pub keys: u64,
+}
+/// A part of a stream of RestoreRecords, each after its length as a little-endian u32. It may end within a record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreChunk {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreCommit {
+    /// That of the source.
+    #[prost(uint64, tag = "1")]
+    pub position: u64,
+    /// Of the whole stream.
+    #[prost(fixed32, tag = "2")]
+    pub crc32c: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreRecord {
+    #[prost(oneof = "restore_record::Body", tags = "1, 2, 3, 4")]
+    pub body: ::core::option::Option<restore_record::Body>,
+}
+/// Nested message and enum types in `RestoreRecord`.
+pub mod restore_record {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        /// An encoded holdfast.zookeeper.v1.NodeRecord.
+        #[prost(bytes, tag = "1")]
+        Node(::prost::bytes::Bytes),
+        #[prost(message, tag = "2")]
+        Kv(super::KvRecord),
+        #[prost(message, tag = "3")]
+        Definition(super::CatalogDefinition),
+        /// Only in a snapshot, before the others.
+        #[prost(message, tag = "4")]
+        Progress(super::RestoreProgress),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreProgress {
+    #[prost(uint64, tag = "1")]
+    pub revision_base: u64,
+    #[prost(message, optional, tag = "2")]
+    pub restored: ::core::option::Option<RestoreSource>,
+    /// The other fields belong to it.
+    #[prost(message, optional, tag = "3")]
+    pub staged: ::core::option::Option<RestoreSource>,
+    #[prost(uint64, tag = "4")]
+    pub received_bytes: u64,
+    #[prost(fixed32, tag = "5")]
+    pub crc32c: u32,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub partial_record: ::prost::bytes::Bytes,
+    #[prost(int64, optional, tag = "7")]
+    pub committed_zxid: ::core::option::Option<i64>,
 }
 /// A job in snapshot storage, for the cluster that takes this one's place. From feature level 3 on.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -806,7 +901,7 @@ pub mod rejection {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 20, 30, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 20, 30, 40, 50"
     )]
     pub body: ::core::option::Option<snapshot_record::Body>,
 }
@@ -839,6 +934,8 @@ pub mod snapshot_record {
         /// From feature level 4 on.
         #[prost(message, tag = "40")]
         Block(super::WorkerBlock),
+        #[prost(message, tag = "50")]
+        Restore(super::RestoreRecord),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

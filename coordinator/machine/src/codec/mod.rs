@@ -3,12 +3,14 @@
 //! An unknown record is an error and is never skipped, because a coordinator that skipped an entry would diverge from its
 //! peers.
 
+mod backup;
 mod blocklist;
 mod catalog;
 mod operations;
 mod proposal;
 mod record;
 mod response;
+mod restore;
 mod snapshot;
 mod state;
 mod timeline;

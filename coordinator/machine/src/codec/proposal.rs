@@ -60,6 +60,7 @@ impl Command {
             | Self::SetParallelismBounds { .. }
             | Self::TakeOver { .. }
             | Self::RecoverJob { .. }
+            | Self::Restore(_)
             | Self::KvPut { .. }
             | Self::KvDelete { .. }
             | Self::KvBatch { .. } => None,
@@ -149,6 +150,7 @@ fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
             cluster_id: wide_bytes(cluster.0),
             generation: *generation,
         }),
+        Command::Restore(step) => Wire::Restore(super::restore::step_to(step)),
         Command::RecoverJob { job } => Wire::RecoverJob(Box::new(super::state::job_to(job))),
         Command::InitCluster {
             cluster_id,
@@ -431,6 +433,7 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             cluster: ClusterId(wide("cluster id", &c.cluster_id)?),
             generation: c.generation,
         },
+        Wire::Restore(step) => Command::Restore(super::restore::step_from(step)?),
         Wire::RecoverJob(job) => Command::RecoverJob {
             job: Box::new(super::state::job_from(*job)?),
         },

@@ -276,6 +276,9 @@ impl State {
         if self.catalog.revision > 0 {
             written = put(Body::Catalog(catalog::store_to(&self.catalog)))?;
         }
+        for record in self.restore.records(matches!(tree, TreeForm::Digest)) {
+            written = put(Body::Restore(record))?;
+        }
         match tree {
             _ if self.zookeeper.position() == 0 => {}
             TreeForm::Records => {
@@ -411,6 +414,7 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
             let entry = timeline::entry_from(entry)?;
             once(state.timeline.insert(entry.id.clone(), entry))
         }
+        Body::Restore(record) => state.restore.load(record),
         Body::Header(_) | Body::End(_) | Body::Zookeeper(_) => Err(damaged("it contains a misplaced record")),
     }
 }
