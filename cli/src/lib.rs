@@ -105,6 +105,7 @@ async fn run(command: &CliCommand) -> Result<Exit, CliError> {
         CliCommand::Logs(args) => commands::logs::logs(args).await,
         CliCommand::Members(command) => commands::members::members(command).await,
         CliCommand::Blocklist(command) => commands::blocklist::blocklist(command).await,
+        CliCommand::Backup(args) => commands::backup::backup(args).await,
         CliCommand::Recover(args) => commands::recover::recover(args).await,
         CliCommand::Features(command) => commands::features::features(command).await,
         CliCommand::Coordinator(_)

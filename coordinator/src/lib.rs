@@ -2,6 +2,7 @@
 
 mod addresses;
 pub mod api;
+mod clock_watch;
 pub mod control;
 pub mod features;
 pub mod isolation;

@@ -3,12 +3,14 @@
 
 use crate::addresses::{Addresses, BindAddress};
 use crate::api::{ApiDeps, serve};
+use crate::clock_watch::watch_clock;
 use crate::control::{ControlHub, VERSION};
 use crate::features::too_new;
 use crate::leader::blocklist::BlocklistSettings;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
+use crate::recovery::periodic_backup::{self, BackupSettings};
 use crate::results::ResultRelay;
 use crate::storage::LateStorage;
 use crate::timeline::SharedEventCollector;
@@ -167,7 +169,7 @@ async fn run_until(
         collector,
         registry,
         config: config.clone(),
-        clock,
+        clock: clock.clone(),
         random,
         version: VERSION,
     };
@@ -182,6 +184,8 @@ async fn run_until(
         outcome = until_the_end(shutdown, fatal(&handle), &mut leading, &mut api) => outcome,
         notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(CoordinatorError::TakenOver(notice)),
         error = zookeeper.failure() => Err(error.into()),
+        never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups) => match never {},
+        never = watch_clock(&handle, clock, incarnation) => match never {},
     };
     // During the leadership transfer this coordinator forwards requests to the next leader.
     let stopping = stop_in_order(&handle, stop, leading);
@@ -274,6 +278,7 @@ struct CoordinatorSettings {
     heartbeat_interval: Duration,
     heartbeat_timeout: Duration,
     blocklist: BlocklistSettings,
+    backups: Option<BackupSettings>,
 }
 
 impl CoordinatorSettings {
@@ -304,6 +309,7 @@ impl CoordinatorSettings {
             heartbeat_interval,
             heartbeat_timeout,
             blocklist: BlocklistSettings::read(config)?,
+            backups: BackupSettings::read(config)?,
         })
     }
 }

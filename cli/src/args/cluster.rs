@@ -106,6 +106,22 @@ pub struct ProcessArgs {
     pub define: Vec<String>,
 }
 
+/// The arguments of `backup`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The file contains the secrets of scripts and all znodes, whatever their ACLs. Only its owner can read it."
+)]
+pub struct BackupArgs {
+    /// The file to write, or - for standard output. An existing file is replaced once the new one is complete
+    pub file: PathBuf,
+    /// Copy the state of the first coordinator that responds, which may be behind. This works without a leader
+    #[arg(long)]
+    pub stale: bool,
+    /// Which cluster
+    #[command(flatten)]
+    pub target: ClusterTarget,
+}
+
 /// The arguments of `recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
@@ -118,9 +134,12 @@ pub struct RecoverArgs {
     /// The original of a script with secrets, which are masked in snapshot storage; may be repeated
     #[arg(long = "script", value_name = "FILE.sql")]
     pub scripts: Vec<PathBuf>,
-    /// The data directory of a stopped coordinator of the lost cluster; it has the scripts with their secrets
+    /// The data directory of a stopped coordinator of the lost cluster
     #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
     pub from_disk: Option<PathBuf>,
+    /// A file that `holdfast backup` has written
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "from_disk"])]
+    pub from_backup: Option<PathBuf>,
     /// Do not commit this job's newest checkpoint again: its output is visible, and was moved away since; may be repeated
     #[arg(long, value_name = "JOB_ID")]
     pub assume_committed: Vec<JobId>,

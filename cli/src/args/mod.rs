@@ -51,7 +51,7 @@ pub enum CliCommand {
     Coordinator(CoordinatorArgs),
     /// Run one worker
     Worker(ProcessArgs),
-    /// Run a gateway for ZooKeeper's clients, or import a ZooKeeper's data
+    /// Run a gateway for ZooKeeper's clients, or import or export the data tree
     #[command(name = "zookeeper", subcommand)]
     ZooKeeper(ZooKeeperCommand),
     /// Submit a script's jobs and follow them until they end
@@ -98,7 +98,9 @@ pub enum CliCommand {
     /// List blocked workers, block one so that its jobs move, or unblock it
     #[command(subcommand)]
     Blocklist(BlocklistCommand),
-    /// Recover the jobs of a cluster whose coordinators have lost their disks, from snapshot storage
+    /// Write a consistent copy of the jobs, the catalogs, the key-value store and ZooKeeper's tree to a file
+    Backup(BackupArgs),
+    /// Recover a lost cluster in a new one, from snapshot storage, a backup or a surviving disk
     Recover(RecoverArgs),
     /// Finalize an upgrade by raising the feature level
     #[command(subcommand)]
@@ -193,6 +195,10 @@ mod tests {
             "blocklist add worker-1 --timeout 1h --cause maintenance",
             "blocklist remove worker-1 --dir d",
             "members transfer 2 --dir d",
+            "backup f --stale --dir d",
+            "recover --from-backup f --dry-run",
+            "zookeeper export d --from-backup f",
+            "zookeeper import --from-snapshot d --log-dir l --path /flink",
             "config docs",
             "drill",
             "drill worker-silent --runs 3 --load 20000 --against d --report r.html --output json",

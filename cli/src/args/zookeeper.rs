@@ -11,8 +11,10 @@ pub enum ZooKeeperCommand {
     /// Serve the ZooKeeper clients of this machine: keep them connected when a coordinator fails, and end the session of a
     /// client whose process has exited
     Gateway(GatewayArgs),
-    /// Copy the data of a running ZooKeeper into the cluster
+    /// Copy the data of a running ZooKeeper, or of its files, into the cluster
     Import(ImportArgs),
+    /// Write the data tree as a data directory from which ZooKeeper starts
+    Export(ExportArgs),
 }
 
 /// The arguments of `zookeeper gateway`.
@@ -34,7 +36,8 @@ pub struct GatewayArgs {
 
 const IMPORT_DETAILS: &str = "\
 Nodes keep their paths, data, ACLs, versions, zxids, times and sequence counters. Ephemeral nodes and /zookeeper are skipped.
-Containers and TTL nodes become persistent nodes, because ZooKeeper's protocol does not distinguish them.
+With --from, containers and TTL nodes become persistent nodes, because ZooKeeper's protocol does not distinguish them.
+--from-snapshot keeps them, and needs an empty tree.
 
 The import never replaces or deletes a node. If Holdfast has one that differs from the source's, nothing is imported.
 Run the same command again to finish an interrupted import.";
@@ -44,8 +47,19 @@ Run the same command again to finish an interrupted import.";
 #[command(after_help = IMPORT_DETAILS)]
 pub struct ImportArgs {
     /// ZooKeeper's connect string. With a chroot, only that subtree is copied
-    #[arg(long, value_name = "HOST[:PORT][,…][/CHROOT]")]
-    pub from: String,
+    #[arg(
+        long,
+        value_name = "HOST[:PORT][,…][/CHROOT]",
+        required_unless_present = "from_snapshot"
+    )]
+    pub from: Option<String>,
+    /// A stopped ZooKeeper's dataDir, whose transaction logs are applied to its newest snapshot; or one snapshot file, without logs
+    #[arg(long, value_name = "DIR|FILE")]
+    #[arg(conflicts_with_all = ["from", "digest_file", "sasl_file", "tls", "truststore", "keystore", "no_hostname_verification"])]
+    pub from_snapshot: Option<PathBuf>,
+    /// ZooKeeper's dataLogDir, if the transaction logs are not beside the snapshots
+    #[arg(long, value_name = "DIR", conflicts_with = "from")]
+    pub log_dir: Option<PathBuf>,
     /// Copy only this subtree. With a chroot, it is relative to that
     #[arg(long, value_name = "PATH")]
     pub path: Option<String>,
@@ -71,6 +85,23 @@ pub struct ImportArgs {
     #[arg(long)]
     pub no_hostname_verification: bool,
     /// The cluster to import into.
+    #[command(flatten)]
+    pub target: ClusterTarget,
+}
+
+/// The arguments of `zookeeper export`.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// ZooKeeper's dataDir. The snapshot is written to its folder version-2, which must be empty or missing
+    #[arg(value_name = "DATA_DIR")]
+    pub data_dir: PathBuf,
+    /// Read this file of `holdfast backup` instead of a cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "rest"])]
+    pub from_backup: Option<PathBuf>,
+    /// Read the data directory of a stopped coordinator instead of a cluster
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["dir", "rest", "from_backup"])]
+    pub from_disk: Option<PathBuf>,
+    /// The cluster to export from.
     #[command(flatten)]
     pub target: ClusterTarget,
 }

@@ -1,5 +1,6 @@
 //! One module for each command, or group of commands.
 
+pub mod backup;
 pub mod blocklist;
 pub mod certificates;
 pub mod config;
@@ -14,6 +15,7 @@ pub mod logs;
 pub mod members;
 mod problems;
 pub mod recover;
+pub mod restore;
 pub mod run;
 pub mod shell_help;
 pub mod sql;

@@ -1,5 +1,7 @@
-//! `recover`: a new, empty cluster takes over the jobs of one whose coordinators have lost their disks.
+//! `recover`: a new, empty cluster takes over the data and the jobs of one whose coordinators have lost their disks.
 
+use super::backup::read_local;
+use super::restore::{PreparedRestore, RestoreReport, post, restore};
 use crate::args::{OutputFormat, RecoverArgs};
 use crate::client::connect;
 use crate::client::script::{SqlScript, read_script};
@@ -7,16 +9,16 @@ use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, colours, or_dash, plural, shortened, timestamp};
 use holdfast_common::secrets::is_masked;
-use holdfast_common::{ClusterId, JobId};
+use holdfast_common::{JobId, layout};
 use holdfast_coordinator::recovery::{Survivor, is_original};
 use holdfast_local::exit::Exit;
-use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
+use holdfast_rest::client::{RestClient, RestError, StatusCode};
 use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
 use holdfast_sql::without_stored_definitions;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::BTreeSet;
+
+const NO_BACKUP: &str = "snapshot storage has no backup, so no catalogs, keys or znodes are restored\n";
 
 /// What the user has brought.
 struct RecoveryInputs<'a> {
@@ -29,20 +31,41 @@ struct RecoveryInputs<'a> {
 pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
     let inputs = RecoveryInputs::read(args).await?;
     let client = connect::connect(&args.target)?;
-    let request = TakeoverRequest {
-        cluster: args
-            .cluster
-            .or(inputs.survivor.as_ref().map(|survivor| survivor.cluster)),
-        dry_run: args.dry_run,
-    };
-    let lost: LostCluster = post(&client, "/v1/recovery".to_owned(), &request).await?;
-    let mut jobs = Vec::new();
+    let survivor = inputs.survivor.as_ref();
+    if let Some(backup) = survivor.filter(|_| args.from_backup.is_some()) {
+        // A takeover cannot be undone, so a cluster that cannot take the backup does not begin one.
+        let prepared = PreparedRestore::of(&backup.state, &backup.state.catalog.definitions);
+        prepared
+            .send(&client, true)
+            .await
+            .map_err(|error| error.context("nothing was changed"))?;
+    }
     let mut errors = Vec::new();
-    for id in inputs.jobs_of(&lost) {
-        // One damaged record must not keep the other jobs down.
-        match inputs.recover_job(&client, lost.cluster, id).await {
-            Ok(job) => jobs.push(job),
-            Err(failure) => errors.push(format!("job {id} is not recovered: {}", failure.message)),
+    let lost = take_over(&client, args, survivor, &mut errors).await?;
+    // Before the jobs, which take secrets from the catalogs.
+    let data = restore(&client, args, survivor, lost.as_ref())
+        .await
+        .unwrap_or_else(|failure| {
+            errors.push(format!(
+                "the catalogs, the key-value store and ZooKeeper's tree are not restored: {}",
+                failure.message
+            ));
+            None
+        });
+    errors.extend(data.as_ref().and_then(RestoreReport::error));
+    let data_text = match &data {
+        Some(data) => data.text(args.dry_run),
+        None if errors.is_empty() => NO_BACKUP.to_owned(),
+        None => String::new(),
+    };
+    let mut jobs = Vec::new();
+    if let Some(lost) = &lost {
+        for id in inputs.jobs_of(lost) {
+            // One damaged record must not keep the other jobs down.
+            match inputs.recover_job(&client, lost, id).await {
+                Ok(job) => jobs.push(job),
+                Err(failure) => errors.push(format!("job {id} is not recovered: {}", failure.message)),
+            }
         }
     }
     let masked = jobs
@@ -67,16 +90,64 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, CliError> {
              have them, and repeat the command".to_owned(),
         );
     }
-    match args.target.output {
-        OutputFormat::Json => print_json(
-            &json!({ "cluster": lost.cluster, "dry_run": args.dry_run, "jobs": jobs, "errors": errors }),
-        )?,
-        OutputFormat::Table => print(&report(lost.cluster, &jobs, args.dry_run)),
+    let cluster = lost
+        .as_ref()
+        .map(|lost| lost.cluster)
+        .or(survivor.map(|survivor| survivor.cluster));
+    match (args.target.output, &lost) {
+        (OutputFormat::Json, _) => print_json(&json!({
+            "cluster": cluster,
+            "dry_run": args.dry_run,
+            "taken_over": lost.is_some() && !args.dry_run,
+            "data": data,
+            "jobs": jobs,
+            "errors": errors,
+        }))?,
+        (OutputFormat::Table, Some(lost)) => print(&(data_text + &report(lost, &jobs, args.dry_run))),
+        (OutputFormat::Table, None) => print(&data_text),
     }
     match errors.is_empty() {
         true => Ok(Exit::Ok),
         false => Err(CliError::error(errors.join("\n"))),
     }
+}
+
+/// Fences the lost cluster in snapshot storage. `None` if the storage does not have it, which leaves only the survivor's data.
+async fn take_over(
+    client: &RestClient,
+    args: &RecoverArgs,
+    survivor: Option<&Survivor>,
+    errors: &mut Vec<String>,
+) -> Result<Option<LostCluster>, CliError> {
+    let request = TakeoverRequest {
+        cluster: args.cluster.or(survivor.map(|survivor| survivor.cluster)),
+        dry_run: args.dry_run,
+    };
+    let reason = match post(client, "/v1/recovery", &request).await {
+        Err(RestError::Rejected { status, message }) if status == StatusCode::NOT_FOUND => message,
+        lost => return Ok(Some(lost?)),
+    };
+    let Some(survivor) = survivor else {
+        return Err(CliError::error(format!(
+            "{reason}. Without snapshot storage, use --from-backup or --from-disk"
+        )));
+    };
+    notify!("note: the lost cluster is not fenced, so keep its coordinators stopped: {reason}");
+    let live = survivor
+        .state
+        .jobs
+        .values()
+        .filter(|job| !job.status.is_terminal())
+        .count();
+    if live > 0 {
+        errors.push(format!(
+            "{} not recovered: {reason}. If that storage is permanently lost, create the empty file '{}' in the new one, and \
+             repeat the command",
+            plural(live, "running job"),
+            layout::mark(survivor.cluster)
+        ));
+    }
+    Ok(None)
 }
 
 impl<'a> RecoveryInputs<'a> {
@@ -96,12 +167,7 @@ impl<'a> RecoveryInputs<'a> {
             scripts.extend(cut.analyzed.scripts().map(ToString::to_string));
             scripts.push(text);
         }
-        let survivor = args
-            .from_disk
-            .as_deref()
-            .map(Survivor::read)
-            .transpose()
-            .map_err(CliError::invalid)?;
+        let survivor = read_local(args.from_disk.as_deref(), args.from_backup.as_deref())?;
         if survivor.as_ref().is_some_and(|survivor| !survivor.has_records()) {
             notify!(
                 "note: this disk's cluster stored no job records, so changes after the disk's last log entry are \
@@ -131,17 +197,17 @@ impl<'a> RecoveryInputs<'a> {
     async fn recover_job(
         &self,
         client: &RestClient,
-        cluster: ClusterId,
+        lost: &LostCluster,
         id: JobId,
     ) -> Result<RecoveredJob, CliError> {
-        let path = format!("/v1/recovery/{cluster}/jobs/{id}");
+        let path = format!("/v1/recovery/{}/jobs/{id}", lost.cluster);
         let mut request = RecoverJobRequest {
             dry_run: self.args.dry_run,
             scripts: Vec::new(),
             surviving_record: self.survivor.as_ref().and_then(|survivor| survivor.record(id)),
             assume_committed: self.args.assume_committed.contains(&id),
         };
-        let job: RecoveredJob = post(client, path.clone(), &request).await?;
+        let job: RecoveredJob = post(client, &path, &request).await?;
         let mut known: Vec<&str> = self.scripts.iter().map(String::as_str).collect();
         known.extend(self.survivor.iter().flat_map(|survivor| survivor.scripts(id)));
         let original = |masked: &String| {
@@ -154,23 +220,13 @@ impl<'a> RecoveryInputs<'a> {
         request.scripts = job.masked_scripts.iter().filter_map(original).collect();
         match request.scripts.is_empty() {
             true => Ok(job),
-            false => post(client, path, &request).await,
+            false => Ok(post(client, &path, &request).await?),
         }
     }
 }
 
-async fn post<T: DeserializeOwned>(
-    client: &RestClient,
-    path: String,
-    request: &impl Serialize,
-) -> Result<T, CliError> {
-    let body = serde_json::to_vec(request).map_err(CliError::failed)?;
-    let call = RestRequest::new(Method::POST, path, Idempotency::Idempotent)
-        .header("content-type", "application/json");
-    Ok(client.read(&call.body(body).slow()).await?)
-}
-
-fn report(cluster: ClusterId, jobs: &[RecoveredJob], is_dry_run: bool) -> String {
+fn report(lost: &LostCluster, jobs: &[RecoveredJob], is_dry_run: bool) -> String {
+    let cluster = lost.cluster;
     let mut table = TerminalTable::new(&["JOB", "NAME", "CHECKPOINT", "TAKEN", "SLOTS", "OUTCOME"]);
     let (ended, live): (Vec<&RecoveredJob>, Vec<&RecoveredJob>) =
         jobs.iter().partition(|job| job.outcome == RecoveryOutcome::Ended);

@@ -13,11 +13,13 @@ use std::path::Path;
 /// Bytes of the log that are read at once.
 const READ_BYTES: usize = 4 << 20;
 
-/// The state after the last entry that this coordinator knows to be committed. A later one may have been overruled.
+/// The state after the last entry on this disk, and the index of the last one that the coordinator knows to be committed.
+///
+/// The commit index is saved late, so entries after it may have been acknowledged. See [`State::apply_uncommitted`].
 ///
 /// # Errors
 /// If the directory is not a coordinator's, is in use, or is damaged.
-pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
+pub fn read_state(data_dir: &Path) -> Result<(State, u64), StartError> {
     let unreadable = |source: io::Error| StartError::Storage {
         path: data_dir.to_owned(),
         source,
@@ -37,16 +39,17 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
         .find(|(_, dir)| dir.is_dir())
         .ok_or_else(|| unreadable(io::Error::new(io::ErrorKind::NotFound, "it has no Raft log")))?;
     let log = store::open(kind, &log_dir)?.backend();
-    let replay = || -> io::Result<State> {
+    let replay = || -> io::Result<(State, u64)> {
         let snapshots = SnapshotDir::open(&snapshots_of(data_dir), &name, Box::new(NoFaults))?;
         let mut state = match snapshots.read_current()? {
             Some((_, body)) => State::read_snapshot(&mut body.reader()).map_err(io::Error::other)?,
             None => State::default(),
         };
-        let committed = log.committed()?.map_or(0, |id| id.index());
-        while state.applied < committed {
+        let committed = log.committed()?.map_or(0, |id| id.index()).max(state.applied);
+        let last = log.bounds()?.last.map_or(0, |id| id.index()).max(committed);
+        while state.applied < last {
             let next = state.applied + 1;
-            let entries = log.read(next..committed + 1, READ_BYTES)?;
+            let entries = log.read(next..last + 1, READ_BYTES)?;
             if entries.first().is_none_or(|entry| entry.log_id.index() != next) {
                 return Err(io::Error::other(format!("entry {next} is missing from its log")));
             }
@@ -54,13 +57,17 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
                 let index = entry.log_id.index();
                 match entry.payload {
                     RaftPayload::Normal(command) => {
-                        state.apply(index, &Proposal::decode(&command.0).map_err(io::Error::other)?);
+                        let proposal = Proposal::decode(&command.0).map_err(io::Error::other)?;
+                        match index <= committed {
+                            true => drop(state.apply(index, &proposal)),
+                            false => state.apply_uncommitted(index, &proposal),
+                        }
                     }
                     RaftPayload::Blank | RaftPayload::Membership(_) => state.skip(index),
                 }
             }
         }
-        Ok(state)
+        Ok((state, committed))
     };
     replay().map_err(unreadable)
 }

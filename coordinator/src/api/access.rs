@@ -18,8 +18,10 @@ pub(super) fn needed(method: &Method, path: &str) -> Option<TokenRole> {
     let takes_rows = path.starts_with("/jobs/") && path.ends_with("/result");
     // Flink's dashboard cancels with a GET.
     let cancels = path.starts_with("/jobs/") && path.ends_with("/yarn-cancel");
+    // A backup has secrets, and znodes whatever their ACLs.
+    let is_backup = path == "/backup" || path.starts_with("/recovery/");
     match path {
-        _ if !reads || takes_rows || cancels => Some(TokenRole::Admin),
+        _ if !reads || takes_rows || cancels || is_backup => Some(TokenRole::Admin),
         "/health" => None,
         _ => Some(TokenRole::ReadOnly),
     }
@@ -89,6 +91,8 @@ mod tests {
             (Method::HEAD, "/jobs/1/result", Some(TokenRole::Admin)),
             (Method::GET, "/jobs/1/yarn-cancel", Some(TokenRole::Admin)),
             (Method::GET, "/catalog", Some(TokenRole::ReadOnly)),
+            (Method::GET, "/backup", Some(TokenRole::Admin)),
+            (Method::GET, "/recovery/1/backups/2", Some(TokenRole::Admin)),
             (Method::POST, "/catalog", Some(TokenRole::Admin)),
             (Method::PATCH, "/jobs/1", Some(TokenRole::Admin)),
         ] {

@@ -18,6 +18,9 @@ pub(crate) const FORWARDED: &str = "x-holdfast-forwarded";
 /// Largest answer that is passed back: a job with thousands of subtasks fits.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
+/// The content type of an answer of any size. It is passed back as it arrives.
+pub(crate) const STREAMED_TYPE: &str = "application/octet-stream";
+
 /// A request whose body is in memory, so that it can be sent again when it certainly had no effect.
 #[derive(Debug, Clone)]
 pub(crate) struct Buffered {
@@ -56,7 +59,7 @@ impl Forwarder {
         Self { client }
     }
 
-    /// Sends the request to `rest` and returns its whole answer.
+    /// Sends the request to `rest` and returns its whole answer, or the start of one of [`STREAMED_TYPE`].
     pub(crate) async fn send(
         &self,
         rest: &str,
@@ -79,11 +82,21 @@ impl Forwarder {
                 }
             })?;
             let (parts, body) = answer.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX)
-                .collect()
-                .await
-                .map_err(|e| ForwardError::Unanswered(format!("coordinator at {rest}: {e}")))?;
-            let mut response = Response::new(Body::from(body.to_bytes()));
+            let body = if parts
+                .headers
+                .get(header::CONTENT_TYPE)
+                .is_some_and(|found| found == STREAMED_TYPE)
+            {
+                Body::new(body)
+            } else {
+                let whole = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+                Body::from(
+                    whole
+                        .map_err(|e| ForwardError::Unanswered(format!("coordinator at {rest}: {e}")))?
+                        .to_bytes(),
+                )
+            };
+            let mut response = Response::new(body);
             *response.status_mut() = parts.status;
             *response.headers_mut() = parts.headers;
             response.headers_mut().remove(header::CONNECTION);

@@ -5,6 +5,7 @@
 
 mod access;
 mod audit;
+mod backup;
 mod blocklist;
 mod browsers;
 mod catalogs;
@@ -109,6 +110,8 @@ pub(crate) struct Api {
     unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::TimelineEvent>>,
     /// Held while one request of a ZooKeeper import is compared with the tree and written.
     importing: tokio::sync::Mutex<()>,
+    /// A permit for each backup that is being sent.
+    backup_permits: Arc<tokio::sync::Semaphore>,
     /// Held while DDL is executed on the persistent catalogs and logged.
     changing_catalog: tokio::sync::Mutex<()>,
 }
@@ -140,6 +143,7 @@ impl Api {
             unwritten: tokio::sync::watch::Sender::default(),
             changing_catalog: tokio::sync::Mutex::default(),
             importing: tokio::sync::Mutex::default(),
+            backup_permits: Arc::new(tokio::sync::Semaphore::new(backup::BACKUPS_CONCURRENT)),
             catalog_changes: Default::default(),
             deps,
             rest_peers,
@@ -153,7 +157,7 @@ impl Api {
         let live = Arc::clone(&self.deps.live.borrow());
         let state = self.deps.handle.state();
         ApiSnapshot {
-            // The log's time may be ahead of this clock, after a leader whose own was.
+            // The last entry's time may be ahead of this clock, if another leader has proposed it.
             now_ms: self.deps.clock.now_ms().max(state.now_ms),
             state,
             live,

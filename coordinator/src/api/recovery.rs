@@ -2,14 +2,16 @@
 
 use super::{Api, ApiError};
 use crate::leader::ports::Snapshots;
+use crate::recovery::backups::StoredBackups;
 use crate::recovery::{rebuild, records, takeover};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use holdfast_common::config::validation::is_zookeeper_only;
 use holdfast_common::features::JOB_RECORDS;
-use holdfast_common::{ClusterId, JobId, layout, secrets};
+use holdfast_common::{ClusterId, JobId, generation, layout, secrets};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::{ClusterIdentity, Job, JobStatus};
@@ -18,12 +20,12 @@ use holdfast_storage::StorageError;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(body)
         .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))
 }
 
-fn storage_failed(error: StorageError) -> ApiError {
+pub(super) fn storage_failed(error: StorageError) -> ApiError {
     ApiError::new(
         StatusCode::BAD_GATEWAY,
         format!("cannot recover from snapshot storage: {error}"),
@@ -45,6 +47,11 @@ pub(super) async fn take_over(
     if state.feature_level < JOB_RECORDS {
         let text = format!("recovery needs feature level {JOB_RECORDS}; run `holdfast features enable`");
         return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
+    if is_zookeeper_only(&api.deps.config) {
+        return Err(ApiError::not_found(
+            "this cluster has no snapshot storage (execution.checkpointing.dir)",
+        ));
     }
     let cluster = match request.cluster.or(state.takeover.map(|_| own.id)) {
         Some(cluster) => cluster,
@@ -70,8 +77,17 @@ pub(super) async fn take_over(
     let newest = records::newest(store, &layout::records_prefix(cluster))
         .await
         .map_err(storage_failed)?;
+    let stored = StoredBackups::list(store, cluster)
+        .await
+        .map_err(storage_failed)?;
+    let is_of_lost = |position: &u64| {
+        state
+            .takeover
+            .is_none_or(|own| generation::of(*position) < own.generation)
+    };
     Ok(Json(LostCluster {
         cluster,
+        backups: stored.positions().filter(is_of_lost).collect(),
         position: newest.values().copied().max().unwrap_or(0),
         jobs: newest.into_keys().collect(),
     }))
@@ -79,7 +95,7 @@ pub(super) async fn take_over(
 
 const SAME_STORAGE: &str = "start this cluster with the lost cluster's execution.checkpointing.dir";
 
-/// A cluster that has job records.
+/// A cluster that has job records or backups.
 struct LostClusterCandidate {
     id: ClusterId,
     name: String,
@@ -113,7 +129,7 @@ async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Clust
     }
     if candidates.is_empty() {
         return Err(ApiError::not_found(format!(
-            "snapshot storage has no job records of another cluster; {SAME_STORAGE}. A cluster below feature \
+            "snapshot storage has no job records of another cluster, and no backups; {SAME_STORAGE}. A cluster below feature \
              level {JOB_RECORDS} stores none, and needs --from-disk"
         )));
     }
@@ -121,7 +137,7 @@ async fn find_lost(store: &dyn Snapshots, own: &ClusterIdentity) -> Result<Clust
         let jobs = if other.has_live_job {
             "has running jobs"
         } else {
-            "all its jobs have ended"
+            "has no running jobs"
         };
         format!("{} (named '{}', {jobs})", other.id, other.name)
     };
@@ -164,7 +180,18 @@ async fn candidate(
             break;
         }
     }
-    Ok(found)
+    if found.is_some() {
+        return Ok(found);
+    }
+    let stored = StoredBackups::list(store, id).await?;
+    // With only corrupt backups it has no name, but is offered for `--cluster`.
+    let unnamed = stored.positions().next().map(|_| String::new());
+    let name = stored.cluster_name(store).await?.or(unnamed);
+    Ok(name.map(|name| LostClusterCandidate {
+        id,
+        name,
+        has_live_job: false,
+    }))
 }
 
 /// `POST /v1/recovery/:cluster/jobs/:id`.

@@ -165,6 +165,7 @@ fn needs_leader() -> Router<Arc<Api>> {
         .merge(super::operations::routes())
         .merge(super::persistent_catalog::routes())
         .merge(super::blocklist::routes())
+        .merge(super::backup::routes())
         .route("/problems", get(cluster::problems))
         .route("/timeline", get(timeline::timeline))
         .route("/overview", get(cluster::overview))

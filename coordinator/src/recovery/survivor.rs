@@ -1,31 +1,42 @@
-//! What the disk of a surviving coordinator adds to snapshot storage: scripts with their secrets, and jobs without a record.
+//! A lost cluster's state, from a surviving coordinator's disk or from a backup. To the job records in snapshot storage it adds
+//! scripts with their secrets, and jobs without a record.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use holdfast_common::features::JOB_RECORDS;
-use holdfast_common::{ClusterId, JobId};
-use holdfast_machine::State;
+use holdfast_common::secrets::is_masked;
+use holdfast_common::{ClusterId, JobId, generation};
 use holdfast_machine::operations::OperationKind;
 use holdfast_machine::recovery::JobRecord;
+use holdfast_machine::{SnapshotReadError, State};
 use holdfast_raft::StartError;
-use std::path::{Path, PathBuf};
+use std::io::Read;
+use std::path::Path;
 
-/// The state on one coordinator's disk. It may be behind what its cluster has decided.
+/// The state on one coordinator's disk or in a backup. It may be behind what its cluster has decided.
 #[derive(Debug)]
 pub struct Survivor {
     /// Its cluster.
     pub cluster: ClusterId,
-    state: State,
+    /// All that it knows.
+    pub state: State,
+    /// The last entry that it knows to be committed.
+    committed: u64,
+    /// A backup from snapshot storage has masked scripts.
+    may_be_masked: bool,
 }
 
-/// Why a data directory cannot serve for a recovery.
+/// Why a data directory or a backup cannot serve for a recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum SurvivorError {
     /// It is not a data directory, is in use, or is damaged.
     #[error(transparent)]
     Unreadable(#[from] StartError),
+    /// The backup is corrupt, truncated or of a later release, or cannot be read.
+    #[error(transparent)]
+    Backup(#[from] SnapshotReadError),
     /// Its log names no cluster.
-    #[error("the coordinator of {} never joined a cluster", .0.display())]
-    NeverJoined(PathBuf),
+    #[error("its coordinator never joined a cluster")]
+    NeverJoined,
 }
 
 impl Survivor {
@@ -34,16 +45,33 @@ impl Survivor {
     /// # Errors
     /// If it cannot be read, or never belonged to a cluster.
     pub fn read(data_dir: &Path) -> Result<Self, SurvivorError> {
-        let state = holdfast_raft::read_state(data_dir)?;
-        let cluster = state.cluster.as_ref().map(|cluster| cluster.id);
-        let cluster = cluster.ok_or_else(|| SurvivorError::NeverJoined(data_dir.to_owned()))?;
-        Ok(Self { cluster, state })
+        let (state, committed) = holdfast_raft::read_state(data_dir)?;
+        Self::of(state, committed, false)
     }
 
-    /// See [`State::position`].
+    /// Reads and verifies a whole backup.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is corrupt.
+    pub fn read_backup(input: &mut dyn Read) -> Result<Self, SurvivorError> {
+        let state = State::read_snapshot(input)?;
+        let committed = state.applied;
+        Self::of(state, committed, true)
+    }
+
+    fn of(state: State, committed: u64, may_be_masked: bool) -> Result<Self, SurvivorError> {
+        Ok(Self {
+            cluster: state.cluster.as_ref().ok_or(SurvivorError::NeverJoined)?.id,
+            state,
+            committed,
+            may_be_masked,
+        })
+    }
+
+    /// The [`State::position`] up to which its jobs are certain. A job record after it takes precedence.
     #[must_use]
     pub fn position(&self) -> u64 {
-        self.state.position()
+        generation::number(self.state.generation(), self.committed)
     }
 
     /// Whether its cluster stored job records.
@@ -79,7 +107,16 @@ impl Survivor {
     /// A job's record, in Base64.
     #[must_use]
     pub fn record(&self, job: JobId) -> Option<String> {
-        let record = JobRecord::new(&self.state, self.state.jobs.get(&job)?);
+        let mut record = JobRecord::new(&self.state, self.state.jobs.get(&job)?);
+        record.position = self.position();
+        if self.may_be_masked {
+            record.masked.current |= is_masked(&record.job.sql);
+            record.masked.replaced |= record
+                .job
+                .replaced
+                .as_ref()
+                .is_some_and(|former| is_masked(&former.sql));
+        }
         Some(BASE64_STANDARD.encode(record.encode()))
     }
 }

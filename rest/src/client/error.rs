@@ -27,6 +27,9 @@ pub enum RestError {
     /// The request may or may not have taken effect.
     #[error("the outcome is unknown: {0}; check whether it took effect before you retry")]
     OutcomeUnknown(String),
+    /// A download has ended before its last byte.
+    #[error("the download was interrupted: {0}; repeat the command")]
+    Interrupted(String),
     /// The body is not the JSON that the API promises.
     #[error("unexpected response: {0}")]
     UnexpectedResponse(#[from] serde_json::Error),

@@ -2,11 +2,13 @@
 //! not idempotent and may have taken effect.
 
 mod credentials;
+mod download;
 mod error;
 mod request;
 mod retry;
 
 pub use credentials::{CLIENT_CONFIG_VARIABLE, RestCredentials, configured_token};
+pub use download::RestDownload;
 pub use error::RestError;
 pub use hyper::{Method, StatusCode};
 pub use request::{RestRequest, encode};
@@ -16,6 +18,8 @@ use bytes::Bytes;
 use holdfast_runtime::HttpDialer;
 use holdfast_runtime::tls::is_certificate_rejection;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::Response;
+use hyper::body::Incoming;
 use hyper_util::client::legacy::Client as Http;
 use hyper_util::rt::TokioExecutor;
 use retry::{RetryDecision, decide};
@@ -238,51 +242,56 @@ impl RestClient {
         call: &RestRequest,
         attempt_timeout: Duration,
     ) -> AttemptOutcome {
-        let request = match call.to_http(endpoint, self.token.as_deref()) {
-            Ok(request) => request,
-            Err(error) => {
-                return AttemptOutcome::NotSent(format!(
-                    "invalid request to {endpoint}{}: {error}",
-                    call.path
-                ));
-            }
-        };
         let exchange = async {
-            let response = match self.http.request(request).await {
-                Ok(response) => response,
-                Err(error) if is_certificate_rejection(&error) => {
-                    return AttemptOutcome::NotSent(format!(
-                        "{}; check the truststore and keystore in the file that {} names",
-                        root_cause(&error),
-                        CLIENT_CONFIG_VARIABLE
-                    ));
-                }
-                Err(error) if error.is_connect() => return AttemptOutcome::NotSent(root_cause(&error)),
-                Err(error) => return AttemptOutcome::NoResponse(with_causes(&error)),
-            };
-            let status = response.status();
-            let outcome_unknown = response.headers().contains_key("x-holdfast-outcome-unknown");
-            match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
-                .collect()
-                .await
-            {
-                Ok(body) => {
-                    let body = body.to_bytes();
-                    AttemptOutcome::Response {
-                        status,
-                        outcome_unknown,
-                        body,
-                    }
-                }
-                Err(error) => AttemptOutcome::NoResponse(error.to_string()),
+            match self.open(endpoint, call).await {
+                Ok(response) => read_whole(response).await,
+                Err(outcome) => outcome,
             }
         };
-        tokio::time::timeout(attempt_timeout, exchange)
+        timeout(attempt_timeout, exchange)
             .await
-            .unwrap_or_else(|_| {
-                AttemptOutcome::NoResponse(format!("timed out after {} ms", attempt_timeout.as_millis()))
-            })
+            .unwrap_or_else(|_| timed_out(attempt_timeout))
     }
+
+    /// Sends the request to one coordinator, and waits for the headers of its response.
+    async fn open(&self, endpoint: &str, call: &RestRequest) -> Result<Response<Incoming>, AttemptOutcome> {
+        let request = call.to_http(endpoint, self.token.as_deref()).map_err(|error| {
+            AttemptOutcome::NotSent(format!("invalid request to {endpoint}{}: {error}", call.path))
+        })?;
+        self.http.request(request).await.map_err(|error| {
+            if is_certificate_rejection(&error) {
+                AttemptOutcome::NotSent(format!(
+                    "{}; check the truststore and keystore in the file that {} names",
+                    root_cause(&error),
+                    CLIENT_CONFIG_VARIABLE
+                ))
+            } else if error.is_connect() {
+                AttemptOutcome::NotSent(root_cause(&error))
+            } else {
+                AttemptOutcome::NoResponse(with_causes(&error))
+            }
+        })
+    }
+}
+
+async fn read_whole(response: Response<Incoming>) -> AttemptOutcome {
+    let status = response.status();
+    let outcome_unknown = response.headers().contains_key("x-holdfast-outcome-unknown");
+    match Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
+        .collect()
+        .await
+    {
+        Ok(body) => AttemptOutcome::Response {
+            status,
+            outcome_unknown,
+            body: body.to_bytes(),
+        },
+        Err(error) => AttemptOutcome::NoResponse(error.to_string()),
+    }
+}
+
+fn timed_out(after: Duration) -> AttemptOutcome {
+    AttemptOutcome::NoResponse(format!("timed out after {} ms", after.as_millis()))
 }
 
 /// The innermost cause: the operating system's error.

@@ -1,4 +1,4 @@
-//! `/v1/recovery`: requests and responses of disaster recovery.
+//! `/v1/backup`, `/v1/restore` and `/v1/recovery`: requests and responses of disaster recovery.
 
 use holdfast_common::{ClusterId, JobId};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ pub struct LostCluster {
     pub jobs: Vec<JobId>,
     /// The position in its log of the newest record.
     pub position: u64,
+    /// The positions of its backups in snapshot storage, oldest first.
+    #[serde(default)]
+    pub backups: Vec<u64>,
 }
 
 /// `POST /v1/recovery/CLUSTER/jobs/ID`.
@@ -74,4 +77,58 @@ pub struct RecoveredJob {
     pub checkpoint_triggered_ms: Option<u64>,
     /// The scripts whose originals are missing.
     pub masked_scripts: Vec<String>,
+}
+
+/// The header of `GET /v1/backup` that has its [`BackupSummary`] as JSON.
+pub const BACKUP_SUMMARY_HEADER: &str = "x-holdfast-backup";
+
+/// What a copy of a cluster's replicated state contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSummary {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The position in its log.
+    pub position: u64,
+    /// The time of the entry at that position.
+    pub time_ms: u64,
+    /// Jobs, ended ones included.
+    pub jobs: u64,
+    /// Definitions of the persistent catalogs.
+    pub definitions: u64,
+    /// Keys of the key-value store.
+    pub keys: u64,
+    /// No key has a greater revision.
+    pub revision: u64,
+    /// Nodes that ZooKeeper's clients have made, without ephemeral ones.
+    pub znodes: u64,
+    /// The tree's zxid.
+    pub zxid: i64,
+}
+
+/// `POST /v1/restore`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreRequest {
+    /// What is to be restored.
+    pub source: BackupSummary,
+    /// Nothing is changed.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// Its response.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct RestoreResponse {
+    /// An earlier run has restored this copy or a later one, so no chunks follow.
+    pub already_restored: bool,
+}
+
+/// `POST /v1/restore/commit`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreCommitRequest {
+    /// That of the source.
+    pub position: u64,
+    /// Of all chunks.
+    pub crc32c: u32,
 }

@@ -233,7 +233,8 @@ fn jobs_get_secrets_that_no_client_sees_and_repetitions_change_nothing() {
 
 #[test]
 fn an_export_brings_back_the_catalog_and_the_secrets_of_recovered_jobs() {
-    with_cluster("catalog-recover", small(), |cluster| {
+    let without_backups = small().set("high-availability.backup.interval", "0");
+    with_cluster("catalog-recover", without_backups, |cluster| {
         // The names sort before those that they use.
         let ddl = format!(
             "{SHOP} CREATE DATABASE other; CREATE FUNCTION fourfold(x INT) RETURN twice(twice(x));

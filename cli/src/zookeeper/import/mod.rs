@@ -1,8 +1,9 @@
-//! `zookeeper import`: copies the tree of a live ZooKeeper into the cluster.
+//! `zookeeper import`: copies the tree of a live ZooKeeper into the cluster. `from_files.rs` reads a stopped one instead.
 //!
 //! It reads the whole source, then lets the cluster compare every node with its own, and only then writes. So an unreadable
 //! or conflicting node leaves the cluster's tree as it was.
 
+mod from_files;
 mod login;
 mod session;
 mod snapshot;
@@ -13,7 +14,6 @@ use crate::client::connect;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{bytes, count, plural, printable};
-use holdfast_local::IoContext;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestRequest};
 use holdfast_rest::model::{ImportRequest, ImportResponse, ImportedNode, ZooKeeperInfo};
@@ -35,14 +35,10 @@ const CHUNK_DEADLINE: Duration = Duration::from_secs(60);
 const PATHS_SHOWN: usize = 5;
 
 /// `zookeeper import`.
-pub fn import(args: &ImportArgs) -> Result<Exit, CliError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime
-        .io_context(|| "failed to start the runtime")?
-        .block_on(run(args))
-}
-
-async fn run(args: &ImportArgs) -> Result<Exit, CliError> {
+pub async fn import(args: &ImportArgs) -> Result<Exit, CliError> {
+    if let Some(path) = &args.from_snapshot {
+        return from_files::import(args, path).await;
+    }
     let source = ImportSource::of(args)?;
     let client = connect::connect(&args.target)?;
     let target: ZooKeeperInfo = client.read(&RestRequest::get("/v1/zookeeper")).await?;

@@ -29,7 +29,8 @@ pub struct ImportSource {
 impl ImportSource {
     /// Checks the arguments, and reads the credentials.
     pub fn of(args: &ImportArgs) -> Result<Self, CliError> {
-        let (hosts, chroot) = args.from.split_at(args.from.find('/').unwrap_or(args.from.len()));
+        let from = args.from.as_deref().unwrap_or_default();
+        let (hosts, chroot) = from.split_at(from.find('/').unwrap_or(from.len()));
         let mut sasl = credentials(args.sasl_file.as_deref(), SASL_VARIABLE)?;
         if sasl.len() > 1 {
             return Err(CliError::usage("SASL takes one user, but several were given"));
@@ -75,7 +76,8 @@ fn servers(hosts: &str) -> Result<Vec<String>, CliError> {
     hosts.split(',').map(str::trim).map(server).collect()
 }
 
-fn root(chroot: &str, path: Option<&str>) -> Result<String, CliError> {
+/// The absolute path of the subtree.
+pub fn root(chroot: &str, path: Option<&str>) -> Result<String, CliError> {
     let path = path.unwrap_or("/");
     let root = format!("{}{}", chroot.trim_end_matches('/'), path.trim_end_matches('/'));
     let mut names = root.split('/').skip(1);

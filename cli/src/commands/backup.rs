@@ -1,0 +1,163 @@
+//! `backup`, and how other commands read a backup.
+
+use crate::args::{BackupArgs, OutputFormat};
+use crate::client::connect;
+use crate::error::CliError;
+use crate::output::console::{print, print_json};
+use crate::output::{bytes, count};
+use holdfast_coordinator::recovery::{Survivor, SurvivorError};
+use holdfast_local::IoContext;
+use holdfast_local::exit::Exit;
+use holdfast_rest::client::{RestClient, RestDownload, RestRequest};
+use holdfast_rest::model::{BACKUP_SUMMARY_HEADER, BackupSummary};
+use serde_json::json;
+use std::fs::File;
+use std::io::{self, BufReader, Write};
+use std::path::Path;
+use tempfile::NamedTempFile;
+
+/// The route of a new backup.
+pub const BACKUP_PATH: &str = "/v1/backup";
+
+/// `backup`.
+pub async fn backup(args: &BackupArgs) -> Result<Exit, CliError> {
+    let client = connect::connect(&args.target)?;
+    let mut file = (args.file != Path::new("-"))
+        .then(|| PendingFile::create(&args.file))
+        .transpose()?;
+    let query = if args.stale { "?stale=true" } else { "" };
+    let mut download = client
+        .download(&RestRequest::get(format!("{BACKUP_PATH}{query}")))
+        .await?;
+    let summary: BackupSummary =
+        serde_json::from_str(download.header(BACKUP_SUMMARY_HEADER).unwrap_or_default())
+            .map_err(|error| CliError::failed(error).context("unexpected response"))?;
+    let size = match &mut file {
+        Some(file) => copy_checked(&mut download, file.as_file()).await?,
+        None => copy_checked(&mut download, &mut io::stdout()).await?,
+    };
+    let text = format!(
+        "backed up cluster {} at position {}: {}, {}; {}",
+        summary.cluster,
+        summary.position,
+        counted(summary.jobs, "job"),
+        data_of(&summary),
+        bytes(size)
+    );
+    match (file.map(PendingFile::complete).transpose()?, args.target.output) {
+        (None, _) => notify!("{text}"),
+        (Some(()), OutputFormat::Table) => print(&format!("{text} in {}\n", args.file.display())),
+        (Some(()), OutputFormat::Json) => print_json(&json!({ "backup": summary, "bytes": size }))?,
+    }
+    Ok(Exit::Ok)
+}
+
+/// Returns the size of the backup. It is not decoded, which would take as much memory as a coordinator has.
+async fn copy_checked(download: &mut RestDownload, out: &mut dyn Write) -> Result<u64, CliError> {
+    let (mut size, mut crc) = (0, 0);
+    while let Some(piece) = download.next_bytes().await? {
+        size += piece.len() as u64;
+        crc = crc32c::crc32c_append(crc, &piece);
+        out.write_all(&piece)
+            .io_context(|| "failed to write the backup")?;
+    }
+    out.flush().io_context(|| "failed to write the backup")?;
+    // All bytes that are followed by their own CRC have the same CRC.
+    match crc == crc32c::crc32c(&[0; 4]) {
+        true => Ok(size),
+        false => Err(CliError::error(
+            "the backup arrived corrupt or truncated (checksum mismatch); repeat the command",
+        )),
+    }
+}
+
+/// A number with its noun.
+pub fn counted(number: u64, thing: &str) -> String {
+    format!("{} {thing}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// What a copy has besides its jobs.
+pub fn data_of(summary: &BackupSummary) -> String {
+    let definitions = counted(summary.definitions, "catalog definition");
+    format!(
+        "{definitions}, {} and {}",
+        counted(summary.keys, "key"),
+        counted(summary.znodes, "znode")
+    )
+}
+
+/// A file that only its owner can read, and that appears under its name when it is complete and durable.
+pub struct PendingFile<'a> {
+    path: &'a Path,
+    dir: &'a Path,
+    temporary: NamedTempFile,
+}
+
+impl<'a> PendingFile<'a> {
+    /// Begins the file beside its place.
+    pub fn create(path: &'a Path) -> Result<Self, CliError> {
+        // A rename would replace a device or a pipe.
+        if path.metadata().is_ok_and(|found| !found.is_file()) {
+            return Err(CliError::usage(format!(
+                "{} exists and is not a regular file",
+                path.display()
+            )));
+        }
+        let dir = path
+            .parent()
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
+        let temporary = NamedTempFile::with_prefix_in(".holdfast-", dir);
+        let temporary = temporary.io_context(|| format!("failed to create {}", path.display()))?;
+        Ok(Self { path, dir, temporary })
+    }
+
+    /// For writing.
+    pub fn as_file(&mut self) -> &mut File {
+        self.temporary.as_file_mut()
+    }
+
+    /// Gives the file its name.
+    pub fn complete(self) -> Result<(), CliError> {
+        let Self { path, dir, temporary } = self;
+        let completed = || {
+            temporary.as_file().sync_all()?;
+            temporary.persist(path)?;
+            File::open(dir)?.sync_all()
+        };
+        Ok(completed().io_context(|| format!("failed to write {}", path.display()))?)
+    }
+}
+
+/// Reads the disk or the backup file that the user has named, if any.
+pub fn read_local(disk: Option<&Path>, backup: Option<&Path>) -> Result<Option<Survivor>, CliError> {
+    if let Some(dir) = disk {
+        let context = format!("cannot use the disk {}", dir.display());
+        return Survivor::read(dir)
+            .map(Some)
+            .map_err(|error| CliError::invalid(error).context(context));
+    }
+    let Some(path) = backup else { return Ok(None) };
+    let read = File::open(path)
+        .map_err(CliError::invalid)
+        .and_then(|file| Survivor::read_backup(&mut BufReader::new(file)).map_err(CliError::invalid));
+    read.map(Some).map_err(|error| {
+        error.context(format!(
+            "the backup {} is refused, and nothing was changed",
+            path.display()
+        ))
+    })
+}
+
+/// Downloads and decodes a backup. The inner error is that of a corrupt one.
+pub async fn read_remote(
+    client: &RestClient,
+    path: &str,
+) -> Result<Result<Survivor, SurvivorError>, CliError> {
+    let mut download = client.download(&RestRequest::get(path).slow()).await?;
+    let mut body = Vec::new();
+    while let Some(piece) = download.next_bytes().await? {
+        body.extend_from_slice(&piece);
+    }
+    Ok(Survivor::read_backup(&mut body.as_slice()))
+}
