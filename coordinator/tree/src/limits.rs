@@ -1,7 +1,7 @@
 //! The bounds of the tree. A request beyond one gets `QuotaExceeded`; deletes and writes that shrink the tree always pass.
 //!
-//! Every coordinator must reach the same result. So [`TreeLimits`] are set by a log entry, and changing one of the constants needs
-//! a new feature level.
+//! Every coordinator must reach the same result. So [`TreeLimits`] are set by a log entry, and changing one of the constants
+//! needs a new feature level.
 
 use holdfast_proto::zookeeper as pb;
 

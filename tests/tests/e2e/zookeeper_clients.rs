@@ -1,4 +1,5 @@
-//! What ZooKeeper's clients and tools rely on: a gateway's default for their locks, a gateway that follows the members, and words.
+//! What ZooKeeper's clients and tools rely on: a gateway's default for their locks, a gateway that follows the members, and
+//! words.
 
 use crate::zookeeper::{ShellClient, ensemble, one_coordinator};
 use anyhow::{Context, ensure};

@@ -1,7 +1,7 @@
 //! Which sessions a gateway ends when their client's process has exited.
 //!
-//! That is safe only if the session's locks guard nothing but that process. Flink's do. Patroni's guards a PostgreSQL server, which
-//! stays writable when Patroni dies.
+//! That is safe only if the session's locks guard nothing but that process. Flink's do. Patroni's guards a PostgreSQL server,
+//! which stays writable when Patroni dies.
 
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_tree::TreeSession;
@@ -9,8 +9,8 @@ use holdfast_tree::TreeSession;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EarlySessionEnd {
     All,
-    /// Those with one of Flink's locks, or with an ephemeral node at or below one of these paths. No path ends with a slash, so the
-    /// root is empty.
+    /// Those with one of Flink's locks, or with an ephemeral node at or below one of these paths. No path ends with a slash, so
+    /// the root is empty.
     Locks {
         paths: Vec<String>,
     },

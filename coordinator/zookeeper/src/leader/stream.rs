@@ -243,8 +243,8 @@ async fn answer_heartbeats(
     Ok(())
 }
 
-/// The sessions are renewed at once, so that a slow quorum expires none. The server learns of it only after a quorum has confirmed
-/// that this coordinator still leads. A later leader begins its timeouts after that.
+/// The sessions are renewed at once, so that a slow quorum expires none. The server learns of it only after a quorum has
+/// confirmed that this coordinator still leads. A later leader begins its timeouts after that.
 async fn answer_heartbeat(
     context: &LeaderContext,
     term: &LeaderTerm,

@@ -81,8 +81,8 @@ impl ClientConnection {
 impl ServerContext {
     /// Evaluates the requests in front of the connection's next write, on the newest tree.
     ///
-    /// If that write is being applied, `before_write` is the tree just before it. That tree also serves a `sync`, because the write
-    /// was submitted after the `sync` had arrived.
+    /// If that write is being applied, `before_write` is the tree just before it. That tree also serves a `sync`, because the
+    /// write was submitted after the `sync` had arrived.
     pub(super) fn evaluate_reads(
         &mut self,
         connection: &mut ClientConnection,

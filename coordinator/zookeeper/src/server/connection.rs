@@ -3,6 +3,7 @@
 use super::answers::QueuedAnswer;
 use super::costly::TurnState;
 use super::output::ConnectionOutput;
+use super::requests::REPLY_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
 use holdfast_proto::zookeeper as pb;
 use holdfast_tree::TreeReader;
@@ -169,9 +170,11 @@ impl ClientConnection {
         matches!(self.phase, ConnectionPhase::Closing)
     }
 
-    /// Whether answers wait behind output that the client has not read for its whole timeout.
+    /// Whether answers wait for room in an output that the client has not read for its whole timeout.
     pub(super) fn is_blocked(&self, now_ms: u64) -> bool {
-        !self.answers.is_empty() && !self.output.is_empty() && now_ms >= self.sent_ms + self.session_ms()
+        !self.answers.is_empty()
+            && self.output.len() >= REPLY_BYTES_MAX
+            && now_ms >= self.sent_ms + self.session_ms()
     }
 
     pub(super) fn reader(&self) -> TreeReader<'_> {

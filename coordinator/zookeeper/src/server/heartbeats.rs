@@ -1,8 +1,8 @@
 //! A server's heartbeats. The leader's answer renews the sessions that were active. A heartbeat is *confirmed* when the server's
 //! tree has also caught up with the answer, and so it is the barrier for `sync` and for connecting.
 //!
-//! Several are under way on a slow link. A lease counts from the sending of its heartbeat, and one that had to wait for the answer
-//! before it would have too little left.
+//! Several are under way on a slow link. A lease counts from the sending of its heartbeat, and one that had to wait for the
+//! answer before it would have too little left.
 
 use super::connection::{ClientConnection, ConnectionId};
 use holdfast_common::delay::PeakDelay;
