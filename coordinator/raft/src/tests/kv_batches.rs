@@ -154,7 +154,10 @@ async fn a_write_is_refused_while_an_earlier_one_waits_for_a_quorum() {
     for follower in cluster.others(leader) {
         cluster.crash(follower).await;
     }
-    wait_until("the quorum is lost", || !handle.metrics().leadership.quorum_ok).await;
+    wait_until("the quorum is lost", || {
+        !handle.watch_leadership().borrow().quorum_ok
+    })
+    .await;
     let refused = execute("later").await.unwrap().unwrap().into_inner();
     assert!(matches!(refused.result, Some(Wire::NotLeader(_))), "{refused:?}");
     assert!(!stuck.is_finished());
