@@ -1,14 +1,7 @@
 //! Delays that the leader measures, and the timeouts that follow from them.
 
-use holdfast_common::delay::PeakDelay;
+use holdfast_common::delay::{PeakDelay, WORKER_HALF_LIFE, WORKER_TIMEOUT_FACTOR, WORKER_TIMEOUT_MAX};
 use std::time::Duration;
-
-/// After a single pause, detection is as fast as before within half a minute.
-const HALF_LIFE: Duration = Duration::from_secs(10);
-/// A timeout outlasts a delay of so many times the recent peak.
-const TIMEOUT_FACTOR: u64 = 4;
-/// No measurement raises a timeout beyond this.
-const TIMEOUT_MS_MAX: u64 = 30_000;
 
 /// The recent peak of a delay, in the milliseconds of the leader's core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,14 +9,14 @@ pub struct MeasuredDelay(PeakDelay);
 
 impl Default for MeasuredDelay {
     fn default() -> Self {
-        Self(PeakDelay::new(HALF_LIFE))
+        Self(PeakDelay::new(WORKER_HALF_LIFE))
     }
 }
 
 impl MeasuredDelay {
     /// Adds a sample.
     pub fn observe(&mut self, now_ms: u64, sample_ms: u64) {
-        let sample = Duration::from_millis(sample_ms.min(TIMEOUT_MS_MAX));
+        let sample = Duration::from_millis(sample_ms).min(WORKER_TIMEOUT_MAX);
         self.0.observe(Duration::from_millis(now_ms), sample);
     }
 
@@ -36,8 +29,10 @@ impl MeasuredDelay {
     /// A timeout that such delays do not reach, and at least `floor_ms`.
     #[must_use]
     pub fn timeout_ms(&self, now_ms: u64, floor_ms: u64) -> u64 {
-        (TIMEOUT_FACTOR * self.peak_ms(now_ms))
-            .min(TIMEOUT_MS_MAX)
+        let timeout =
+            (Duration::from_millis(self.peak_ms(now_ms)) * WORKER_TIMEOUT_FACTOR).min(WORKER_TIMEOUT_MAX);
+        u64::try_from(timeout.as_millis())
+            .unwrap_or(u64::MAX)
             .max(floor_ms)
     }
 }

@@ -3,7 +3,7 @@
 //! and removals to the log.
 //!
 //! `heartbeat.timeout` is the least silence after which a worker is lost. The timeout grows with the delays of its heartbeats and
-//! of the leader's own steps. A silence that has reached the timeout was a failure and not a delay, so it does not count.
+//! of the leader's own steps. A silence that has reached the timeout, or has failed a job, was no delay and does not count.
 //!
 //! A lost worker that was replaced under its name and returns after a leader change evicts its replacement, because only the
 //! former leader knew which incarnation was older.
@@ -83,6 +83,8 @@ pub struct WorkerEntry {
     pub paused_jobs: BTreeSet<JobId>,
     /// How late its messages have been, or how long its round trips.
     pub delay: MeasuredDelay,
+    /// When a job last failed while it was silent.
+    pub failed_ms: Option<u64>,
 }
 
 /// What follows from an event.
@@ -183,11 +185,24 @@ impl WorkerRegistry {
 
     /// Records by how much a worker's message was late, or how long a round trip of it took.
     pub fn delayed(&mut self, incarnation: Incarnation, now_ms: u64, delay_ms: u64) {
-        let timeout_ms = self.get(incarnation).map(|entry| self.timeout_of(entry, now_ms));
+        let timeout_ms = self
+            .get(incarnation)
+            .map(|entry| self.timeout_of(entry, entry.last_contact_ms));
+        let began_ms = now_ms.saturating_sub(delay_ms.saturating_add(self.interval_ms));
         if let Some(entry) = self.workers.get_mut(&incarnation)
             && Some(delay_ms) < timeout_ms
+            && entry.failed_ms.is_none_or(|failed_ms| failed_ms < began_ms)
         {
             entry.delay.observe(now_ms, delay_ms);
+        }
+    }
+
+    /// An attempt on this worker has failed. If the worker is silent, its peers have given up on it before this leader did.
+    pub fn attempt_failed(&mut self, incarnation: Incarnation, now_ms: u64) {
+        if self.is_silent(incarnation, now_ms)
+            && let Some(entry) = self.workers.get_mut(&incarnation)
+        {
+            entry.failed_ms = Some(now_ms);
         }
     }
 
@@ -248,6 +263,7 @@ impl WorkerRegistry {
             local_states: LocalStates::new(),
             paused_jobs: BTreeSet::new(),
             delay: MeasuredDelay::default(),
+            failed_ms: None,
         };
         self.workers.insert(entry.incarnation, entry);
         vec![
@@ -322,6 +338,7 @@ impl WorkerRegistry {
                 .get(hello.incarnation)
                 .map(|entry| entry.delay)
                 .unwrap_or_default(),
+            failed_ms: None,
             link: WorkerConnection::Attached(hello.session),
             last_contact_ms: now_ms,
             last_contact_wall_ms: wall_ms,
@@ -349,10 +366,11 @@ impl WorkerRegistry {
         wall_ms: UnixMillis,
     ) -> Option<Incarnation> {
         let incarnation = *self.sessions.get(&session)?;
-        let entry = self.workers.get_mut(&incarnation)?;
-        let gap_ms = now_ms.saturating_sub(std::mem::replace(&mut entry.last_contact_ms, now_ms));
-        entry.last_contact_wall_ms = wall_ms;
+        let gap_ms = now_ms.saturating_sub(self.get(incarnation)?.last_contact_ms);
         self.delayed(incarnation, now_ms, gap_ms.saturating_sub(self.interval_ms));
+        let entry = self.workers.get_mut(&incarnation)?;
+        entry.last_contact_ms = now_ms;
+        entry.last_contact_wall_ms = wall_ms;
         Some(incarnation)
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join_all};
-use holdfast_common::{ClusterId, Incarnation};
+use holdfast_common::{ClusterId, Incarnation, layout};
 use holdfast_proto::control::{CpuProbeResult, ProbeReport, ProbeRequest, ProbeResult, SlotLocation};
 use holdfast_runtime::host;
 use holdfast_storage::{SnapshotStore, StorageError};
@@ -40,7 +40,7 @@ pub(super) async fn run(
 
 async fn write(store: &SnapshotStore, cluster: ClusterId) -> Result<(), StorageError> {
     let body = Bytes::from_static(PROBE_TEXT.as_bytes());
-    match store.put_new(&format!("{cluster}/probe"), body).await {
+    match store.put_new(&layout::probe(cluster), body).await {
         // The store has answered, whatever has changed the object.
         Ok(_) | Err(StorageError::Conflict(_)) => Ok(()),
         Err(error) => Err(error),

@@ -3,7 +3,7 @@
 //! `heartbeat.timeout` is the least that counts as too long. The timeout grows with the delays that this process has seen, and
 //! the time in which the process did not run itself is not counted against a peer.
 
-use holdfast_common::delay::PeakDelay;
+use holdfast_common::delay::{PeakDelay, WORKER_HALF_LIFE, WORKER_TIMEOUT_FACTOR, WORKER_TIMEOUT_MAX};
 use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
@@ -17,12 +17,6 @@ use tokio::time::{Instant, sleep_until};
 const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 /// Longest time between two.
 const PACE_MAX: Duration = Duration::from_millis(500);
-/// After a single pause, detection is as fast as before within half a minute.
-const HALF_LIFE: Duration = Duration::from_secs(10);
-/// A timeout outlasts a delay of so many times the recent peak.
-const TIMEOUT_FACTOR: u32 = 4;
-/// No measurement raises a timeout beyond this.
-pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// The delays that a worker has seen: of its timers, its peers and its leader. It outlives connections, so that a restarted job
 /// does not time out again for the same delays.
@@ -38,7 +32,7 @@ impl Default for DelayMeter {
     fn default() -> Self {
         Self {
             started: Instant::now(),
-            peak: Mutex::new(PeakDelay::new(HALF_LIFE)),
+            peak: Mutex::new(PeakDelay::new(WORKER_HALF_LIFE)),
             advised: Mutex::default(),
         }
     }
@@ -60,8 +54,11 @@ impl DelayMeter {
     /// A timeout that the recent delays do not reach, and at least `floor`.
     #[must_use]
     pub fn timeout(&self, floor: Duration) -> Duration {
-        let measured = self.peak.lock().get(self.started.elapsed()) * TIMEOUT_FACTOR;
-        measured.max(*self.advised.lock()).min(TIMEOUT_MAX).max(floor)
+        let measured = self.peak.lock().get(self.started.elapsed()) * WORKER_TIMEOUT_FACTOR;
+        measured
+            .max(*self.advised.lock())
+            .min(WORKER_TIMEOUT_MAX)
+            .max(floor)
     }
 }
 

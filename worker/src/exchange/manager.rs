@@ -3,8 +3,9 @@
 use super::connection::PeerConnection;
 use super::error::{DialError, ExchangeError};
 use super::frame::{Frame, Handshake};
-use super::liveness::{DelayMeter, TIMEOUT_MAX};
+use super::liveness::DelayMeter;
 use super::socket;
+use holdfast_common::delay::WORKER_TIMEOUT_MAX;
 use holdfast_common::limits::{
     CONNECT_DEADLINE, DEPLOY_DEADLINE, EXCHANGE_CONNECT_DEADLINE, EXCHANGE_CONNECT_RETRY, RPC_DEADLINE,
 };
@@ -271,7 +272,7 @@ impl ConnectionManager {
 /// Moves a link's frames over a connection.
 async fn run(connection: Arc<PeerConnection>, stream: NetStream, delays: Arc<DelayMeter>) {
     // The kernel must not give up before the longest timeout that the link may come to have.
-    if let Err(error) = socket::prepare(&stream, connection.heartbeat_timeout().max(TIMEOUT_MAX)) {
+    if let Err(error) = socket::prepare(&stream, connection.heartbeat_timeout().max(WORKER_TIMEOUT_MAX)) {
         // The link notices a silent peer by itself; the kernel would only notice it on its own side too.
         tracing::warn!(%error, "failed to set a socket option of a data connection");
     }

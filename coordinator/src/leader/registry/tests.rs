@@ -171,6 +171,17 @@ fn a_round_trip_that_was_a_failure_does_not_lengthen_the_timeout() {
 }
 
 #[test]
+fn a_silence_that_has_failed_a_job_does_not_lengthen_the_timeout() {
+    let mut registry = WorkerRegistry::new(200, 2000);
+    registry.attach(hello("w1", 1, 10), 0, 0);
+    registry.attempt_failed(Incarnation(1), 1_800);
+    registry.on_message(10, 1_900, 0);
+    assert_eq!(registry.longest_timeout_ms(1_900), 2_000);
+    registry.on_message(10, 3_000, 0);
+    assert_eq!(registry.longest_timeout_ms(3_000), 3_600);
+}
+
+#[test]
 fn a_starved_leader_does_not_count_its_own_stalls() {
     let mut registry = WorkerRegistry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);

@@ -159,6 +159,9 @@ impl JobSupervisor {
         detected
             .message
             .truncate(floor_char_boundary(&detected.message, MESSAGE_BYTES_MAX));
+        for slot in job.attempt.iter().flat_map(|attempt| &attempt.assignment) {
+            ctx.registry.attempt_failed(slot.incarnation, ctx.now.mono_ms);
+        }
         let detected = self.with_standstill(ctx, job, detected);
         let detected = self.with_memory(ctx, job, detected);
         if self.revert_update(ctx, job, &detected) {

@@ -150,7 +150,7 @@ fn a_starved_workers_job_moves_at_a_checkpoint_of_its_own() {
     harness.until(15_000, "it has moved", |w| runs_without(w, "w1"));
     let restored = harness.job().attempt.as_ref().unwrap().restored.map(|id| id.0);
     assert_eq!(harness.paused_at, [restored; 2]);
-    let evidence = "it gets 10 % of a processor, while the same probe gets 100 % on worker 'w2'";
+    let evidence = "it gets 10 % of a processor, while the same probe gets 100 % on worker 'w0'";
     assert!(
         last_exception(&harness).contains(evidence),
         "{}",
