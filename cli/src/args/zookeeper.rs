@@ -53,7 +53,7 @@ pub struct ImportArgs {
         required_unless_present = "from_snapshot"
     )]
     pub from: Option<String>,
-    /// A stopped ZooKeeper's dataDir, whose transaction logs are applied to its newest snapshot; or one snapshot file, without logs
+    /// A stopped ZooKeeper's dataDir, whose logs are applied to its newest snapshot; or one snapshot file, without logs
     #[arg(long, value_name = "DIR|FILE")]
     #[arg(conflicts_with_all = ["from", "digest_file", "sasl_file", "tls", "truststore", "keystore", "no_hostname_verification"])]
     pub from_snapshot: Option<PathBuf>,

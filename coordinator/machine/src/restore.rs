@@ -2,6 +2,9 @@
 //!
 //! The data arrives in chunks and is staged, where no client sees it. One entry then commits all of it. Servers and gateways
 //! follow the tree batch by batch, so the staged tree takes the live one's place at the start of the next batch.
+//!
+//! No step may read the live tree: a coordinator's second copy of the state has a later tree when it repeats them. So the proposer
+//! checks that the tree has no data, and the batch checks it again.
 
 use crate::apply::ApplyResult;
 use crate::command::{Rejection, Response};
@@ -66,7 +69,7 @@ pub enum RestoreStep {
         /// Of all chunks.
         crc32c: u32,
     },
-    /// Frees the staged data, unless its tree still waits for a batch.
+    /// Frees the staged data. After a commit, a batch must come first.
     Release,
 }
 
@@ -75,7 +78,7 @@ pub enum RestoreStep {
 pub struct RestoreProgress {
     /// The revision of a key is this plus the index of its entry.
     pub revision_base: u64,
-    /// The source of the last restore that was committed.
+    /// The source of the last restore that was committed, with the zxid at which its tree continues.
     pub restored: Option<RestoreSource>,
     pub(crate) staged: Option<StagedData>,
 }
@@ -150,6 +153,13 @@ fn invalid(reason: impl std::fmt::Display) -> Rejection {
     Rejection::Conflict(format!("the data to restore is invalid: {reason}"))
 }
 
+fn in_use(what: impl std::fmt::Display) -> Rejection {
+    Rejection::Conflict(format!(
+        "this cluster is in use: {what}. A restore never replaces data. Stop the clients and delete it, or restore into a \
+         new, empty cluster"
+    ))
+}
+
 fn superseded() -> Rejection {
     Rejection::Conflict(
         "another restore has started meanwhile; wait for it, or repeat the command".to_owned(),
@@ -166,10 +176,18 @@ impl State {
     /// Whether this copy or a later one of its cluster is restored.
     #[must_use]
     pub fn has_restored(&self, source: &RestoreSource) -> bool {
-        let restored = self.restore.restored;
-        restored.is_some_and(|restored| {
+        let covers = |restored: RestoreSource| {
             restored.cluster == source.cluster && restored.position >= source.position
-        })
+        };
+        self.restore.restored.is_some_and(covers) && !self.has_missed_tree()
+    }
+
+    /// Whether the last restore came without its tree, because a client made a node just before the commit.
+    #[must_use]
+    pub fn has_missed_tree(&self) -> bool {
+        let is_missing =
+            |restored: RestoreSource| restored.znodes > 0 && restored.zxid > self.zookeeper.zxid();
+        self.restore.restored.is_some_and(is_missing) && !self.has_due_tree()
     }
 
     /// Whether data of a restore takes memory.
@@ -189,36 +207,46 @@ impl State {
     /// # Errors
     /// If the tree or the key-value store has data both here and in the source, and below the feature level.
     pub fn may_restore(&self, source: &RestoreSource) -> Result<(), Rejection> {
-        self.require_level(
-            BACKUPS,
-            "a restore of the catalogs, the key-value store and ZooKeeper's tree",
-        )?;
-        let in_use = |what: String| {
-            Err(Rejection::Conflict(format!(
-                "this cluster is in use: {what}. A restore never replaces data. Stop the clients and delete it, or \
-                 restore into a new, empty cluster"
-            )))
-        };
+        self.may_restore_keys(source)?;
         let znodes = self.zookeeper.client_nodes();
         if self.has_due_tree() {
-            return in_use("another restore has just been committed".to_owned());
+            return Err(in_use("another restore has just been committed"));
         }
         if source.znodes > 0 && znodes > 0 {
-            return in_use(format!("its ZooKeeper tree has data (znodes: {znodes})"));
-        }
-        if source.keys > 0 && !self.kv.is_empty() {
-            return in_use(format!("its key-value store has data (keys: {})", self.kv.len()));
+            return Err(in_use(format_args!(
+                "its ZooKeeper tree has data (znodes: {znodes})"
+            )));
         }
         Ok(())
     }
 
-    /// The committed nodes and their zxid, until they have replaced the live ones.
+    /// Checks the same for the restore in progress, if there is one.
+    ///
+    /// # Errors
+    /// As [`Self::may_restore`].
+    pub fn may_commit_restore(&self) -> Result<(), Rejection> {
+        uncommitted(self).map_or(Ok(()), |staged| self.may_restore(&staged.source))
+    }
+
+    fn may_restore_keys(&self, source: &RestoreSource) -> Result<(), Rejection> {
+        self.require_level(
+            BACKUPS,
+            "a restore of the catalogs, the key-value store and ZooKeeper's tree",
+        )?;
+        if source.keys > 0 && !self.kv.is_empty() {
+            return Err(in_use(format_args!(
+                "its key-value store has data (keys: {})",
+                self.kv.len()
+            )));
+        }
+        Ok(())
+    }
+
+    /// The committed nodes and their zxid, if they have yet to replace the live ones, and may.
     fn due_tree(&self) -> Option<(&RestoredNodes, i64)> {
         let staged = self.restore.staged.as_ref()?;
-        let zxid = staged
-            .committed_zxid
-            .filter(|zxid| *zxid > self.zookeeper.zxid())?;
-        Some((&staged.nodes, zxid))
+        let zxid = staged.committed_zxid?;
+        (zxid > self.zookeeper.zxid() && self.zookeeper.client_nodes() == 0).then_some((&staged.nodes, zxid))
     }
 
     /// Puts a committed tree in its place, and returns the sessions that this ends. It changes nothing but the tree.
@@ -233,7 +261,6 @@ pub(crate) fn apply(state: &mut State, index: u64, step: &RestoreStep) -> ApplyR
         RestoreStep::Begin(source) => begin(state, source)?,
         RestoreStep::Chunk { offset, data } => stage(state, index, *offset, data)?,
         RestoreStep::Commit { position, crc32c } => commit(state, index, *position, *crc32c)?,
-        RestoreStep::Release if state.has_due_tree() => {}
         RestoreStep::Release => state.restore.staged = None,
     }
     Ok(Response::Done)
@@ -245,7 +272,7 @@ fn gap(state: &State, source: &RestoreSource) -> u64 {
 }
 
 fn begin(state: &mut State, source: &RestoreSource) -> Result<(), Rejection> {
-    state.may_restore(source)?;
+    state.may_restore_keys(source)?;
     if source.zxid.cast_unsigned().max(source.revision) > SOURCE_NUMBER_MAX {
         return Err(invalid("its zxid or its revision is out of range"));
     }
@@ -297,9 +324,9 @@ fn commit(state: &mut State, index: u64, position: u64, crc32c: u32) -> Result<(
         keys: staged.kv.len() as u64,
         ..staged.source
     };
-    state.may_restore(&source)?;
+    state.may_restore_keys(&source)?;
     // A tree without data is restored too: its clients connect only to a server with a zxid as high as theirs.
-    let has_tree = source.zxid > 0 && state.zookeeper.client_nodes() == 0;
+    let has_tree = source.zxid > 0;
     if has_tree {
         staged.nodes.check().map_err(invalid)?;
     }
@@ -318,8 +345,8 @@ fn commit(state: &mut State, index: u64, position: u64, crc32c: u32) -> Result<(
         state.kv = staged.kv;
         state.kv_bytes = staged.kv_bytes;
     }
-    let zxid = source.zxid.max(state.zookeeper.zxid()) + gap(state, &source).cast_signed();
-    state.restore.restored = Some(source);
+    let zxid = source.zxid + gap(state, &source).cast_signed();
+    state.restore.restored = Some(RestoreSource { zxid, ..source });
     state.restore.staged = has_tree.then(|| StagedData {
         source,
         committed_zxid: Some(zxid),

@@ -11,6 +11,7 @@ use holdfast_machine::restore::RestoreStep;
 use holdfast_machine::state::{JobFailure, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Response, State, invariants};
 use holdfast_proto::zookeeper as pb;
+use holdfast_tree::DataTree;
 use holdfast_tree::wire::{ClientRequest, CreateForm, CreateMode, CreateRequest, WriteRequest};
 use pb::operation::Kind;
 use proptest::prelude::*;
@@ -75,7 +76,9 @@ impl Log {
     /// Returns whether it was accepted.
     fn propose(&mut self, command: Command) -> bool {
         let before = self.state.clone();
-        let response = self.state.apply(before.applied + 1, &self.proposal(command));
+        let response = self
+            .state
+            .apply(before.applied + 1, &self.proposal(command.clone()));
         assert_eq!(
             [
                 invariants::check(&self.state),
@@ -84,6 +87,20 @@ impl Log {
             .concat(),
             []
         );
+        if matches!(command, Command::Restore(_)) {
+            // As a coordinator's second copy of the state repeats it: with another tree.
+            let mut second = before.clone();
+            second.zookeeper = DataTree::default();
+            second.apply(1 + before.applied, &self.proposal(batch(open_session(1))));
+            second.apply(
+                2 + before.applied,
+                &self.proposal(batch(create("/other", CreateMode::Persistent, CreateForm::Plain))),
+            );
+            second.applied = before.applied;
+            second.apply(before.applied + 1, &self.proposal(command));
+            second.zookeeper = self.state.zookeeper.clone();
+            assert_eq!(second, self.state);
+        }
         let is_rejected = matches!(response, Response::Rejected(_));
         if is_rejected {
             let unchanged = State {
@@ -274,7 +291,6 @@ fn any_batch_after_the_commit_sees_the_restored_tree_and_ends_earlier_sessions()
     all[..all.len() - 2]
         .iter()
         .for_each(|step| new.apply(step.clone()));
-    new.apply(Command::Restore(RestoreStep::Release));
     let before = new.state.clone();
     let late = new.proposal(batch(create("/late", CreateMode::Persistent, CreateForm::Plain)));
     let (_, outcome) = new.state.apply_with_outcome(before.applied + 1, &late);
@@ -295,16 +311,23 @@ fn data_in_use_is_never_replaced() {
     let lost = Log::used().state;
     let all = steps(&lost, 100);
     let commit = all.len() - 3;
-    for write in [
-        put("own"),
-        batch(create("/own", CreateMode::Ephemeral, CreateForm::Plain)),
-    ] {
+    let after_late = |write: Command| {
         let mut new = Log::founded(2, BACKUPS);
         new.apply(batch(open_session(1)));
         all[..commit].iter().for_each(|step| new.apply(step.clone()));
         new.apply(write);
-        assert!(!new.propose(all[commit].clone()) && !new.propose(all[0].clone()));
-    }
+        assert!(new.state.may_commit_restore().is_err());
+        new
+    };
+    let mut with_key = after_late(put("own"));
+    assert!(!with_key.propose(all[commit].clone()) && !with_key.propose(all[0].clone()));
+    let mut with_node = after_late(batch(create("/own", CreateMode::Ephemeral, CreateForm::Plain)));
+    let own = with_node.state.zookeeper.nodes_digest();
+    all[commit..]
+        .iter()
+        .for_each(|step| with_node.apply(step.clone()));
+    assert_eq!(with_node.state.zookeeper.nodes_digest(), own);
+    assert!(with_node.state.has_missed_tree() && !with_node.state.has_restored(&lost.as_restore_source()));
     assert!(!Log::founded(2, BACKUPS - 1).propose(all[0].clone()));
     let mut new = Log::founded(2, BACKUPS);
     new.define("plain", "own");

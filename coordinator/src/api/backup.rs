@@ -96,15 +96,6 @@ fn number(text: &str, what: &str) -> Result<u64, ApiError> {
 /// `POST /v1/restore`.
 async fn begin(State(api): ApiState, body: Bytes) -> JsonResult<RestoreResponse> {
     let RestoreRequest { source, dry_run } = parse(&body)?;
-    let source = RestoreSource {
-        cluster: source.cluster,
-        position: source.position,
-        time_ms: source.time_ms,
-        zxid: source.zxid,
-        revision: source.revision,
-        znodes: source.znodes,
-        keys: source.keys,
-    };
     api.deps.handle.read_index().await?;
     if !dry_run {
         settle(&api).await?;
@@ -113,6 +104,20 @@ async fn begin(State(api): ApiState, body: Bytes) -> JsonResult<RestoreResponse>
     if state.cluster.is_none() {
         return Err(not_ready());
     }
+    let source = RestoreSource {
+        cluster: source.cluster,
+        position: source.position,
+        time_ms: source.time_ms,
+        // This cluster's own zxids must not go back either.
+        zxid: if source.zxid > 0 {
+            source.zxid.max(state.zookeeper.zxid())
+        } else {
+            0
+        },
+        revision: source.revision,
+        znodes: source.znodes,
+        keys: source.keys,
+    };
     let already_restored = state.has_restored(&source);
     if !already_restored {
         state.may_restore(&source)?;
@@ -134,10 +139,16 @@ async fn chunk(State(api): ApiState, Path(offset): Path<String>, data: Bytes) ->
 /// `POST /v1/restore/commit`.
 async fn commit(State(api): ApiState, body: Bytes) -> JsonResult<Value> {
     let RestoreCommitRequest { position, crc32c } = parse(&body)?;
-    let committed = api
-        .propose(Command::Restore(RestoreStep::Commit { position, crc32c }))
-        .await;
-    // After any other answer the client repeats the request, which needs the staged data.
+    api.deps.handle.read_index().await?;
+    let allowed = api.deps.handle.state().may_commit_restore();
+    let committed = match allowed {
+        Ok(()) => {
+            api.propose(Command::Restore(RestoreStep::Commit { position, crc32c }))
+                .await
+        }
+        Err(rejection) => Err(rejection.into()),
+    };
+    // After 503 the client repeats the request, which needs the staged data.
     if !committed
         .as_ref()
         .is_err_and(|error| error.status() == StatusCode::SERVICE_UNAVAILABLE)
@@ -145,6 +156,11 @@ async fn commit(State(api): ApiState, body: Bytes) -> JsonResult<Value> {
         settle(&api).await?;
     }
     committed?;
+    if api.deps.handle.state().has_missed_tree() {
+        let text = "a client made a znode during the commit, so the keys and catalogs are restored without the tree; stop the \
+                    clients, and restore into a new, empty cluster";
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
     tracing::warn!(
         position,
         "restored the catalogs, the key-value store and the ZooKeeper tree from a copy"
