@@ -18,6 +18,8 @@ use tempfile::NamedTempFile;
 
 /// The route of a new backup.
 pub const BACKUP_PATH: &str = "/v1/backup";
+/// A file is synced after so many bytes. One sync of a whole backup would hold up a Raft log on the same disk.
+const SYNC_BYTES: usize = 2 << 20;
 
 /// `backup`.
 pub async fn backup(args: &BackupArgs) -> Result<Exit, CliError> {
@@ -33,7 +35,7 @@ pub async fn backup(args: &BackupArgs) -> Result<Exit, CliError> {
         serde_json::from_str(download.header(BACKUP_SUMMARY_HEADER).unwrap_or_default())
             .map_err(|error| CliError::failed(error).context("unexpected response"))?;
     let size = match &mut file {
-        Some(file) => copy_checked(&mut download, file.as_file()).await?,
+        Some(file) => copy_checked(&mut download, file).await?,
         None => copy_checked(&mut download, &mut io::stdout()).await?,
     };
     let text = format!(
@@ -91,6 +93,7 @@ pub struct PendingFile<'a> {
     path: &'a Path,
     dir: &'a Path,
     temporary: NamedTempFile,
+    unsynced_bytes: usize,
 }
 
 impl<'a> PendingFile<'a> {
@@ -109,23 +112,41 @@ impl<'a> PendingFile<'a> {
             .unwrap_or(Path::new("."));
         let temporary = NamedTempFile::with_prefix_in(".holdfast-", dir);
         let temporary = temporary.io_context(|| format!("failed to create {}", path.display()))?;
-        Ok(Self { path, dir, temporary })
-    }
-
-    /// For writing.
-    pub fn as_file(&mut self) -> &mut File {
-        self.temporary.as_file_mut()
+        Ok(Self {
+            path,
+            dir,
+            temporary,
+            unsynced_bytes: 0,
+        })
     }
 
     /// Gives the file its name.
     pub fn complete(self) -> Result<(), CliError> {
-        let Self { path, dir, temporary } = self;
+        let Self {
+            path, dir, temporary, ..
+        } = self;
         let completed = || {
             temporary.as_file().sync_all()?;
             temporary.persist(path)?;
             File::open(dir)?.sync_all()
         };
         Ok(completed().io_context(|| format!("failed to write {}", path.display()))?)
+    }
+}
+
+impl Write for PendingFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.temporary.as_file().sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        let written = self.temporary.write(bytes)?;
+        self.unsynced_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.temporary.flush()
     }
 }
 

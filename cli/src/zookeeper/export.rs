@@ -38,7 +38,7 @@ pub async fn export(args: &ExportArgs) -> Result<Exit, CliError> {
     let failed = || format!("failed to write {}", path.display());
     std::fs::create_dir_all(&dir).io_context(failed)?;
     let mut file = PendingFile::create(&path)?;
-    files::write_snapshot(&nodes, &mut BufWriter::new(file.as_file())).io_context(failed)?;
+    files::write_snapshot(&nodes, &mut BufWriter::new(&mut file)).io_context(failed)?;
     file.complete()?;
 
     let ttl_nodes = nodes

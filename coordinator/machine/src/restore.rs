@@ -3,8 +3,8 @@
 //! The data arrives in chunks and is staged, where no client sees it. One entry then commits all of it. Servers and gateways
 //! follow the tree batch by batch, so the staged tree takes the live one's place at the start of the next batch.
 //!
-//! No step may read the live tree: a coordinator's second copy of the state has a later tree when it repeats them. So the proposer
-//! checks that the tree has no data, and the batch checks it again.
+//! No step may read the live tree: a coordinator's second copy of the state has a later tree when it repeats them. So the
+//! proposer checks that the tree has no data, and the batch checks it again.
 
 use crate::apply::ApplyResult;
 use crate::command::{Rejection, Response};

@@ -52,7 +52,7 @@ pub(crate) fn encode(
     let mut out = BackupChunkWriter {
         chunks: chunks.clone(),
         runtime: Handle::current(),
-        buffer: Vec::new(),
+        buffer: Vec::with_capacity(chunk_bytes),
         chunk_bytes,
     };
     tokio::spawn(async move {
@@ -84,7 +84,10 @@ impl Write for BackupChunkWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let chunk = Bytes::from(std::mem::take(&mut self.buffer));
+        let chunk = Bytes::from(std::mem::replace(
+            &mut self.buffer,
+            Vec::with_capacity(self.chunk_bytes),
+        ));
         let is_sent = match self.chunks.try_send(Ok(chunk)) {
             Ok(()) => true,
             Err(TrySendError::Full(chunk)) => self
