@@ -25,12 +25,13 @@ same_replies() {
 
 slice() {
     HOLDFAST_TEST_CASES=5 same_replies
-    step "ZooKeeper: Kafka, Flink and an import" ignored_e2e zookeeper_brokers the_gateway_hides zookeeper_import_keeps
+    step "ZooKeeper: Kafka, Flink and an import" ignored_e2e zookeeper_brokers the_gateway_hides zookeeper_import_keeps \
+        zookeeper_starts_from_an_export
 }
 
 soak() {
     same_replies
-    step "ZooKeeper: Kafka and imports" ignored_e2e zookeeper_brokers zookeeper_import
+    step "ZooKeeper: Kafka and imports" ignored_e2e zookeeper_brokers zookeeper_import zookeeper_starts_from_an_export
     # The output has the seconds that each failover took.
     step "ZooKeeper: Flink" run_tests e2e --ignored --nocapture --test-threads 1 zookeeper_flink
 }
