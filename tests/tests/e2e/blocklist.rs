@@ -181,7 +181,7 @@ fn a_job_leaves_a_worker_whose_data_port_never_answers() {
 #[test]
 fn an_operator_blocks_a_worker_and_the_block_outlives_the_leader() {
     with_cluster("blocklist-by-hand", Options::sized(3, 3).slots(1), |cluster| {
-        let running = Running::start(cluster, 8)?;
+        let running = Running::start(cluster, 20)?;
         let name = name_of(cluster, &running.busy_worker(cluster)?)?;
         let unknown = cluster.cli(&["blocklist", "add", "nobody"])?;
         ensure!(

@@ -190,6 +190,7 @@ impl Agent {
         {
             let keeps_copies = Recovery::of(&command.config, command.feature_level) != Recovery::Remote;
             let copies = keeps_copies.then(|| self.followers.copies());
+            let writer = writer.counting(self.suspicions.uploads.clone());
             self.uploads.begin(job, attempt, writer.with_copies(copies));
         }
         let stop = CancellationToken::new();

@@ -9,6 +9,8 @@ use holdfast_storage::{SnapshotStore, StorageError};
 use holdfast_worker::engine::TaskEngine;
 use holdfast_worker::exchange::Peer;
 use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,10 +26,12 @@ pub(super) async fn run(
     request: ProbeRequest,
     engine: TaskEngine,
     store: SnapshotStore,
+    uploads: Arc<AtomicU64>,
     cluster: ClusterId,
 ) -> ProbeReport {
     let timeout = Duration::from_millis(request.timeout_ms);
-    let storage = OptionFuture::from(request.storage.then(|| timed(timeout, write(&store, cluster))));
+    let storage = || beside_uploads(timeout, &uploads, write(&store, cluster));
+    let storage = OptionFuture::from(request.storage.then(storage));
     let peers = join_all(request.peers.iter().map(|peer| connect(&engine, peer, timeout)));
     let (storage, peers, cpu) = tokio::join!(storage, peers, spin(request.cpu_threads));
     ProbeReport {
@@ -36,6 +40,20 @@ pub(super) async fn run(
         peers,
         cpu,
     }
+}
+
+/// A probe competes with the worker's own uploads, so its timeout is no error if one of them has succeeded meanwhile.
+async fn beside_uploads<E: Display>(
+    timeout: Duration,
+    uploads: &AtomicU64,
+    probe: impl Future<Output = Result<(), E>>,
+) -> ProbeResult {
+    let before = uploads.load(Relaxed);
+    let mut result = timed(timeout, probe).await;
+    if Duration::from_millis(result.took_ms) >= timeout && uploads.load(Relaxed) != before {
+        result.error = None;
+    }
+    result
 }
 
 async fn write(store: &SnapshotStore, cluster: ClusterId) -> Result<(), StorageError> {
@@ -94,6 +112,24 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use holdfast_common::config::Configuration;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_is_no_error_while_uploads_succeed() {
+        for (takes_s, uploaded, is_error) in [(9, 0, true), (9, 1, false), (1, 1, true)] {
+            let uploads = AtomicU64::new(7);
+            let probe = async {
+                uploads.fetch_add(uploaded, Relaxed);
+                tokio::time::sleep(Duration::from_secs(takes_s)).await;
+                Err("access denied")
+            };
+            let result = beside_uploads(Duration::from_secs(2), &uploads, probe).await;
+            assert_eq!(
+                result.error.is_some(),
+                is_error,
+                "{takes_s} s, {uploaded} uploads"
+            );
+        }
+    }
 
     #[tokio::test]
     async fn probes_of_storage_leave_one_object_and_fail_without_the_marker() {

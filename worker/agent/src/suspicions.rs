@@ -15,6 +15,8 @@ const STALL_TIMER: Duration = Duration::from_millis(50);
 pub struct Suspicions {
     storage: AtomicBool,
     stalled_us: AtomicU64,
+    /// Objects that its tasks have stored.
+    pub(super) uploads: Arc<AtomicU64>,
 }
 
 impl Suspicions {

@@ -223,6 +223,7 @@ impl Agent {
                 request,
                 self.engine.clone(),
                 self.store.clone(),
+                self.suspicions.uploads.clone(),
                 cluster,
             ));
         }

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -105,6 +106,7 @@ pub struct SnapshotWriter {
     tasks: Mutex<BTreeMap<(VertexId, u32), ReusableObjects>>,
     verifiers: Mutex<BTreeMap<(VertexId, u32), Arc<ObjectVerifier>>>,
     excluded: Mutex<ExcludedObjects>,
+    uploads: Arc<AtomicU64>,
 }
 
 impl SnapshotWriter {
@@ -138,6 +140,13 @@ impl SnapshotWriter {
         self
     }
 
+    /// Adds one to `uploads` for each object that it stores.
+    #[must_use]
+    pub fn counting(mut self, uploads: Arc<AtomicU64>) -> Self {
+        self.uploads = uploads;
+        self
+    }
+
     /// Stores an object, and meanwhile its copy.
     async fn put(&self, store: &SnapshotStore, path: &str, body: Bytes) -> Result<ObjectRef, UploadError> {
         let copy = self
@@ -146,6 +155,7 @@ impl SnapshotWriter {
             .map(|copies| copies.write_through(path, body.clone()));
         let copy = futures::future::OptionFuture::from(copy);
         let (stored, _) = futures::future::join(store.put_new(path, body), copy).await;
+        self.uploads.fetch_add(stored.is_ok().into(), Relaxed);
         Ok(stored?)
     }
 

@@ -74,6 +74,10 @@ impl JobSupervisor {
             return matches!(self.phase, JobPhase::Waiting(_));
         };
         if is_running && !self.is_in_standstill(ctx, job) {
+            // A move has paused the sources, and chosen no slots for this change.
+            if self.relocation.slots_owed() > 0 {
+                return false;
+            }
             // The slots were chosen before the sources were paused.
             if self.tracker.stop_so_far().is_none() {
                 if let Err(shortage) = self.choose_slots(ctx, job) {

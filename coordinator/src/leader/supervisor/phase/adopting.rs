@@ -165,7 +165,8 @@ impl JobSupervisor {
             let worker = ctx.registry.get(slot.incarnation);
             worker.is_some_and(|worker| worker.paused_jobs.contains(&job.id))
         };
-        if attempt.assignment.iter().any(is_paused) && !job.operations.iter().any(Operation::is_open) {
+        let pauses = |o: &Operation| o.is_open() && (o.is_stop() || o.is_update() || o.is_rescale());
+        if attempt.assignment.iter().any(is_paused) && !job.operations.iter().any(pauses) {
             // They were paused for a move, which this leader may not make.
             self.tracker.request_at(ctx.now.mono_ms);
         }
