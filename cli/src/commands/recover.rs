@@ -132,7 +132,10 @@ async fn take_over(
             "{reason}. Without snapshot storage, use --from-backup or --from-disk"
         )));
     };
-    notify!("note: the lost cluster is not fenced, so keep its coordinators stopped: {reason}");
+    notify!(
+        "note: the lost cluster is not fenced, so keep its coordinators stopped, and newer backups in its snapshot storage \
+         are not considered: {reason}"
+    );
     let live = survivor
         .state
         .jobs

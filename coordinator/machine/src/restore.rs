@@ -173,13 +173,14 @@ impl State {
         self.restore.revision_base.saturating_add(index)
     }
 
-    /// Whether this copy or a later one of its cluster is restored.
+    /// Whether this copy or a later one of its cluster is restored, and its tree has not been emptied since.
     #[must_use]
     pub fn has_restored(&self, source: &RestoreSource) -> bool {
         let covers = |restored: RestoreSource| {
             restored.cluster == source.cluster && restored.position >= source.position
         };
-        self.restore.restored.is_some_and(covers) && !self.has_missed_tree()
+        let is_emptied = source.znodes > 0 && self.zookeeper.client_nodes() == 0 && !self.has_due_tree();
+        self.restore.restored.is_some_and(covers) && !self.has_missed_tree() && !is_emptied
     }
 
     /// Whether the last restore came without its tree, because a client made a node just before the commit.

@@ -7,7 +7,7 @@ use holdfast_common::{ClusterId, Incarnation, JobId, NodeId};
 use holdfast_machine::backup::{BackupKey, RestorableData};
 use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
 use holdfast_machine::command::FailureCause;
-use holdfast_machine::restore::RestoreStep;
+use holdfast_machine::restore::{RestoreSource, RestoreStep};
 use holdfast_machine::state::{JobFailure, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Response, State, invariants};
 use holdfast_proto::zookeeper as pb;
@@ -246,6 +246,14 @@ fn assert_restored(new: &State, lost: &State) {
         assert!(new.kv[key].revision > entry.revision + (1 << 32));
     }
     assert!(new.has_restored(&lost.as_restore_source()) && !new.has_staged_data());
+    let mut emptied = State::clone(new);
+    emptied.zookeeper = State::default().zookeeper;
+    let source = RestoreSource {
+        zxid: 0,
+        ..lost.as_restore_source()
+    };
+    emptied.restore.restored = Some(source);
+    assert!(!emptied.has_restored(&source));
 }
 
 proptest! {

@@ -65,13 +65,12 @@ pub(crate) async fn run(
             Ok(key) if stored == Some(key) => {}
             Ok(key) => {
                 stored = Some(key);
-                pause = interval;
+                pause = interval.max(started.elapsed() * PAUSE_FACTOR);
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to store a backup in snapshot storage; retrying later")
             }
         }
-        pause = pause.max(started.elapsed() * PAUSE_FACTOR);
     }
 }
 

@@ -168,9 +168,11 @@ fn corrupt_files_and_missing_logs_are_refused_but_a_partial_last_transaction_is_
     let mut log = log_of(1, &all);
     log.pop();
     assert_eq!(load(&[empty(), ("log.1", log.clone())], "/").unwrap(), after(8));
-    log[40] ^= 1;
-    assert!(matches!(
-        load(&[empty(), ("log.1", log)], "/"),
-        Err(ZooKeeperFileError::Corrupt(..))
-    ));
+    // The first record's checksum, length, body and end.
+    for at in 16..log_of(1, &all[..1]).len() {
+        let mut flipped = log.clone();
+        flipped[at] ^= 1;
+        let loaded = load(&[empty(), ("log.1", flipped)], "/");
+        assert!(matches!(loaded, Err(ZooKeeperFileError::Corrupt(..))), "{at}");
+    }
 }

@@ -57,11 +57,12 @@ fn replay_file(tree: &mut StoredTree, bytes: Bytes) -> JuteFileResult<u64> {
         file.header(MAGIC)?;
     }
     let mut applied = 0;
-    while let (Ok(checksum), Ok(Some(record)), Ok(END_OF_RECORD)) = (file.long(), file.buffer(), file.byte())
-    {
-        if checksum != i64::from(adler32_slice(&record)) {
-            return Err(JuteFileError::Checksum);
-        }
+    loop {
+        let rest = file.0.clone();
+        let record = match next_record(&mut file) {
+            Err(JuteFileError::Truncated) if !has_later_record(&rest) => return Ok(applied),
+            record => record?,
+        };
         let mut input = JuteInput(record);
         let session = input.long()?;
         let _client_xid = input.int()?;
@@ -76,7 +77,25 @@ fn replay_file(tree: &mut StoredTree, bytes: Bytes) -> JuteFileResult<u64> {
             applied += 1;
         }
     }
-    Ok(applied)
+}
+
+fn next_record(file: &mut JuteInput) -> JuteFileResult<Bytes> {
+    match (file.long()?, file.buffer()?, file.byte()?) {
+        (checksum, Some(record), END_OF_RECORD) if checksum == i64::from(adler32_slice(&record)) => {
+            Ok(record)
+        }
+        (_, Some(_), END_OF_RECORD) => Err(JuteFileError::Checksum),
+        _ => Err(JuteFileError::Truncated),
+    }
+}
+
+/// Whether a valid record follows the invalid one at the front, which a crash cannot cause.
+fn has_later_record(rest: &Bytes) -> bool {
+    let end = rest.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    // Adler-32 leaves the upper half of its field zero.
+    (1..end)
+        .filter(|at| rest[*at..].starts_with(&[0; 4]))
+        .any(|at| next_record(&mut JuteInput(rest.slice(at..))).is_ok())
 }
 
 impl StoredTree {
