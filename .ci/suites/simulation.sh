@@ -11,7 +11,7 @@ simulate() {
 slice() {
     simulate core 60 5 --core --jobs 1
     step "simulation: full stack, determinism" "$sim" --seeds 1..2 --check-determinism --jobs 1
-    step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seed 1
+    step "simulation: ZooKeeper's clients" "$sim" --zookeeper --seed 3
     step "simulation: slow disks and links" "$sim" --slow --seed 1
 }
 

@@ -30,7 +30,7 @@ fn action(method: &Method, path: &str) -> Option<&'static str> {
     let segments: Vec<&str> = path.trim_start_matches("/v1").split('/').skip(1).collect();
     Some(match segments[..] {
         // Data, and reads that need the admin token.
-        ["kv", ..] | [.., "explain"] | ["jobs", _, "result"] => return None,
+        ["kv", ..] | [.., "explain"] | ["jobs", _, "result"] | ["restore", "chunks", _] => return None,
         ["jobs"] => "submit",
         ["jobs", _] | ["jobs", _, "yarn-cancel"] => "cancel",
         ["jobs", _, "stop"] => "stop",
@@ -38,6 +38,8 @@ fn action(method: &Method, path: &str) -> Option<&'static str> {
         ["jobs", _, "checkpoints"] => "checkpoint",
         ["jobs", _, "updates"] => "update",
         ["jobs", _, "rescales" | "resource-requirements"] => "rescale",
+        ["backup"] => "backup",
+        ["restore" | "recovery", ..] => "recover",
         ["catalog"] => "catalog",
         ["members" | "leader", ..] => "membership",
         _ => "change",
@@ -115,6 +117,9 @@ mod tests {
             (Method::GET, "/jobs/ab/yarn-cancel", Some("cancel")),
             (Method::DELETE, "/v1/members/3", Some("membership")),
             (Method::POST, "/features/enable", Some("change")),
+            (Method::GET, "/v1/backup", Some("backup")),
+            (Method::POST, "/v1/recovery", Some("recover")),
+            (Method::POST, "/v1/restore/chunks/3", None),
             (Method::GET, "/v1/jobs", None),
             (Method::GET, "/v1/jobs/ab/result", None),
             (Method::PUT, "/v1/kv/jobs", None),

@@ -118,13 +118,14 @@ fn replay(request: &Buffered) -> Result<Request, ApiError> {
 }
 
 /// How long the leader may take for it.
-fn deadline_of(request: &Buffered) -> Duration {
+fn deadline_of(api: &Api, request: &Buffered) -> Duration {
     let members = request.path_and_query.contains("/members/") || request.path_and_query.contains("/leader/");
-    if members {
+    let on_fast_machines = if members {
         limits::REST_MEMBERS_DEADLINE
     } else {
         limits::REST_DEADLINE
-    }
+    };
+    on_fast_machines + api.deps.handle.expected_delay()
 }
 
 async fn through(api: &Api, request: &Buffered, forwarded: bool, next: Next) -> Result<Response, ApiError> {
@@ -160,7 +161,7 @@ async fn through(api: &Api, request: &Buffered, forwarded: bool, next: Next) -> 
             RouteTarget::NoLeader => {}
         }
         if Instant::now() >= give_up {
-            return Err(no_leader(&last_failure));
+            return Err(no_leader(api, &last_failure));
         }
         tokio::select! {
             changed = leadership.changed() => {
@@ -173,7 +174,7 @@ async fn through(api: &Api, request: &Buffered, forwarded: bool, next: Next) -> 
     }
 }
 
-fn no_leader(last_failure: &str) -> ApiError {
+fn no_leader(api: &Api, last_failure: &str) -> ApiError {
     let waited = limits::REST_LEADER_WAIT.as_secs();
     let detail = if last_failure.is_empty() {
         String::new()
@@ -181,8 +182,9 @@ fn no_leader(last_failure: &str) -> ApiError {
         format!(" ({last_failure})")
     };
     ApiError::unavailable(format!(
-        "no leader was found within {waited} s{detail}; a majority of the coordinators must be up. Running \
-         jobs continue meanwhile. Try again, or read with ?stale=true"
+        "no leader was found within {waited} s{detail}; {}. Running jobs continue meanwhile. Try again, or read with \
+         ?stale=true",
+        super::cluster::no_leader_cause(api)
     ))
 }
 
@@ -208,12 +210,13 @@ async fn here(
             }
             Err(_) => {
                 return Err(no_leader(
+                    api,
                     "no majority confirmed that this coordinator is still the leader",
                 ));
             }
         }
     }
-    let answer = tokio::time::timeout(deadline_of(request), next.run(replay(request)?)).await;
+    let answer = tokio::time::timeout(deadline_of(api, request), next.run(replay(request)?)).await;
     let answer = answer.map_err(|_| {
         ApiError::outcome_unknown("the request timed out; it may or may not have taken effect")
     })?;
@@ -250,7 +253,10 @@ async fn there(api: &Api, request: &Buffered, leader: NodeId) -> Result<Option<R
             "the REST address of coordinator {leader} is not known"
         )));
     };
-    let answer = api.forwarder.send(&rest, request, deadline_of(request)).await?;
+    let answer = api
+        .forwarder
+        .send(&rest, request, deadline_of(api, request))
+        .await?;
     Ok((!answer.headers().contains_key(NOT_LEADER)).then_some(answer))
 }
 

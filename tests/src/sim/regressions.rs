@@ -57,7 +57,7 @@ pub const FULL: &[(u64, &str)] = &[
 ];
 
 /// A seed of `sim --zookeeper`, and what it covers or once found.
-pub const ZOOKEEPER: &[(u64, &str)] = &[(1, "all four guarantees, at coordinators and gateways")];
+pub const ZOOKEEPER: &[(u64, &str)] = &[(3, "all four guarantees, at coordinators and gateways")];
 
 #[cfg(test)]
 mod tests {
