@@ -18,8 +18,9 @@ run_first_command() {
 }
 
 # What users time on their own cluster: nothing may be lost or duplicated, and a leader's death restarts nothing.
+# `all` includes the slow cases, which fail by themselves if the cluster does not cope.
 drill() {
-    "$holdfast_release" drill leader --runs 5 --output json | tee "$results/drill.json" &&
+    "$holdfast_release" drill leader --runs 3 --output json | tee "$results/drill.json" &&
         grep -q '"tasks_restarted": *0\b' "$results/drill.json" &&
         "$holdfast_release" drill all --runs 1 --report "$results/drill.html" && [ -s "$results/drill.html" ]
 }

@@ -33,10 +33,21 @@ pub enum DrillCase {
     Rescale,
     /// The job's script is updated with a filter that drops no row, and keeps all state
     Update,
+    /// The leader's syncs become slow, until leadership has moved
+    SlowDisk,
+    /// The round trips between all processes become slow for 8 s
+    SlowNetwork,
+    /// A worker that has tasks gets a tenth of its CPU, until the job has left it
+    SlowWorker,
 }
 
-/// All cases, in the order in which `all` runs them: those that need a cluster with cuttable links last.
-pub const ALL: [DrillCase; 12] = [
+/// What `slow-disk` adds to a sync, unless the user chooses.
+pub const DEFAULT_SYNC_DELAY: Duration = Duration::from_millis(500);
+/// What `slow-network` adds to a round trip, unless the user chooses.
+pub const DEFAULT_ROUND_TRIP: Duration = Duration::from_millis(100);
+
+/// All cases, in the order in which `all` runs them: those that need a cluster with cuttable links, and then the slow ones, last.
+pub const ALL: [DrillCase; 15] = [
     DrillCase::Leader,
     DrillCase::LeaderGraceful,
     DrillCase::PauseLeader,
@@ -49,6 +60,9 @@ pub const ALL: [DrillCase; 12] = [
     DrillCase::Update,
     DrillCase::PartitionLeader,
     DrillCase::Blip,
+    DrillCase::SlowDisk,
+    DrillCase::SlowNetwork,
+    DrillCase::SlowWorker,
 ];
 
 /// The case's name on the command line.
@@ -68,6 +82,9 @@ pub fn name(case: DrillCase) -> &'static str {
         DrillCase::Blip => "blip",
         DrillCase::Rescale => "rescale",
         DrillCase::Update => "update",
+        DrillCase::SlowDisk => "slow-disk",
+        DrillCase::SlowNetwork => "slow-network",
+        DrillCase::SlowWorker => "slow-worker",
     }
 }
 
@@ -87,6 +104,9 @@ pub fn about(case: DrillCase) -> &'static str {
         DrillCase::Rescale => "the job is rescaled from 2 subtasks to 4 and back, in turn",
         DrillCase::Update => "the job is updated with a filter that drops no row, and keeps all state",
         DrillCase::StorageOutage => "snapshot storage fails for 5 s",
+        DrillCase::SlowDisk => "the leader's syncs take longer",
+        DrillCase::SlowNetwork => "for 8 s, all round trips take longer",
+        DrillCase::SlowWorker => "a worker that has tasks gets a tenth of its CPU",
         DrillCase::Blip => "one link is cut for 1 s: from the leader to a follower or to a worker, in turn",
     }
 }
@@ -95,6 +115,16 @@ pub fn about(case: DrillCase) -> &'static str {
 #[must_use]
 pub fn needs_relays(case: DrillCase) -> bool {
     matches!(case, DrillCase::PartitionLeader | DrillCase::Blip)
+}
+
+/// Whether something becomes slow. Each run of such a case gets a new cluster: one that has seen the fault keeps its longer
+/// timeouts, its blocklist and its backoff of moves.
+#[must_use]
+pub fn is_slowdown(case: DrillCase) -> bool {
+    matches!(
+        case,
+        DrillCase::SlowDisk | DrillCase::SlowNetwork | DrillCase::SlowWorker
+    )
 }
 
 /// Whether it is the leader that fails.
@@ -106,7 +136,7 @@ pub fn hits_leader(case: DrillCase) -> bool {
     )
 }
 
-/// How long the fault lasts; `None` for one that is over at once.
+/// How long the fault lasts; `None` for one that is over at once, and for a slowdown.
 #[must_use]
 pub fn fault_duration(case: DrillCase, timing: &FailoverTiming) -> Option<Duration> {
     match case {
@@ -242,6 +272,7 @@ pub fn lower_bounds(case: DrillCase, timing: FailoverTiming, write_ms: f64) -> L
                 ..LowerBounds::default()
             }
         }
+        DrillCase::SlowDisk | DrillCase::SlowNetwork | DrillCase::SlowWorker => LowerBounds::default(),
         DrillCase::Follower
         | DrillCase::WorkerGraceful
         | DrillCase::StorageOutage
@@ -297,12 +328,11 @@ mod tests {
     }
 
     #[test]
-    fn cuttable_links_come_last_and_every_case_once() {
-        let first = ALL.iter().position(|c| needs_relays(*c)).unwrap();
-        assert!(ALL[first..].iter().all(|c| needs_relays(*c)));
+    fn cuttable_links_and_slowdowns_come_last_and_every_case_once() {
+        assert!(ALL.is_sorted_by_key(|c| (is_slowdown(*c), needs_relays(*c))));
         let mut sorted = ALL.to_vec();
         sorted.sort();
         sorted.dedup();
-        assert_eq!(sorted.len(), 12);
+        assert_eq!(sorted.len(), 15);
     }
 }

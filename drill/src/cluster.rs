@@ -1,5 +1,6 @@
 //! The cluster under test: the drill's own, or one that `up` has started.
 
+use crate::slowdown::Slowdown;
 use crate::{DrillError, UnsupportedCase, storage};
 use holdfast_common::clock::Random;
 use holdfast_common::config::{ConfigError, Configuration, options};
@@ -10,7 +11,7 @@ use holdfast_local::layout::LayoutOptions;
 use holdfast_local::links::{ClusterLinks, RelayClient, link_end, through_relays};
 use holdfast_local::random::SystemRandom;
 use holdfast_local::{Console, LocalError, connect};
-use holdfast_rest::client::{Idempotency, Method, RestClient, RestError, RestRequest};
+use holdfast_rest::client::{AttemptOutcome, Idempotency, Method, RestClient, RestError, RestRequest};
 use holdfast_rest::model::{CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions, SubmittedJob};
 use holdfast_runtime::security::Endpoint;
 use holdfast_runtime::tls::TlsContext;
@@ -26,6 +27,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Workers of the drill's own cluster, and their default slots: the job still fits after one worker is lost.
 const WORKERS: u32 = 3;
 const SLOTS: u32 = 2;
+/// The default for a slowdown: the job then exchanges its rows between two workers.
+const SLOWDOWN_SLOTS: u32 = 1;
+/// The metric of a coordinator's current sync time.
+const SYNC_METRIC: &str = "holdfast_raft_sync_seconds";
 
 /// A cluster under drill.
 pub struct DrillCluster {
@@ -37,6 +42,8 @@ pub struct DrillCluster {
     pub rpc: Vec<String>,
     /// The links, if they can be cut.
     pub links: Option<ClusterLinks>,
+    /// What it was prepared for.
+    pub slowdown: Option<Slowdown>,
     client: RestClient,
     monitor: ClusterMonitor,
     console: Console,
@@ -54,10 +61,11 @@ impl DrillCluster {
         scratch: &Path,
         secure: bool,
         relays: bool,
+        slowdown: Option<Slowdown>,
         stopping: &mut watch::Receiver<bool>,
         console: Console,
     ) -> Result<Option<Self>, DrillError> {
-        let slots = slots(settings)?;
+        let slots = slots(settings, slowdown.map_or(SLOTS, |_| SLOWDOWN_SLOTS))?;
         let plural = if slots == 1 { "" } else { "s" };
         (console.err)(&format!(
             "starting a cluster: 3 coordinators, {WORKERS} workers with {slots} slot{plural} each"
@@ -86,12 +94,24 @@ impl DrillCluster {
             }
         }
         let mut prepared = prepare()?;
-        let links = match relays {
-            true => Some(ClusterLinks::InProcess(
-                through_relays(&mut prepared.specs).await?,
-            )),
-            false => None,
-        };
+        let mut links = None;
+        if relays {
+            let mut net = through_relays(&mut prepared.specs).await?;
+            if matches!(slowdown, Some(Slowdown::Network(_))) {
+                prepared.relay_data_ports(&mut net).await?;
+            }
+            links = Some(ClusterLinks::InProcess(net));
+        }
+        if matches!(slowdown, Some(Slowdown::Disk(_))) {
+            for spec in prepared
+                .specs
+                .iter_mut()
+                .filter(|spec| spec.entry.role == "coordinator")
+            {
+                let file = sync_delay_file(&spec.entry).display().to_string();
+                spec.extra_args = vec!["--drill-sync-delay-file".to_owned(), file];
+            }
+        }
         let dir = prepared.dir.clone();
         let Some(running) = prepared.start(stopping, console).await? else {
             return Ok(abandoned(&root));
@@ -99,6 +119,7 @@ impl DrillCluster {
         match Self::connect(dir, settings.clone(), links, console) {
             Ok(cluster) => Ok(Some(Self {
                 own: Some((running, root)),
+                slowdown,
                 ..cluster
             })),
             Err(error) => {
@@ -133,6 +154,7 @@ impl DrillCluster {
             links,
             console,
             own: None,
+            slowdown: None,
         })
     }
 
@@ -192,6 +214,21 @@ impl DrillCluster {
     /// The first process that is not.
     pub async fn check_health(&self) -> Result<ClusterInfo, Unhealthy> {
         self.monitor.check(&self.processes()?).await
+    }
+
+    /// The sync time that a coordinator's metrics show; `None` if it does not respond.
+    pub async fn sync_time(&self, coordinator: &ProcessEntry) -> Option<Duration> {
+        let request = RestRequest::get("/metrics");
+        let outcome = self
+            .client
+            .send_once(coordinator.rest.as_ref()?, &request, REQUEST_TIMEOUT)
+            .await;
+        let AttemptOutcome::Response { body, .. } = outcome else {
+            return None;
+        };
+        let text = String::from_utf8_lossy(&body);
+        let line = text.lines().find(|line| line.starts_with(SYNC_METRIC))?;
+        Duration::try_from_secs_f64(line.rsplit(' ').next()?.parse().ok()?).ok()
     }
 
     /// The job.
@@ -302,6 +339,11 @@ impl DrillCluster {
     }
 }
 
+/// The file that delays a coordinator's syncs by the milliseconds in it, in a cluster that was prepared for that.
+pub fn sync_delay_file(coordinator: &ProcessEntry) -> PathBuf {
+    Path::new(&coordinator.data_dir).with_extension("sync-delay")
+}
+
 fn temporary_name() -> String {
     format!("holdfast-drill-{:016x}", SystemRandom.next_u64())
 }
@@ -318,11 +360,11 @@ fn abandoned(root: &Path) -> Option<DrillCluster> {
 }
 
 /// Slots of each worker of an own cluster.
-fn slots(settings: &Configuration) -> Result<u32, ConfigError> {
+fn slots(settings: &Configuration, default: u32) -> Result<u32, ConfigError> {
     if settings.is_set(options::TM_SLOTS.info.key) {
         settings.get(&options::TM_SLOTS)
     } else {
-        Ok(SLOTS)
+        Ok(default)
     }
 }
 
@@ -361,8 +403,8 @@ mod tests {
 
     #[test]
     fn slots_are_the_settings_or_the_drills() {
-        assert_eq!(slots(&Configuration::new()), Ok(SLOTS));
+        assert_eq!(slots(&Configuration::new(), SLOTS), Ok(SLOTS));
         let settings = Configuration::from_pairs([("taskmanager.numberOfTaskSlots", "5")]).unwrap();
-        assert_eq!(slots(&settings), Ok(5));
+        assert_eq!(slots(&settings, SLOTS), Ok(5));
     }
 }

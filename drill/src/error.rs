@@ -1,5 +1,6 @@
 //! Why a drill cannot start or go on.
 
+use crate::slowdown::SlowdownFailure;
 use holdfast_common::config::ConfigError;
 use holdfast_local::LocalError;
 use holdfast_local::health::Unhealthy;
@@ -91,6 +92,18 @@ pub enum DrillError {
         /// The result of the last check.
         source: Box<NotSteady>,
     },
+    /// A slow case had no effect, or the cluster did not cope with it.
+    #[error("{case}, run {run} ({victim}): {source}")]
+    SlowdownFailed {
+        /// The case's name.
+        case: &'static str,
+        /// The run, from 1.
+        run: u32,
+        /// What was slow.
+        victim: String,
+        /// What went wrong.
+        source: SlowdownFailure,
+    },
     /// The sink's files contain something else than the job's rows.
     #[error("{0} lines of the committed files are not rows of the job")]
     UnparsableOutput(u64),
@@ -104,6 +117,9 @@ pub enum UnsupportedCase {
         "{0} cuts links, which needs a cluster with relays: start it with `holdfast up --relays`, or omit --against"
     )]
     NeedsRelays(&'static str),
+    /// The case is a slowdown.
+    #[error("{0} needs a new cluster for each run, which the drill prepares for it: omit --against")]
+    NeedsOwnCluster(&'static str),
     /// The case needs a follower.
     #[error("{0} needs more than one coordinator")]
     NeedsFollower(&'static str),

@@ -1,22 +1,32 @@
 //! Chooses, injects and heals the fault of each case.
 
 use crate::cases::{self, DrillCase};
-use crate::cluster::DrillCluster;
+use crate::cluster::{DrillCluster, sync_delay_file};
+use crate::slowdown::Slowdown;
 use crate::{DrillError, UnsupportedCase, storage};
 use holdfast_common::clock::Random;
 use holdfast_local::files::{ProcessEntry, ProcessIdentity};
 use holdfast_local::links::{ClusterLinks, LinkCut, link_end};
-use holdfast_local::pids;
 use holdfast_local::random::SystemRandom;
+use holdfast_local::{IoContext, pids};
 use holdfast_rest::model::ClusterInfo;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A starved worker is paused and runs in turn, in the period of a cgroup's CPU quota.
+const STARVED_PAUSE: Duration = Duration::from_millis(90);
+const STARVED_RUN: Duration = Duration::from_millis(10);
 
 /// A fault that is ready to be injected.
 pub struct PreparedFault {
     /// What it hits, for display.
     pub victim: String,
+    /// The process that is made slow, if it is one.
+    pub slow_process: Option<ProcessEntry>,
     action: FaultAction,
 }
 
@@ -24,6 +34,8 @@ enum FaultAction {
     Signal(ProcessIdentity, Signal),
     Cut(LinkCut),
     Storage(PathBuf),
+    DelaySyncs(PathBuf, Duration),
+    DelayLinks(Duration),
 }
 
 fn no_victim(victim: &str) -> DrillError {
@@ -60,7 +72,12 @@ pub fn choose(
     let leader = view.leader.ok_or_else(|| no_victim("a leader"))?;
     let signal = |entry: &ProcessEntry, signal| PreparedFault {
         victim: format!("{} {}", entry.role, entry.id),
+        slow_process: None,
         action: FaultAction::Signal(pids::identify(entry.pid), signal),
+    };
+    let delay = || {
+        let delay = cluster.slowdown.and_then(Slowdown::delay);
+        delay.ok_or(UnsupportedCase::NeedsOwnCluster(cases::name(case)))
     };
     Ok(match case {
         DrillCase::Leader => signal(&cluster.coordinator(leader)?, Signal::SIGKILL),
@@ -75,6 +92,7 @@ pub fn choose(
         DrillCase::WorkerSilent => signal(&longest_running(cluster, workers)?, Signal::SIGSTOP),
         DrillCase::PartitionLeader => PreparedFault {
             victim: format!("coordinator {leader}"),
+            slow_process: None,
             action: FaultAction::Cut(LinkCut {
                 end: format!("c{leader}"),
                 other: None,
@@ -88,6 +106,7 @@ pub fn choose(
             };
             PreparedFault {
                 victim: format!("the link between c{leader} (leader) and {other}"),
+                slow_process: None,
                 action: FaultAction::Cut(LinkCut {
                     end: format!("c{leader}"),
                     other: Some(other),
@@ -96,8 +115,30 @@ pub fn choose(
         }
         DrillCase::StorageOutage => PreparedFault {
             victim: "snapshot storage".to_owned(),
+            slow_process: None,
             action: FaultAction::Storage(cluster.storage()?),
         },
+        DrillCase::SlowDisk => {
+            let entry = cluster.coordinator(leader)?;
+            PreparedFault {
+                victim: format!("the disk of coordinator {leader}"),
+                action: FaultAction::DelaySyncs(sync_delay_file(&entry), delay()?),
+                slow_process: Some(entry),
+            }
+        }
+        DrillCase::SlowNetwork => PreparedFault {
+            victim: "all links".to_owned(),
+            slow_process: None,
+            action: FaultAction::DelayLinks(delay()?),
+        },
+        DrillCase::SlowWorker => {
+            let entry = longest_running(cluster, workers)?;
+            let paused = signal(&entry, Signal::SIGSTOP);
+            PreparedFault {
+                slow_process: Some(entry),
+                ..paused
+            }
+        }
         DrillCase::All | DrillCase::Rescale | DrillCase::Update => {
             return Err(DrillError::NotAFault(cases::name(case)));
         }
@@ -131,6 +172,24 @@ impl PreparedFault {
             }
             FaultAction::Cut(cut) => Ok(links(cluster)?.cut(cut)?),
             FaultAction::Storage(dir) => Ok(storage::move_aside(dir)?),
+            FaultAction::DelaySyncs(file, delay) => {
+                let written = std::fs::write(file, delay.as_millis().to_string());
+                Ok(written.io_context(|| format!("failed to write {}", file.display()))?)
+            }
+            FaultAction::DelayLinks(round_trip) => set_round_trip(cluster, *round_trip),
+        }
+    }
+
+    /// Keeps a slowdown up for as long as it is polled: a paused worker gets a tenth of the time.
+    pub async fn sustain(&self) -> Infallible {
+        let FaultAction::Signal(identity, Signal::SIGSTOP) = self.action else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(STARVED_PAUSE).await;
+            pids::send(identity, Signal::SIGCONT);
+            sleep(STARVED_RUN).await;
+            pids::send(identity, Signal::SIGSTOP);
         }
     }
 
@@ -147,8 +206,21 @@ impl PreparedFault {
             FaultAction::Signal(..) => Ok(()),
             FaultAction::Cut(cut) => Ok(links(cluster)?.heal(cut)?),
             FaultAction::Storage(dir) => Ok(storage::restore(dir)?),
+            FaultAction::DelaySyncs(file, _) => {
+                Ok(std::fs::remove_file(file)
+                    .io_context(|| format!("failed to remove {}", file.display()))?)
+            }
+            FaultAction::DelayLinks(_) => set_round_trip(cluster, Duration::ZERO),
         }
     }
+}
+
+fn set_round_trip(cluster: &DrillCluster, round_trip: Duration) -> Result<(), DrillError> {
+    let ClusterLinks::InProcess(net) = links(cluster)? else {
+        return Err(UnsupportedCase::NeedsOwnCluster("this case").into());
+    };
+    net.set_round_trip(round_trip);
+    Ok(())
 }
 
 fn links(cluster: &DrillCluster) -> Result<&ClusterLinks, DrillError> {
@@ -161,6 +233,9 @@ fn links(cluster: &DrillCluster) -> Result<&ClusterLinks, DrillError> {
 /// # Errors
 /// Why not.
 pub fn check_supported(case: DrillCase, cluster: &DrillCluster) -> Result<(), UnsupportedCase> {
+    if cases::is_slowdown(case) && cluster.slowdown.is_none() {
+        return Err(UnsupportedCase::NeedsOwnCluster(cases::name(case)));
+    }
     if cases::needs_relays(case) && cluster.links.is_none() {
         return Err(UnsupportedCase::NeedsRelays(cases::name(case)));
     }

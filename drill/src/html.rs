@@ -3,7 +3,7 @@
 
 use crate::cases::{LowerBounds, bound_of};
 use crate::format::ms;
-use crate::result::{BUCKET_MS, CaseResult, EXTRA_METRICS, FaultMeasurement, METRICS};
+use crate::result::{BUCKET_MS, CaseResult, FaultMeasurement, METRICS};
 use crate::stats;
 use crate::svg::{self, ChartAxis, ChartSeries, escape};
 use std::fmt::Write;
@@ -61,6 +61,9 @@ fn one_case(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
         case.sum(|f| f.rows_lost),
         case.sum(|f| f.rows_doubled)
     );
+    if let Some(elections) = case.elections() {
+        let _ = write!(html, "<p>Elections {elections}.</p>");
+    }
     let series: Vec<ChartSeries> = METRICS
         .iter()
         .map(|measure| ChartSeries {
@@ -100,11 +103,8 @@ fn table(html: &mut String, case: &CaseResult, lower_bounds: &LowerBounds) {
     html.push_str(
         "<table><tr><th>ms</th><th>p50</th><th>max</th><th>p99</th><th>bound p50</th><th>bound max</th></tr>",
     );
-    for measure in METRICS.iter().chain(&EXTRA_METRICS) {
+    for measure in case.metrics() {
         let samples = case.samples(measure);
-        if samples.is_empty() {
-            continue;
-        }
         let bound = bound_of(lower_bounds, measure.key);
         let p99 = stats::p99(&samples).map_or("-".to_owned(), |(value, name)| {
             let value = ms(Some(value));
@@ -139,6 +139,7 @@ fn marks(failure: &FaultMeasurement) -> Vec<(&'static str, f64)> {
         ("workers", m.reattached),
         ("record", m.first_record),
         ("caught up", m.caught_up),
+        ("moved", failure.slowdown.as_ref().and_then(|slow| slow.moved)),
         ("healed", m.healed),
         ("checkpoint", m.next_checkpoint),
     ]

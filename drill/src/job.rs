@@ -11,6 +11,11 @@ const PRINTED_PER_SECOND: u64 = 4000;
 /// Rows before the source ends: it never does.
 pub const ROWS: u64 = 1 << 40;
 
+/// One in so many rows of [`with_work`] is printed. It is a prime, so that all splits have their share.
+pub const WORK_PER_MARK: u64 = 20_011;
+/// How these rows' lines begin.
+pub const WORK_IDENTIFIER: &str = "drill-work";
+
 /// One row in how many is printed, at `load` rows per second.
 #[must_use]
 pub fn printed_one_in(load: u64) -> u64 {
@@ -66,6 +71,24 @@ pub fn with_filter(script: &str, edition: u32) -> String {
         .replacen("CREATE TABLE committed", &view, 1)
 }
 
+/// One of the drill's scripts with a `GROUP BY` that runs as fast as it can. Rows at a steady rate need too little CPU to show
+/// that a worker is starved.
+#[must_use]
+pub fn with_work(script: &str) -> String {
+    let work = format!(
+        "CREATE TABLE work (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000000',
+  'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '{}');
+CREATE TABLE work_counts (k BIGINT, c BIGINT) WITH ('connector' = 'blackhole');
+CREATE TABLE work_marks (n BIGINT) WITH ('connector' = 'print', 'print-identifier' = '{WORK_IDENTIFIER}');
+EXECUTE STATEMENT SET
+BEGIN
+  INSERT INTO work_counts SELECT MOD(n, 10007), COUNT(*) FROM work GROUP BY MOD(n, 10007);
+  INSERT INTO work_marks SELECT n FROM work WHERE MOD(n, {WORK_PER_MARK}) = 0;",
+        ROWS - 1
+    );
+    script.replacen("EXECUTE STATEMENT SET\nBEGIN", &work, 1)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -78,6 +101,9 @@ mod tests {
             let sql = script(load, 2, Path::new("/tmp/out"));
             let registry = holdfast_connectors::registry();
             holdfast_sql::plan(&sql, &Configuration::new(), registry.as_ref()).unwrap();
+            let working = with_work(&sql);
+            assert!(working.contains(WORK_IDENTIFIER));
+            holdfast_sql::plan(&working, &Configuration::new(), registry.as_ref()).unwrap();
             let edited = with_filter(&sql, 7);
             holdfast_sql::plan(&edited, &Configuration::new(), registry.as_ref()).unwrap();
             assert_eq!(

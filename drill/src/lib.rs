@@ -2,7 +2,7 @@
 //!
 //! Faults and measurements come from outside: signals, sockets, files and REST. The moments in between (detection, election)
 //! come from the timestamps in the processes' logs. The evaluation is pure: [`stats`], [`rows`], [`cases`], [`result`],
-//! [`html`] and [`svg`]. The benchmarks evaluate other systems with the same code.
+//! [`slowdown`], [`html`] and [`svg`]. The benchmarks evaluate other systems with the same code.
 
 pub mod cases;
 mod change;
@@ -19,6 +19,7 @@ pub mod result;
 pub mod rows;
 mod runner;
 mod session;
+pub mod slowdown;
 mod state;
 pub mod stats;
 mod storage;

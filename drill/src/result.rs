@@ -1,6 +1,7 @@
 //! What a drill measured, and its JSON. All times are milliseconds; moments count from the fault. Pure.
 
 use crate::rows::EmittedRow;
+use crate::slowdown::SlowdownMeasurement;
 use crate::stats;
 use holdfast_local::probe::ProbeSample;
 use holdfast_local::time::millis;
@@ -26,7 +27,7 @@ pub struct FailoverTimes {
     pub first_record: Option<f64>,
     /// Every split was beyond what it had emitted before.
     pub caught_up: Option<f64>,
-    /// A checkpoint that began after the fault (after healing, if storage failed) was complete.
+    /// A checkpoint that began after the fault (after healing, if storage failed or something was slow) was complete.
     pub next_checkpoint: Option<f64>,
     /// The fault was healed, or the rescale or update was complete.
     pub healed: Option<f64>,
@@ -66,6 +67,9 @@ pub struct FaultMeasurement {
     /// With `--state`: the size of the last checkpoint before the fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state_bytes: Option<u64>,
+    /// Of a slow case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<SlowdownMeasurement>,
     /// For the picture: every probe and every moment of output around the fault.
     pub strip: FailoverTrace,
 }
@@ -241,7 +245,78 @@ pub const EXTRA_METRICS: [DrillMetric; 6] = [
     },
 ];
 
+/// The measures of the slow cases. The JSON object has those with samples.
+pub const SLOWDOWN_METRICS: [DrillMetric; 9] = [
+    DrillMetric {
+        key: "moved_ms",
+        label: "moved away after",
+        of: |f| f.slowdown.as_ref()?.moved,
+    },
+    DrillMetric {
+        key: "writes_fast_ms",
+        label: "writes fast again after",
+        of: |f| f.slowdown.as_ref()?.writes_fast,
+    },
+    DrillMetric {
+        key: "slow_sync_ms",
+        label: "sync time, while slow",
+        of: |f| f.slowdown.as_ref()?.sync_ms,
+    },
+    DrillMetric {
+        key: "slow_write_ms",
+        label: "write latency, while slow",
+        of: |f| f.slowdown.as_ref()?.write_ms,
+    },
+    DrillMetric {
+        key: "usual_write_ms",
+        label: "write latency, baseline",
+        of: |f| f.slowdown.as_ref().map(|_| f.usual_write_ms),
+    },
+    DrillMetric {
+        key: "throughput_before_rows_per_s",
+        label: "throughput before (rows/s)",
+        of: |f| Some(f.slowdown.as_ref()?.throughput?.before),
+    },
+    DrillMetric {
+        key: "throughput_during_rows_per_s",
+        label: "throughput while slow (rows/s)",
+        of: |f| Some(f.slowdown.as_ref()?.throughput?.during),
+    },
+    DrillMetric {
+        key: "throughput_after_rows_per_s",
+        label: "throughput after the move (rows/s)",
+        of: |f| Some(f.slowdown.as_ref()?.throughput?.after),
+    },
+    DrillMetric {
+        key: "throughput_after_percent",
+        label: "throughput after the move (%)",
+        of: |f| {
+            f.slowdown
+                .as_ref()?
+                .throughput
+                .map(|rows| 100.0 * rows.after / rows.before.max(1.0))
+        },
+    },
+];
+
 impl CaseResult {
+    /// The measures that have samples, in the order of the table.
+    pub fn metrics(&self) -> impl Iterator<Item = &'static DrillMetric> {
+        let all: [&'static [DrillMetric]; 3] = [&SLOWDOWN_METRICS, &METRICS, &EXTRA_METRICS];
+        all.into_iter()
+            .flatten()
+            .filter(|measure| !self.samples(measure).is_empty())
+    }
+
+    /// The elections of a slow case.
+    #[must_use]
+    pub fn elections(&self) -> Option<u64> {
+        self.failures
+            .iter()
+            .map(|f| Some(f.slowdown.as_ref()?.elections))
+            .sum()
+    }
+
     /// The samples of a measure, in the order of the failures.
     #[must_use]
     pub fn samples(&self, measure: &DrillMetric) -> Vec<f64> {
@@ -265,7 +340,8 @@ impl CaseResult {
     #[must_use]
     pub fn json(&self) -> Value {
         let mut object = json!({ "case": self.case, "runs": self.failures.len() });
-        for measure in &METRICS {
+        let is_measured = |measure: &&DrillMetric| !self.samples(measure).is_empty();
+        for measure in METRICS.iter().chain(SLOWDOWN_METRICS.iter().filter(is_measured)) {
             let samples: Vec<f64> = self.samples(measure).into_iter().map(rounded).collect();
             object[measure.key] = json!({
                 "p50": stats::p50(&samples),
@@ -275,6 +351,9 @@ impl CaseResult {
         }
         for (key, count) in COUNTS {
             object[key] = self.sum(count).into();
+        }
+        if let Some(elections) = self.elections() {
+            object["elections"] = elections.into();
         }
         if let Some(bytes) = self.state_bytes() {
             object["state_bytes"] = bytes.into();
@@ -324,6 +403,23 @@ pub fn json_of(cases: &[CaseResult]) -> Value {
 pub mod fixture {
     use super::*;
 
+    /// Every measure of the slow cases.
+    #[must_use]
+    pub fn slowdown() -> SlowdownMeasurement {
+        SlowdownMeasurement {
+            elections: 0,
+            moved: Some(3000.0),
+            writes_fast: Some(3020.0),
+            write_ms: Some(210.0),
+            sync_ms: Some(502.0),
+            throughput: Some(crate::slowdown::DrillThroughput {
+                before: 1000.0,
+                during: 130.0,
+                after: 950.0,
+            }),
+        }
+    }
+
     /// Two leader failures.
     #[must_use]
     pub fn leader() -> CaseResult {
@@ -354,6 +450,7 @@ pub mod fixture {
             rows_lost: 0,
             rows_doubled: 0,
             state_bytes: None,
+            slowdown: None,
             strip: FailoverTrace {
                 writes: vec![(-10.0, 1.5, true), (10.0, 250.0, false), (gap, 2.0, true)],
                 reads: vec![(-10.0, 1.0, true), (gap, 2.0, true)],
@@ -400,6 +497,24 @@ mod tests {
         let all = json_of(&[fixture::leader(), fixture::leader()]);
         assert_eq!(all["cases"][1]["case"], "leader");
         assert_eq!(all["rows_lost"], 0);
+    }
+
+    #[test]
+    fn a_slow_case_adds_what_it_has_measured() {
+        let mut case = fixture::leader();
+        for failure in &mut case.failures {
+            failure.slowdown = Some(SlowdownMeasurement {
+                elections: 1,
+                sync_ms: None,
+                ..fixture::slowdown()
+            });
+        }
+        let json = case.json();
+        assert_eq!(json["elections"], 2);
+        assert_eq!(json["moved_ms"]["max"], 3000.0);
+        assert_eq!(json["throughput_after_percent"]["p50"], 95.0);
+        assert_eq!(json.get("slow_sync_ms"), None);
+        assert_eq!(case.metrics().next().unwrap().key, "moved_ms");
     }
 
     #[test]

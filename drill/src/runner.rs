@@ -5,13 +5,16 @@ use crate::cluster::DrillCluster;
 use crate::format::ms;
 use crate::result::{CaseResult, FaultMeasurement};
 use crate::session::DrillSession;
+use crate::slowdown::{self, Slowdown};
 use crate::state::DrillState;
 use crate::{DrillError, change, fault};
 use holdfast_common::config::{Configuration, options};
 use holdfast_local::Console;
 use holdfast_local::exit::Exit;
 use holdfast_local::time::Timebase;
+use std::fmt::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// What a drill does.
@@ -25,6 +28,10 @@ pub struct DrillOptions {
     pub load: u64,
     /// The approximate size of the keyed state with which the job is filled first.
     pub state_bytes: Option<u64>,
+    /// What `slow-disk` adds to a sync.
+    pub sync_delay: Duration,
+    /// What `slow-network` adds to a round trip.
+    pub round_trip: Duration,
     /// The cluster.
     pub target: DrillTarget,
     /// Where progress is reported.
@@ -62,6 +69,17 @@ pub struct DrillRun {
 struct CaseGroup {
     cases: Vec<DrillCase>,
     relays: bool,
+    /// Of a slow case, which has a cluster for each run: what is slow, and the run's number.
+    slow_run: Option<(Slowdown, u32)>,
+}
+
+fn slowdown_of(drill: &DrillOptions, case: DrillCase) -> Option<Slowdown> {
+    match case {
+        DrillCase::SlowDisk => Some(Slowdown::Disk(drill.sync_delay)),
+        DrillCase::SlowNetwork => Some(Slowdown::Network(drill.round_trip)),
+        DrillCase::SlowWorker => Some(Slowdown::Worker),
+        _ => None,
+    }
 }
 
 fn groups(drill: &DrillOptions) -> Vec<CaseGroup> {
@@ -73,13 +91,27 @@ fn groups(drill: &DrillOptions) -> Vec<CaseGroup> {
         return vec![CaseGroup {
             cases: wanted,
             relays: false,
+            slow_run: None,
         }];
     }
-    let (cutting, plain): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|case| cases::needs_relays(*case));
+    let (slow, others): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|case| cases::is_slowdown(*case));
+    let slow_runs = slow.into_iter().flat_map(|case| {
+        (1..=drill.runs).map(move |number| CaseGroup {
+            cases: vec![case],
+            relays: case == DrillCase::SlowNetwork,
+            slow_run: slowdown_of(drill, case).map(|slowdown| (slowdown, number)),
+        })
+    });
+    let (cutting, plain): (Vec<_>, Vec<_>) = others.into_iter().partition(|case| cases::needs_relays(*case));
     [(plain, false), (cutting, true)]
         .into_iter()
         .filter(|(cases, _)| !cases.is_empty())
-        .map(|(cases, relays)| CaseGroup { cases, relays })
+        .map(|(cases, relays)| CaseGroup {
+            cases,
+            relays,
+            slow_run: None,
+        })
+        .chain(slow_runs)
         .collect()
 }
 
@@ -118,6 +150,7 @@ async fn run_group(
                 scratch,
                 *secure,
                 group.relays,
+                group.slow_run.map(|(slowdown, _)| slowdown),
                 &mut stopping,
                 drill.console,
             )
@@ -156,7 +189,15 @@ async fn run_group(
             return Err(error);
         }
     };
-    let outcome = measure(drill, &session, &supported, &mut run.cases, stopping).await;
+    let outcome = measure(
+        drill,
+        &session,
+        &supported,
+        group.slow_run,
+        &mut run.cases,
+        stopping,
+    )
+    .await;
     let keep_files = outcome.is_err() || !run.cases.iter().all(CaseResult::is_exactly_once);
     session.close(keep_files).await;
     outcome
@@ -166,6 +207,7 @@ async fn measure(
     drill: &DrillOptions,
     session: &DrillSession,
     wanted: &[DrillCase],
+    slow_run: Option<(Slowdown, u32)>,
     results: &mut Vec<CaseResult>,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<Exit, DrillError> {
@@ -175,18 +217,22 @@ async fn measure(
         _ = stopping.wait_for(|stop| *stop) => return Ok(Exit::Interrupted),
     }
     for case in wanted {
-        results.push(CaseResult {
-            case: cases::name(*case).to_owned(),
-            about: cases::about(*case).to_owned(),
-            load: drill.load,
-            profile: profile.clone(),
-            failures: Vec::new(),
-        });
+        if slow_run.is_none_or(|(_, number)| number == 1) {
+            let delay = slow_run.and_then(|(slowdown, _)| slowdown.delay());
+            let by = delay.map(|delay| format!(" by {} ms", delay.as_millis()));
+            results.push(CaseResult {
+                case: cases::name(*case).to_owned(),
+                about: format!("{}{}", cases::about(*case), by.unwrap_or_default()),
+                load: drill.load,
+                profile: profile.clone(),
+                failures: Vec::new(),
+            });
+        }
         // An even number of rescales leaves the job as the next case expects it.
         let runs = drill
             .runs
             .next_multiple_of(if *case == DrillCase::Rescale { 2 } else { 1 });
-        for number in 1..=runs {
+        for number in slow_run.map_or(1..=runs, |(_, number)| number..=number) {
             let measured = tokio::select! {
                 measured = session.fail(*case, number) => measured?,
                 _ = stopping.wait_for(|stop| *stop) => return Ok(Exit::Interrupted),
@@ -194,16 +240,34 @@ async fn measure(
             session
                 .cluster()
                 .report(&progress_line(cases::name(*case), runs, &measured));
+            let verdict = judge(session.cluster(), *case, &measured);
             if let Some(result) = results.last_mut() {
                 result.failures.push(measured);
             }
+            verdict?;
         }
     }
     Ok(Exit::Ok)
 }
 
+/// Fails a run of a slow case that has broken a promise, and reports one that has missed a target.
+fn judge(cluster: &DrillCluster, case: DrillCase, measured: &FaultMeasurement) -> Result<(), DrillError> {
+    let Some((slowdown, slow)) = cluster.slowdown.zip(measured.slowdown.as_ref()) else {
+        return Ok(());
+    };
+    if let Some(target) = slowdown::missed_target(slowdown, slow) {
+        cluster.report(&format!("warning: this run has missed a target: {target}"));
+    }
+    slowdown::check(slowdown, measured).map_err(|source| DrillError::SlowdownFailed {
+        case: cases::name(case),
+        run: measured.number,
+        victim: measured.victim.clone(),
+        source,
+    })
+}
+
 fn progress_line(case: &str, runs: u32, measured: &FaultMeasurement) -> String {
-    format!(
+    let mut line = format!(
         "{case} {}/{runs}: {}: writes {} ms, reads {} ms, output {} ms (from {} ms on), \
          restarted {}, replayed {}, lost {}, duplicated {}",
         measured.number,
@@ -216,5 +280,9 @@ fn progress_line(case: &str, runs: u32, measured: &FaultMeasurement) -> String {
         measured.records_replayed,
         measured.rows_lost,
         measured.rows_doubled
-    )
+    );
+    if let Some(moved) = measured.slowdown.as_ref().and_then(|slow| slow.moved) {
+        let _ = write!(line, ", moved after {} ms", ms(Some(moved)));
+    }
+    line
 }

@@ -2,6 +2,7 @@
 //! logs, and the files that the job's sink commits.
 
 use crate::events::{self, LogEvent};
+use crate::job::WORK_IDENTIFIER;
 use crate::rows::{CommittedRows, EmittedRows, printed, printed_result};
 use crate::state::DrillState;
 use holdfast_local::time::Timebase;
@@ -31,6 +32,8 @@ pub struct Observations {
     pub committed: CommittedRows,
     /// When rows became visible in committed files.
     pub commits: Vec<i64>,
+    /// When the part of the job that runs as fast as it can printed a row.
+    pub work: Vec<i64>,
 }
 
 /// A running watch; dropped, it ends.
@@ -54,6 +57,7 @@ impl OutputWatcher {
             events: Vec::new(),
             committed: CommittedRows::new(splits),
             commits: Vec::new(),
+            work: Vec::new(),
         }));
         let mut tasks = JoinSet::new();
         let tails = logs
@@ -80,6 +84,7 @@ impl OutputWatcher {
         self.with(|seen| {
             seen.emissions.forget_before(at);
             seen.commits.retain(|commit| *commit >= at);
+            seen.work.retain(|mark| *mark >= at);
             seen.events.retain(|event| event.unix_us >= time.to_unix(at));
         });
     }
@@ -143,7 +148,9 @@ async fn follow_logs(
             let now = time.now();
             let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
             for line in text.lines() {
-                if let Some((subtask, number)) = state.and_then(|_| printed_result(line)) {
+                if line.starts_with(WORK_IDENTIFIER) {
+                    seen.work.push(now);
+                } else if let Some((subtask, number)) = state.and_then(|_| printed_result(line)) {
                     seen.emissions.take_from(Some(subtask), now, number);
                 } else if let Some(number) = printed(line) {
                     seen.emissions.take(now, number);

@@ -3,9 +3,9 @@
 
 use crate::files::ClusterLayout;
 use crate::layout::{self, LayoutOptions, ProcessSpec};
-use crate::links::{self, RelayServer};
+use crate::links::{self, RelayNetwork, RelayServer};
 use crate::lock::DirectoryLock;
-use crate::ports::PortLocks;
+use crate::ports::{PortLocks, RPC_FIRST};
 use crate::supervisor::SupervisorHandle;
 use crate::{Console, IoContext, Result, health};
 use holdfast_common::config::{Configuration, options};
@@ -92,6 +92,31 @@ pub fn prepare(dir: &Path, wanted: &LayoutOptions, base: &Configuration) -> Resu
 }
 
 impl PreparedCluster {
+    /// Puts a relay of `net` before each worker's data port.
+    ///
+    /// # Errors
+    /// If there are no free ports.
+    pub async fn relay_data_ports(&mut self, net: &mut RelayNetwork) -> Result<()> {
+        let workers: Vec<&mut ProcessSpec> = self
+            .specs
+            .iter_mut()
+            .filter(|spec| spec.entry.role == "worker")
+            .collect();
+        let ports = self.port_locks.pick(RPC_FIRST, workers.len())?;
+        for (worker, port) in workers.into_iter().zip(ports) {
+            let end = links::link_end(&worker.entry);
+            let relay = net
+                .link(links::WORKERS, &end, format!("127.0.0.1:{port}"))
+                .await?;
+            let relay_port = relay.rsplit(':').next().unwrap_or_default();
+            worker.config.set(options::TM_DATA_PORT.info.key, relay_port)?;
+            worker
+                .config
+                .set(options::TM_DATA_BIND_PORT.info.key, &port.to_string())?;
+        }
+        Ok(())
+    }
+
     /// Starts every process under a supervisor, and waits until the cluster is healthy. `None` if `stopping` becomes true
     /// first.
     ///

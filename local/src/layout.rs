@@ -43,6 +43,8 @@ pub struct ProcessSpec {
     pub config_file: PathBuf,
     /// Its settings.
     pub config: Configuration,
+    /// Arguments behind that of the configuration file.
+    pub extra_args: Vec<String>,
     /// Where it runs.
     pub working_dir: PathBuf,
 }
@@ -268,6 +270,7 @@ fn process_spec(
         entry,
         config_file: config_path(dir, name),
         config,
+        extra_args: Vec::new(),
         working_dir: layout.working_dir.clone(),
     }
 }

@@ -1,8 +1,8 @@
 //! A cluster on one machine: the launcher and supervisor behind `holdfast up`, and the means to watch and disturb it.
 //!
 //! [`layout`] decides the processes of a directory, [`launcher`] starts them under a [`supervisor`], and [`health`] checks
-//! them. [`links`] cuts their connections, and [`probe`] measures their availability. The command line, the drill, the
-//! end-to-end tests and the benchmarks all use this crate. It knows the servers only as processes with a REST API.
+//! them. [`links`] cuts or delays their connections, and [`probe`] measures their availability. The command line, the drill,
+//! the end-to-end tests and the benchmarks all use this crate. It knows the servers only as processes with a REST API.
 
 pub mod certificates;
 pub mod connect;

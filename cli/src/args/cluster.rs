@@ -93,6 +93,9 @@ pub struct CoordinatorArgs {
     /// ZooKeeper's configuration file: take its place in the ensemble, with the id in its myid. Other settings override it
     #[arg(long, value_name = "FILE")]
     pub zoo_cfg: Option<PathBuf>,
+    /// For `drill slow-disk` only: delay every sync of the Raft log by the milliseconds in this file
+    #[arg(long, value_name = "FILE", hide = true)]
+    pub drill_sync_delay_file: Option<PathBuf>,
 }
 
 /// The arguments of every server process.

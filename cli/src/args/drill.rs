@@ -4,7 +4,9 @@ use super::OutputFormat;
 use clap::Args;
 use holdfast_common::config::{ConfigValue, MemorySize};
 use holdfast_drill::cases::DrillCase;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The arguments of `drill`.
 #[derive(Debug, Clone, Args)]
@@ -22,8 +24,14 @@ pub struct DrillArgs {
     /// count as output [default: a few kilobytes]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub state: Option<u64>,
-    /// Run against the local cluster in this directory, which is disrupted; partition-leader and blip need `up --relays`
-    /// [default: a temporary cluster]
+    /// How much longer slow-disk makes the leader's syncs, from 100ms to 10s [default: 500ms]
+    #[arg(long, value_name = "DURATION", conflicts_with = "against", value_parser = |text: &str| delay(text, 100..=10_000))]
+    pub sync_delay: Option<Duration>,
+    /// How much longer slow-network makes all round trips, up to 500ms [default: 100ms]
+    #[arg(long, value_name = "DURATION", conflicts_with = "against", value_parser = |text: &str| delay(text, 1..=500))]
+    pub round_trip: Option<Duration>,
+    /// Run against the local cluster in this directory, which is disrupted; partition-leader and blip need `up --relays`, and
+    /// the slow cases are not possible [default: a temporary cluster]
     #[arg(long, value_name = "DIR")]
     pub against: Option<PathBuf>,
     /// Write an HTML report with all distributions and a timeline of every fault
@@ -47,6 +55,23 @@ pub struct DrillArgs {
     /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     pub output: OutputFormat,
+}
+
+/// A duration, written as in a setting, in whole milliseconds.
+fn delay(
+    text: &str,
+    range_ms: RangeInclusive<u64>,
+) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
+    let millis = u64::try_from(Duration::parse(text)?.as_millis())?;
+    if !range_ms.contains(&millis) {
+        return Err(format!(
+            "it must be between {} and {} ms",
+            range_ms.start(),
+            range_ms.end()
+        )
+        .into());
+    }
+    Ok(Duration::from_millis(millis))
 }
 
 /// Bytes, written as in a setting.

@@ -40,7 +40,14 @@ pub enum ServerRole {
 /// # Errors
 /// See [`crate::exit`].
 pub fn coordinator(args: &CoordinatorArgs) -> Result<Exit, CliError> {
-    let (loaded, warnings) = config::load_coordinator(args)?;
+    let (loaded, mut warnings) = config::load_coordinator(args)?;
+    if let Some(file) = &args.drill_sync_delay_file {
+        warnings.push(format!(
+            "this coordinator belongs to a drill, and {} can delay its syncs",
+            file.display()
+        ));
+        holdfast_raft::delay_syncs_by(file.clone());
+    }
     run(ServerRole::Coordinator, &loaded, &warnings)
 }
 

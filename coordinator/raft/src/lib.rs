@@ -44,6 +44,7 @@ mod offline;
 mod start;
 mod store;
 mod succession;
+mod sync_delay;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub use monitor::DiskMetrics;
 pub use offline::read_state;
 pub use start::RaftNode;
 pub use succession::{LeaderLoss, Succession};
+pub use sync_delay::delay_syncs_by;
 
 /// The log filter of a coordinator at level `info`. It hides the libraries' routine messages, and their warning for every
 /// message to a coordinator that is down, which the leader logs once.

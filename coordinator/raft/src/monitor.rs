@@ -144,7 +144,7 @@ async fn test_idle_disk(core: Arc<RaftCore>) {
             .truncate(false)
             .open(path)?;
         file.write_all_at(SYNC_TEST_TEXT.as_bytes(), 0)?;
-        file.sync_data()
+        file.sync_data().inspect(|()| crate::sync_delay::wait())
     };
     // The log reports a full disk, and may still have room in its last block.
     if let Ok(Err(error)) = holdfast_runtime::blocking(move || syncs.time_blocking(write)).await

@@ -1,4 +1,4 @@
-//! Links between the processes of a local cluster that can be cut, so that a drill can inject partitions without root.
+//! Links between the processes of a local cluster that can be cut or delayed, so that a drill needs no root.
 
 mod control;
 mod relay;
@@ -17,6 +17,8 @@ pub type LinkEnd = String;
 
 /// The end of a link that stands for all clients.
 pub const CLIENT: &str = "client";
+/// The end of a link that stands for all workers, as they connect to one's data port.
+pub const WORKERS: &str = "workers";
 
 /// A process's name among links.
 #[must_use]

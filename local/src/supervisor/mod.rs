@@ -203,6 +203,7 @@ impl LocalSupervisor {
             .arg(&entry.role)
             .arg("--config")
             .arg(&child.spec.config_file)
+            .args(&child.spec.extra_args)
             .stdin(Stdio::null())
             .stdout(
                 log.try_clone()

@@ -20,6 +20,7 @@ mod corrupt_snapshot;
 mod damage;
 mod dead_letters;
 mod drawn;
+mod drill;
 mod edits;
 mod first_run;
 mod full_disk;

@@ -10,7 +10,7 @@ use crate::setup::config;
 use crate::setup::logging::init_quiet_log;
 use crate::setup::signals::stop_signal;
 use holdfast_common::config::Configuration;
-use holdfast_drill::cases::{self, FailoverTiming};
+use holdfast_drill::cases::{self, DrillCase, FailoverTiming};
 use holdfast_drill::result::{self, CaseResult};
 use holdfast_drill::{DrillOptions, DrillTarget, html};
 use holdfast_local::IoContext;
@@ -34,6 +34,17 @@ pub fn drill(args: &DrillArgs) -> Result<Exit, CliError> {
 }
 
 async fn run(args: &DrillArgs) -> Result<Exit, CliError> {
+    for (flag, value, case) in [
+        ("--sync-delay", args.sync_delay, DrillCase::SlowDisk),
+        ("--round-trip", args.round_trip, DrillCase::SlowNetwork),
+    ] {
+        if value.is_some() && ![case, DrillCase::All].contains(&args.case) {
+            return Err(CliError::usage(format!(
+                "{flag} applies only to the cases {} and all",
+                cases::name(case)
+            )));
+        }
+    }
     // The files are written at the end, possibly hours from now.
     for path in args.report.iter().chain(&args.details) {
         let opened = std::fs::File::options().create(true).append(true).open(path);
@@ -50,6 +61,8 @@ async fn run(args: &DrillArgs) -> Result<Exit, CliError> {
         runs: args.runs,
         load: args.load,
         state_bytes: args.state,
+        sync_delay: args.sync_delay.unwrap_or(cases::DEFAULT_SYNC_DELAY),
+        round_trip: args.round_trip.unwrap_or(cases::DEFAULT_ROUND_TRIP),
         target: target(args)?,
         console: CONSOLE,
     };

@@ -3,7 +3,7 @@
 use crate::output::{TerminalTable, bytes};
 use holdfast_drill::cases::{LowerBounds, bound_of};
 use holdfast_drill::format::ms;
-use holdfast_drill::result::{CaseResult, DrillMetric, EXTRA_METRICS, METRICS};
+use holdfast_drill::result::{CaseResult, DrillMetric};
 use holdfast_drill::stats;
 use std::fmt::Write;
 
@@ -12,11 +12,8 @@ use std::fmt::Write;
 pub fn case(result: &CaseResult, lower_bounds: &LowerBounds, colours: bool) -> String {
     let mut table = TerminalTable::new(&["ms", "p50", "max", "p99", "bound p50", "bound max"]);
     let mut note = None;
-    for measure in METRICS.iter().chain(&EXTRA_METRICS) {
+    for measure in result.metrics() {
         let samples = result.samples(measure);
-        if samples.is_empty() {
-            continue;
-        }
         let p99 = stats::p99(&samples);
         if let Some((_, name)) = p99.as_ref().filter(|(_, name)| name != "p99") {
             note = Some(name.clone());
@@ -55,7 +52,11 @@ pub fn case(result: &CaseResult, lower_bounds: &LowerBounds, colours: bool) -> S
     }
     let _ = writeln!(
         text,
-        "tasks restarted {}, records replayed {}, rows lost {}, rows duplicated {}\n",
+        "{}tasks restarted {}, records replayed {}, rows lost {}, rows duplicated {}\n",
+        result
+            .elections()
+            .map(|count| format!("elections {count}, "))
+            .unwrap_or_default(),
         result.sum(|f| f.tasks_restarted),
         result.sum(|f| f.records_replayed),
         result.sum(|f| f.rows_lost),

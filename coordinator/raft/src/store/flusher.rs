@@ -100,6 +100,7 @@ fn run(store: &impl Durable, queue: &Receiver<FlushRequest>) {
         if !waiting.is_empty() {
             if failed.is_none() {
                 failed = store.sync().err().map(|error| error.to_string());
+                crate::sync_delay::wait();
             }
             for flushed in waiting {
                 flushed.done(failed.clone().map_or(Ok(()), |text| Err(io::Error::other(text))));

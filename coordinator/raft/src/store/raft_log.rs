@@ -287,6 +287,9 @@ impl SharedWal {
         let sync = batch.sync;
         let shared = Arc::downgrade(self);
         let flushed = Flushed::new(move |result| {
+            if sync && result.is_ok() {
+                crate::sync_delay::wait();
+            }
             batch.complete(&result);
             if let Some(shared) = shared.upgrade() {
                 shared.group.ended();

@@ -1,6 +1,8 @@
 //! One fault after another: wait for a steady state, inject the fault at a random moment, wait for the recovery, and measure
 //! what was observed in between.
 
+mod slow;
+
 use crate::cases::{self, DrillCase, FailoverTiming};
 use crate::change::JobChange;
 use crate::cluster::DrillCluster;
@@ -9,6 +11,7 @@ use crate::fault::{self, PreparedFault};
 use crate::kv_probe::{KvOperation, KvProbe};
 use crate::result::{FailoverTimes, FailoverTrace, FaultMeasurement};
 use crate::rows::{self, EmittedRow, SPLITS};
+use crate::slowdown::{Slowdown, SlowdownMeasurement};
 use crate::state::DrillState;
 use crate::watch::OutputWatcher;
 use crate::{DrillError, NotSteady, fill, job, stats};
@@ -38,6 +41,8 @@ const BEFORE_US: i64 = 1_000_000;
 const AFTER: Duration = Duration::from_millis(500);
 /// Rows may be missing for so long after a fault, while commits complete, before they count as lost.
 const MISSING_ROWS_GRACE_US: i64 = 20_000_000;
+/// In a slow case the probes wait longer by so many of its delays: a write may queue behind others before it needs its own two.
+const PROBE_PATIENCE: u32 = 6;
 /// Moments that are kept.
 const KEEP_US: i64 = 5_000_000;
 
@@ -78,6 +83,8 @@ struct Injection {
     healed: Option<i64>,
     /// Of a change: when the job got its new plan, and its parallelism before and after.
     switch: Option<(i64, (u32, u32))>,
+    /// Of a slow case: what was observed while it lasted.
+    slowdown: Option<SlowdownMeasurement>,
 }
 
 /// Heals a fault when dropped, so that an interrupted drill leaves no process paused or partitioned.
@@ -125,9 +132,14 @@ impl Workload {
             Some(state) => state.script(load, parallelism, &committed),
             None => job::script(load, parallelism, &committed),
         };
+        let script = match cluster.slowdown {
+            Some(Slowdown::Worker) => job::with_work(&script),
+            _ => script,
+        };
         let job = cluster.submit(&script).await?;
-        let writes = KvProbe::start(KvOperation::Write, &cluster.rpc, cluster.tls()?, time)?;
-        let reads = KvProbe::start(KvOperation::Read, &cluster.rpc, cluster.tls()?, time)?;
+        let patience = cluster.slowdown.and_then(Slowdown::delay).unwrap_or_default() * PROBE_PATIENCE;
+        let writes = KvProbe::start(KvOperation::Write, &cluster.rpc, cluster.tls()?, patience, time)?;
+        let reads = KvProbe::start(KvOperation::Read, &cluster.rpc, cluster.tls()?, patience, time)?;
         Ok(Self {
             writes,
             reads,
@@ -226,7 +238,7 @@ impl DrillSession {
         self.reads.probe.forget_before(horizon);
         self.watch.forget_before(horizon, self.time);
 
-        let injection = match JobChange::of(case, number, &self.script, self.parallelism) {
+        let mut injection = match JobChange::of(case, number, &self.script, self.parallelism) {
             Some(change) => self.change(change).await?,
             None => {
                 self.inject(
@@ -236,8 +248,9 @@ impl DrillSession {
                 .await?
             }
         };
-        // Until a change is complete, rows and checkpoints may be those of the old tasks.
-        let at = injection.switch.and(injection.healed).unwrap_or(injection.at);
+        // Until a change is complete, rows and checkpoints may be those of the old tasks. So they may in a slow case.
+        let is_gradual = injection.switch.is_some() || injection.slowdown.is_some();
+        let at = injection.healed.filter(|_| is_gradual).unwrap_or(injection.at);
         let recovered = self.wait_recovered(case, before.lost, at, injection.healed).await;
         let (job, checkpoint) = recovered.map_err(|source| DrillError::RecoveryTimeout {
             case: cases::name(case),
@@ -247,6 +260,9 @@ impl DrillSession {
             source: Box::new(source),
         })?;
         sleep(AFTER).await;
+        if let Some(slowdown) = &mut injection.slowdown {
+            slowdown.elections = wait_healthy(&self.cluster).await?.term.saturating_sub(view.term);
+        }
         let unparsable = self.watch.with(|seen| seen.committed.unparsable());
         if unparsable > 0 {
             return Err(DrillError::UnparsableOutput(unparsable));
@@ -262,12 +278,23 @@ impl DrillSession {
             fault: &fault,
             cluster: &self.cluster,
         };
-        let healed = self.fault_duration(case, guard).await;
+        let (healed, slowdown) = match self.cluster.slowdown {
+            Some(slowdown) => {
+                let observed = tokio::select! {
+                    observed = self.observe(slowdown, fault.slow_process.as_ref(), at) => observed,
+                    never = fault.sustain() => match never {},
+                };
+                drop(guard);
+                (Some(self.time.now()), Some(observed))
+            }
+            None => (self.fault_duration(case, guard).await, None),
+        };
         Ok(Injection {
             victim: fault.victim,
             at,
             healed,
             switch: None,
+            slowdown,
         })
     }
 
@@ -282,6 +309,7 @@ impl DrillSession {
                 self.time.of_unix(switch_ms.saturating_mul(1000)),
                 change.parallelism,
             )),
+            slowdown: None,
         })
     }
 
@@ -431,6 +459,7 @@ impl DrillSession {
             at,
             healed,
             switch,
+            slowdown,
         }: Injection,
         before: &Baseline,
         (job, checkpoint_ms): (&JobDetails, i64),
@@ -496,6 +525,7 @@ impl DrillSession {
             rows_lost: lost.saturating_sub(before.lost),
             rows_doubled: doubled - before.doubled,
             state_bytes: before.state_bytes,
+            slowdown,
             strip: FailoverTrace::of(&writes, &reads, &emitted, &commits, (from, at, end)),
         }
     }
