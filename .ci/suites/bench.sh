@@ -15,13 +15,14 @@ report() {
 }
 
 install_peers() {
-    install_java && install_kafka && install_packages zookeeper etcd-server postgresql mariadb-server &&
+    install_java && install_kafka && install_packages iproute2 zookeeper etcd-server postgresql mariadb-server &&
         install_python "$results/python" pip && PATH="$results/python/bin:$PATH" .ci/flink "$tools/zookeeper"
 }
 
 slice() {
     mkdir -p "$results/docs/data"
     measure nexmark --baseline "$holdfast" --events 5000 --only q0,q17 && step "bench: report" report
+    measure slow-failover --alone --syncs-ms 50 --round-trips-ms --lead-seconds 1
 }
 
 soak() {
@@ -33,7 +34,12 @@ soak() {
     measure rocksdb --state-mb 100
     measure back-pressure
     measure tls --rows 100000
-    measure failover --systems holdfast,flink-tuned,etcd
+    measure failover --systems holdfast,flink-tuned
+    if [ "$(id -u)" = 0 ]; then
+        measure slow-failover --baseline "$holdfast" --syncs-ms 150 --round-trips-ms 100 --lead-seconds 2
+    else
+        skip "bench: slow-failover" "it needs root"
+    fi
     measure recovery --sizes-mb 1
     measure rescale --sizes-mb 1
     measure checkpoints --state-mb 1

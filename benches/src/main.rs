@@ -12,6 +12,7 @@ mod report;
 mod rocksdb;
 mod rounds;
 mod run;
+mod slow;
 mod state;
 mod system;
 mod tls;
@@ -47,8 +48,10 @@ enum Benchmark {
     BackPressure(back_pressure::Args),
     /// Throughput of a shuffle with and without TLS
     Tls(tls::Args),
-    /// The gaps that failures cause, beside Flink and etcd
+    /// The gaps that failures cause, beside Flink
     Failover(failover::Args),
+    /// Failover time on slow disks and networks, beside ZooKeeper and etcd
+    SlowFailover(slow::Args),
     /// The output gap of a killed worker over the size of state, beside Flink or another binary
     Recovery(state::Args),
     /// The output gaps of rescales, updates and savepoints, beside Flink or another binary
@@ -81,6 +84,7 @@ fn main() -> Result<()> {
         Benchmark::BackPressure(args) => Bench::measure(common, &args, back_pressure::measure),
         Benchmark::Tls(args) => Bench::measure(common, &args, tls::measure),
         Benchmark::Failover(args) => Bench::measure(common, &args, failover::measure),
+        Benchmark::SlowFailover(args) => Bench::measure(common, &args, slow::measure),
         Benchmark::Recovery(args) => Bench::measure(common, &args, state::measure_recovery),
         Benchmark::Rescale(args) => Bench::measure(common, &args, state::rescale::measure),
         Benchmark::Checkpoints(args) => Bench::measure(common, &args, state::checkpoints::measure),

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// One run of one benchmark.
@@ -11,6 +12,9 @@ pub struct Run {
     pub date: String,
     pub machine: Machine,
     pub versions: Vec<Version>,
+    /// For a measure that is a time: when the benchmark has stopped waiting. A sample of this value stands for a longer time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, f64>,
     /// In the order of their first samples, which is that of a table's rows and columns.
     pub series: Vec<Series>,
 }

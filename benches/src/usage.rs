@@ -19,6 +19,31 @@ pub fn cpu_seconds(pids: &[i32]) -> Result<f64> {
     Ok(time.as_secs_f64())
 }
 
+/// The time of all processors so far, in the kernel's ticks.
+pub struct MachineTime {
+    idle: u64,
+    total: u64,
+}
+
+impl MachineTime {
+    pub fn now() -> Result<Self> {
+        // `cpu`, then user, nice, system, idle, iowait, irq, softirq and steal.
+        let text = std::fs::read_to_string("/proc/stat")?;
+        let ticks = text.split_whitespace().skip(1).take(8).map(str::parse);
+        let ticks: Vec<u64> = ticks.collect::<Result<_, _>>()?;
+        Ok(Self {
+            idle: ticks.iter().skip(3).take(2).sum(),
+            total: ticks.iter().sum(),
+        })
+    }
+
+    pub fn busy_percent_since(&self) -> Result<f64> {
+        let now = Self::now()?;
+        let idle = now.idle.saturating_sub(self.idle) as f64;
+        Ok(100.0 - 100.0 * idle / (now.total - self.total) as f64)
+    }
+}
+
 /// A number in `/proc/PID/FILE`.
 pub fn proc_number(pid: i32, file: &str, name: &str) -> Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;

@@ -1,6 +1,5 @@
-//! The same faults on Holdfast, on Flink with ZooKeeper and, for the bare election, on etcd. One system runs at a time.
+//! The same faults on Holdfast and on Flink with ZooKeeper. One system runs at a time.
 
-mod etcd;
 mod flink;
 
 use crate::rounds::{Bench, HOLDFAST, output_of, positive};
@@ -37,12 +36,11 @@ enum FailingSystem {
     HoldfastTls,
     FlinkTuned,
     Flink,
-    Etcd,
 }
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// The faults; Flink has leader, worker, worker-silent and blip, and etcd always loses its leader
+    /// The faults; Flink has leader, worker, worker-silent and blip
     #[arg(long, value_delimiter = ',', default_value = "leader,worker,worker-silent")]
     #[arg(value_parser = CASES.map(|(name, _)| name))]
     cases: Vec<String>,
@@ -67,7 +65,6 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
             flink::measure(bench, &cases, rounds, "Flink, timeouts of 3 s", flink::TUNED)
         }
         FailingSystem::Flink => flink::measure(bench, &cases, rounds, "Flink, default timeouts", ""),
-        FailingSystem::Etcd => etcd::measure(bench, CASES[0].1),
     })
 }
 

@@ -8,6 +8,7 @@
 //! | `table` | A table |
 //! | `figure` | One median, or one ratio, for use inside a sentence |
 //! | `chart` | The image `docs/data/RUN.svg`, with every sample of one measure |
+//! | `plot` | The image `docs/data/RUN-NAME.svg`, with one measure over the cases. Its head is `plot RUN NAME`. |
 //! | `source` | A sentence with the date, the machine and the versions |
 //! | `results` | A table with its source, or a sentence that no run is stored |
 
@@ -77,6 +78,8 @@ fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
     let text = rewrite(&old, |marker| {
         let (head, options) = marker.split_once(';').unwrap_or((marker, ""));
         let (kind, name) = head.split_once(' ').context("expected a kind and a run")?;
+        let image = name.replace(' ', "-") + ".svg";
+        let name = name.split(' ').next().unwrap_or(name);
         let path = data.join(format!("{name}.json"));
         // A page names the file in the command that stores it. Otherwise the name is mistyped, which `Run::read` reports.
         if kind == "results" && !path.exists() && old.contains(&format!("--store docs/data/{name}.json")) {
@@ -90,9 +93,10 @@ fn generate(root: &Path, page: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
             "table" => view.table(),
             "source" => source,
             "results" => format!("{}\n\n{source}", view.table()),
-            "chart" => {
-                files.insert(data.join(format!("{name}.svg")), chart::draw(&view)?);
-                format!("![{}: every sample]({link}/{name}.svg)", view.measures[0])
+            "chart" | "plot" => {
+                let draw = if kind == "plot" { chart::plot } else { chart::draw };
+                files.insert(data.join(&image), draw(&view)?);
+                format!("![{}: every sample]({link}/{image})", view.measures[0])
             }
             _ => bail!("unknown kind '{kind}'"),
         };

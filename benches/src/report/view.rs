@@ -103,10 +103,11 @@ impl<'a> View<'a> {
         let of = |system| self.run.samples(case, system, measure);
         let samples = match self.systems[..] {
             [system] => of(system).to_vec(),
-            [first, second] if self.ratio => ratios(of(first), of(second)),
+            [first, second] if self.ratio => self.ratios(measure, of(first), of(second)),
             _ => bail!("a figure needs one system, or a ratio"),
         };
-        stats::p50(&samples).map(number).context("there is no sample")
+        let median = stats::p50(&samples).context("there is no sample")?;
+        Ok(self.shown(measure, median))
     }
 
     pub fn table(&self) -> String {
@@ -135,8 +136,11 @@ impl<'a> View<'a> {
                 }
                 let mut cells = vec![std::mem::take(&mut label)];
                 cells.extend((inner.len() > 1).then(|| (*row).to_owned()));
-                cells.extend(samples.iter().map(|cell| self.cell(cell)));
-                cells.extend(self.ratio.then(|| self.cell(&ratios(samples[0], samples[1]))));
+                for (column, samples) in columns.iter().zip(&samples) {
+                    cells.push(self.cell(if self.by_measure { column } else { row }, samples));
+                }
+                let ratios = self.ratio.then(|| self.ratios(row, samples[0], samples[1]));
+                cells.extend(ratios.map(|ratios| self.cell("", &ratios)));
                 cells.extend(self.counts.then(|| samples[0].len().to_string()));
                 text += &format!("\n| {} |", cells.join(" | "));
             }
@@ -144,8 +148,33 @@ impl<'a> View<'a> {
         text
     }
 
-    fn cell(&self, samples: &[f64]) -> String {
-        let quantile = |share| stats::quantile(samples, share).map(number).unwrap_or_default();
+    /// Whether the benchmark has stopped waiting at this sample.
+    pub fn is_at_limit(&self, measure: &str, sample: f64) -> bool {
+        self.run.limits.get(measure).is_some_and(|limit| sample >= *limit)
+    }
+
+    pub fn shown(&self, measure: &str, sample: f64) -> String {
+        match self.is_at_limit(measure, sample) {
+            true => format!("over {}", number(sample)),
+            false => number(sample),
+        }
+    }
+
+    /// Empty unless the samples pair up, and all are exact.
+    fn ratios(&self, measure: &str, first: &[f64], second: &[f64]) -> Vec<f64> {
+        let is_inexact = first
+            .iter()
+            .chain(second)
+            .any(|sample| self.is_at_limit(measure, *sample));
+        if first.len() != second.len() || second.contains(&0.0) || is_inexact {
+            return Vec::new();
+        }
+        first.iter().zip(second).map(|(a, b)| a / b).collect()
+    }
+
+    fn cell(&self, measure: &str, samples: &[f64]) -> String {
+        let shown = |sample| self.shown(measure, sample);
+        let quantile = |share| stats::quantile(samples, share).map(shown).unwrap_or_default();
         let [least, median, greatest] = [0.0, 0.5, 1.0].map(quantile);
         match self.medians || least == greatest {
             true => median,
@@ -160,14 +189,6 @@ fn select<'a>(all: &mut Vec<&'a str>, names: &'a str) -> Result<()> {
     }
     *all = names.split('+').collect();
     Ok(())
-}
-
-/// Empty unless the samples pair up.
-fn ratios(first: &[f64], second: &[f64]) -> Vec<f64> {
-    if first.len() != second.len() || second.contains(&0.0) {
-        return Vec::new();
-    }
-    first.iter().zip(second).map(|(a, b)| a / b).collect()
 }
 
 /// Three significant digits, with commas between thousands. A whole number has no decimals.
@@ -206,6 +227,17 @@ mod tests {
             shown.join(" "),
             "0 0.0346 1.00 7 15.0 145 1,000 123,000 6,950,000"
         );
+    }
+
+    #[test]
+    fn a_sample_at_the_limit_is_shown_as_a_bound_and_has_no_ratio() {
+        let mut run = Run::default();
+        run.limits.insert("Time".to_owned(), 30.0);
+        for (ours, theirs) in [(1.0, 30.0), (2.0, 20.0), (3.0, 30.0)] {
+            run.add("q", "A", "Time", ours);
+            run.add("q", "B", "Time", theirs);
+        }
+        assert!(everything(&run).contains("| q | 2 (1 to 3) | over 30 (20 to over 30) |  |"));
     }
 
     #[test]

@@ -2,10 +2,10 @@
 
 use crate::rounds::Bench;
 use anyhow::{Context, Result};
+use std::time::Duration;
 use test_kit::cluster::{Cluster, Options};
 use test_kit::flink::ensemble::{CoordinatorFault, during_fault};
 use test_kit::wait::{self, LATER};
-use test_kit::zookeeper::four_letter_word;
 use test_kit::zookeeper::peer::{PeerOptions, ZooKeeperPeer};
 
 const SERVERS: usize = 3;
@@ -20,12 +20,18 @@ pub trait Ensemble {
     fn without(&mut self, server: usize, meanwhile: &mut dyn FnMut() -> Result<()>) -> Result<()>;
 }
 
+/// The defaults of ZooKeeper, of its sample configuration and of its start script.
+pub fn zookeeper_defaults() -> PeerOptions {
+    PeerOptions {
+        settings: vec!["initLimit=10".to_owned(), "syncLimit=5".to_owned()],
+        jvm_flags: vec!["-Xmx1000m".to_owned()],
+        sweep_interval: Duration::from_secs(60),
+    }
+}
+
 pub fn start_zookeeper(bench: &mut Bench, options: PeerOptions) -> Result<ZooKeeperPeer> {
     let peer = ZooKeeperPeer::start_with(&bench.directory("zookeeper")?, SERVERS, options)?;
-    // It begins with `Zookeeper version: 3.8.0-`.
-    let status = four_letter_word(&peer.address(0), "srvr")?;
-    let version = status.split([' ', '-']).nth(2).context("no version")?;
-    bench.run.add_peer("ZooKeeper", version);
+    bench.run.add_peer("ZooKeeper", &peer.version()?);
     Ok(peer)
 }
 

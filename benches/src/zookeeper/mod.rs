@@ -8,10 +8,9 @@ mod load;
 use crate::rounds::{Bench, HOLDFAST};
 use crate::usage::memory_mb;
 use anyhow::Result;
-use ensemble::{Ensemble, start_coordinators, start_zookeeper};
+use ensemble::{Ensemble, start_coordinators, start_zookeeper, zookeeper_defaults};
 use load::{Request, Target, read, write};
 use std::time::Duration;
-use test_kit::zookeeper::peer::PeerOptions;
 
 /// Each load with its share of the time.
 const LOADS: [(&str, Request, Target, f64); 6] = [
@@ -31,16 +30,10 @@ pub struct Args {
 }
 
 pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
-    // The defaults of ZooKeeper and its start script.
-    let options = PeerOptions {
-        settings: Vec::new(),
-        jvm_flags: vec!["-Xmx1000m".to_owned()],
-        sweep_interval: Duration::from_secs(60),
-    };
     let names = [HOLDFAST, "ZooKeeper"];
     let systems: [&mut dyn Ensemble; 2] = [
         &mut start_coordinators(bench)?,
-        &mut start_zookeeper(bench, options)?,
+        &mut start_zookeeper(bench, zookeeper_defaults())?,
     ];
     let time = Duration::from_secs(args.seconds);
     for system in &systems {

@@ -74,10 +74,14 @@ impl Etcd {
     /// # Errors
     /// If there is none within [`SOON`].
     pub fn leader(&self) -> Result<usize> {
+        wait::until("etcd's leader", SOON, || Ok(self.current_leader()))
+    }
+
+    /// The index of the member that reports itself as the leader now.
+    #[must_use]
+    pub fn current_leader(&self) -> Option<usize> {
         let leads = |status: Value| status["leader"] == status["header"]["member_id"];
-        wait::until("etcd's leader", SOON, || {
-            Ok((0..MEMBERS).find(|member| self.status(*member).is_ok_and(leads)))
-        })
+        (0..MEMBERS).find(|member| self.status(*member).is_ok_and(leads))
     }
 
     /// Its version.

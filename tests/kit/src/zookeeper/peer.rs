@@ -166,6 +166,16 @@ impl ZooKeeperPeer {
             .find(|index| matches!(self.mode(*index).as_deref(), Some("leader" | "standalone")))
     }
 
+    /// ZooKeeper's version.
+    ///
+    /// # Errors
+    /// If the first server does not serve clients.
+    pub fn version(&self) -> Result<String> {
+        // It begins with `Zookeeper version: 3.8.0-`.
+        let status = super::four_letter_word(&self.address(0), "srvr")?;
+        Ok(status.split([' ', '-']).nth(2).context("no version")?.to_owned())
+    }
+
     /// Kills a server with SIGKILL, and waits for its end.
     pub fn kill(&mut self, index: usize) {
         if let Some(mut child) = self.children[index].take() {
