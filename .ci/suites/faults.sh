@@ -17,6 +17,8 @@ slice() {
     step "faults: coordinators only, without root" faults run --seed 500 --seconds 10 --loopback --workloads register,eos \
         --faults "$of_coordinators"
     step "faults: ZooKeeper's clients" faults run --seed 600 --seconds 10 --workloads zookeeper --faults "$of_zookeeper"
+    step "faults: a slow disk and a faulty worker" faults slow --workloads register,catalogue --delays 0 --episodes 1 \
+        --storm-seconds 0 --faults fsync-slow-leader,storage-refuse-worker
     step "faults: ordered queries" stateful hashmap "$ordered_queries" --seconds 20
     step "faults: Debezium" stateful hashmap debezium --seconds 20
     step "faults: Kafka" faults kafka --seed 3 --brokers 1 --seconds 25
@@ -33,6 +35,7 @@ soak() {
         --faults "$of_coordinators,kill-follower,kill-majority,pause-follower,freeze-leader"
     step "faults: corrupt checkpoints" faults run --seed 302 --seconds 25 --faults flip-checkpoint --workloads eos,catalogue
     step "faults: ZooKeeper's clients" faults run --seed "$seed" --workloads zookeeper --faults "$of_zookeeper"
+    step "faults: slow members" faults slow --seed "$seed" --runs 4
     step "faults: Kafka" faults kafka --seed "$seed" --seconds 150 --burst 9
     step "faults: Kafka with operations" faults kafka --seed "$seed" --brokers 1 --seconds 60 --operations
     soak_stateful hashmap

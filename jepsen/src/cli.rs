@@ -7,7 +7,7 @@ use crate::kafka::campaign::Campaign;
 use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
-use crate::{judge, mutants, objd, report, stateful, sweep, workload};
+use crate::{judge, mutants, objd, report, slow, stateful, sweep, workload};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -39,6 +39,13 @@ enum Command {
     Stateful {
         #[command(flatten)]
         campaign: stateful::Campaign,
+        #[command(flatten)]
+        location: RunLocation,
+    },
+    /// Makes disks, links and processes slow or half broken, and checks that the cluster serves meanwhile.
+    Slow {
+        #[command(flatten)]
+        campaign: slow::Campaign,
         #[command(flatten)]
         location: RunLocation,
     },
@@ -206,6 +213,10 @@ fn dispatch(command: Command) -> Result<Verdict> {
             finish(&runner, &campaign.run(&runner)?)
         }
         Command::Stateful { campaign, location } => {
+            let runner = Runner::new(&location.dir)?;
+            finish(&runner, &campaign.run(&runner)?)
+        }
+        Command::Slow { campaign, location } => {
             let runner = Runner::new(&location.dir)?;
             finish(&runner, &campaign.run(&runner)?)
         }

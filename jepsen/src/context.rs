@@ -69,6 +69,8 @@ pub struct RunContextSpec {
     pub checkpoint_ms: u64,
     /// The session timeout that ZooKeeper's clients shall ask for, in milliseconds.
     pub session_timeout_ms: u64,
+    /// Whether faults make the cluster slow, so that clients have to wait longer.
+    pub is_slow: bool,
     /// Slots of all workers together.
     pub slots: u32,
     /// Kafka's tools, if the run has brokers.
@@ -276,6 +278,12 @@ impl RunContext {
     #[must_use]
     pub fn checkpoint_ms(&self) -> u64 {
         self.inner.spec.checkpoint_ms
+    }
+
+    /// Whether faults make the cluster slow, so that clients have to wait longer.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.inner.spec.is_slow
     }
 
     /// The session timeout that ZooKeeper's clients shall ask for, in milliseconds.

@@ -19,6 +19,7 @@ pub mod plan;
 pub mod report;
 pub mod runner;
 pub mod seed;
+mod slow;
 mod stateful;
 pub mod sweep;
 pub mod workload;

@@ -29,6 +29,10 @@ pub struct Recipe {
     pub has_standby: bool,
     /// The coordinators' timing profile, if the seed is not to choose it.
     pub profile: Option<&'static str>,
+    /// The faults are those of [`crate::plan::slow`]. They last together, for as long as their bound asks.
+    pub is_slow: bool,
+    /// For a bug that is not in the product's list: the variable of the configuration that is set to `false`.
+    pub switches_off: Option<&'static str>,
 }
 
 impl Recipe {
@@ -68,6 +72,12 @@ impl Recipe {
         self
     }
 
+    /// With a mechanism of the product switched off in the place of a seeded bug.
+    const fn switches_off(mut self, variable: &'static str) -> Self {
+        self.switches_off = Some(variable);
+        self
+    }
+
     /// With leaders that lose their quorum and not their workers.
     const fn keeps_workers(mut self) -> Self {
         self.keeps_workers = true;
@@ -95,10 +105,19 @@ const fn recipe_of(
         has_runs: false,
         has_standby: false,
         profile: None,
+        is_slow: false,
+        switches_off: None,
     }
 }
 
-/// Recipes by the names of `holdfast_common::inject::bugs`.
+const fn slow_recipe(faults: &'static [&'static str], checker: &'static str) -> Recipe {
+    Recipe {
+        is_slow: true,
+        ..recipe_of(&["register", "catalogue"], faults, checker, 2, 0)
+    }
+}
+
+/// Recipes by the names of `holdfast_common::inject::bugs`, and those that switch a mechanism off.
 pub const RECIPES: &[(&str, Recipe)] = &[
     // Consensus, its disk, the state machine.
     (
@@ -289,6 +308,16 @@ pub const RECIPES: &[(&str, Recipe)] = &[
         "zookeeper-ping-without-leader",
         recipe_of(&["zookeeper"], &["partition-control"], "zookeeper-locks", 6, 15).relaxed(),
     ),
+    // Liveness under slow faults.
+    (
+        "fixed-election-timeout",
+        slow_recipe(&["fsync-slow-coordinators", "one-way-leader"], "slow-writes"),
+    ),
+    (
+        "no-blocklist",
+        slow_recipe(&["storage-refuse-worker"], "slow-jobs")
+            .switches_off("HOLDFAST_CLUSTER__RESOURCE_BLOCKLIST__ENABLED"),
+    ),
     // Workers and connectors.
     (
         "skip-alignment",
@@ -364,13 +393,17 @@ mod tests {
 
     #[test]
     fn every_bug_has_a_recipe_of_things_that_exist() {
-        assert_eq!(RECIPES.len(), BUGS.len());
+        let seeded = RECIPES.iter().filter(|(_, recipe)| recipe.switches_off.is_none());
+        assert_eq!(seeded.count(), BUGS.len());
         let faults: Vec<&str> = plan::FAULTS
             .iter()
             .flat_map(|(_, members)| members.iter().copied())
             .collect();
         for bug in BUGS {
             let recipe = recipe(bug.name).unwrap_or_else(|| panic!("no recipe for {}", bug.name));
+            if recipe.is_slow {
+                continue;
+            }
             assert!(
                 recipe.workloads.iter().all(|w| workload::NAMES.contains(w)),
                 "{}",
@@ -395,6 +428,20 @@ mod tests {
                 );
             }
             assert!(checkers.contains(&recipe.checker), "{}", bug.name);
+        }
+        for (bug, recipe) in RECIPES.iter().filter(|(_, recipe)| recipe.is_slow) {
+            let (faults, checkers) = (plan::slow::names(), check::slow::checkers());
+            assert!(
+                recipe
+                    .faults
+                    .iter()
+                    .all(|name| faults.iter().any(|known| known == name)),
+                "{bug}"
+            );
+            assert!(
+                checkers.iter().any(|checker| checker.name() == recipe.checker),
+                "{bug}"
+            );
         }
     }
 }

@@ -3,12 +3,11 @@
 
 use crate::cli::{print_outcome, word};
 use crate::history::Verdict;
-use crate::mutant_recipes::{Recipe, recipe};
+use crate::mutant_recipes::{RECIPES, Recipe, recipe};
 use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Fault, Plan, Shape, Target};
 use crate::runner::{Outcome, Runner};
 use anyhow::{Context, Result};
-use holdfast_common::inject::bugs::BUGS;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -18,7 +17,7 @@ use std::sync::atomic::Ordering;
 /// For an unknown name, or a run that cannot be written.
 pub fn mutants(runner: &Runner, names: &[String], has_control: bool) -> Result<Verdict> {
     let names: Vec<&str> = match names {
-        [] => BUGS.iter().map(|bug| bug.name).collect(),
+        [] => RECIPES.iter().map(|(name, _)| *name).collect(),
         _ => names.iter().map(String::as_str).collect(),
     };
     let recipes = names
@@ -48,6 +47,16 @@ pub fn mutants(runner: &Runner, names: &[String], has_control: bool) -> Result<V
 
 fn draw(runner: &Runner, recipe: &Recipe, seed: u64) -> Result<Plan> {
     let faults: Vec<String> = recipe.faults.iter().map(|name| (*name).to_owned()).collect();
+    if recipe.is_slow {
+        let options = plan::slow::SlowOptions {
+            faults,
+            workloads: recipe.workloads.iter().map(|name| (*name).to_owned()).collect(),
+            delays: 0,
+            episodes: 1,
+            storm_seconds: 0,
+        };
+        return plan::slow::draw(seed, &options);
+    }
     let plan_options = PlanOptions {
         faults: plan::expand(&faults)?,
         swarm: false,
@@ -113,7 +122,10 @@ fn hunt(runner: &Runner, bug: &str, recipe: &Recipe, has_control: bool) -> Resul
         }
         let healthy = draw(runner, recipe, first + u64::from(n))?;
         let mut mutant = healthy.clone();
-        mutant.environment.insert("HOLDFAST_BUG".into(), bug.into());
+        let (variable, value) = recipe
+            .switches_off
+            .map_or(("HOLDFAST_BUG", bug), |variable| (variable, "false"));
+        mutant.environment.insert(variable.into(), value.into());
         let outcome = run(&mutant, "with")?;
         runs_reached += u32::from(reached(&outcome, bug));
         // A finding counts even if the harness could not end the run: some bugs leave nothing to end in order.

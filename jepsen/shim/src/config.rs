@@ -46,6 +46,7 @@ pub(crate) struct Config {
     pub(crate) fault: Option<Fault>,
     pub(crate) enospc_after: Option<u64>,
     pub(crate) fsync_delay_us: u64,
+    pub(crate) fsync_delay_file: Option<CString>,
     pub(crate) log: Option<CString>,
     pub(crate) count: Option<CString>,
 }
@@ -90,6 +91,7 @@ fn read() -> Result<(), String> {
             .transpose()?,
         enospc_after: number("SHIM_ENOSPC_AFTER")?,
         fsync_delay_us: number("SHIM_FSYNC_DELAY_US")?.unwrap_or(0),
+        fsync_delay_file: path("SHIM_FSYNC_DELAY_FILE")?,
         log: path("SHIM_LOG")?,
         count: path("SHIM_COUNT")?,
     };

@@ -3,6 +3,7 @@
 use crate::config::{self, Action, Config, OPS, Op};
 use crate::sys;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 static COUNTS: [AtomicU64; OPS.len()] = [const { AtomicU64::new(0) }; OPS.len()];
 static ALL: AtomicU64 = AtomicU64::new(0);
@@ -28,6 +29,9 @@ pub(crate) fn before(config: &Config, op: Op, what: &str) -> Verdict {
             log(config, &format!("slow call={what}"));
         }
         sys::sleep_us(config.fsync_delay_us);
+    }
+    if op == Op::Fsync {
+        delay_by_file(config, what);
     }
     let Some(fault) = config.fault else {
         return Verdict::Go;
@@ -58,6 +62,25 @@ pub(crate) fn before(config: &Config, op: Op, what: &str) -> Verdict {
             sys::sleep_us(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
             Verdict::Go
         }
+    }
+}
+
+/// Waits for as long as the file says. It is read again meanwhile, so that a sync that hangs ends with its fault.
+fn delay_by_file(config: &Config, what: &str) {
+    const SLICE_US: u64 = 20_000;
+    let Some(file) = &config.fsync_delay_file else {
+        return;
+    };
+    let began = Instant::now();
+    let left_us = || {
+        let waited_us = u64::try_from(began.elapsed().as_micros()).ok()?;
+        sys::read_number(file)?.checked_sub(waited_us)
+    };
+    if left_us().is_some() {
+        log(config, &format!("slow call={what}"));
+    }
+    while let Some(left_us) = left_us() {
+        sys::sleep_us(left_us.min(SLICE_US));
     }
 }
 

@@ -9,6 +9,8 @@
 //!   N-th operation of that kind, counted from 1.
 //! - `SHIM_ENOSPC_AFTER`: bytes that may be written before the disk is full, for good.
 //! - `SHIM_FSYNC_DELAY_US`: microseconds that every sync takes longer.
+//! - `SHIM_FSYNC_DELAY_FILE`: a file with such a number as text, which may change at any time, also during a sync. Without the
+//!   file, no sync is delayed.
 //! - `SHIM_CLOCK_FILE`: a file of two native 64-bit integers, mapped, so that a change shows at once: nanoseconds added
 //!   to `CLOCK_REALTIME`, and its drift in parts per million since the process started. `CLOCK_MONOTONIC` is never
 //!   touched. Works without `SHIM_DIR`.

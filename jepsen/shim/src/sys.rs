@@ -65,6 +65,21 @@ pub(crate) fn write(fd: c_int, bytes: &[u8]) -> isize {
     call!(libc::SYS_write, fd, bytes.as_ptr().cast::<c_void>(), bytes.len()) as isize
 }
 
+/// The number that a small file holds as text.
+pub(crate) fn read_number(path: &CStr) -> Option<u64> {
+    let fd = open(path, libc::O_RDONLY).ok()?;
+    let mut buffer = [0_u8; 24];
+    let length = call!(
+        libc::SYS_read,
+        fd,
+        buffer.as_mut_ptr().cast::<c_void>(),
+        buffer.len()
+    );
+    close(fd);
+    let text = buffer.get(..usize::try_from(length).ok()?)?;
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
 /// Appends a line to a file.
 pub(crate) fn append_line(path: &CStr, line: &str) {
     if let Ok(fd) = open(path, libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND) {

@@ -122,7 +122,7 @@ impl Checker for Coverage {
 }
 
 /// When the machine stalled: from, until.
-fn stalls(history: &[Event]) -> Vec<(Nanos, Nanos)> {
+pub(super) fn stalls(history: &[Event]) -> Vec<(Nanos, Nanos)> {
     let stalls = history.iter().filter(|e| e.workload == "harness" && e.f == STALL);
     stalls.map(|e| (e.t, e.number("until").unwrap_or(e.t))).collect()
 }

@@ -30,7 +30,8 @@
 //! - `operations`: see [`crate::check::operations`]
 //! - `zookeeper`: see [`crate::check::zookeeper`]
 //! - `nemesis`: `nemesis`: the fault's name: `outcome` (`installed`, `skipped`, `indeterminate`), `targets`; `phase` =
-//!   `heal` when it ends
+//!   `heal` when it ends; `fault`: its parameters, as the plan has them
+//! - `harness`: `blocked`: the leader has blocked a `worker`, for a fault of this `kind`
 //! - `cluster`: `node:c1`: `start`, `exit`, `role`, `renew`, `log`: `exit`: `expected`; `role`: `role`, `term`; `renew`
 //!   (an empty disk and another id): `id`; `log`: `line`; `stubborn` (not ended in time after SIGTERM): `signalled`,
 //!   `stopped`

@@ -27,6 +27,7 @@ pub mod receivers;
 pub mod register;
 pub mod results;
 pub mod service;
+pub mod slow;
 pub mod steps;
 pub mod undisturbed;
 pub mod versioned;

@@ -60,18 +60,18 @@ fn causes(history: &[Event], disturbing: &[&Band]) -> Vec<Range<Nanos>> {
 }
 
 /// An attempt that ran and was followed by another one.
-struct End {
-    attempt: u64,
+pub(super) struct End {
+    pub(super) attempt: u64,
     next: u64,
     /// The numbers of all attempts that were over when the next one was seen, from this one on.
     numbers: Range<u64>,
     /// From the last observation of it running to the first observation of it not running.
-    during: Range<Nanos>,
+    pub(super) during: Range<Nanos>,
 }
 
 /// How attempts ended, by what was seen of a job. Those that were never seen running are left out: what is still being
 /// deployed when the leader changes is deployed anew by the next one.
-fn ends(details: &[&Op<'_>]) -> Vec<End> {
+pub(super) fn ends(details: &[&Op<'_>]) -> Vec<End> {
     let mut ends = Vec::new();
     // The attempt that was last seen running, and when it was first seen not to run any more.
     let mut last: Option<(&Op<'_>, Option<Nanos>)> = None;

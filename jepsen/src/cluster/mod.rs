@@ -5,7 +5,7 @@ mod fences;
 mod process;
 mod watch;
 
-pub use process::{Start, clock_file};
+pub use process::{Start, clock_file, sync_delay_file};
 
 use crate::check::events::note;
 use crate::context::RunContext;

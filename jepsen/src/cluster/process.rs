@@ -119,6 +119,15 @@ impl Node {
             environment.insert("LD_PRELOAD".into(), shim.display().to_string());
             environment.insert("SHIM_CLOCK_FILE".into(), clock.display().to_string());
         }
+        if let (true, Some(shim), true) = (setup.plan.swarm.slow, setup.shim, place.role != Role::Objects) {
+            let paths = [
+                ("LD_PRELOAD", shim.to_owned()),
+                ("SHIM_DIR", env.work_dir().to_owned()),
+                ("SHIM_LOG", setup.logs.join(format!("{}.shim", place.name))),
+                ("SHIM_FSYNC_DELAY_FILE", sync_delay_file(env, &place.name)),
+            ];
+            environment.extend(paths.map(|(name, path)| (name.to_owned(), path.display().to_string())));
+        }
         Ok(Self {
             place: place.clone(),
             id: place.number,
@@ -363,6 +372,12 @@ fn may_be_late(status: ExitStatus) -> bool {
 #[must_use]
 pub fn clock_file(env: &Env, name: &str) -> PathBuf {
     env.work_dir().join(format!("clock-{name}"))
+}
+
+/// The file by which a process's syncs are slowed down: microseconds, as text.
+#[must_use]
+pub fn sync_delay_file(env: &Env, name: &str) -> PathBuf {
+    env.work_dir().join(format!("sync-delay-{name}"))
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ pub struct Rule {
     pub plane: Plane,
     /// Nothing passes.
     pub drop: bool,
+    /// The switch answers what it drops with a reset.
+    pub reset: bool,
     /// Held for so long.
     pub delay: Duration,
     /// Up to so much longer.
@@ -33,6 +35,7 @@ impl Rule {
             fault,
             plane,
             drop: true,
+            reset: false,
             delay: Duration::ZERO,
             jitter: Duration::ZERO,
             loss: 0,
@@ -42,7 +45,9 @@ impl Rule {
     }
 
     fn meets(&self, plane: Plane) -> bool {
-        self.plane == Plane::Any || self.plane == plane
+        self.plane == Plane::Any
+            || self.plane == plane
+            || (self.plane, plane) == (Plane::Data, Plane::DataPort)
     }
 }
 
@@ -53,6 +58,8 @@ pub struct FrameDelivery {
     pub copies: Vec<Duration>,
     /// Whether a rule changed anything.
     pub touched: bool,
+    /// Whether its sender gets a reset.
+    pub reset: bool,
 }
 
 /// The rules of all links.
@@ -115,6 +122,7 @@ impl Table {
                 return FrameDelivery {
                     copies: Vec::new(),
                     touched,
+                    reset: rule.reset,
                 };
             }
             let jitter = random.below(rule.jitter.as_micros() as u64 + 1);
@@ -128,7 +136,11 @@ impl Table {
         if twice {
             copies.push(delay + Duration::from_micros(random.between(0, 5_000)));
         }
-        FrameDelivery { copies, touched }
+        FrameDelivery {
+            copies,
+            touched,
+            reset: false,
+        }
     }
 }
 

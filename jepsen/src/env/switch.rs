@@ -271,6 +271,11 @@ impl Carrier {
         if simulated_outcome.copies.is_empty() {
             self.shared.dropped[link].fetch_add(1, Ordering::Relaxed);
         }
+        if simulated_outcome.reset
+            && let Some(reset) = frame::reset(frame)
+        {
+            self.send(from, &reset);
+        }
         for delay in simulated_outcome.copies {
             if delay.is_zero() {
                 self.send(to, frame);

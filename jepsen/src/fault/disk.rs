@@ -6,7 +6,7 @@ use super::process::{installed, is_coordinator};
 use super::resolve::Disks;
 use super::{FaultContext, Outcome, skipped};
 use crate::check::events::note;
-use crate::cluster::Start;
+use crate::cluster::{Start, sync_delay_file};
 use crate::env::disk as images;
 use crate::plan::Target;
 use crate::seed::Stream;
@@ -175,6 +175,31 @@ pub(super) fn fsync(tools: &FaultContext, target: &Target, nth: u64, delay_us: u
     } else {
         format!("sync {nth} fails")
     };
+    Ok(installed(targets, detail, heal, Some(lease)))
+}
+
+/// Slows the syncs of running processes down, or makes them hang.
+pub(super) fn slow_syncs(tools: &FaultContext, target: &Target, delay_ms: Option<u64>) -> Result<Outcome> {
+    if tools.shim.is_none() {
+        return skipped("there is no library with faults of the disk");
+    }
+    let targets = tools.resolve(target);
+    let Some(lease) = tools.lease(&targets).filter(|_| !targets.is_empty()) else {
+        return skipped(NOT_FREE);
+    };
+    let before = said_by_shim(tools, &targets);
+    let delay_us = delay_ms.map_or(u64::MAX, |ms| ms * 1000);
+    for name in &targets {
+        std::fs::write(sync_delay_file(tools.cluster.env(), name), delay_us.to_string())?;
+    }
+    let (own, names) = (tools.clone(), targets.clone());
+    let heal = move || {
+        for name in &names {
+            std::fs::remove_file(sync_delay_file(own.cluster.env(), name))?;
+        }
+        Ok(Some(said_by_shim(&own, &names) > before))
+    };
+    let detail = delay_ms.map_or("syncs hang".to_owned(), |ms| format!("each sync {ms} ms later"));
     Ok(installed(targets, detail, heal, Some(lease)))
 }
 

@@ -86,6 +86,11 @@ pub(super) fn cpu(tools: &FaultContext, target: &Target, percent: u32) -> Result
     if targets.is_empty() || targets.iter().any(|name| env.cgroup(name).is_none()) {
         return skipped("there are no cgroups here");
     }
+    // The end of one quota would end the other too.
+    let quotas: Vec<String> = targets.iter().map(|name| format!("quota of {name}")).collect();
+    let Some(lease) = tools.lease(&quotas) else {
+        return skipped("a node has a quota already");
+    };
     let throttled = |tools: &FaultContext, names: &[String]| -> u64 {
         let groups = names.iter().filter_map(|name| tools.cluster.env().cgroup(name));
         groups.map(crate::env::cgroup::Cgroup::throttled).sum()
@@ -105,7 +110,12 @@ pub(super) fn cpu(tools: &FaultContext, target: &Target, percent: u32) -> Result
         }
         Ok(Some(throttled(&own, &names) > before))
     };
-    Ok(installed(targets, format!("{percent} % of a CPU"), heal, None))
+    Ok(installed(
+        targets,
+        format!("{percent} % of a CPU"),
+        heal,
+        Some(lease),
+    ))
 }
 
 /// Limits memory to so many bytes above the present use. The kernel refuses a limit below what it cannot take away at

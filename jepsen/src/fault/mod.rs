@@ -3,6 +3,7 @@
 //! A fault is `installed`, `skipped` (it could not be, nothing was changed) or `indeterminate` (it failed on the way).
 //! Installed ones say at the end whether they had an effect that can be seen.
 
+mod blocks;
 mod checkpoints;
 mod disk;
 mod effects;
@@ -20,13 +21,14 @@ mod storage;
 
 use crate::check::events::note;
 use crate::cluster::Cluster;
+use crate::env::links::Rule;
 use crate::history::Event;
 use crate::plan::{Fault, Plan, Step};
 use crate::runner::inject;
 use anyhow::{Result, anyhow};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -75,6 +77,8 @@ pub(crate) struct FaultContext {
     pub(crate) seed: u64,
     damaged: Arc<Mutex<BTreeSet<String>>>,
     leases: Arc<Mutex<BTreeSet<String>>>,
+    /// How many steps are being carried out.
+    active: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
 }
 
@@ -133,6 +137,7 @@ impl Nemesis {
             seed: plan.seed,
             damaged: Arc::default(),
             leases: Arc::default(),
+            active: Arc::default(),
             stop: Arc::default(),
         };
         let failures = Arc::new(Mutex::new(Vec::new()));
@@ -193,6 +198,11 @@ impl Nemesis {
             })?);
             return Ok(());
         }
+        if plan.swarm.slow {
+            let tools = self.tools.clone();
+            let name = std::thread::Builder::new().name("blocks".into());
+            self.threads.push(name.spawn(move || blocks::watch(&tools))?);
+        }
         let begin = Instant::now();
         for step in &plan.steps {
             let (tools, step, failures) = (self.tools.clone(), step.clone(), Arc::clone(&self.failures));
@@ -201,7 +211,9 @@ impl Nemesis {
                 let at = begin + Duration::from_millis(step.at_ms);
                 tools.sleep(at.saturating_duration_since(Instant::now()));
                 if !tools.stopping() {
+                    tools.active.fetch_add(1, Ordering::SeqCst);
                     let failed = carry_out(&tools, &step);
+                    tools.active.fetch_sub(1, Ordering::SeqCst);
                     failures
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
@@ -287,6 +299,7 @@ fn carry_out(tools: &FaultContext, step: &Step) -> Option<String> {
         Ok(Outcome::Installed(installed)) => {
             let mut installing = event("installed", &installed.targets)
                 .with("detail", installed.detail)
+                .with("fault", serde_json::to_value(&step.fault).ok())
                 .with("until", context.now());
             installing.t = begun;
             context.record(installing);
@@ -328,7 +341,14 @@ fn install(tools: &FaultContext, step: &Step) -> Result<Outcome> {
             shape,
             plane,
             flap_ms,
-        } => network::partition(tools, u64::from(step.id), shape, *plane, *flap_ms),
+        } => network::partition(tools, shape, &Rule::cut(step.id.into(), *plane), *flap_ms),
+        Fault::Refuse { shape, plane } => {
+            let rule = Rule {
+                reset: true,
+                ..Rule::cut(step.id.into(), *plane)
+            };
+            network::partition(tools, shape, &rule, None)
+        }
         Fault::Packets { .. } => network::packets(tools, u64::from(step.id), &step.fault),
         Fault::Clock {
             target,
@@ -342,6 +362,7 @@ fn install(tools: &FaultContext, step: &Step) -> Result<Outcome> {
             nth,
             delay_us,
         } => disk::fsync(tools, target, *nth, *delay_us),
+        Fault::SlowSyncs { target, delay_ms } => disk::slow_syncs(tools, target, *delay_ms),
         Fault::DiskFull { target } => disk::full(tools, target),
         Fault::DiskStall { target } => disk::stall(tools, target, step.for_ms),
         Fault::BitFlip { target, at } => disk::bit_flip(tools, target, *at),

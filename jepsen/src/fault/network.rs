@@ -128,6 +128,11 @@ fn cut(topology: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<Stri
             one_way(&mut links, &targets, &resolve(others));
             targets
         }
+        Shape::ToStorage(target) => {
+            let targets = resolve(target);
+            one_way(&mut links, &targets, &[OBJECTS.to_owned()]);
+            targets
+        }
         Shape::WorkersApart => {
             both(&mut links, &topology.workers, &topology.workers);
             topology.workers.clone()
@@ -165,13 +170,14 @@ fn topology(tools: &FaultContext) -> Topology {
     }
 }
 
+/// Puts a rule that drops frames on the links of a shape.
 pub(super) fn partition(
     tools: &FaultContext,
-    fault: u64,
     shape: &Shape,
-    plane: Plane,
+    rule: &Rule,
     flap: Option<u64>,
 ) -> Result<Outcome> {
+    let (fault, plane) = (rule.fault, rule.plane);
     let env = tools.cluster.env();
     let (targets, links) = cut(&topology(tools), shape, |target| tools.resolve(target));
     if targets.is_empty() || links.is_empty() {
@@ -181,10 +187,7 @@ pub(super) fn partition(
         .iter()
         .filter_map(|(a, b)| Some((env.port(a)?, env.port(b)?)))
         .collect();
-    let rules: Vec<_> = ports
-        .iter()
-        .map(|(a, b)| (*a, *b, Rule::cut(fault, plane)))
-        .collect();
+    let rules: Vec<_> = ports.iter().map(|(a, b)| (*a, *b, rule.clone())).collect();
     let detail = format!("{} directed links, {plane:?}", rules.len());
     let net = env.net().context("the network")?;
     let before = net.met(&ports).1;

@@ -97,7 +97,7 @@ fn kill_next(
 }
 
 /// Those workers on which tasks run.
-fn busy(tools: &FaultContext, workers: &[String]) -> Option<Vec<String>> {
+pub(super) fn busy(tools: &FaultContext, workers: &[String]) -> Option<Vec<String>> {
     let view = tools.cluster.ask("/v1/cluster", ANSWER).ok()?;
     let pids = busy_pids(&view);
     let has_task = |name: &&String| {

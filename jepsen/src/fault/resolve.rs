@@ -1,5 +1,6 @@
 //! From a target to nodes, when a step begins.
 
+use super::recovery::busy;
 use super::{FaultContext, Lease};
 use crate::env::{NodeAddresses, Role, SHARED};
 use crate::plan::Target;
@@ -37,6 +38,12 @@ impl FaultContext {
     pub(crate) fn resolve(&self, target: &Target) -> Vec<String> {
         let brokers = self.cluster.env().brokers().map(|brokers| brokers.names());
         let (coordinators, workers) = (self.cluster.coordinators(), self.cluster.workers());
+        let workers = match target {
+            Target::BusyWorker(_) => busy(self, &workers)
+                .filter(|busy| !busy.is_empty())
+                .unwrap_or(workers),
+            _ => workers,
+        };
         let leader = self.cluster.leader();
         resolve(
             target,
@@ -91,7 +98,7 @@ fn resolve(
             chosen
         }
         Target::Coordinators => coordinators.to_vec(),
-        Target::Worker(n) => nth(workers.iter().collect(), *n),
+        Target::Worker(n) | Target::BusyWorker(n) => nth(workers.iter().collect(), *n),
         Target::Workers => workers.to_vec(),
         Target::All => coordinators.iter().chain(workers).cloned().collect(),
         Target::Broker(n) => nth(brokers.iter().collect(), *n),

@@ -163,6 +163,7 @@ fn draw_swarm(seed: u64, faults: &[&str], plan_options: &PlanOptions) -> Swarm {
         inline_threshold_kb: None,
         standby: false,
         zookeeper: plan_options.workloads.iter().any(|name| name == "zookeeper"),
+        slow: false,
     }
 }
 
@@ -210,7 +211,8 @@ fn lease_ms(swarm: &Swarm) -> u64 {
 
 /// The timeout of ZooKeeper's sessions in milliseconds: longer than an election, and shorter than many partitions.
 pub(crate) fn session_timeout_ms(swarm: &Swarm) -> u64 {
-    (lease_ms(swarm) * 4).max(1000)
+    let shortest = if swarm.slow { 4000 } else { 1000 };
+    (lease_ms(swarm) * 4).max(shortest)
 }
 
 fn parameters(name: &str, random: &mut Stream, swarm: &Swarm) -> (Fault, u64) {

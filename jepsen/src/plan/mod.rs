@@ -5,6 +5,7 @@ pub mod generate;
 pub mod operations;
 pub mod rounds;
 pub mod shrink;
+pub mod slow;
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -194,6 +195,10 @@ pub struct Swarm {
     /// Whether the coordinators serve ZooKeeper's protocol.
     #[serde(default)]
     pub zookeeper: bool,
+    /// Whether the plan is one of [`slow`] faults: disks can be slowed down at any time, clients wait longer, and a worker stays
+    /// blocked until the faults have ended.
+    #[serde(default)]
+    pub slow: bool,
 }
 
 impl Swarm {
@@ -234,6 +239,8 @@ pub enum Target {
     Coordinators,
     /// A worker; the number chooses.
     Worker(u64),
+    /// A worker with tasks, or any if none has one; the number chooses.
+    BusyWorker(u64),
     /// Every worker.
     Workers,
     /// Every coordinator and worker.
@@ -256,6 +263,8 @@ pub enum Plane {
     Control,
     /// Rows between workers.
     Data,
+    /// Those of them that go to a worker's own port. The connections that it opens itself are not met.
+    DataPort,
     /// Snapshot storage.
     Storage,
 }
@@ -291,6 +300,8 @@ pub enum Shape {
     Between(Target, Target),
     /// Nothing that the first send reaches the second.
     OneWay(Target, Target),
+    /// Nothing that the targets send reaches snapshot storage.
+    ToStorage(Target),
 }
 
 /// A fault and its parameters.
@@ -369,6 +380,13 @@ pub enum Fault {
         /// Cut and healed in turns of so many milliseconds.
         flap_ms: Option<u64>,
     },
+    /// Frames between nodes are answered with a reset, as by a closed port.
+    Refuse {
+        /// Between whom.
+        shape: Shape,
+        /// Which traffic.
+        plane: Plane,
+    },
     /// Frames are held up, lost, duplicated or overtaken.
     Packets {
         /// To and from whom.
@@ -410,6 +428,13 @@ pub enum Fault {
         nth: u64,
         /// Microseconds that each sync takes longer; no failure if this is above 0.
         delay_us: u64,
+    },
+    /// The syncs of a running process take longer, or hang.
+    SlowSyncs {
+        /// Whose.
+        target: Target,
+        /// By so many milliseconds; `None`: until the step ends.
+        delay_ms: Option<u64>,
     },
     /// No space is left: a coordinator ends, jobs fail and checkpoints are declined.
     DiskFull {

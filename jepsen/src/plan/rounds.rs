@@ -186,6 +186,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         inline_threshold_kb: None,
         standby: false,
         zookeeper: false,
+        slow: false,
     };
     Plan {
         version: 1,

@@ -518,6 +518,7 @@ fn world_spec(env: &Env, plan: &Plan) -> RunContextSpec {
         storage_settings: config::storage_settings(env, &plan.swarm),
         checkpoint_ms: plan.swarm.checkpoint_ms,
         session_timeout_ms: crate::plan::generate::session_timeout_ms(&plan.swarm),
+        is_slow: plan.swarm.slow,
         slots: plan.swarm.workers * plan.swarm.slots,
         kafka: env.brokers().map(|brokers| brokers.toolbox()),
         state_backend: plan.swarm.state_backend,

@@ -11,6 +11,8 @@ use tonic::{Code, Status};
 
 /// Deadline of a request: above any election that goes well, below what would make a short run silent.
 pub(super) const DEADLINE: Duration = Duration::from_millis(1000);
+/// The same under slow faults: above a write that waits for three syncs of 2 s.
+pub(super) const SLOW_DEADLINE: Duration = Duration::from_secs(8);
 
 /// Why a request was not served.
 #[derive(Debug, Clone)]
@@ -56,8 +58,8 @@ pub(super) struct Put {
 }
 
 /// Connections to the coordinators, one each, made anew after any trouble.
-#[derive(Default)]
 pub(super) struct Connections {
+    deadline: Duration,
     open: HashMap<String, ClientClient<Channel>>,
 }
 
@@ -74,6 +76,13 @@ fn empty() -> KvError {
 }
 
 impl Connections {
+    pub(super) fn new(deadline: Duration) -> Self {
+        Self {
+            deadline,
+            open: HashMap::new(),
+        }
+    }
+
     async fn connect(&mut self, node: &Node) -> Result<ClientClient<Channel>, KvError> {
         if let Some(client) = self.open.get(&node.name) {
             return Ok(client.clone());
@@ -81,15 +90,15 @@ impl Connections {
         let refused = |reason: String| KvError::Refused { reason, leader: None };
         let endpoint =
             Endpoint::from_shared(format!("http://{}", node.rpc)).map_err(|e| refused(e.to_string()))?;
-        let connecting = endpoint.connect_timeout(DEADLINE).tcp_nodelay(true);
+        let connecting = endpoint.connect_timeout(self.deadline).tcp_nodelay(true);
         // Without a connection nothing was sent.
-        let channel = match tokio::time::timeout(DEADLINE, connecting.connect()).await {
+        let channel = match tokio::time::timeout(self.deadline, connecting.connect()).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(refused(format!("no connection to {}: {error}", node.name))),
             Err(_) => {
                 return Err(refused(format!(
-                    "no connection to {} within {DEADLINE:?}",
-                    node.name
+                    "no connection to {} within {:?}",
+                    node.name, self.deadline
                 )));
             }
         };
@@ -114,7 +123,7 @@ impl Connections {
 
     fn late(&mut self, node: &Node) -> KvError {
         self.open.remove(&node.name);
-        KvError::Unknown(format!("{}: no answer within {DEADLINE:?}", node.name))
+        KvError::Unknown(format!("{}: no answer within {:?}", node.name, self.deadline))
     }
 
     pub(super) async fn open_session(&mut self, node: &Node, client: &str) -> Result<u64, KvError> {
@@ -123,7 +132,7 @@ impl Connections {
         let request = pb::OpenSessionRequest {
             client: client.to_owned(),
         };
-        match tokio::time::timeout(DEADLINE, connection.open_session(request)).await {
+        match tokio::time::timeout(self.deadline, connection.open_session(request)).await {
             Ok(Ok(answer)) => match answer.into_inner().result.ok_or_else(empty)? {
                 Wire::Session(session) => Ok(session),
                 Wire::NotLeader(answer) => Err(not_leader(answer)),
@@ -147,7 +156,7 @@ impl Connections {
                 if_revision: put.if_revision,
             })),
         };
-        match tokio::time::timeout(DEADLINE, connection.execute(request)).await {
+        match tokio::time::timeout(self.deadline, connection.execute(request)).await {
             Ok(Ok(answer)) => match answer.into_inner().result.ok_or_else(empty)? {
                 Wire::Applied(done) => Ok(Written::Applied {
                     index: done.index,
@@ -173,7 +182,7 @@ impl Connections {
             key: key.to_owned(),
             consistency: consistency.into(),
         };
-        match tokio::time::timeout(DEADLINE, connection.read(request)).await {
+        match tokio::time::timeout(self.deadline, connection.read(request)).await {
             Ok(Ok(answer)) => match answer.into_inner().result.ok_or_else(empty)? {
                 Wire::Value(value) => Ok(Seen {
                     value: value

@@ -70,7 +70,7 @@ pub const STATEFUL: [&str; 11] = [
     "sort",
 ];
 
-/// All workloads but `kafka` and `debezium`, whose plans need brokers.
+/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow`, which needs a plan of slow faults.
 ///
 /// - `register` writes, compares and reads keys; `jobs` submits and cancels jobs, and repeats requests.
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at
@@ -115,6 +115,7 @@ pub fn by_name(name: &str, seed: u64) -> Option<Box<dyn Workload>> {
         "kafka" => Box::new(kafka::KafkaWorkload::default()),
         "zookeeper" => Box::new(zookeeper::ZooKeeperWorkload::default()),
         "control" => Box::new(ControlWorkload),
+        "slow" => Box::new(SlowWorkload),
         "debezium" => Box::new(StatefulWorkload::new(DebeziumPipeline::new(seed))),
         query => Box::new(StatefulWorkload::new(FilePipeline::new(
             Query::by_name(query)?,
@@ -150,6 +151,32 @@ impl Workload for ControlWorkload {
     }
 
     async fn finish(&mut self, _world: &RunContext) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// Does nothing: it brings the checkers of liveness under [slow faults](crate::plan::slow).
+struct SlowWorkload;
+
+#[tonic::async_trait]
+impl Workload for SlowWorkload {
+    fn name(&self) -> &'static str {
+        "slow"
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        check::slow::checkers()
+    }
+
+    async fn setup(&mut self, _context: &RunContext) -> Result<()> {
+        Ok(())
+    }
+
+    async fn run(&mut self, _context: &RunContext) -> Result<()> {
+        Ok(())
+    }
+
+    async fn finish(&mut self, _context: &RunContext) -> Result<()> {
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 //! client whose operation has an unknown outcome goes on under a new name.
 
 use super::client::{Client, Command, Node, values};
-use super::kv::{Connections, KvError, Put, Seen, Written};
+use super::kv::{Connections, DEADLINE, KvError, Put, SLOW_DEADLINE, Seen, Written};
 use super::process::ClientProcess;
 use super::session::Session;
 use super::{Workload, judges};
@@ -29,6 +29,10 @@ const CATCH_UP: Duration = Duration::from_secs(40);
 const ANSWERS: Duration = Duration::from_secs(10);
 /// For the last reads and repetitions of one client process.
 const FINISH: Duration = Duration::from_secs(90);
+/// The clients' parameter that is 1 under slow faults.
+const SLOW: &str = "slow";
+/// Between two writes of a client that stays with one coordinator.
+const PINNED_PAUSE: Duration = Duration::from_millis(200);
 
 /// The workload.
 pub(super) struct RegisterWorkload {
@@ -57,8 +61,15 @@ impl Workload for RegisterWorkload {
     }
 
     async fn setup(&mut self, context: &RunContext) -> Result<()> {
+        if context.is_slow() {
+            // Slow clients would seldom meet at a key otherwise.
+            self.keys = 8;
+        }
         for index in 0..PROCESSES {
-            let params = values([("keys", self.keys.into())]);
+            let params = values([
+                ("keys", self.keys.into()),
+                (SLOW, u64::from(context.is_slow()).into()),
+            ]);
             self.clients
                 .push(ClientProcess::start(context, "register", index, params)?);
         }
@@ -100,10 +111,15 @@ impl Values {
 pub(super) struct Choice {
     random: StdRng,
     leader: Option<String>,
+    /// The only coordinator that is asked.
+    pinned: Option<Node>,
 }
 
 impl Choice {
     pub(super) fn node(&mut self, client: &Client) -> Node {
+        if let Some(node) = &self.pinned {
+            return node.clone();
+        }
         let nodes = &client.spec().nodes;
         let any = self.random.random_range(0..nodes.len().max(1));
         let led = nodes.iter().find(|n| Some(n.rpc.to_string()) == self.leader);
@@ -143,6 +159,12 @@ pub(super) async fn client(client: &Client) -> Result<()> {
             task.last_words().await;
         });
     }
+    // With a long deadline, all other clients may wait for the one coordinator that hangs.
+    if client.param(SLOW, 0) == 1 && client.spec().index == 0 {
+        for (number, node) in (PROCESSES * TASKS..).zip(client.spec().nodes.clone()) {
+            tasks.spawn(Task::new(client, number, Arc::clone(&used)).write_through(node));
+        }
+    }
     while let Some(done) = tasks.join_next().await {
         done?;
     }
@@ -158,10 +180,15 @@ impl Task {
             number: index,
             generation: 0,
             written: 0,
-            connections: Connections::default(),
+            connections: Connections::new(if client.param(SLOW, 0) == 1 {
+                SLOW_DEADLINE
+            } else {
+                DEADLINE
+            }),
             choice: Choice {
                 random: StdRng::seed_from_u64(seed),
                 leader: None,
+                pinned: None,
             },
             seen: Values::default(),
             session: (number >= TASKS / 2).then(|| Session::new(format!("kvs-{index}"))),
@@ -191,8 +218,19 @@ impl Task {
                 7..9 => self.write(&key, true).await,
                 _ => self.repeat_one().await,
             }
-            let pause = self.choice.random.random_range(2..20);
+            // Runs under slow faults are long, and need their CPU for the cluster.
+            let factor = if self.client.param(SLOW, 0) == 1 { 10 } else { 1 };
+            let pause = self.choice.random.random_range(2..20) * factor;
             tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    async fn write_through(mut self, node: Node) {
+        (self.choice.pinned, self.session) = (Some(node), None);
+        while !self.client.stopping() {
+            let key = self.key();
+            self.write(&key, false).await;
+            tokio::time::sleep(PINNED_PAUSE).await;
         }
     }
 
