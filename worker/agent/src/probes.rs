@@ -42,7 +42,7 @@ pub(super) async fn run(
     }
 }
 
-/// A probe competes with the worker's own uploads, so its timeout is no error if one of them has succeeded meanwhile.
+/// A probe competes with the worker's own uploads, so its timeout is ignored if one of them has succeeded meanwhile.
 async fn beside_uploads<E: Display>(
     timeout: Duration,
     uploads: &AtomicU64,
