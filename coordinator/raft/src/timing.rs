@@ -4,6 +4,7 @@
 use crate::api::TimingProfile;
 use crate::store::SyncTimer;
 use holdfast_common::delay::PeakDelay;
+use holdfast_common::inject::{self, bugs};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +45,9 @@ impl Timeouts {
 
     /// The time without a quorum's acknowledgement after which a leader stops serving.
     pub(crate) fn quorum_timeout(&self) -> Duration {
-        self.timeout_after(self.acknowledgement_gap)
+        // A new leader has measured no gap yet. One heartbeat is in flight at a time, so an acknowledgement gets two round
+        // trips old.
+        self.timeout_after(self.acknowledgement_gap.max(self.round_trip * 2))
     }
 
     /// Consensus stands for one sync when the log begins a new file. Only this coordinator's disk counts, so that a follower with
@@ -78,11 +81,17 @@ impl Timeouts {
 
     /// The time that an election gets to finish.
     pub(crate) fn election_time(&self) -> Duration {
+        if inject::bug(bugs::FIXED_ELECTION_TIMEOUT) {
+            return self.profile.election_min();
+        }
         self.profile.election_min() + self.round() * 2
     }
 
     /// The wait after the last of so many elections in a row that have produced no leader.
     pub(crate) fn election_backoff(&self, elections: u32) -> Duration {
+        if inject::bug(bugs::FIXED_ELECTION_TIMEOUT) {
+            return self.profile.election_min();
+        }
         let factor = 2_u32.saturating_pow(elections.saturating_sub(1));
         let time = self.election_time();
         time.saturating_mul(factor).min(ELECTION_BACKOFF_MAX.max(time))
@@ -198,6 +207,15 @@ mod tests {
             fast.link_delay(),
         ];
         assert_eq!(found, [800, 800, 200, 0].map(ms));
+    }
+
+    #[test]
+    fn a_new_leader_allows_for_the_round_trip() {
+        let far = Timeouts {
+            round_trip: ms(500),
+            ..Timeouts::default()
+        };
+        assert_eq!(far.quorum_timeout(), ms(3000));
     }
 
     #[test]

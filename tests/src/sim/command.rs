@@ -36,7 +36,7 @@ pub struct Command {
     #[arg(long, conflicts_with = "core")]
     zookeeper: bool,
     /// The full stack on disks and links that stay slow, instead of faults that heal.
-    #[arg(long, conflicts_with_all = ["core", "zookeeper", "mutants"])]
+    #[arg(long, conflicts_with_all = ["core", "zookeeper"])]
     slow: bool,
     /// Print every event.
     #[arg(long)]

@@ -3,7 +3,7 @@
 
 use super::Simulator;
 use super::command::Finding;
-use super::full::KEYED_RESULTS;
+use super::full::{KEYED_RESULTS, SERVES};
 use holdfast_common::inject;
 use jepsen_zookeeper::check::{LINEARIZABLE, LOCKS, SESSION_ORDER, WATCHES};
 use serde::Serialize;
@@ -113,6 +113,9 @@ pub const ZOOKEEPER_MUTANTS: &[Mutant] = &[
     mutant("zookeeper-ping-without-leader", 9, &[LOCKS.name]),
 ];
 
+/// A bug of liveness, which shows only while disks stay slow.
+pub const SLOW_MUTANTS: &[Mutant] = &[mutant("fixed-election-timeout", 0, &[SERVES])];
+
 /// What came of one bug.
 #[derive(Debug, Serialize)]
 struct Row {
@@ -147,7 +150,7 @@ pub fn run(
         Simulator::Core => (MUTANTS, SEEDS),
         Simulator::FullStack => (FULL_MUTANTS, FULL_SEEDS),
         Simulator::ZooKeeper => (ZOOKEEPER_MUTANTS, FULL_SEEDS),
-        Simulator::Slow => (&[][..], FULL_SEEDS),
+        Simulator::Slow => (SLOW_MUTANTS, FULL_SEEDS),
     };
     if let Some(name) = names.iter().find(|name| mutants.iter().all(|m| m.bug != **name)) {
         eprintln!(
@@ -293,6 +296,7 @@ mod tests {
             (MUTANTS, core::INVARIANTS),
             (FULL_MUTANTS, full::logs::INVARIANTS),
             (ZOOKEEPER_MUTANTS, &guarantees[..]),
+            (SLOW_MUTANTS, &[(SERVES, "")][..]),
         ];
         for (mutants, invariants) in simulators {
             for Mutant { bug, caught_by, .. } in mutants {

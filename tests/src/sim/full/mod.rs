@@ -27,6 +27,7 @@ pub mod upgrade;
 mod zookeeper;
 
 pub use process::{child_main, run_seed, try_run_seed};
+pub use slow::SERVES;
 
 use super::{Options, Outcome};
 use checks::Observer;

@@ -19,7 +19,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::oneshot::error::TryRecvError;
 
-const SERVES: &str = "a-slow-majority-serves";
+/// The invariant that a majority which can talk commits writes.
+pub const SERVES: &str = "a-slow-majority-serves";
 const NO_ELECTION: &str = "slowness-causes-no-election";
 const LEAVES_SLOW_DISK: &str = "leadership-leaves-a-slow-disk";
 const JOB_GOES_ON: &str = "slowness-restarts-no-job";
