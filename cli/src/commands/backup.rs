@@ -13,7 +13,7 @@ use holdfast_rest::model::{BACKUP_SUMMARY_HEADER, BackupSummary};
 use serde_json::json;
 use std::fs::File;
 use std::io::{self, BufReader, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 /// The route of a new backup.
@@ -89,16 +89,17 @@ pub fn data_of(summary: &BackupSummary) -> String {
 }
 
 /// A file that only its owner can read, and that appears under its name when it is complete and durable.
-pub struct PendingFile<'a> {
-    path: &'a Path,
-    dir: &'a Path,
+pub struct PendingFile {
+    path: PathBuf,
+    dir: PathBuf,
     temporary: NamedTempFile,
     unsynced_bytes: usize,
 }
 
-impl<'a> PendingFile<'a> {
-    /// Begins the file beside its place.
-    pub fn create(path: &'a Path) -> Result<Self, CliError> {
+impl PendingFile {
+    /// Begins the file beside its place, which is the target of a symbolic link.
+    pub fn create(path: &Path) -> Result<Self, CliError> {
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
         // A rename would replace a device or a pipe.
         if path.metadata().is_ok_and(|found| !found.is_file()) {
             return Err(CliError::usage(format!(
@@ -109,8 +110,9 @@ impl<'a> PendingFile<'a> {
         let dir = path
             .parent()
             .filter(|dir| !dir.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        let temporary = NamedTempFile::with_prefix_in(".holdfast-", dir);
+            .unwrap_or(Path::new("."))
+            .to_owned();
+        let temporary = NamedTempFile::with_prefix_in(".holdfast-", &dir);
         let temporary = temporary.io_context(|| format!("failed to create {}", path.display()))?;
         Ok(Self {
             path,
@@ -127,14 +129,14 @@ impl<'a> PendingFile<'a> {
         } = self;
         let completed = || {
             temporary.as_file().sync_all()?;
-            temporary.persist(path)?;
+            temporary.persist(&path)?;
             File::open(dir)?.sync_all()
         };
         Ok(completed().io_context(|| format!("failed to write {}", path.display()))?)
     }
 }
 
-impl Write for PendingFile<'_> {
+impl Write for PendingFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.unsynced_bytes >= SYNC_BYTES {
             self.temporary.as_file().sync_data()?;
@@ -153,15 +155,24 @@ impl Write for PendingFile<'_> {
 /// Reads the disk or the backup file that the user has named, if any.
 pub fn read_local(disk: Option<&Path>, backup: Option<&Path>) -> Result<Option<Survivor>, CliError> {
     if let Some(dir) = disk {
-        let context = format!("cannot use the disk {}", dir.display());
-        return Survivor::read(dir)
+        let context = format!(
+            "cannot use the disk {}, and nothing on it was changed",
+            dir.display()
+        );
+        // A coordinator that started from zoo.cfg keeps its files there.
+        let below_data_dir = Some(dir.join("holdfast")).filter(|_| dir.join("myid").is_file());
+        return Survivor::read(below_data_dir.as_deref().unwrap_or(dir))
             .map(Some)
             .map_err(|error| CliError::invalid(error).context(context));
     }
     let Some(path) = backup else { return Ok(None) };
-    let read = File::open(path)
-        .map_err(CliError::invalid)
-        .and_then(|file| Survivor::read_backup(&mut BufReader::new(file)).map_err(CliError::invalid));
+    let read = File::open(if path == Path::new("-") {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    })
+    .map_err(CliError::invalid)
+    .and_then(|file| Survivor::read_backup(&mut BufReader::new(file)).map_err(CliError::invalid));
     read.map(Some).map_err(|error| {
         error.context(format!(
             "the backup {} is refused, and nothing was changed",

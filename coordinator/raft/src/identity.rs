@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 8] = b"HFIDENT\0";
 const VERSION: u32 = 1;
+const LOCK_FILE: &str = "lock";
 const PREFIX_BYTES: usize = 8 + 4 + 4;
 
 /// Holds the directory against other processes until dropped, even by a crash.
@@ -38,7 +39,7 @@ impl DirLock {
             source: error,
         };
         create_dir(data_dir).map_err(storage)?;
-        let path = data_dir.join("lock");
+        let path = data_dir.join(LOCK_FILE);
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -46,21 +47,7 @@ impl DirLock {
             .truncate(false)
             .open(path)
             .map_err(storage)?;
-        match rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => {
-                let mut text = String::new();
-                let holder = file
-                    .read_to_string(&mut text)
-                    .ok()
-                    .and_then(|_| text.trim().parse().ok());
-                return Err(StartError::Locked {
-                    path: data_dir.to_owned(),
-                    holder,
-                });
-            }
-            Err(error) => return Err(storage(error.into())),
-        }
+        lock(&mut file, data_dir)?;
         // Only for diagnostics and for the error above. It may be missing on a full disk.
         file.set_len(0).map_err(storage)?;
         file.rewind().map_err(storage)?;
@@ -68,6 +55,37 @@ impl DirLock {
             Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(storage(error)),
             _ => Ok(Self { _file: file }),
         }
+    }
+
+    /// Takes the lock without writing. `None` if the directory has no lock file, so that no coordinator runs on it.
+    pub(crate) fn take_for_reading(data_dir: &Path) -> Result<Option<Self>, StartError> {
+        let Ok(mut file) = File::open(data_dir.join(LOCK_FILE)) else {
+            return Ok(None);
+        };
+        match lock(&mut file, data_dir) {
+            Err(locked @ StartError::Locked { .. }) => Err(locked),
+            // NFS locks only files that are open for writing.
+            _ => Ok(Some(Self { _file: file })),
+        }
+    }
+}
+
+fn lock(file: &mut File, data_dir: &Path) -> Result<(), StartError> {
+    let path = data_dir.to_owned();
+    match rustix::fs::flock(&*file, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            let mut text = String::new();
+            let holder = file
+                .read_to_string(&mut text)
+                .ok()
+                .and_then(|_| text.trim().parse().ok());
+            Err(StartError::Locked { path, holder })
+        }
+        Err(error) => Err(StartError::Storage {
+            path,
+            source: error.into(),
+        }),
     }
 }
 

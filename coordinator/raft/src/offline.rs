@@ -1,14 +1,18 @@
 //! Reads the state from the data directory of a stopped coordinator, for `holdfast recover`.
+//!
+//! It writes nothing there. The disk may be full or read-only, and may hold the last copy.
 
 use crate::api::{LogStoreKind, StartError};
-use crate::disk::NoFaults;
 use crate::identity::{DirLock, cluster_name_of};
-use crate::snapshots::{SnapshotDir, snapshots_of};
+use crate::snapshots::{newest_snapshot, snapshots_of};
 use crate::store;
 use crate::types::RaftPayload;
 use holdfast_machine::{Proposal, State};
+use std::fs::{File, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use tempfile::TempDir;
 
 /// Bytes of the log that are read at once.
 const READ_BYTES: usize = 4 << 20;
@@ -18,7 +22,7 @@ const READ_BYTES: usize = 4 << 20;
 /// The commit index is saved late, so entries after it may have been acknowledged. See [`State::apply_uncommitted`].
 ///
 /// # Errors
-/// If the directory is not a coordinator's, is in use, or is damaged.
+/// If the directory is not a coordinator's, is in use, or is corrupt.
 pub fn read_state(data_dir: &Path) -> Result<(State, u64), StartError> {
     let unreadable = |source: io::Error| StartError::Storage {
         path: data_dir.to_owned(),
@@ -30,7 +34,7 @@ pub fn read_state(data_dir: &Path) -> Result<(State, u64), StartError> {
             format!("not a coordinator's data directory: {error}"),
         ))
     })?;
-    let _lock = DirLock::take(data_dir)?;
+    let _lock = DirLock::take_for_reading(data_dir)?;
     let kinds = [LogStoreKind::RaftLog, LogStoreKind::RocksDb, LogStoreKind::Sled];
     let mut logs = kinds
         .into_iter()
@@ -38,11 +42,18 @@ pub fn read_state(data_dir: &Path) -> Result<(State, u64), StartError> {
     let (kind, log_dir) = logs
         .find(|(_, dir)| dir.is_dir())
         .ok_or_else(|| unreadable(io::Error::new(io::ErrorKind::NotFound, "it has no Raft log")))?;
-    let log = store::open(kind, &log_dir)?.backend();
+    // Opening a log repairs its end.
+    let copy = copy_to_temporary(&log_dir).map_err(|error| {
+        let advice = "set TMPDIR to a directory with enough space";
+        unreadable(io::Error::new(
+            error.kind(),
+            format!("failed to copy its Raft log ({error}); {advice}"),
+        ))
+    })?;
+    let log = store::open_with(kind, copy.path(), unreadable)?.backend();
     let replay = || -> io::Result<(State, u64)> {
-        let snapshots = SnapshotDir::open(&snapshots_of(data_dir), &name, Box::new(NoFaults))?;
-        let mut state = match snapshots.read_current()? {
-            Some((_, body)) => State::read_snapshot(&mut body.reader()).map_err(io::Error::other)?,
+        let mut state = match newest_snapshot(&snapshots_of(data_dir), &name)? {
+            Some(body) => State::read_snapshot(&mut body.reader()).map_err(io::Error::other)?,
             None => State::default(),
         };
         let committed = log.committed()?.map_or(0, |id| id.index()).max(state.applied);
@@ -70,4 +81,27 @@ pub fn read_state(data_dir: &Path) -> Result<(State, u64), StartError> {
         Ok((state, committed))
     };
     replay().map_err(unreadable)
+}
+
+fn copy_to_temporary(dir: &Path) -> io::Result<TempDir> {
+    let copy = tempfile::Builder::new()
+        .prefix("holdfast-log-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()?;
+    copy_tree(dir, copy.path())?;
+    Ok(copy)
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            std::fs::create_dir(&copy)?;
+            copy_tree(&entry.path(), &copy)?;
+        } else {
+            io::copy(&mut File::open(entry.path())?, &mut File::create(copy)?)?;
+        }
+    }
+    Ok(())
 }

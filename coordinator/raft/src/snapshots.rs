@@ -56,21 +56,36 @@ pub(crate) fn remove_unfinished(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Oldest first: names sort by log index. A crash may leave the previous one beside the newest.
+fn snapshot_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|e| e == EXTENSION) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// The newest snapshot, verified, of a directory that must not change.
+pub(crate) fn newest_snapshot(dir: &Path, cluster_name: &str) -> io::Result<Option<StoredBody>> {
+    let Some(path) = snapshot_files(dir)?.pop() else {
+        return Ok(None);
+    };
+    let (_, body) = StoredBody::open(&path, cluster_name)?;
+    body.verify(cluster_name)?;
+    Ok(Some(body))
+}
+
 impl SnapshotDir {
     /// Opens the directory, which exists, and removes what a crash left half written.
     pub(crate) fn open(dir: &Path, cluster_name: &str, faults: Box<dyn DiskFaults>) -> io::Result<Self> {
         remove_unfinished(dir)?;
         // The newest one's name may not be durable yet, and those before it are removed below.
         sync_tree(dir)?;
-        let mut files = Vec::new();
-        for entry in std::fs::read_dir(dir)? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|e| e == EXTENSION) {
-                files.push(path);
-            }
-        }
-        // Names sort by log index. A crash may leave the previous one beside the newest.
-        files.sort();
+        let mut files = snapshot_files(dir)?;
         let current = files.pop().map(|path| StoredBody::open(&path, cluster_name));
         let inner = SnapshotDirState {
             dir: dir.to_owned(),

@@ -382,7 +382,7 @@ fn setup_error(action: &'static str, error: impl std::error::Error + Send + Sync
 
 /// A failure to read the log or a snapshot, with the advice to replace this coordinator.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}. The data may be damaged. {REJOIN}")]
+#[error("{0}. The data may be corrupt. {REJOIN}")]
 pub(crate) struct DamagedData(#[source] std::io::Error);
 
 impl DamagedData {

@@ -1,6 +1,6 @@
 //! A response of any size, which is read piece by piece.
 
-use super::retry::{RetryDecision, decide};
+use super::retry::{AttemptOutcome, RetryDecision, decide};
 use super::{
     RETRY_DELAY, RestClient, RestError, RestRequest, parse_response, read_whole, timed_out, with_causes,
 };
@@ -25,6 +25,7 @@ impl RestClient {
     pub async fn download(&self, call: &RestRequest) -> Result<RestDownload, RestError> {
         let give_up = Instant::now() + call.deadline;
         let mut last = "no attempt was made".to_owned();
+        let mut has_response = false;
         for endpoint in self.endpoints.iter().cycle() {
             let left = give_up.saturating_duration_since(Instant::now());
             if left <= RETRY_DELAY {
@@ -45,7 +46,12 @@ impl RestClient {
             if let RetryDecision::Done { status, body } = decide(call.idempotency, &outcome) {
                 parse_response(status, body)?;
             }
-            last = format!("{endpoint}: {outcome}");
+            // An error response, such as one that names why there is no leader, says more than a later timeout.
+            let is_response = matches!(outcome, AttemptOutcome::Response { .. });
+            if is_response || !has_response {
+                last = format!("{endpoint}: {outcome}");
+            }
+            has_response |= is_response;
             tokio::time::sleep(RETRY_DELAY).await;
         }
         Err(RestError::Unreachable {

@@ -68,6 +68,21 @@ impl GroupCommit {
         next.asked = true;
     }
 
+    /// As [`Self::ask`], but it begins no sync: the next request does, or [`Self::ask_for_deferred`].
+    pub(super) fn defer(&self, flushed: Flushed, sync: bool, bytes: usize) {
+        let next = &mut self.state.lock().next;
+        next.waiting.push(flushed);
+        next.bytes += bytes;
+        next.sync |= sync;
+        // Blocked writers could not end the wait.
+        next.asked |= next.bytes >= BYTES_MAX / 2;
+    }
+
+    pub(super) fn ask_for_deferred(&self) {
+        let next = &mut self.state.lock().next;
+        next.asked |= !next.waiting.is_empty();
+    }
+
     /// Whether a sync should begin.
     pub(super) fn is_due(&self) -> bool {
         let state = self.state.lock();
@@ -124,6 +139,31 @@ mod tests {
     fn flushed() -> (Flushed, Receiver<bool>) {
         let (tx, rx) = channel();
         (Flushed::new(move |r| tx.send(r.is_ok()).unwrap()), rx)
+    }
+
+    #[test]
+    fn a_deferred_write_shares_the_next_sync_or_gets_its_own_later() {
+        let group = GroupCommit::default();
+        let ((first, first_done), (second, second_done), (third, third_done)) =
+            (flushed(), flushed(), flushed());
+        group.defer(first, true, 1);
+        assert!(group.begin().is_none() && first_done.try_recv().is_err());
+        group.ask(Some(second), false, 1);
+        let shared = group.begin().unwrap();
+        assert!(shared.sync);
+        shared.complete(&Ok(()));
+        group.ended();
+        assert_eq!(
+            (first_done.try_recv(), second_done.try_recv()),
+            (Ok(true), Ok(true))
+        );
+        group.ask_for_deferred();
+        assert!(!group.is_due());
+
+        group.defer(third, true, 1);
+        group.ask_for_deferred();
+        group.begin().unwrap().complete(&Ok(()));
+        assert_eq!(third_done.try_recv(), Ok(true));
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub(crate) use sync_timer::SyncTimer;
 
 use crate::api::{LogStoreKind, StartError};
 use crate::disk::sync_tree;
-use crate::types::{LogId, RaftEntry, TypeConfig, Vote};
+use crate::types::{LogId, RaftEntry, RaftPayload, TypeConfig, Vote};
 use holdfast_common::inject::{self, bugs, points};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
@@ -42,6 +42,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -89,6 +90,11 @@ pub(crate) trait LogBackend: Send + Sync + 'static {
     /// Entries in the range that exist, in order, at most `bytes_max` of them but at least one.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>>;
     fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()>;
+    /// As [`Self::append`], but the sync may wait for the next write that is synced, or for [`Self::sync_deferred`].
+    fn append_deferred(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
+        self.append(entries, flushed)
+    }
+    fn sync_deferred(&self) {}
     fn save_vote(&self, vote: Vote, flushed: Flushed) -> io::Result<()>;
     /// Durable whenever a later write is.
     fn save_committed(&self, committed: LogId) -> io::Result<()>;
@@ -115,6 +121,9 @@ impl WriteGuard {
 
 /// Bytes that one replication message aims at: well under the limit of an RPC message.
 const READ_BYTES: usize = 2 << 20;
+/// With faster syncs, a second one costs less than waiting for a new leader's claim.
+const SHARED_SYNC_MIN: Duration = Duration::from_millis(20);
+const DEFERRAL_MAX: Duration = Duration::from_secs(1);
 
 /// The directory of a coordinator's log.
 pub(crate) fn log_dir_of(data_dir: &Path, kind: LogStoreKind) -> PathBuf {
@@ -127,7 +136,16 @@ pub(crate) fn open(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartErro
         path: dir.to_owned(),
         source: crate::start::DamagedData::io_error(error),
     };
-    sync_tree(dir).map_err(broken)?;
+    open_with(kind, dir, broken)
+}
+
+/// As [`open`]. `broken` says what an unreadable log means for the caller.
+pub(crate) fn open_with(
+    kind: LogStoreKind,
+    dir: &Path,
+    broken: impl Fn(io::Error) -> StartError,
+) -> Result<LogStore, StartError> {
+    sync_tree(dir).map_err(&broken)?;
     let opened = match kind {
         LogStoreKind::RaftLog => raft_log::RaftLogBackend::open(dir).map(LogStore::new),
         #[cfg(any(test, feature = "testing"))]
@@ -168,6 +186,29 @@ impl LogStore {
 
     pub(crate) fn status(&self) -> &LogStatus {
         &self.status
+    }
+
+    /// A new leader's blank entry is followed by its claim of leadership, and nothing is served before that. On a slow disk the
+    /// blank entry waits for it, for half of a sync at most, so that a failover takes one sync for both.
+    fn append_entries(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
+        let syncs = self.status.syncs();
+        let is_blank = entries
+            .last()
+            .is_some_and(|entry| matches!(entry.payload, RaftPayload::Blank));
+        if !is_blank || syncs.current() < SHARED_SYNC_MIN {
+            return self.backend.append(entries, syncs.time(flushed));
+        }
+        let (backend, wait) = (
+            Arc::downgrade(&self.backend),
+            (syncs.current() / 2).min(DEFERRAL_MAX),
+        );
+        tokio::spawn(async move {
+            tokio::time::sleep(wait).await;
+            if let Some(backend) = backend.upgrade() {
+                backend.sync_deferred();
+            }
+        });
+        self.backend.append_deferred(entries, flushed)
     }
 
     /// Writes, and waits until that is durable.
@@ -289,10 +330,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let result = result.and_then(|()| inject::point(points::RAFT_FLUSHED));
             callback.io_completed(believed(result));
         });
-        believed(
-            self.backend
-                .append(entries.into_iter().collect(), self.status.syncs().time(flushed)),
-        )?;
+        believed(self.append_entries(entries.into_iter().collect(), flushed))?;
         inject::point(points::RAFT_APPEND_AFTER)
     }
 

@@ -225,6 +225,7 @@ impl RaftLogBackend {
 impl Drop for RaftLogBackend {
     fn drop(&mut self) {
         // Waiting callers are notified first, so that no callback runs after the close.
+        self.0.group.ask_for_deferred();
         while self.0.group.is_busy() {
             self.0.sync_if_due();
             self.0.group.wait_for_end();
@@ -333,6 +334,13 @@ fn sync_appended() -> bool {
     !inject::bug(bugs::ACK_BEFORE_FSYNC)
 }
 
+fn append_to(log: &mut RaftLog<WalTypes>, entries: Vec<RaftEntry>) -> io::Result<()> {
+    let entries = entries
+        .into_iter()
+        .map(|e| (DiskLogId(e.log_id), DiskPayload(e.payload)));
+    log.append(entries).map(drop)
+}
+
 impl LogBackend for RaftLogBackend {
     fn bounds(&self) -> io::Result<LogBounds> {
         self.0.with(|log| {
@@ -373,12 +381,24 @@ impl LogBackend for RaftLogBackend {
 
     fn append(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
         let bytes = entries.iter().map(entry_bytes).sum();
-        let entries = entries
-            .into_iter()
-            .map(|e| (DiskLogId(e.log_id), DiskPayload(e.payload)));
         self.0.write(Some(flushed), sync_appended(), bytes, |log| {
-            log.append(entries).map(drop)
+            append_to(log, entries)
         })
+    }
+
+    fn append_deferred(&self, entries: Vec<RaftEntry>, flushed: Flushed) -> io::Result<()> {
+        let bytes = entries.iter().map(entry_bytes).sum();
+        self.0.group.wait_for_capacity();
+        self.0.with(|log| {
+            self.0.attempts.attempt(|| append_to(log, entries))?;
+            self.0.group.defer(flushed, sync_appended(), bytes);
+            Ok(())
+        })
+    }
+
+    fn sync_deferred(&self) {
+        self.0.group.ask_for_deferred();
+        self.0.sync_if_due();
     }
 
     fn save_vote(&self, vote: Vote, flushed: Flushed) -> io::Result<()> {
