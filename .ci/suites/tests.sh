@@ -8,5 +8,5 @@ slice() {
 
 soak() {
     CRASH_MATRIX_WHOLE=1 slice
-    step "tests: faulty workers" ignored_e2e blocklist::
+    step "tests: faulty workers and coordinators" ignored_e2e blocklist:: slow_coordinators::
 }

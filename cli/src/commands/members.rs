@@ -7,7 +7,7 @@ use crate::output::console::print;
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::{Idempotency, Method, RestRequest, encode};
 use serde_json::Value;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A new member first receives the whole state.
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -40,8 +40,11 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, CliError> {
         } => {
             let query = addr.as_ref().map(|addr| query(addr, rest_addr.as_deref()));
             let path = format!("/v1/members/{id}/replace{}", query.unwrap_or_default());
+            let began = Instant::now();
             let done = |answer: &Value| match answer["replaced"] == true {
                 true => format!("coordinator {id} is replaced and is now a voter\n"),
+                // An attempt that timed out while the member caught up may have replaced it.
+                false if began.elapsed() > RETRY_FOR => format!("coordinator {id} is now a voter\n"),
                 false => format!(
                     "coordinator {id} is already a voter with its current data directory: there is nothing to \
                      replace\n"

@@ -295,14 +295,19 @@ impl RaftCore {
         })
     }
 
-    /// On the leader: the follower that is best suited to succeed it, if that one's disk is much faster.
+    /// On the leader: the follower that is best suited to succeed it, if that one's disk and those of a majority are much faster.
     pub(crate) fn much_faster_follower(&self) -> Option<u64> {
         if !self.leadership.borrow().quorum_ok {
             return None;
         }
         let metrics = self.raft_metrics();
-        let mut targets = targets(self, &metrics).into_iter();
-        targets.find(|id| self.health.lock().is_much_faster(*id, self.id()))
+        let is_faster = |id: &u64| self.health.lock().is_much_faster(*id, self.id());
+        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
+        // Otherwise every commit waits for a slow disk under any leader, and a transfer would only pause writes.
+        let is_majority_faster = voters.iter().copied().filter(is_faster).count() > voters.len() / 2;
+        targets(self, &metrics)
+            .into_iter()
+            .find(|id| is_majority_faster && is_faster(id))
     }
 }
 

@@ -143,9 +143,12 @@ async fn serve(
     ended
 }
 
-/// Applies all committed entries, initialises the cluster if necessary, and claims leadership. `None` if that fails.
+/// Initialises the cluster if necessary, and claims leadership, which applies all earlier entries. `None` if that fails.
 async fn claim(deps: &LeaderDeps) -> Option<(LeaderEpoch, ClusterId)> {
-    if let Err(error) = deps.log.read_index().await {
+    // A committed entry may have initialised it. Otherwise the claim goes at once, and shares a sync with the term's first entry.
+    if deps.log.state().cluster.is_none()
+        && let Err(error) = deps.log.read_index().await
+    {
         tracing::debug!(%error, "cannot act as the leader yet; retrying");
         return None;
     }

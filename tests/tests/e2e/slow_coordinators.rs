@@ -15,15 +15,24 @@ const CLOCK_AHEAD_NS: i64 = 3600 * 1_000_000_000;
 
 /// Restarts a coordinator with slow syncs and a clock that is an hour ahead.
 pub fn restart_on_faulty_machine(cluster: &mut Cluster, process: &Process) -> Result<()> {
+    restart_with(cluster, process, SYNC_DELAY_US, CLOCK_AHEAD_NS)
+}
+
+fn restart_with(
+    cluster: &mut Cluster,
+    process: &Process,
+    sync_delay_us: u64,
+    clock_ahead_ns: i64,
+) -> Result<()> {
     let shim = std::env::current_exe()?.with_file_name("libholdfast_shim.so");
     ensure!(shim.is_file(), "there is no {}", shim.display());
     let (clock, launcher) = (
         cluster.home().join("clock"),
         cluster.home().join("faulty-machine"),
     );
-    std::fs::write(&clock, [CLOCK_AHEAD_NS, 0].map(i64::to_ne_bytes).concat())?;
+    std::fs::write(&clock, [clock_ahead_ns, 0].map(i64::to_ne_bytes).concat())?;
     let script = format!(
-        "#!/bin/sh\nLD_PRELOAD='{}' SHIM_DIR='{}' SHIM_FSYNC_DELAY_US={SYNC_DELAY_US} SHIM_CLOCK_FILE='{}' exec '{}' \"$@\"\n",
+        "#!/bin/sh\nLD_PRELOAD='{}' SHIM_DIR='{}' SHIM_FSYNC_DELAY_US={sync_delay_us} SHIM_CLOCK_FILE='{}' exec '{}' \"$@\"\n",
         shim.display(),
         cluster.home().canonicalize()?.display(),
         clock.display(),
@@ -101,4 +110,30 @@ fn overwriting_one_large_znode_does_not_fill_the_disk() {
             Ok(bytes > 0.0 && bytes < LOG_BYTES_MAX)
         })
     });
+}
+
+#[test]
+#[ignore = "soak: writes a gigabyte"]
+fn a_slow_follower_does_not_fill_the_leaders_disk() {
+    const LOG_BYTES_MAX: f64 = 352.0 * 1024.0 * 1024.0;
+    with_cluster(
+        "log-bytes-follower",
+        Options::sized(3, 0).with_zookeeper().no_restart(),
+        |cluster| {
+            let (leader, slow) = (cluster.leader()?, cluster.followers()?.remove(0));
+            restart_with(cluster, &slow, 3_000_000, 0)?;
+            let at_leader = &cluster.zookeeper_addresses()?[leader.number()? as usize - 1];
+            let mut client = ZooKeeperClient::connect(at_leader)?;
+            client.create("/large", b"", CreateMode::Persistent)?;
+            let data = vec![7; 900 << 10];
+            for _ in 0..60 {
+                for _ in 0..20 {
+                    client.set("/large", &data)?;
+                }
+                let bytes = metric(cluster, &leader, "holdfast_raft_log_bytes")?;
+                ensure!(bytes < LOG_BYTES_MAX, "the log has {bytes} bytes");
+            }
+            Ok(())
+        },
+    );
 }

@@ -206,11 +206,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
             if self.lane == ConnectionKind::Append
-                && !first.entries.is_empty()
-                && let Some(known) =
-                    self.factory
-                        .peers
-                        .known_match(self.target, first.vote.leader_id.term, first.prev_log_id)
+                && let Some(last) = first.entries.last()
+                && let Some(known) = self.factory.peers.known_match(
+                    self.target,
+                    first.vote.leader_id.term,
+                    first.prev_log_id,
+                    last.log_id,
+                )
             {
                 let answer = std::future::ready(Ok(Ok(Some(known))));
                 return Ok(Box::pin(futures::stream::once(answer)) as BoxStream<'s, _>);
@@ -252,10 +254,18 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 lane: self.lane,
                 heartbeat,
             };
-            let stream = futures::stream::unfold(Some(answers), |state| async move {
-                let mut answers = state?;
-                match answers.next().await? {
-                    Ok(result) => Some((Ok(result), Some(answers))),
+            let interruption = self.factory.peers.interruption(self.target);
+            let stream = futures::stream::unfold(Some((answers, interruption)), |state| async move {
+                let (mut answers, mut interruption) = state?;
+                let next = tokio::select! {
+                    biased;
+                    () = &mut interruption, if answers.lane == ConnectionKind::Append => {
+                        Err(RPCError::Network(NetworkError::from_string("the follower is too far behind")))
+                    }
+                    next = answers.next() => next?,
+                };
+                match next {
+                    Ok(result) => Some((Ok(result), Some((answers, interruption)))),
                     Err(error) => Some((Err(error), None)),
                 }
             });

@@ -6,13 +6,15 @@ use crate::api::MemberAddr;
 use crate::error::InvalidPeerAddress;
 use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{LogId, NodeInfo};
+use futures::future::BoxFuture;
 use holdfast_common::NodeId;
 use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
 use holdfast_proto::raft::raft_client::RaftClient;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
@@ -39,8 +41,6 @@ struct KnownMatch {
     term: u64,
     /// Its last entry when it voted.
     last: LogId,
-    /// The last question that was answered here.
-    answered: Option<LogId>,
 }
 
 /// All connections of this coordinator.
@@ -55,14 +55,15 @@ pub(crate) struct Peers {
     matches: Mutex<HashMap<u64, KnownMatch>>,
     /// Each peer's last logged rejection, and its time.
     refusals: Mutex<HashMap<u64, (String, Instant)>>,
+    interrupted: watch::Sender<BTreeSet<u64>>,
     /// Who has answered heartbeats.
     pub(crate) confirmations: Confirmations,
     /// Those who get nothing from this one.
     #[cfg(test)]
-    pub(crate) cut: Mutex<std::collections::BTreeSet<u64>>,
+    pub(crate) cut: Mutex<BTreeSet<u64>>,
     /// Those whose answers on log streams are on their way for as long as they are in here.
     #[cfg(test)]
-    pub(crate) late: tokio::sync::watch::Sender<std::collections::BTreeSet<u64>>,
+    pub(crate) late: watch::Sender<BTreeSet<u64>>,
     /// How long answers to heartbeats are on their way.
     #[cfg(test)]
     pub(crate) slow: Mutex<Duration>,
@@ -76,11 +77,12 @@ impl Peers {
             quiet: AtomicBool::new(false),
             matches: Mutex::default(),
             refusals: Mutex::default(),
+            interrupted: watch::Sender::default(),
             confirmations: Confirmations::default(),
             #[cfg(test)]
             cut: Mutex::default(),
             #[cfg(test)]
-            late: tokio::sync::watch::Sender::default(),
+            late: watch::Sender::default(),
             #[cfg(test)]
             slow: Mutex::default(),
         }
@@ -145,12 +147,7 @@ impl Peers {
         let mut matches = self.matches.lock();
         match known {
             Some((last, _)) => {
-                let known = KnownMatch {
-                    term,
-                    last,
-                    answered: None,
-                };
-                matches.insert(target, known);
+                matches.insert(target, KnownMatch { term, last });
             }
             None => {
                 matches.remove(&target);
@@ -163,21 +160,36 @@ impl Peers {
         self.matches.lock().remove(&target);
     }
 
-    /// Answers a new leader's probe whether a voter's log contains `prev`, if the voter's vote response already shows it. A
-    /// new leader sends about ten such probes in sequence before its first entry. `None` from the first probe on that has to
-    /// be sent.
-    pub(crate) fn known_match(&self, target: u64, term: u64, prev: Option<LogId>) -> Option<LogId> {
+    /// Answers a new leader's probe with the entries after `prev` up to `last`, if the voter's vote response already shows that
+    /// it has the first of them. A new leader sends about ten such probes in sequence before its first entry. Returns the last
+    /// entry that the voter has of them, and `None` from the first probe on that has to be sent.
+    pub(crate) fn known_match(
+        &self,
+        target: u64,
+        term: u64,
+        prev: Option<LogId>,
+        last: LogId,
+    ) -> Option<LogId> {
         let mut matches = self.matches.lock();
-        let known = matches.get_mut(&target)?;
-        let prev =
-            prev.filter(|prev| known.term == term && *prev <= known.last && Some(*prev) > known.answered);
-        match prev {
-            Some(prev) => known.answered = Some(prev),
-            None => {
-                matches.remove(&target);
-            }
+        let known = matches.get(&target)?;
+        if known.term == term && prev < Some(known.last) {
+            return Some(last.min(known.last));
         }
-        prev
+        matches.remove(&target);
+        None
+    }
+
+    /// Ends the log streams to these members, as an error of the network would.
+    pub(crate) fn interrupt(&self, targets: BTreeSet<u64>) {
+        self.interrupted.send_replace(targets);
+    }
+
+    /// Completes at the next [`Self::interrupt`] of this member.
+    pub(crate) fn interruption(&self, target: u64) -> BoxFuture<'static, ()> {
+        let mut interrupted = self.interrupted.subscribe();
+        Box::pin(async move {
+            while interrupted.changed().await.is_ok() && !interrupted.borrow().contains(&target) {}
+        })
     }
 
     /// Holds heartbeats back, or no longer: see [`crate::leadership`].
@@ -241,23 +253,21 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_response_answers_each_log_probe_once() {
+    fn a_vote_response_answers_log_probes_up_to_the_voters_last_entry() {
         let peers = Peers::new(BTreeMap::new());
+        let probe = |term: u64, prev: LogId| peers.known_match(2, term, Some(prev), id(6, prev.index() + 8));
         peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
-        assert_eq!(peers.known_match(2, 7, Some(id(3, 48))), Some(id(3, 48)));
-        assert_eq!(peers.known_match(2, 7, Some(id(6, 88))), Some(id(6, 88)));
-        // The same one again: openraft is where it can ask for the last time.
-        assert_eq!(peers.known_match(2, 7, Some(id(6, 88))), None);
-        assert_eq!(peers.known_match(2, 7, Some(id(6, 89))), None, "for good");
+        assert_eq!(probe(7, id(3, 48)), Some(id(6, 56)));
+        assert_eq!(probe(7, id(6, 88)), Some(id(6, 90)));
+        assert_eq!(probe(7, id(6, 90)), None, "its entries are new to the voter");
+        assert_eq!(probe(7, id(6, 88)), None, "for good");
 
         peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
-        assert_eq!(peers.known_match(2, 7, Some(id(6, 96))), None, "behind its end");
-        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
-        assert_eq!(peers.known_match(2, 8, Some(id(3, 48))), None, "another term");
+        assert_eq!(probe(8, id(3, 48)), None, "another term");
         // Its last entries are another leader's: they may have to go.
         peers.record_vote(2, 7, Some(id(6, 100)), Some(id(5, 90)));
-        assert_eq!(peers.known_match(2, 7, Some(id(3, 48))), None);
+        assert_eq!(probe(7, id(3, 48)), None);
         peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 101)));
-        assert_eq!(peers.known_match(2, 7, Some(id(3, 48))), None);
+        assert_eq!(probe(7, id(3, 48)), None);
     }
 }

@@ -18,6 +18,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long a hello waits for this coordinator to begin leading, if no other is known to lead.
 const ELECTION_WAIT: Duration = Duration::from_millis(200);
+/// Of the further wait at a new leader on slow machines: well within a server's deadline for attaching.
+const CLAIM_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Messages that wait for the server to read them.
 const OUTGOING_MAX: usize = 16;
 /// A tree is sent in parts of this size, so that consensus gets its threads back between them.
@@ -148,11 +150,16 @@ impl EnsembleService {
             )));
         }
         let (mut terms, mut leadership) = (self.term.subscribe(), context.raft.watch_leadership());
+        // An elected leader is about to serve. On a slow link, a server that is sent away loses two round trips.
+        let claiming = match leadership.borrow().is_leader {
+            true => context.raft.expected_delay().min(CLAIM_WAIT_MAX),
+            false => Duration::ZERO,
+        };
         tokio::select! {
             biased;
             term = async { terms.wait_for(Option::is_some).await.ok().and_then(|term| term.clone()) } => Ok(term),
             _ = async { leadership.wait_for(|now| now.leader.is_some() && !now.is_leader).await.is_ok() } => Ok(None),
-            () = tokio::time::sleep(ELECTION_WAIT) => Ok(None),
+            () = tokio::time::sleep(ELECTION_WAIT + claiming) => Ok(None),
         }
     }
 
