@@ -158,11 +158,13 @@ async fn run_until(
         live,
     };
     let mut leading = tokio::spawn(lead(deps, stop.clone()));
+    let (backup_failures, backup_failures_reader) = watch::channel(None);
     let api_deps = ApiDeps {
         handle: handle.clone(),
         planner,
         snapshots: snapshots.clone(),
         live: live_reader,
+        backup_failures: backup_failures_reader,
         relay,
         zookeeper: zookeeper.handle.clone(),
         workers,
@@ -184,7 +186,7 @@ async fn run_until(
         outcome = until_the_end(shutdown, fatal(&handle), &mut leading, &mut api) => outcome,
         notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(CoordinatorError::TakenOver(notice)),
         error = zookeeper.failure() => Err(error.into()),
-        never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups) => match never {},
+        never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups, backup_failures) => match never {},
         never = watch_clock(&handle, clock, incarnation) => match never {},
     };
     // During the leadership transfer this coordinator forwards requests to the next leader.

@@ -15,7 +15,9 @@ use futures::StreamExt;
 use holdfast_common::ClusterId;
 use holdfast_machine::Command;
 use holdfast_machine::restore::{RestoreSource, RestoreStep};
-use holdfast_rest::model::{BACKUP_SUMMARY_HEADER, RestoreCommitRequest, RestoreRequest, RestoreResponse};
+use holdfast_rest::model::{
+    BACKUP_SUMMARY_HEADER, ProblemInfo, RestoreCommitRequest, RestoreRequest, RestoreResponse,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,6 +25,8 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Each takes a thread, and keeps the memory of what changes meanwhile.
 pub(super) const BACKUPS_CONCURRENT: usize = 4;
 const CHUNK_BYTES: usize = 256 << 10;
+/// From so many failed backups in a row on, their problem is an error, which raises an alert.
+const FAILURES_OF_ERROR: u32 = 5;
 
 pub(super) fn routes() -> Router<Arc<Api>> {
     Router::new()
@@ -31,6 +35,23 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/restore", post(begin))
         .route("/restore/chunks/{offset}", put(chunk))
         .route("/restore/commit", post(commit))
+}
+
+/// The problem of the leader's backups in snapshot storage.
+pub(super) fn problem(api: &Api) -> Option<ProblemInfo> {
+    let failures = api.deps.backup_failures.borrow().clone()?;
+    Some(ProblemInfo {
+        kind: "backups-fail",
+        severity: if failures.count < FAILURES_OF_ERROR { "warning" } else { "error" },
+        message: format!(
+            "the leader cannot store a backup in snapshot storage ({} failed in a row): {}",
+            failures.count, failures.last_error
+        ),
+        advice: "check the leader's access to execution.checkpointing.dir, and the free space there; meanwhile use 'holdfast backup \
+                 FILE'"
+            .to_owned(),
+        ..ProblemInfo::default()
+    })
 }
 
 fn not_ready() -> ApiError {

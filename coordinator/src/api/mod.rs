@@ -71,6 +71,9 @@ pub struct ApiDeps {
     pub handle: RaftHandle,
     /// The leader's live view of its workers.
     pub live: LiveReceiver,
+    /// Why the leader's backups in snapshot storage fail, if they do.
+    pub(crate) backup_failures:
+        tokio::sync::watch::Receiver<Option<crate::recovery::periodic_backup::BackupFailures>>,
     /// The rows of queries.
     pub relay: crate::results::ResultRelay,
     /// The feature levels of the workers' builds.

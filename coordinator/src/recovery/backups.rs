@@ -128,6 +128,16 @@ impl StoredBackups {
             .collect()
     }
 
+    /// The objects of a backup, unless it is complete.
+    fn incomplete(&self, position: u64) -> Vec<String> {
+        let (first, is_complete) = (
+            layout::backup(self.cluster, position),
+            !self.parts(position).is_empty(),
+        );
+        let is_part = |path: &&String| !is_complete && path.starts_with(&first);
+        self.paths.iter().filter(is_part).cloned().collect()
+    }
+
     /// The name of their cluster, unless there is no backup or all are corrupt.
     pub(crate) async fn cluster_name(&self, store: &dyn Snapshots) -> Result<Option<String>, StorageError> {
         for position in self.positions().rev().collect::<Vec<_>>() {
@@ -176,19 +186,13 @@ pub(crate) async fn store(
     retained: usize,
 ) -> Result<(), StorageError> {
     let (position, generation) = (state.position(), state.generation());
-    let mut chunks = encode(PART_BYTES, move || state.masked());
-    let mut first = Bytes::new();
-    let mut part = 0;
-    while let Some(chunk) = chunks.recv().await {
-        let chunk = chunk.map_err(|error| StorageError::Unavailable(error.to_string()))?;
-        match part {
-            0 => first = chunk,
-            _ => store.put_new(&part_path(cluster, position, part), chunk).await?,
+    if let Err(error) = put_parts(store, cluster, state).await {
+        // The store may be full, and checkpoints share it. The next backup that is stored deletes what stays now.
+        if let Ok(stored) = StoredBackups::list(store, cluster).await {
+            let _ = store.delete(stored.incomplete(position)).await;
         }
-        part += 1;
+        return Err(error);
     }
-    store.put_new(&layout::backup(cluster, position), first).await?;
-
     let outdated = StoredBackups::list(store, cluster)
         .await?
         .outdated(generation, retained);
@@ -201,4 +205,20 @@ pub(crate) async fn store(
         store.delete(paths).await?;
     }
     Ok(())
+}
+
+async fn put_parts(store: &dyn Snapshots, cluster: ClusterId, state: State) -> Result<(), StorageError> {
+    let position = state.position();
+    let mut chunks = encode(PART_BYTES, move || state.masked());
+    let mut first = Bytes::new();
+    let mut part = 0;
+    while let Some(chunk) = chunks.recv().await {
+        let chunk = chunk.map_err(|error| StorageError::Unavailable(error.to_string()))?;
+        match part {
+            0 => first = chunk,
+            _ => store.put_new(&part_path(cluster, position, part), chunk).await?,
+        }
+        part += 1;
+    }
+    store.put_new(&layout::backup(cluster, position), first).await
 }

@@ -11,9 +11,10 @@ use holdfast_machine::backup::BackupKey;
 use holdfast_storage::StorageError;
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The pause after a backup is at least this many times as long as the backup took, so backups take at most 5 % of the time.
+/// The pause after a backup is at least this many times as long as backups take, so they take about 5 % of the time at most.
 const PAUSE_FACTOR: u32 = 19;
 /// A new leader, and one whose backup has failed, waits no longer than this, whatever the interval.
 const POLL_MAX: Duration = Duration::from_secs(60);
@@ -35,11 +36,19 @@ impl BackupSettings {
     }
 }
 
+/// The attempts that have failed since this leader last stored a backup.
+#[derive(Debug, Clone)]
+pub(crate) struct BackupFailures {
+    pub(crate) count: u32,
+    pub(crate) last_error: String,
+}
+
 /// Stores backups while this coordinator leads, for as long as it is polled.
 pub(crate) async fn run(
     store: &dyn Snapshots,
     log: &dyn ReplicatedLog,
     settings: Option<BackupSettings>,
+    failures: watch::Sender<Option<BackupFailures>>,
 ) -> Infallible {
     let Some(BackupSettings { interval, retained }) = settings else {
         return std::future::pending().await;
@@ -47,12 +56,14 @@ pub(crate) async fn run(
     let poll = interval.min(POLL_MAX);
     let mut pause = poll;
     let mut stored = None;
+    let mut took_before = Duration::ZERO;
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, poll)).await;
         let is_leader = log.watch_leadership().borrow().is_leader;
         if !is_leader {
             // Other leaders store theirs meanwhile.
             stored = None;
+            failures.send_replace(None);
             continue;
         }
         // A new leader may not have applied all writes yet.
@@ -61,17 +72,29 @@ pub(crate) async fn run(
         }
         let started = Instant::now();
         let state = State::clone(&log.state());
-        match store_if_changed(store, state, stored, retained).await {
+        let outcome = store_if_changed(store, state, stored, retained).await;
+        let before = failures.borrow().as_ref().map_or(0, |before| before.count);
+        failures.send_replace(outcome.as_ref().err().map(|error| BackupFailures {
+            count: before.saturating_add(1),
+            last_error: error.to_string(),
+        }));
+        match outcome {
             Ok(key) if stored == Some(key) => {}
             Ok(key) => {
                 stored = Some(key);
-                pause = interval.max(started.elapsed() * PAUSE_FACTOR);
+                let took = started.elapsed();
+                pause = pause_after(interval, [std::mem::replace(&mut took_before, took), took]);
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to store a backup in snapshot storage; retrying later")
             }
         }
     }
+}
+
+/// The shorter of the last two backups counts, so that one stall of the store does not suspend backups.
+fn pause_after(interval: Duration, [first, second]: [Duration; 2]) -> Duration {
+    interval.max(first.min(second) * PAUSE_FACTOR)
 }
 
 /// Returns the key of the state, whose data snapshot storage then has.
@@ -154,6 +177,35 @@ mod tests {
             .unwrap()
             .positions()
             .collect()
+    }
+
+    #[test]
+    fn only_backups_that_stay_slow_lengthen_the_pause() {
+        let pause_s = |took_s: [u64; 2]| {
+            pause_after(Duration::from_secs(60), took_s.map(Duration::from_secs)).as_secs()
+        };
+        assert_eq!(
+            [[1, 1], [1, 180], [180, 1], [10, 180]].map(pause_s),
+            [60, 60, 60, 190]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_failed_backup_leaves_no_parts() {
+        let store: &dyn Snapshots =
+            &SnapshotStore::open("memory://failed-backup", &Configuration::new()).unwrap();
+        let mut state = founded(CLUSTER);
+        put(&mut state);
+        let key = store_if_changed(store, state.clone(), None, 2).await.unwrap();
+        let complete = store.list(&layout::backups_prefix(CLUSTER)).await.unwrap();
+        put(&mut state);
+        let obstacle = format!("{}.00003", layout::backup(CLUSTER, state.position()));
+        store.put_new(&obstacle, Bytes::new()).await.unwrap();
+        store_if_changed(store, state, Some(key), 2).await.unwrap_err();
+        assert_eq!(
+            store.list(&layout::backups_prefix(CLUSTER)).await.unwrap(),
+            complete
+        );
     }
 
     #[tokio::test]

@@ -8,7 +8,8 @@ use hyper::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use test_kit::binary::{self, Said};
 use test_kit::cluster::{Cluster, Options, with_cluster};
 use test_kit::flink::ensemble::GatewayProcess;
@@ -141,10 +142,12 @@ fn a_backup_file_brings_everything_back_through_a_follower() {
         plant(&mut old, "/app")?;
         old.create("/lock", b"", CreateMode::Ephemeral)?;
         let tree = subtree(&mut old, "/app")?;
-        at_follower(cluster, &["backup", "saved"])?
+        let file = cluster.home().join("saved");
+        std::fs::write(&file, "an older backup")?;
+        std::os::unix::fs::symlink(&file, cluster.home().join("link"))?;
+        at_follower(cluster, &["backup", "link"])?
             .expect_code(0)?
             .expect_text("1 job, 5 catalog definitions, 1 key and 8 znodes")?;
-        let file = cluster.home().join("saved");
         ensure!(file.metadata()?.permissions().mode() & 0o077 == 0);
         let lost_revision = put(cluster, "key", "lost")?;
         old.set("/app", b"lost")?;
@@ -228,6 +231,35 @@ fn stored_backups(cluster: &Cluster) -> Result<Vec<PathBuf>> {
 }
 
 #[test]
+fn failed_backups_are_a_problem_until_one_is_stored() {
+    with_cluster(
+        "backup-fails",
+        Options::sized(1, 0).set(BACKUP_INTERVAL, "100 ms"),
+        |cluster| {
+            let severity = || {
+                let problems = cluster.rest().get("/problems", SOON)?;
+                let mut all = problems["problems"].as_array().context("no problems")?.iter();
+                anyhow::Ok(
+                    all.find(|problem| problem["kind"] == "backups-fail")
+                        .map(|problem| problem["severity"].clone()),
+                )
+            };
+            put(cluster, "key", "first")?;
+            let first = wait::until("a backup", SOON, || Ok(stored_backups(cluster)?.pop()))?;
+            let dir = first.parent().context("no directory")?;
+            std::fs::rename(dir, dir.with_extension("aside"))?;
+            std::fs::write(dir, "not a directory")?;
+            put(cluster, "key", "second")?;
+            wait::until_true("an error", SOON, || Ok(severity()? == Some("error".into())))?;
+            std::fs::remove_file(dir)?;
+            wait::until_true("the problem's end", SOON, || Ok(severity()?.is_none()))?;
+            ensure!(stored_backups(cluster)?.len() == 1);
+            Ok(())
+        },
+    );
+}
+
+#[test]
 fn the_leaders_backups_are_masked_and_a_corrupt_one_is_passed_over() {
     let options = Options::sized(1, 0)
         .with_zookeeper()
@@ -268,6 +300,14 @@ fn the_leaders_backups_are_masked_and_a_corrupt_one_is_passed_over() {
     });
 }
 
+fn modification_times(path: &Path) -> Result<BTreeMap<PathBuf, SystemTime>> {
+    let mut times = BTreeMap::from([(path.to_owned(), path.metadata()?.modified()?)]);
+    for entry in path.read_dir().into_iter().flatten() {
+        times.extend(modification_times(&entry?.path())?);
+    }
+    Ok(times)
+}
+
 /// The coordinator dies before it has saved the commit index of the last write.
 #[test]
 fn one_disk_has_every_acknowledged_write_and_needs_no_snapshot_storage() {
@@ -278,11 +318,16 @@ fn one_disk_has_every_acknowledged_write_and_needs_no_snapshot_storage() {
         put(cluster, "last", "acknowledged")?;
         cluster.kill_all()?;
         std::fs::remove_dir_all(cluster.dir().join("checkpoints"))?;
-        let disk = lose_disks(cluster)?.join("coordinator-1").display().to_string();
+        let disk = lose_disks(cluster)?.join("coordinator-1");
+        let before = modification_times(&disk)?;
         cluster
-            .cli(&["recover", "--from-disk", &disk])?
+            .cli(&["recover", "--from-disk", &disk.to_string_lossy()])?
             .expect_code(0)?
             .expect_text("is not fenced")?;
+        ensure!(
+            modification_times(&disk)? == before,
+            "the disk has been written to"
+        );
         cluster.kill_all()?;
         cluster.up()?;
         ensure!(subtree(&mut client(cluster)?, "/app")? == tree);
