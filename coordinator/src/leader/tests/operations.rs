@@ -152,6 +152,57 @@ fn a_rescale_without_its_checkpoint_fails_and_the_sources_go_on() {
     assert!(harness.job().exceptions.is_empty());
 }
 
+/// The job's sources are paused for its move from a blocked worker, which waits for their commits.
+fn moving() -> LeaderHarness {
+    let mut harness = running(1, "1 h");
+    harness.hold_commits = true;
+    let now_ms = harness.now_ms;
+    super::blocklist::block_by_hand(&mut harness, "w0", now_ms, 600_000);
+    harness.until(1_000, "the sources are paused", is_held);
+    harness
+}
+
+#[test]
+fn a_rescale_during_a_move_is_checked_against_the_free_slots() {
+    let mut harness = moving();
+    request(&mut harness, "a", rescale(5));
+    harness.advance(100);
+    harness.hold_commits = false;
+    harness.break_stream(0);
+    harness.break_stream(1);
+    let outcome = outcome(&mut harness, "a");
+    assert!(
+        matches!(&outcome, OperationStatus::Failed(why) if why.contains("needs 5 slots")),
+        "{outcome:?}"
+    );
+    harness.advance(100);
+    assert_eq!(
+        (harness.status(), harness.job().parallelism),
+        (JobStatus::Running, 2)
+    );
+}
+
+#[test]
+fn a_new_leader_completes_a_savepoint_of_sources_that_were_paused_for_a_move() {
+    let mut harness = moving();
+    harness.depose();
+    harness.apply(Command::UnblockWorker {
+        epoch: None,
+        resource_id: "w0".to_owned(),
+        if_since_ms: None,
+    });
+    request(
+        &mut harness,
+        "a",
+        savepoint("file:///savepoints", AfterSavepoint::Continue),
+    );
+    harness.hold_commits = false;
+    harness.lead();
+    assert_eq!(outcome(&mut harness, "a"), OperationStatus::Completed);
+    harness.until(500, "the sources read on", |w| !is_held(w));
+    assert_eq!(harness.job().attempts, 1);
+}
+
 #[test]
 fn an_update_waits_until_the_old_script_has_committed() {
     let mut harness = running(1, "1 h");
