@@ -166,7 +166,7 @@ impl ElectionTimer {
         (late > timeouts.profile.leader_timeout() / 8).then_some(late)
     }
 
-    /// Records a wait for the disk, which is no stall of the process.
+    /// Records a wait for the disk, which is not a stall of the process.
     pub(crate) fn skip_wait(&mut self, now: Instant) {
         self.woke = now;
     }

@@ -8,8 +8,10 @@ use tokio::time::Instant;
 
 /// Between two samples of a member.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// A disk or link is reported when so many samples in a row are slow. One pause is no fault.
+/// A disk or link is reported when so many samples in a row are slow. One pause is not a fault.
 const REPORT_SAMPLES: usize = 10;
+/// A disk that stalls again and again is reported too, when half of so many samples are slow.
+const BURST_SAMPLES: usize = 20;
 /// Leadership moves when so many samples in a row favour another member. They span more than the age that an idle member's
 /// measurement may have, so disks that become slow together move nothing.
 const TRANSFER_SAMPLES: usize = 6;
@@ -17,7 +19,7 @@ const TRANSFER_SAMPLES: usize = 6;
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(4);
 /// Cloud disks sync within 10 ms when they are not throttled.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-const HUNG_SYNC: Duration = Duration::from_secs(5);
+pub(crate) const HUNG_SYNC: Duration = Duration::from_secs(5);
 /// A member is much faster than the leader if its sync time, times this factor and plus the margin, is still shorter.
 const FASTER_FACTOR: u32 = 4;
 const FASTER_MARGIN: Duration = Duration::from_millis(50);
@@ -50,9 +52,14 @@ pub enum MemberFault {
     SlowDisk(Duration),
     /// Its data directory has little room.
     DiskNearlyFull(DiskSpace),
-    /// Round trips to it take at least so long.
-    SlowLink(Duration),
-    /// Its clock is so far ahead of the members' median, or behind it if negative.
+    /// Its link to the coordinator that has measured it is slow. Either of them may be the cause.
+    SlowLink {
+        /// That coordinator.
+        to: NodeId,
+        /// The shortest recent round trip.
+        round_trip: Duration,
+    },
+    /// Its clock is so far ahead of the members' median, or behind it if negative. Two clocks that differ are both reported.
     WrongClock {
         /// Milliseconds.
         offset_ms: i64,
@@ -79,10 +86,10 @@ impl fmt::Display for MemberFault {
                 space.free_bytes >> 20,
                 space.total_bytes >> 20
             ),
-            Self::SlowLink(time) => write!(
+            Self::SlowLink { to, round_trip } => write!(
                 f,
-                "has a slow network link: a round trip takes {} ms",
-                time.as_millis()
+                "has a slow network link to coordinator {to}: a round trip takes {} ms",
+                round_trip.as_millis()
             ),
             Self::WrongClock { offset_ms } => write!(
                 f,
@@ -133,7 +140,7 @@ impl HealthHistory {
     pub(crate) fn add(&mut self, id: u64, sample: Sample) {
         let samples = self.0.entry(id).or_default();
         samples.push_front(sample);
-        samples.truncate(REPORT_SAMPLES);
+        samples.truncate(BURST_SAMPLES);
     }
 
     /// Forgets those that are not members or have stopped responding.
@@ -192,13 +199,26 @@ impl HealthHistory {
             .is_some_and(|(other, leader)| other * FASTER_FACTOR + FASTER_MARGIN < leader)
     }
 
-    /// A link is slow from a round trip of `slow_link` on.
-    pub(crate) fn members(&self, slow_link: Duration) -> Vec<MemberHealth> {
-        let true_offset_ms = median(self.reports().map(|report| report.clock_offset_ms));
+    /// Whether a voter's disk hangs, and the other voters that respond are not a majority.
+    pub(crate) fn do_hung_disks_block(&self, voters: &[u64]) -> bool {
+        let responding = || voters.iter().filter_map(|id| self.0.get(id)?.front());
+        let is_hung = |sample: &&Sample| {
+            sample
+                .report
+                .is_some_and(|report| report.pending_sync >= HUNG_SYNC)
+        };
+        let hung = responding().filter(is_hung).count();
+        hung > 0 && responding().count() - hung <= voters.len() / 2
+    }
+
+    /// As the member `own` sees them. A link is slow from a round trip of `slow_link` on.
+    pub(crate) fn members(&self, own: NodeId, slow_link: Duration) -> Vec<MemberHealth> {
         let member = |(id, samples): (&u64, &VecDeque<Sample>)| {
             let newest = samples.front()?;
             let link = self.shortest_round_trip(*id, REPORT_SAMPLES);
-            let link = link.filter(|time| *time >= slow_link).map(MemberFault::SlowLink);
+            let link = link
+                .filter(|time| *time >= slow_link)
+                .map(|round_trip| MemberFault::SlowLink { to: own, round_trip });
             let space = newest.report.and_then(|report| report.space);
             let space = space
                 .filter(|space| space.is_nearly_full())
@@ -207,7 +227,7 @@ impl HealthHistory {
                 self.disk_fault(*id, newest),
                 space,
                 link,
-                self.clock_fault(newest, true_offset_ms),
+                self.clock_fault(newest),
             ];
             Some(MemberHealth {
                 id: NodeId(*id),
@@ -225,11 +245,33 @@ impl HealthHistory {
             return Some(MemberFault::HungDisk(pending));
         }
         let shortest = self.syncs(id, REPORT_SAMPLES)?.into_iter().min()?;
-        (shortest >= SLOW_SYNC).then_some(MemberFault::SlowDisk(shortest))
+        let lasting = Some(shortest).filter(|time| *time >= SLOW_SYNC);
+        lasting
+            .or_else(|| self.sync_in_bursts(id))
+            .map(MemberFault::SlowDisk)
     }
 
-    fn clock_fault(&self, newest: &Sample, true_offset_ms: i64) -> Option<MemberFault> {
-        let offset_ms = newest.report?.clock_offset_ms.saturating_sub(true_offset_ms);
+    /// The median of the slow syncs, if they come in bursts that fill half of the time.
+    fn sync_in_bursts(&self, id: u64) -> Option<Duration> {
+        let syncs = self.syncs(id, BURST_SAMPLES)?;
+        let bursts: Vec<&[Duration]> = syncs
+            .split(|time| *time < SLOW_SYNC)
+            .filter(|burst| !burst.is_empty())
+            .collect();
+        let slow = bursts.concat();
+        (bursts.len() >= 2 && 2 * slow.len() >= BURST_SAMPLES).then(|| median(slow.into_iter()))
+    }
+
+    fn clock_fault(&self, newest: &Sample) -> Option<MemberFault> {
+        let own_ms = newest.report?.clock_offset_ms;
+        let all: Vec<i64> = self.reports().map(|report| report.clock_offset_ms).collect();
+        let true_ms = match all[..] {
+            // Nothing shows which of two is right.
+            [first, second] if first == own_ms => second,
+            [first, _] => first,
+            _ => median(all.into_iter()),
+        };
+        let offset_ms = own_ms.saturating_sub(true_ms);
         // The median is as uncertain as the sample that it comes from.
         let uncertainty = self
             .0
@@ -281,7 +323,7 @@ mod tests {
     }
 
     fn faults(history: &HealthHistory) -> Vec<(u64, MemberFault)> {
-        let members = history.members(ms(80)).into_iter();
+        let members = history.members(NodeId(1), ms(80)).into_iter();
         members
             .flat_map(|member| member.faults.into_iter().map(move |fault| (member.id.0, fault)))
             .collect()
@@ -296,12 +338,68 @@ mod tests {
         add(&mut history, 1, &slow);
         let expected = [
             (2, MemberFault::SlowDisk(ms(150))),
-            (3, MemberFault::SlowLink(ms(100))),
+            (
+                3,
+                MemberFault::SlowLink {
+                    to: NodeId(1),
+                    round_trip: ms(100),
+                },
+            ),
         ];
         assert_eq!(faults(&history), expected);
         assert_eq!((history.round_trip(), history.quorum_sync()), (ms(100), ms(2)));
         add(&mut history, 1, &[syncing(2); 3]);
         assert_eq!(faults(&history), []);
+    }
+
+    #[test]
+    fn a_disk_that_stalls_in_bursts_is_reported_and_one_pause_is_not() {
+        let mut history = HealthHistory::default();
+        add(&mut history, BURST_SAMPLES, &[syncing(2)]);
+        add(&mut history, 7, &[syncing(3500)]);
+        add(&mut history, 3, &[syncing(2)]);
+        assert_eq!(faults(&history), []);
+        add(&mut history, 3, &[syncing(3500)]);
+        assert_eq!(faults(&history), [(1, MemberFault::SlowDisk(ms(3500)))]);
+    }
+
+    #[test]
+    fn two_clocks_that_differ_are_both_reported() {
+        let ahead = Report {
+            clock_offset_ms: 60_000,
+            ..Report::default()
+        };
+        let mut history = HealthHistory::default();
+        add(&mut history, 1, &[sample(0, Report::default()), sample(1, ahead)]);
+        let wrong = |offset_ms| MemberFault::WrongClock { offset_ms };
+        assert_eq!(faults(&history), [(1, wrong(-60_000)), (2, wrong(60_000))]);
+    }
+
+    #[test]
+    fn hung_disks_block_writes_only_if_no_majority_is_left() {
+        let hung = sample(
+            1,
+            Report {
+                pending_sync: HUNG_SYNC,
+                ..Report::default()
+            },
+        );
+        for (samples, voters, is_blocked) in [
+            (&[syncing(2), syncing(2), hung][..], 3, false),
+            (&[syncing(2), hung, hung], 3, true),
+            (&[syncing(2), hung], 3, true),
+            (&[syncing(2)], 3, false),
+            (&[syncing(2), syncing(2), hung], 2, false),
+        ] {
+            let mut history = HealthHistory::default();
+            add(&mut history, 1, samples);
+            let voters: Vec<u64> = (1..=voters).collect();
+            assert_eq!(
+                history.do_hung_disks_block(&voters),
+                is_blocked,
+                "{samples:?} {voters:?}"
+            );
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use crate::core::RaftCore;
 use crate::handle::RaftHandle;
-use crate::health::{DiskSpace, MemberFault, MemberHealth, Report, SAMPLE_INTERVAL, Sample};
+use crate::health::{DiskSpace, HUNG_SYNC, MemberFault, MemberHealth, Report, SAMPLE_INTERVAL, Sample};
 use crate::log_retention::DiskUsage;
 use crate::net::ConnectionKind;
 use crate::timing::RESPONSE_DEADLINE;
@@ -202,7 +202,9 @@ impl RaftCore {
     }
 
     fn member_health(&self) -> Vec<MemberHealth> {
-        self.health.lock().members(self.config.profile.slow_link())
+        self.health
+            .lock()
+            .members(NodeId(self.id()), self.config.profile.slow_link())
     }
 }
 
@@ -211,6 +213,19 @@ impl RaftHandle {
     #[must_use]
     pub fn member_health(&self) -> Vec<MemberHealth> {
         self.core.member_health()
+    }
+
+    /// Whether a write to this coordinator's log has waited for seconds.
+    #[must_use]
+    pub fn is_disk_hung(&self) -> bool {
+        self.core.log.syncs().pending() >= HUNG_SYNC
+    }
+
+    /// Whether nothing commits because of hung disks. Their members still respond to heartbeats, so there may be a leader.
+    #[must_use]
+    pub fn do_hung_disks_block(&self) -> bool {
+        let voters: Vec<u64> = self.core.raft_metrics().membership_config.voter_ids().collect();
+        self.core.health.lock().do_hung_disks_block(&voters)
     }
 
     /// See [`DiskMetrics`].

@@ -76,7 +76,7 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
         digest_mismatch: api.deps.handle.metrics().digest_mismatch,
         heartbeat_interval_ms: u64::try_from(interval.as_millis()).unwrap_or(0),
         election_obstacles: api.deps.handle.election_obstacles(),
-        machine_faults: super::machine_faults::problems(&api.deps.handle.member_health()),
+        machine_faults: super::machine_faults::problems(&api.deps.handle),
     };
     let cluster = with_contacts(api, own_cluster(api, moment)).await;
     let mut found = problem_views::problems(moment.cluster_snapshot(), &cluster, &consensus);
@@ -114,6 +114,8 @@ pub(super) async fn current_problems(api: &Api, moment: &ApiSnapshot) -> Vec<Pro
             }));
         }
     }
+    found.extend(super::backup::problem(api));
+    found.sort_by_key(|problem| problem.severity != "error");
     found
 }
 
@@ -127,7 +129,7 @@ pub(super) fn no_leader_cause(api: &Api) -> String {
     })
 }
 
-/// 200 while this coordinator works and knows a leader that a majority follows.
+/// 200 while this coordinator works and knows a leader that a majority follows and can commit with.
 pub(crate) async fn health(State(api): ApiState) -> Response {
     let metrics = api.deps.handle.metrics();
     let last_error = if let Some(fatal) = metrics.fatal {
@@ -139,6 +141,13 @@ pub(crate) async fn health(State(api): ApiState) -> Response {
         ))
     } else if metrics.leadership.leader.is_none() {
         Some(format!("no leader is known: {}", no_leader_cause(&api)))
+    } else if api.deps.handle.do_hung_disks_block() {
+        Some(format!(
+            "no majority can write: {}",
+            api.deps.handle.election_obstacles().join("; ")
+        ))
+    } else if api.deps.handle.is_disk_hung() {
+        Some("this coordinator has a hung disk: a sync of the Raft log has waited for seconds".to_owned())
     } else {
         None
     };

@@ -1,24 +1,32 @@
 //! The problems of the coordinators' disks, links and clocks.
 
 use super::view::problems::DISK_HUNG;
-use holdfast_raft::{MemberFault, MemberHealth};
+use holdfast_raft::{MemberFault, MemberHealth, RaftHandle};
 use holdfast_rest::model::ProblemInfo;
 
 /// One problem for each fault.
-pub(super) fn problems(members: &[MemberHealth]) -> Vec<ProblemInfo> {
+pub(super) fn problems(raft: &RaftHandle) -> Vec<ProblemInfo> {
+    let is_blocked = raft.do_hung_disks_block();
     let of_member = |member: &MemberHealth| {
         let id = member.id.0;
         member
             .faults
             .clone()
             .into_iter()
-            .map(move |fault| problem(id, fault))
+            .map(move |fault| problem(id, fault, is_blocked))
     };
-    members.iter().flat_map(of_member).collect()
+    raft.member_health().iter().flat_map(of_member).collect()
 }
 
-fn problem(id: u64, fault: MemberFault) -> ProblemInfo {
+/// `is_blocked`: hung disks leave no majority.
+fn problem(id: u64, fault: MemberFault, is_blocked: bool) -> ProblemInfo {
     let (kind, advice) = match fault {
+        MemberFault::HungDisk(_) if is_blocked => (
+            DISK_HUNG,
+            "no majority of the coordinators can write, so nothing commits; check its volume and the kernel's log, and use 'holdfast \
+             recover' if the disks are lost"
+                .to_owned(),
+        ),
         MemberFault::HungDisk(_) => (
             DISK_HUNG,
             format!(
@@ -35,18 +43,22 @@ fn problem(id: u64, fault: MemberFault) -> ProblemInfo {
             "free space on the disk of high-availability.storageDir, or enlarge it; a coordinator exits when its log cannot be written"
                 .to_owned(),
         ),
-        MemberFault::SlowLink(_) => (
+        MemberFault::SlowLink { .. } => (
             "coordinator-link-slow",
             "writes and failovers take longer; check the network between the coordinators, and their CPU load".to_owned(),
         ),
         MemberFault::WrongClock { .. } => (
             "coordinator-clock-wrong",
-            "synchronize its clock with NTP; timestamps and the TTLs of znodes follow the leader's clock".to_owned(),
+            "synchronize the coordinators' clocks with NTP; timestamps and the TTLs of znodes follow the leader's clock".to_owned(),
         ),
     };
     ProblemInfo {
         kind,
-        severity: "warning",
+        severity: if is_blocked && kind == DISK_HUNG {
+            "error"
+        } else {
+            "warning"
+        },
         message: format!("coordinator {id} {fault}"),
         advice,
         coordinator: Some(id),

@@ -96,7 +96,11 @@ async fn current_index(api: &Api) -> Option<u64> {
     };
     let response = api
         .forwarder
-        .send(&leader.addr.rest, &request, REST_LEADER_WAIT / 2)
+        .send(
+            &leader.addr.rest,
+            &request,
+            REST_LEADER_WAIT / 2 + api.deps.handle.expected_delay(),
+        )
         .await
         .ok()?;
     let body = axum::body::to_bytes(response.into_body(), REST_BODY_BYTES_MAX)
@@ -118,7 +122,7 @@ async fn catch_up(api: &Api) -> Result<(), ApiError> {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
-    tokio::time::timeout(REST_LEADER_WAIT, caught_up)
+    tokio::time::timeout(REST_LEADER_WAIT + api.deps.handle.expected_delay(), caught_up)
         .await
         .map_err(|_| {
             ApiError::unavailable(

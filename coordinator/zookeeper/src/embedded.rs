@@ -127,8 +127,9 @@ impl EmbeddedZooKeeper {
         let ports = ClientPorts::bind(&settings).await?;
         tracing::info!(address = ports.address, "serving ZooKeeper clients");
         let requires_sasl = settings.requires_sasl;
-        let raft = deps.raft.clone();
-        let core = ServerCore::new(settings, deps.random).with_followers(move || follower_counts(&raft));
+        let (raft, disk) = (deps.raft.clone(), deps.raft.clone());
+        let core = ServerCore::new(settings, deps.random)
+            .with_consensus(move || follower_counts(&raft), move || disk.is_disk_hung());
         let server = SharedServer::new(core);
         running.handle.server = Some((Arc::clone(&server), ports.address.clone()));
         let member = EnsembleMember {

@@ -1,5 +1,6 @@
-//! The operator of a run under slow faults: records which workers the leader blocks, and lifts the blocks whenever no fault lasts.
-//! The leader blocks at most a third of the workers, so a repaired worker would otherwise keep the next faulty one in service.
+//! The operator of a run under slow faults: records which workers the leader blocks, and lifts the blocks whenever no fault
+//! lasts. The leader blocks at most a third of the workers, so a repaired worker would otherwise keep the next faulty one in
+//! service.
 
 use super::FaultContext;
 use crate::check::events::note;

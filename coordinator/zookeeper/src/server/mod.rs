@@ -45,6 +45,8 @@ use std::time::Duration;
 const CLIENT_TIMEOUT_MS: u64 = 10_000;
 /// At most one warning about clients is logged in this time, so that they cannot flood the log.
 const WARNING_INTERVAL_MS: u64 = 5_000;
+/// A server whose disk hangs stops serving once its tree is so far behind: the others commit, so they serve its clients better.
+const HUNG_LAG_MAX_MS: u64 = 1_000;
 
 /// The counters of one server.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -108,6 +110,8 @@ pub(crate) struct ServerCore {
     context: ServerContext,
     /// Asks consensus, for `mntr` at the leader.
     followers: Box<dyn Fn() -> FollowerCounts + Send>,
+    /// Asks consensus too. A gateway has no disk.
+    is_disk_hung: Box<dyn Fn() -> bool + Send>,
 }
 
 /// All that connections share. It is apart from them, so that both can be borrowed at once.
@@ -162,14 +166,25 @@ impl ServerCore {
             by_address: BTreeMap::new(),
             context,
             followers: Box::new(FollowerCounts::default),
+            is_disk_hung: Box::new(|| false),
         }
     }
 
-    pub(crate) fn with_followers(self, followers: impl Fn() -> FollowerCounts + Send + 'static) -> Self {
+    pub(crate) fn with_consensus(
+        self,
+        followers: impl Fn() -> FollowerCounts + Send + 'static,
+        is_disk_hung: impl Fn() -> bool + Send + 'static,
+    ) -> Self {
         Self {
             followers: Box::new(followers),
+            is_disk_hung: Box::new(is_disk_hung),
             ..self
         }
+    }
+
+    /// Whether a hung disk keeps this server's tree behind the log.
+    fn is_stalled(&self) -> bool {
+        self.context.heartbeats.lag_ms(self.context.now_ms) >= HUNG_LAG_MAX_MS && (self.is_disk_hung)()
     }
 
     /// Call it before each input, with a monotonic clock.
@@ -334,10 +349,19 @@ impl ServerCore {
 
     /// Closes the connections that have waited too long. Call it several times a second.
     pub(crate) fn on_tick(&mut self) {
+        let is_stalled = self.is_stalled();
         let context = &mut self.context;
         let mut pinged = Vec::new();
         for connection in self.connections.values_mut() {
-            if !connection.is_open() {
+            // A new connection may bring a four-letter word.
+            if is_stalled && !matches!(connection.phase, ConnectionPhase::New | ConnectionPhase::Closing) {
+                if context.may_warn() {
+                    tracing::warn!(
+                        "this coordinator's disk hangs; closing the connections of ZooKeeper's clients"
+                    );
+                }
+                context.close(connection);
+            } else if !connection.is_open() {
                 if context.now_ms >= connection.deadline_ms && !context.awaits_slow_log(connection) {
                     context.abort(connection);
                 }

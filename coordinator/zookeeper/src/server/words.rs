@@ -68,7 +68,7 @@ impl ServerCore {
         let mode = self
             .context
             .mode
-            .filter(|_| self.context.heartbeats.is_confirmed(1));
+            .filter(|_| self.context.heartbeats.is_confirmed(1) && !self.is_stalled());
         match (word, mode) {
             ("ruok", _) => "imok".to_owned(),
             ("envi", _) => format!(

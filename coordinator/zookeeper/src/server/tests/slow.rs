@@ -72,6 +72,26 @@ fn a_server_that_is_behind_serves_a_session_for_its_timeout_and_no_longer() {
 }
 
 #[test]
+fn a_server_with_a_hung_disk_closes_its_connections_only_if_the_others_commit() {
+    let mut ensemble = ScriptedEnsemble::new(1, &[]);
+    let mut client = ensemble.connect(0, None);
+    ensemble.servers[0].core.is_disk_hung = Box::new(|| true);
+    ensemble.request(&mut client, &set("/", 1));
+    ensemble.pass_time_with_heartbeats(2_000);
+    assert!(ensemble.read(&mut client).is_empty() && !client.is_closed);
+
+    ensemble.commit_sent(0);
+    ensemble.pass_time_with_heartbeats(1_500);
+    assert!(ensemble.read(&mut client).is_empty() && client.is_closed);
+    let mut refused = ensemble.begin_connect(0, None);
+    ensemble.pass_time_with_heartbeats(TICK_MS);
+    assert!(ensemble.read(&mut refused).is_empty() && refused.is_closed);
+
+    ensemble.run();
+    assert!(ensemble.connect(0, None).handshake.is_some());
+}
+
+#[test]
 fn a_busy_connection_outlasts_an_election_of_half_its_timeout() {
     let mut ensemble = ScriptedEnsemble::new(1, &[]);
     let mut client = ensemble.connect(0, None);
