@@ -30,6 +30,8 @@ pub struct LiveView {
     pub workers: BTreeMap<String, LiveWorker>,
     /// Blocked workers by resource id, also those that are not in the log.
     pub blocks: BTreeMap<String, WorkerBlock>,
+    /// A sentence with the evidence about each faulty worker that is not blocked, because too many are.
+    pub spared_workers: Vec<String>,
     /// Jobs with an attempt that the leader watches.
     pub jobs: BTreeMap<JobId, LiveJob>,
 }

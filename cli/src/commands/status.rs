@@ -8,7 +8,7 @@ use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, bytes, colours, count, or_dash, plural, span};
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::RestRequest;
-use holdfast_rest::model::{ClusterInfo, ZooKeeperInfo};
+use holdfast_rest::model::{BlockInfo, BlocklistInfo, ClusterInfo, ZooKeeperInfo};
 use serde_json::json;
 use std::fmt::Write;
 
@@ -41,7 +41,14 @@ pub async fn status(StatusArgs { check, target: args }: &StatusArgs) -> Result<E
             print_json(&value)?;
         }
         OutputFormat::Table => {
-            print(&text(&cluster));
+            // Older coordinators have no blocklist.
+            let list = client
+                .read::<BlocklistInfo>(&RestRequest::get("/v1/blocklist?stale=true"))
+                .await;
+            print(&text(
+                &cluster,
+                &list.map(|list| list.blocked).unwrap_or_default(),
+            ));
             if let Some(info) = zookeeper {
                 print(&zookeeper_text(&info));
             }
@@ -75,7 +82,7 @@ fn zookeeper_text(info: &ZooKeeperInfo) -> String {
     )
 }
 
-fn text(cluster: &ClusterInfo) -> String {
+fn text(cluster: &ClusterInfo, blocks: &[BlockInfo]) -> String {
     // It has no members, workers or feature level yet.
     if let Some(cause) = cluster
         .waiting_to_join
@@ -133,16 +140,28 @@ fn text(cluster: &ClusterInfo) -> String {
     }
     let slots: u32 = cluster.workers.iter().map(|w| w.slots).sum();
     let free: u32 = cluster.workers.iter().map(|w| w.free_slots).sum();
+    let block_of = |name: &str| blocks.iter().find(|block| block.id == name);
+    let blocked = cluster
+        .workers
+        .iter()
+        .filter(|w| block_of(&w.resource_id).is_some());
+    let on_blocked = match blocked.map(|w| w.free_slots).sum::<u32>() {
+        0 => String::new(),
+        free => format!(" ({free} on blocked workers)"),
+    };
     let _ = writeln!(
         text,
-        "\n{}, {free} of {slots} slots free",
+        "\n{}, {free} of {slots} slots free{on_blocked}",
         plural(cluster.workers.len(), "worker")
     );
     if !cluster.workers.is_empty() {
         let mut table = TerminalTable::new(&["WORKER", "DATA", "PID", "SLOTS", "FREE", "LAST HEARTBEAT"]);
         for worker in &cluster.workers {
             table.row([
-                worker.resource_id.clone(),
+                match block_of(&worker.resource_id) {
+                    Some(block) => format!("{} (blocked: {})", worker.resource_id, block.kind),
+                    None => worker.resource_id.clone(),
+                },
                 worker.data_addr.clone(),
                 worker.pid.to_string(),
                 worker.slots.to_string(),
@@ -199,15 +218,29 @@ mod tests {
                 heartbeat_age_ms: Some(120),
             }],
         };
-        let shown = text(&cluster);
+        let shown = text(&cluster, &[]);
         assert!(shown.contains("leader 1, term 3"), "{shown}");
         assert!(shown.contains("feature level 1\n"), "{shown}");
         assert!(shown.contains("1 worker, 1 of 2 slots free"), "{shown}");
         assert!(shown.contains("120 ms ago"), "{shown}");
-        let shown = text(&ClusterInfo {
+        let block = BlockInfo {
+            id: "worker-1".into(),
+            kind: "storage".into(),
+            cause: "it cannot write to snapshot storage".into(),
+            start_timestamp: 1,
+            end_timestamp: 2,
+        };
+        let shown = text(&cluster, &[block]);
+        assert!(
+            shown.contains("1 of 2 slots free (1 on blocked workers)"),
+            "{shown}"
+        );
+        assert!(shown.contains("worker-1 (blocked: storage)"), "{shown}");
+        let leaderless = ClusterInfo {
             leader: None,
             ..cluster
-        });
+        };
+        let shown = text(&leaderless, &[]);
         assert!(
             shown.contains("leader NONE") && shown.contains("1  no quorum"),
             "{shown}"

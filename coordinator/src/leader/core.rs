@@ -251,6 +251,7 @@ impl LeaderCore {
             epoch: Some(self.config.epoch),
             workers,
             blocks: self.blocklist.blocks(),
+            spared_workers: self.blocklist.spared(),
             jobs,
         }
     }
@@ -615,6 +616,7 @@ impl LeaderCore {
             self.jobs.remove(&id);
             self.slots.forget(id);
             self.blocklist.forget_deployments(id);
+            self.blocklist.forget_task_failures(id);
             if !gone {
                 self.done.insert(id);
             }

@@ -72,6 +72,7 @@ fn leaves_the_faulty(cluster: &mut Cluster, setting: String, kind: &str, evidenc
     let status = cluster.cli(&["status"])?;
     status.expect_text(&format!("worker '{FAULTY}' is blocked"))?;
     status.expect_text(evidence)?;
+    status.expect_text(&format!("{FAULTY} (blocked: {kind})"))?;
     let worker = cluster.rest().get(&format!("/v1/taskmanagers/{FAULTY}"), SOON)?;
     ensure!(
         worker["blocked"] == true && worker["block"] == blocks[0],
@@ -212,9 +213,10 @@ fn an_operator_blocks_a_worker_and_the_block_outlives_the_leader() {
         ensure!(blocks(cluster)?.is_empty());
         cluster
             .cli(&["blocklist", "add", &name, "--timeout", "500ms"])?
-            .expect_code(0)?;
+            .expect_text("is blocked for 500 ms, until ")?;
         wait::until_true("the block to expire", SOON, || Ok(blocks(cluster)?.is_empty()))?;
-        wait_event(cluster, "worker-unblocked")?;
+        let event = wait_event(cluster, "worker-unblocked")?;
+        ensure!(event["duration"] == 0, "{event}");
         let job = running.finish(cluster)?;
         ensure!(job.restarts == 1, "{} restarts", job.restarts);
         Ok(())

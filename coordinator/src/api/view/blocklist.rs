@@ -6,6 +6,8 @@ use holdfast_machine::state::{Job, SlotAssignment};
 use holdfast_rest::model::{BlockInfo, BlocklistInfo, ProblemInfo};
 use std::collections::BTreeMap;
 
+const CPU_REMEDY: &str = "check its CPU limit and the other processes on its machine";
+
 /// The log's blocks, or those in the leader's memory while the feature level keeps them out of the log.
 #[must_use]
 pub fn blocks(cluster_snapshot: ClusterSnapshot<'_>) -> &BTreeMap<String, WorkerBlock> {
@@ -35,11 +37,24 @@ pub fn blocklist(cluster_snapshot: ClusterSnapshot<'_>) -> BlocklistInfo {
     }
 }
 
-/// A warning for each blocked worker.
+/// A warning for each worker that is blocked, or is faulty and beyond the limit of blocks.
 #[must_use]
 pub fn problems(cluster_snapshot: ClusterSnapshot<'_>) -> Vec<ProblemInfo> {
     let all = blocks(cluster_snapshot).values();
-    all.map(|block| problem(cluster_snapshot, block)).collect()
+    let spared = cluster_snapshot
+        .live
+        .spared_workers
+        .iter()
+        .map(|report| ProblemInfo {
+            kind: "worker-faulty",
+            severity: "warning",
+            message: report.clone(),
+            advice: format!("{CPU_REMEDY}; 'holdfast blocklist add' moves its jobs"),
+            ..ProblemInfo::default()
+        });
+    all.map(|block| problem(cluster_snapshot, block))
+        .chain(spared)
+        .collect()
 }
 
 fn problem(cluster_snapshot: ClusterSnapshot<'_>, block: &WorkerBlock) -> ProblemInfo {
@@ -51,7 +66,7 @@ fn problem(cluster_snapshot: ClusterSnapshot<'_>, block: &WorkerBlock) -> Proble
     };
     let staying = match cluster_snapshot.state.jobs.values().find(|job| stays(job)) {
         Some(job) => format!(
-            "; job '{}' is still on it, and moves only if other workers have free slots",
+            "; job '{}' is still on it: a move needs free slots on other workers, and waits for a checkpoint",
             job.name
         ),
         None => String::new(),
@@ -62,7 +77,7 @@ fn problem(cluster_snapshot: ClusterSnapshot<'_>, block: &WorkerBlock) -> Proble
         BlockKind::Storage => {
             "check its mounts, its credentials and its route to execution.checkpointing.dir"
         }
-        BlockKind::Cpu => "check its CPU limit and the other processes on its machine",
+        BlockKind::Cpu => CPU_REMEDY,
     };
     let left_s = block
         .until_ms
@@ -84,6 +99,23 @@ mod tests {
     use super::super::{fixture, workers};
     use super::*;
     use holdfast_common::features::BLOCKLIST;
+
+    #[test]
+    fn a_faulty_worker_that_is_not_blocked_is_a_problem() {
+        let (state, mut live) = fixture::running();
+        let report = "worker 'worker-1' is faulty and is not blocked";
+        live.spared_workers.push(report.to_owned());
+        let found = problems(ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 10_500,
+        });
+        let found: Vec<_> = found
+            .iter()
+            .map(|problem| (problem.kind, problem.message.as_str()))
+            .collect();
+        assert_eq!(found, [("worker-faulty", report)]);
+    }
 
     #[test]
     fn a_block_is_shown_with_its_evidence_at_every_feature_level() {

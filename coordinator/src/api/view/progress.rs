@@ -122,10 +122,14 @@ pub fn restart_loop(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<
         .filter(|failure| Some(failure.at_ms) > progress_ms);
     let attempts: BTreeSet<u32> = since_progress.map(|failure| failure.attempt_number).collect();
     let is_recent = cluster_snapshot.now_ms < last.at_ms + LOOP_QUIET_MS;
+    let place = match last.worker.as_str() {
+        "" => String::new(),
+        worker => format!(" on worker '{worker}'"),
+    };
     (attempts.len() >= LOOP_ATTEMPTS_MIN && is_recent).then(|| JobWarning {
         kind: RESTART_LOOP.to_owned(),
         message: format!(
-            "job '{}' restarts in a loop without completing a checkpoint; attempt {} failed: {}",
+            "job '{}' restarts in a loop without completing a checkpoint; attempt {} failed{place}: {}",
             job.name,
             last.attempt_number,
             first_line(&last.message)
@@ -188,7 +192,7 @@ mod tests {
                 at_ms: *at_ms,
                 attempt_number: *attempt_number,
                 task: String::new(),
-                worker: String::new(),
+                worker: "worker-1".to_owned(),
                 message: "connection refused".to_owned(),
             };
             job.exceptions = failures.iter().map(failure).collect();
@@ -200,6 +204,14 @@ mod tests {
                 },
                 &job,
             )
+            .inspect(|found| {
+                assert!(
+                    found
+                        .message
+                        .ends_with("on worker 'worker-1': connection refused"),
+                    "{found:?}"
+                )
+            })
             .is_some()
         };
         let three = [(2, 20_000), (3, 21_000), (4, 22_000)];

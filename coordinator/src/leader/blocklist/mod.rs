@@ -6,6 +6,7 @@
 mod load;
 mod prober;
 mod round;
+mod task_failures;
 
 use super::input::{Effect, LogLevel, Now};
 use super::placement::PlacementCandidate;
@@ -16,25 +17,34 @@ use holdfast_common::features::BLOCKLIST;
 use holdfast_common::{Incarnation, JobId, LeaderEpoch};
 use holdfast_machine::blocklist::{BlockKind, WorkerBlock};
 use holdfast_machine::command::Command;
-use holdfast_machine::state::State;
+use holdfast_machine::state::{SlotAssignment, State};
 use holdfast_proto::control::{ProbeRequest, WorkerHealth};
 use prober::Prober;
 use round::Blame;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use task_failures::TaskFailures;
 
 /// From so many failed deployments on, a job avoids a worker, which may for example lack a directory that only this job needs.
 const DEPLOY_FAILURES_MIN: u32 = 2;
 /// As how many failed deployments a block counts, if jobs can run on the worker at all, and if they cannot.
 const WORKING_PENALTY: u32 = 3;
 const BROKEN_PENALTY: u32 = 10;
+/// What [`Blocklist::block_penalty`] returns, in ascending order.
+pub const BLOCK_PENALTIES: [u32; 3] = [0, WORKING_PENALTY, BROKEN_PENALTY];
+/// Of a worker on which a job's tasks keep failing. The job may be the cause, so this does not send it to a blocked worker.
+const TASK_FAILURES_PENALTY: u32 = 2;
+/// A starved worker that is not blocked is reported for this long. The probes find it again sooner.
+const SPARED_MS: u64 = 60_000;
 
-/// The settings `cluster.resource-blocklist.*`.
+/// The settings `cluster.resource-blocklist.*`, and the time for a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlocklistSettings {
     /// Whether the leader looks for faulty workers. An operator can block one in any case.
     pub is_enabled: bool,
     /// How long the leader's blocks last.
     pub timeout_ms: u64,
+    /// How long a move waits for its checkpoint: `taskmanager.stop-timeout`.
+    pub move_timeout_ms: u64,
 }
 
 impl BlocklistSettings {
@@ -44,9 +54,11 @@ impl BlocklistSettings {
     /// If a value is invalid.
     pub fn read(config: &Configuration) -> Result<Self, ConfigError> {
         let timeout = config.get(&options::BLOCKLIST_TIMEOUT)?;
+        let move_timeout = config.get(&options::TM_STOP_TIMEOUT)?;
         Ok(Self {
             is_enabled: config.get(&options::BLOCKLIST_ENABLED)?,
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+            move_timeout_ms: u64::try_from(move_timeout.as_millis()).unwrap_or(u64::MAX),
         })
     }
 }
@@ -85,10 +97,28 @@ impl KnownBlock {
         }
     }
 
+    /// How much it counts against its worker in placement.
+    #[must_use]
+    pub fn penalty(&self) -> u32 {
+        match self.block.kind {
+            BlockKind::Manual | BlockKind::Cpu => WORKING_PENALTY,
+            BlockKind::Network | BlockKind::Storage => BROKEN_PENALTY,
+        }
+    }
+
     fn is(&self, other: &WorkerBlock) -> bool {
         let block = &self.block;
         (block.kind, block.since_ms, block.until_ms) == (other.kind, other.since_ms, other.until_ms)
     }
+}
+
+/// A starved worker that is not blocked, because too many are.
+#[derive(Debug)]
+struct SparedWorker {
+    incarnation: Incarnation,
+    /// Why it is not blocked, and the evidence.
+    report: String,
+    until_ms: u64,
 }
 
 /// The inputs and the effects of [`Blocklist::reconcile`].
@@ -131,10 +161,11 @@ pub struct Blocklist {
     /// By resource id.
     blocks: BTreeMap<String, KnownBlock>,
     prober: Prober,
-    /// Faulty workers that were logged as beyond the limit of blocks.
-    spared: BTreeSet<Incarnation>,
+    /// By resource id.
+    spared: BTreeMap<String, SparedWorker>,
     /// Since each job last ran.
     deploy_failures: BTreeMap<JobId, BTreeMap<Incarnation, u32>>,
+    task_failures: BTreeMap<JobId, TaskFailures>,
 }
 
 impl Blocklist {
@@ -145,8 +176,9 @@ impl Blocklist {
             settings,
             blocks: BTreeMap::new(),
             prober: Prober::default(),
-            spared: BTreeSet::new(),
+            spared: BTreeMap::new(),
             deploy_failures: BTreeMap::new(),
+            task_failures: BTreeMap::new(),
         }
     }
 
@@ -171,6 +203,18 @@ impl Blocklist {
             .filter(|(_, known)| known.stage != BlockStage::Lifting);
         all.map(|(name, known)| (name.clone(), known.block.clone()))
             .collect()
+    }
+
+    /// A sentence with the evidence about each faulty worker that is not blocked.
+    #[must_use]
+    pub fn spared(&self) -> Vec<String> {
+        self.spared.values().map(|spared| spared.report.clone()).collect()
+    }
+
+    /// How long a move waits for its checkpoint.
+    #[must_use]
+    pub fn move_timeout_ms(&self) -> u64 {
+        self.settings.move_timeout_ms
     }
 
     /// Takes the evidence of a heartbeat. Returns the probes that the worker is to run.
@@ -201,6 +245,31 @@ impl Blocklist {
     /// The job runs, or is gone.
     pub fn forget_deployments(&mut self, job: JobId) {
         self.deploy_failures.remove(&job);
+    }
+
+    /// A task on `worker` has ended an attempt with an error that may pass. True if the job avoids that worker from now on.
+    pub fn task_failed(
+        &mut self,
+        now_ms: u64,
+        job: JobId,
+        worker: Incarnation,
+        assignment: &[SlotAssignment],
+    ) -> bool {
+        self.task_failures
+            .entry(job)
+            .or_default()
+            .record(now_ms, worker, assignment)
+    }
+
+    /// The job has completed a checkpoint, or is gone.
+    pub fn forget_task_failures(&mut self, job: JobId) {
+        self.task_failures.remove(&job);
+    }
+
+    /// How much a worker's block counts against it in placement; 0 without a block.
+    #[must_use]
+    pub fn block_penalty(&self, resource_id: &str, incarnation: Incarnation) -> u32 {
+        self.get(resource_id, incarnation).map_or(0, KnownBlock::penalty)
     }
 
     /// The candidates with the least against them that have `needed` free slots together; all, if there are fewer slots.
@@ -234,14 +303,12 @@ impl Blocklist {
         let failures = failures
             .copied()
             .filter(|failures| *failures >= DEPLOY_FAILURES_MIN);
-        let kind = self
-            .get(&worker.resource_id, worker.incarnation)
-            .map(|known| known.block.kind);
-        failures.unwrap_or(0).saturating_add(match kind {
-            None => 0,
-            Some(BlockKind::Manual | BlockKind::Cpu) => WORKING_PENALTY,
-            Some(BlockKind::Network | BlockKind::Storage) => BROKEN_PENALTY,
-        })
+        let task_failures = self.task_failures.get(&job);
+        let is_avoided = task_failures.is_some_and(|of| of.avoids(worker.incarnation));
+        failures
+            .unwrap_or(0)
+            .saturating_add(if is_avoided { TASK_FAILURES_PENALTY } else { 0 })
+            .saturating_add(self.block_penalty(&worker.resource_id, worker.incarnation))
     }
 
     /// Follows the log, blocks the workers that probes have found faulty, and lifts the blocks that have ended.
@@ -254,7 +321,11 @@ impl Blocklist {
             self.block(step, blame);
         }
         self.blocks.retain(|_, known| advance(step, known));
-        self.spared.retain(|worker| step.registry.get(*worker).is_some());
+        self.spared.retain(|name, spared| {
+            step.now.mono_ms < spared.until_ms
+                && step.registry.get(spared.incarnation).is_some()
+                && in_force(&self.blocks, name, spared.incarnation).is_none()
+        });
     }
 
     /// When the next block expires. The leader's regular ticks drive the probes.
@@ -316,19 +387,10 @@ impl Blocklist {
         if involved.any(|worker| self.has(worker)) {
             return;
         }
-        let (name, workers) = (&worker.resource_id, registry.iter().count());
-        let blocked = registry.iter().filter(|worker| self.has(worker)).count();
-        if blocked >= (workers / 3).max(1) {
-            if self.spared.insert(worker.incarnation) {
-                let text = format!(
-                    "worker '{name}' is faulty and is not blocked, because {blocked} of {workers} workers are blocked \
-                     already: {}",
-                    blame.cause
-                );
-                step.log(LogLevel::Warn, text);
-            }
+        if blame.suspect.kind() == BlockKind::Cpu && self.spare(step, worker, &blame.cause) {
             return;
         }
+        let name = &worker.resource_id;
         let block = WorkerBlock {
             resource_id: name.clone(),
             incarnation: Some(worker.incarnation),
@@ -340,6 +402,35 @@ impl Blocklist {
         let known = KnownBlock::new(block, BlockStage::InMemory, step.now);
         announce(step, &known);
         self.blocks.insert(name.clone(), known);
+    }
+
+    /// Reports a starved worker instead of blocking it, if a third of the workers are blocked for that. It still does some work,
+    /// which a reactive job would lose. A worker without network or storage does none, so those blocks have no limit.
+    fn spare(&mut self, step: &mut BlocklistStep<'_>, worker: &WorkerEntry, cause: &str) -> bool {
+        let workers = step.registry.iter().count();
+        let blocks = step
+            .registry
+            .iter()
+            .filter_map(|other| self.get(&other.resource_id, other.incarnation));
+        let starved = blocks.filter(|known| known.block.kind == BlockKind::Cpu).count();
+        if starved < (workers / 3).max(1) {
+            return false;
+        }
+        let name = &worker.resource_id;
+        let report = format!(
+            "worker '{name}' is faulty and is not blocked, because {starved} of {workers} workers are blocked for their CPU \
+             already: {cause}"
+        );
+        if !self.spared.contains_key(name) {
+            step.log(LogLevel::Warn, report.clone());
+        }
+        let spared = SparedWorker {
+            incarnation: worker.incarnation,
+            report,
+            until_ms: step.now.mono_ms.saturating_add(SPARED_MS),
+        };
+        self.spared.insert(name.clone(), spared);
+        true
     }
 }
 

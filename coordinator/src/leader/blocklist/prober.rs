@@ -174,10 +174,9 @@ impl Prober {
         }
         let open = self.suspicions.iter().filter(|(_, suspicion)| suspicion.is_open);
         let suspected: BTreeSet<Incarnation> = open.flat_map(|(suspect, _)| suspect.workers()).collect();
-        let can_witness = |worker: &&WorkerEntry| registry.is_fit(worker, now_ms) && !is_blocked(worker);
         let mut all: Vec<(bool, u32, Incarnation)> = registry
             .iter()
-            .filter(can_witness)
+            .filter(|worker| registry.is_fit(worker, now_ms))
             .filter_map(|worker| {
                 let id = worker.incarnation;
                 Some((suspected.contains(&id), self.loads.get(&id)?.busy_threads, id))
@@ -193,11 +192,13 @@ impl Prober {
         let mut round = ProbeRound::new(self.rounds + 1, timeout_ms);
         for (suspect, cleared) in suspects {
             let involved = suspect.workers();
-            let mut witnesses: Vec<Incarnation> = all
-                .iter()
-                .map(|(.., id)| *id)
-                .filter(|id| !involved.contains(id))
-                .collect();
+            let others = all.iter().map(|(.., id)| *id).filter(|id| !involved.contains(id));
+            let (blocked, mut witnesses): (Vec<Incarnation>, Vec<Incarnation>) =
+                others.partition(|id| registry.get(*id).is_some_and(is_blocked));
+            // A blocked witness is better than none: its block may have another cause.
+            if witnesses.is_empty() {
+                witnesses = blocked;
+            }
             if witnesses.is_empty() && suspect.kind() != BlockKind::Network {
                 continue;
             }

@@ -216,6 +216,12 @@ impl ProbeRound {
             // Only some pairs fail, or these are all workers. The job runs without either, so the one that fails more often goes.
             _ => self.failed_links(from) > self.failed_links(to),
         };
+        // The sender may be blocked too, so the evidence against the receiver cites a witness that was reached.
+        let mut reached = witnesses
+            .iter()
+            .filter(|witness| !is_sender_at_fault && passes(from, **witness));
+        let confirmed = reached.find_map(|witness| Some((*witness, error_of(self.link(*witness, to)?)?)));
+        let (from, error) = confirmed.unwrap_or((from, error));
         let (sender, receiver) = (registry.get(from)?, registry.get(to)?);
         let address = &receiver.data_addr;
         Some(match is_sender_at_fault {

@@ -315,6 +315,7 @@ impl JobSupervisor {
         if matches!(decided, Decided::Complete { .. }) {
             ctx.log(LogLevel::Debug, job.id, format!("checkpoint {id} is complete"));
             self.dry_runs.checkpoint_completed();
+            ctx.blocklist.forget_task_failures(job.id);
         }
         let steps = self.tracker.decided(ctx.now.mono_ms, id, decided);
         self.apply_steps(ctx, job, steps);

@@ -162,6 +162,7 @@ impl JobSupervisor {
         for slot in job.attempt.iter().flat_map(|attempt| &attempt.assignment) {
             ctx.registry.attempt_failed(slot.incarnation, ctx.now.mono_ms);
         }
+        count_against_worker(ctx, job, &detected);
         let detected = self.with_standstill(ctx, job, detected);
         let detected = self.with_memory(ctx, job, detected);
         if self.revert_update(ctx, job, &detected) {
@@ -253,6 +254,30 @@ impl JobSupervisor {
             JobPhase::Waiting(waiting) => waiting.since_ms = ctx.now.mono_ms,
             phase => *phase = JobPhase::Waiting(WaitingPhase::since(ctx.now.mono_ms)),
         }
+    }
+}
+
+/// Counts a task's failure against its worker. A permanent error, such as a bad record, is the same on every worker.
+fn count_against_worker(ctx: &mut Ctx<'_>, job: &Job, detected: &DetectedFailure) {
+    if detected.task.is_empty() || detected.cause != FailureCause::Other {
+        return;
+    }
+    let assignment = job
+        .attempt
+        .as_ref()
+        .map_or(&[][..], |attempt| &attempt.assignment);
+    let Some(slot) = assignment.iter().find(|slot| slot.resource_id == detected.worker) else {
+        return;
+    };
+    if ctx
+        .blocklist
+        .task_failed(ctx.now.mono_ms, job.id, slot.incarnation, assignment)
+    {
+        let text = format!(
+            "the job avoids worker '{}', because its tasks keep failing there",
+            detected.worker
+        );
+        ctx.log(LogLevel::Warn, job.id, text);
     }
 }
 

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 const STRICT: &[(&str, &str)] = &[("restart-strategy.type", "none")];
 
 /// So many workers with one slot.
-fn cluster(workers: usize, parallelism: u32) -> LeaderHarness {
+pub(super) fn cluster(workers: usize, parallelism: u32) -> LeaderHarness {
     let mut harness = LeaderHarness::new(workers, 1, parallelism, 0x5eed);
     harness.lead();
     harness.advance(300);
@@ -21,18 +21,18 @@ fn cluster(workers: usize, parallelism: u32) -> LeaderHarness {
 }
 
 /// A job on the first workers, after a checkpoint.
-fn running(workers: usize, parallelism: u32) -> LeaderHarness {
+pub(super) fn running(workers: usize, parallelism: u32) -> LeaderHarness {
     let mut harness = cluster(workers, parallelism);
     harness.submit(parallelism, STRICT);
     harness.until(2_000, "a checkpoint", |w| completed(w) > 0);
     harness
 }
 
-fn completed(harness: &LeaderHarness) -> u64 {
+pub(super) fn completed(harness: &LeaderHarness) -> u64 {
     harness.job().checkpoint_stats.completed
 }
 
-fn places(harness: &LeaderHarness) -> Vec<&str> {
+pub(super) fn places(harness: &LeaderHarness) -> Vec<&str> {
     let slots = harness
         .job()
         .attempt
@@ -41,12 +41,12 @@ fn places(harness: &LeaderHarness) -> Vec<&str> {
     slots.map(|slot| slot.resource_id.as_str()).collect()
 }
 
-fn runs_without(harness: &LeaderHarness, worker: &str) -> bool {
+pub(super) fn runs_without(harness: &LeaderHarness, worker: &str) -> bool {
     harness.status() == JobStatus::Running && !places(harness).contains(&worker)
 }
 
 /// As the leader has them.
-fn blocked(harness: &LeaderHarness) -> Vec<(String, BlockKind)> {
+pub(super) fn blocked(harness: &LeaderHarness) -> Vec<(String, BlockKind)> {
     let blocks = harness.core.as_ref().unwrap().live(&harness.state).blocks;
     blocks
         .into_iter()
@@ -54,11 +54,11 @@ fn blocked(harness: &LeaderHarness) -> Vec<(String, BlockKind)> {
         .collect()
 }
 
-fn last_exception(harness: &LeaderHarness) -> &str {
+pub(super) fn last_exception(harness: &LeaderHarness) -> &str {
     &harness.job().exceptions.back().unwrap().message
 }
 
-fn starve(health: &mut FakeHealth, percent: u64) {
+pub(super) fn starve(health: &mut FakeHealth, percent: u64) {
     (health.cpu_percent, health.busy_at_percent) = (Some(percent), Some(percent));
 }
 
@@ -248,7 +248,7 @@ fn a_network_that_is_down_everywhere_blocks_none() {
 }
 
 #[test]
-fn at_most_a_third_is_blocked() {
+fn at_most_a_third_is_blocked_for_cpu_and_the_others_are_reported() {
     let mut harness = running(7, 3);
     for i in 0..3 {
         starve(&mut harness.workers[i].health, 10);
@@ -258,8 +258,53 @@ fn at_most_a_third_is_blocked() {
     let spared = harness
         .log_lines
         .iter()
-        .filter(|line| line.contains("2 of 7 workers are blocked already"));
+        .filter(|line| line.contains("2 of 7 workers are blocked for their CPU already"));
     assert_eq!(spared.count(), 1);
+    let reported = |w: &LeaderHarness| w.core.as_ref().unwrap().live(&w.state).spared_workers;
+    let reports = reported(&harness);
+    assert!(
+        reports.len() == 1 && reports[0].contains("it gets 10 % of a processor"),
+        "{reports:?}"
+    );
+    for worker in &mut harness.workers {
+        (worker.health.cpu_percent, worker.health.busy_at_percent) = (None, None);
+    }
+    harness.until(61_000, "the report ends", |w| reported(w).is_empty());
+}
+
+#[test]
+fn a_block_by_hand_does_not_keep_a_faulty_worker_from_being_left() {
+    for fault in [WorkerFault::Storage(Outage::Refuses), WorkerFault::Quota] {
+        let mut harness = running(5, 2);
+        let now_ms = harness.now_ms;
+        block_by_hand(&mut harness, "w2", now_ms, 3_600_000);
+        fault.inflict(&mut harness.workers[0].health);
+        harness.until(15_000, "it has moved", |w| runs_without(w, "w0"));
+        assert!(!places(&harness).contains(&"w2"));
+    }
+}
+
+#[test]
+fn every_worker_without_network_or_storage_is_left() {
+    let kinds = [WorkerFault::Inbound, WorkerFault::Outbound, WorkerFault::Storage];
+    for fault in kinds
+        .into_iter()
+        .flat_map(|kind| [kind(Outage::Refuses), kind(Outage::Hangs)])
+    {
+        let mut harness = cluster(5, 3);
+        let kinds = [0, 1].map(|i| (format!("w{i}"), fault.inflict(&mut harness.workers[i].health)));
+        harness.submit(3, STRICT);
+        harness.until(20_000, &format!("it has left {fault:?}"), |w| {
+            runs_without(w, "w0") && runs_without(w, "w1") && completed(w) > 0
+        });
+        assert_eq!(blocked(&harness), kinds, "{fault:?}");
+        if matches!(fault, WorkerFault::Inbound(_)) {
+            for block in harness.state.blocks.values() {
+                let cites_the_faulty = block.cause.contains("'w0'") || block.cause.contains("'w1'");
+                assert!(!cites_the_faulty, "{block:?}");
+            }
+        }
+    }
 }
 
 #[test]

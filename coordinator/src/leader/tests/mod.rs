@@ -11,6 +11,7 @@ mod memory;
 mod operations;
 mod random;
 mod records;
+mod relocation;
 mod returning;
 mod runtime;
 mod scenarios;

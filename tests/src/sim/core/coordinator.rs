@@ -167,6 +167,7 @@ impl Simulation {
             blocklist: BlocklistSettings {
                 is_enabled: true,
                 timeout_ms: 600_000,
+                move_timeout_ms: 20_000,
             },
         };
         let now = self.now_of(node, self.now_us);

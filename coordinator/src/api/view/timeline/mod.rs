@@ -58,10 +58,10 @@ fn info(cluster_snapshot: ClusterSnapshot<'_>, event: &TimelineEvent, of: Option
     let record = &event.record;
     let phases = phases(record);
     let open = !record.closed && record.caught_up_ms.is_none();
-    let until = phases
-        .last()
-        .filter(|_| !open)
-        .map_or(cluster_snapshot.now_ms, |phase| phase.time);
+    let until = match open {
+        true => cluster_snapshot.now_ms,
+        false => phases.last().map_or(record.began_ms, |phase| phase.time),
+    };
     let between = |before: Option<u64>, after: Option<u64>| Some(after?.saturating_sub(before?));
     let (kind, title) = words(record);
     let mut info = TimelineEventInfo {

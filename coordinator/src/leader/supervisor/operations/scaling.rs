@@ -4,6 +4,7 @@
 //! A job that restarts anyway rescales at once. A running job waits until the number of slots is stable, unless its bounds
 //! have changed.
 
+use crate::leader::blocklist::BLOCK_PENALTIES;
 use crate::leader::scaling::{Demand, share};
 use crate::leader::supervisor::phase::{JobPhase, candidates};
 use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose};
@@ -26,7 +27,7 @@ pub(super) struct Scaling {
 }
 
 /// The parallelism that the job's share of the slots allows now; `None` if that is below its lower bound. Blocked
-/// workers count only if it cannot run without them.
+/// workers count only if it cannot run without them, and those that work come first.
 fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
     let is_active = |job: &&Job| !job.status.is_terminal() && job.status != JobStatus::Cancelling;
     let mut jobs: Vec<&Job> = ctx
@@ -43,9 +44,9 @@ fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
     };
     let demands: Vec<Demand> = jobs.into_iter().map(demand).collect();
     let candidates = candidates(ctx, job);
-    let counting = |with_blocked: bool| {
+    let counting = |penalty_max: u32| {
         let counts =
-            |name: &str, worker: Incarnation| with_blocked || ctx.blocklist.get(name, worker).is_none();
+            |name: &str, worker: Incarnation| ctx.blocklist.block_penalty(name, worker) <= penalty_max;
         let staying = ctx
             .registry
             .iter()
@@ -61,7 +62,7 @@ fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
         let free = usable.map(|c| c.free_slots).fold(0, u32::saturating_add);
         Some(share.unwrap_or(bounds.lower).min(free)).filter(|target| *target >= bounds.lower)
     };
-    counting(false).or_else(|| counting(true))
+    BLOCK_PENALTIES.into_iter().find_map(counting)
 }
 
 impl JobSupervisor {

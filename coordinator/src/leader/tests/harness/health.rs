@@ -9,12 +9,22 @@ pub enum Outage {
     Hangs,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskFault {
+    Transient,
+    Permanent,
+}
+
 #[derive(Debug, Clone, Default)]
 pub struct FakeHealth {
     /// Of connections to its data port, of those that it makes, and of its access to storage.
     pub inbound: Option<Outage>,
     pub outbound: Option<Outage>,
     pub storage: Option<Outage>,
+    /// Its tasks fail as soon as they start.
+    pub tasks_fail: Option<TaskFault>,
+    /// Its tasks do not answer checkpoints, although it has storage.
+    pub tasks_hang: bool,
     /// The workers that only this one cannot reach.
     pub cut_off_from: BTreeSet<usize>,
     /// The percentage of a processor that it gets, if not all.

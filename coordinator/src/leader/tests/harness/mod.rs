@@ -8,7 +8,7 @@ mod effects;
 mod health;
 mod worker;
 
-pub use health::{FakeHealth, Outage};
+pub use health::{FakeHealth, Outage, TaskFault};
 pub use worker::FakeWorker;
 
 use crate::leader::blocklist::BlocklistSettings;
@@ -37,6 +37,7 @@ pub const FINGERPRINT: &str = "f";
 pub const BLOCKLIST: BlocklistSettings = BlocklistSettings {
     is_enabled: true,
     timeout_ms: 600_000,
+    move_timeout_ms: 20_000,
 };
 
 pub struct LeaderHarness {

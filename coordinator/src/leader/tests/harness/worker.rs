@@ -160,6 +160,16 @@ impl LeaderHarness {
             Body::Start(m) => {
                 if let Some(a) = worker.attempts.get_mut(&(JOB, AttemptId(m.attempt))) {
                     a.started = true;
+                    if let Some((fault, task)) = worker.health.tasks_fail.zip(a.tasks.first()) {
+                        worker.outbox.push_back(FromWorker::TaskState {
+                            permanent: fault == TaskFault::Permanent,
+                            job: JOB,
+                            attempt: AttemptId(m.attempt),
+                            task: *task,
+                            status: TaskStatus::Failed,
+                            error: "the sink failed to write rows".into(),
+                        });
+                    }
                 }
             }
             Body::Trigger(m) => {
@@ -173,6 +183,9 @@ impl LeaderHarness {
                 a.seen = m.checkpoint;
                 self.excluded.push(m.missing_objects.clone());
                 a.held = m.pause_sources.then(|| a.held.unwrap_or(m.checkpoint));
+                if worker.health.tasks_hang {
+                    return;
+                }
                 worker.health.uploaded(outage);
                 if outage == Some(Outage::Hangs) {
                     return;
