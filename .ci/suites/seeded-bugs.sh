@@ -17,7 +17,7 @@ slice() {
     simulators
     step "seeded bugs: fault harness" faults mutants --no-control \
         "$(in_turn no-dedup ack-before-fsync stale-read zookeeper-write-overtakes-read)" \
-        "$(in_turn source-offset-behind update-loses-state rescale-loses-key-group)"
+        "$(in_turn source-offset-behind update-loses-state rescale-loses-key-group no-blocklist)"
     step "crash points" faults sweep --actions abort \
         "$(in_turn raft.append.flushed leader.completed leader.switch)" \
         "$(in_turn worker.upload.after worker.prepare.after state.delta)"

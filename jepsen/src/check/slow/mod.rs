@@ -136,7 +136,15 @@ impl Timeline {
             let outlasts =
                 |band: &Band| band.effect == Some(true) && band.start <= due.start && due.end <= band.end;
             let is_watched = watched.start <= due.start && due.end <= watched.end;
-            if due.start >= judged_until && is_watched && self.faults.iter().any(|(band, _)| outlasts(band)) {
+            // An observer that got no answers has seen no pause, but no progress either.
+            let has_progress = pauses
+                .windows(2)
+                .any(|pair| due.start <= pair[0].end && pair[1].start <= due.end);
+            if due.start >= judged_until
+                && is_watched
+                && has_progress
+                && self.faults.iter().any(|(band, _)| outlasts(band))
+            {
                 judged_until = due.end;
                 case.count(JUDGED);
                 let inside =

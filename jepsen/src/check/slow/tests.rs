@@ -147,6 +147,13 @@ fn faults_shorter_than_their_bound_prove_nothing() {
 }
 
 #[test]
+fn a_job_that_was_not_observed_has_shown_no_progress() {
+    let mut history = history(&[(refusal(), &["w1"], 10..90)], 0..0);
+    history.retain(|e| e.workload != "catalogue" || !(9 * SECOND..91 * SECOND).contains(&e.t));
+    assert_eq!(SlowJobs.check(&history).verdict, Unknown);
+}
+
+#[test]
 fn the_time_that_the_machine_stood_still_is_added() {
     let mut history = history(&[(refusal(), &["w1"], 10..90)], 20..34);
     assert_eq!(SlowWrites.check(&history).verdict, Invalid);
