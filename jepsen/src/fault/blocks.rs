@@ -1,6 +1,5 @@
 //! The operator of a run under slow faults: records which workers the leader blocks, and lifts the blocks whenever no fault
-//! lasts. The leader blocks at most a third of the workers, so a repaired worker would otherwise keep the next faulty one in
-//! service.
+//! lasts. A job would otherwise find no unblocked worker to move to.
 
 use super::FaultContext;
 use crate::check::events::note;

@@ -297,3 +297,22 @@ fn workers_that_are_all_starved_are_neither_lost_nor_blocked() {
         },
     );
 }
+
+/// Unlike a stop signal, busy threads make each yield of a contended lock take a whole turn of the scheduler.
+#[test]
+#[ignore = "soak: takes the whole machine for half a minute"]
+fn an_overloaded_machine_restarts_no_job() {
+    with_cluster("blocklist-busy", starved_cluster(), |cluster| {
+        let running = Running::start(cluster, 30)?;
+        let until = Instant::now() + Duration::from_secs(30);
+        let threads = 20 * std::thread::available_parallelism()?.get();
+        std::thread::scope(|scope| {
+            for _ in 0..threads {
+                scope.spawn(|| while Instant::now() < until {});
+            }
+        });
+        ensure!(blocks(cluster)?.is_empty(), "{:?}", blocks(cluster)?);
+        running.check_untouched(cluster)?;
+        running.finish(cluster).map(drop)
+    });
+}

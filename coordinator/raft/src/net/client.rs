@@ -14,6 +14,7 @@ use crate::snapshot_file::SnapshotBody;
 use crate::timing::RESPONSE_DEADLINE;
 use crate::types::{NodeInfo, Snapshot, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
+use holdfast_common::inject::{self, bugs};
 use holdfast_common::markers::VOTES_REQUESTED;
 use holdfast_proto::raft as pb;
 use holdfast_proto::raft::raft_client::RaftClient;
@@ -280,10 +281,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let mut client = self.client()?;
         let request = vote_request_to(self.caller(), &rpc);
-        // Both sides have a sync to make: every millisecond counts.
-        let answer = self
-            .call(RPCTypes::Vote, option.hard_ttl(), client.vote(request))
-            .await?;
+        let deadline = match inject::bug(bugs::FIXED_ELECTION_TIMEOUT) {
+            true => self.factory.config.profile.election_min(),
+            false => option.hard_ttl(),
+        };
+        let answer = self.call(RPCTypes::Vote, deadline, client.vote(request)).await?;
         let answer = vote_response_from(answer).map_err(|e| wire_error(&e))?;
         if answer.vote_granted {
             let term = rpc.vote.leader_id.term;
