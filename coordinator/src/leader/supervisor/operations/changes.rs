@@ -74,12 +74,10 @@ impl JobSupervisor {
             return matches!(self.phase, JobPhase::Waiting(_));
         };
         if is_running && !self.is_in_standstill(ctx, job) {
-            // A move has paused the sources, and chosen no slots for this change.
-            if self.relocation.slots_owed() > 0 {
-                return false;
-            }
-            // The slots were chosen before the sources were paused.
-            if self.tracker.stop_so_far().is_none() {
+            // The slots were chosen before the sources were paused, unless a move has paused them. The change follows the move,
+            // when the job does not run and a shortage of slots would keep it down.
+            let is_moving = self.relocation.slots_owed() > 0;
+            if is_moving || self.tracker.stop_so_far().is_none() {
                 if let Err(shortage) = self.choose_slots(ctx, job) {
                     self.operations.outcomes.insert(
                         operation.request.id.clone(),
@@ -87,7 +85,7 @@ impl JobSupervisor {
                     );
                     return self.record_operations(ctx, job);
                 }
-                if self.is_preloading(ctx, job) {
+                if is_moving || self.is_preloading(ctx, job) {
                     return false;
                 }
             }
