@@ -10,6 +10,7 @@ simulators() {
     step "seeded bugs: core simulation" "$sim" --jobs 1 --core --mutants
     step "seeded bugs: full-stack simulation" "$sim" --jobs 1 --mutants
     step "seeded bugs: ZooKeeper's clients in simulation" "$sim" --jobs 1 --zookeeper --mutants
+    step "seeded bugs: lasting slowness in simulation" "$sim" --jobs 1 --slow --mutants
 }
 
 # The cases in turn need no luck with the timing of a fault.

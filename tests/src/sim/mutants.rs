@@ -107,7 +107,7 @@ pub const FULL_MUTANTS: &[Mutant] = &[
 
 /// Bugs of ZooKeeper's protocol, one for each checker of its workload.
 pub const ZOOKEEPER_MUTANTS: &[Mutant] = &[
-    mutant("zookeeper-repeat-applied", 3, &[LINEARIZABLE.name]),
+    mutant("zookeeper-repeat-applied", 28, &[LINEARIZABLE.name]),
     mutant("zookeeper-write-overtakes-read", 0, &[SESSION_ORDER.name]),
     mutant("zookeeper-reply-before-event", 0, &[WATCHES.name]),
     mutant("zookeeper-ping-without-leader", 9, &[LOCKS.name]),
