@@ -167,6 +167,10 @@ fn rpc_error(target: u64, status: &Status) -> RPCError<TypeConfig> {
     }
 }
 
+fn too_far_behind() -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::from_string("the follower is too far behind"))
+}
+
 fn wire_error(error: &RaftDecodeError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(error))
 }
@@ -233,8 +237,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let sent = Arc::new(AtomicU64::new(0));
             let (requests, ends) = outgoing(input, self.caller(), self.lane, Arc::clone(&sent));
             // The server answers the stream when it has seen the first request.
-            let opening = client.append(requests);
-            let opened = match tokio::time::timeout(option.hard_ttl(), opening).await {
+            let opening = tokio::time::timeout(option.hard_ttl(), client.append(requests));
+            let mut interruption = self.factory.peers.interruption(self.target, self.lane);
+            let opened = tokio::select! {
+                biased;
+                () = &mut interruption => return Err(too_far_behind()),
+                opened = opening => opened,
+            };
+            let opened = match opened {
                 Ok(Ok(response)) => response.into_inner(),
                 Ok(Err(status)) => return Err(self.failed(&status)),
                 Err(_) => {
@@ -255,14 +265,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 lane: self.lane,
                 heartbeat,
             };
-            let interruption = self.factory.peers.interruption(self.target);
             let stream = futures::stream::unfold(Some((answers, interruption)), |state| async move {
                 let (mut answers, mut interruption) = state?;
                 let next = tokio::select! {
                     biased;
-                    () = &mut interruption, if answers.lane == ConnectionKind::Append => {
-                        Err(RPCError::Network(NetworkError::from_string("the follower is too far behind")))
-                    }
+                    () = &mut interruption => Err(too_far_behind()),
                     next = answers.next() => next?,
                 };
                 match next {

@@ -184,8 +184,11 @@ impl Peers {
         self.interrupted.send_replace(targets);
     }
 
-    /// Completes at the next [`Self::interrupt`] of this member.
-    pub(crate) fn interruption(&self, target: u64) -> BoxFuture<'static, ()> {
+    /// Completes at the next [`Self::interrupt`] of this member, and never for heartbeats.
+    pub(crate) fn interruption(&self, target: u64, lane: ConnectionKind) -> BoxFuture<'static, ()> {
+        if lane != ConnectionKind::Append {
+            return Box::pin(std::future::pending());
+        }
         let mut interrupted = self.interrupted.subscribe();
         Box::pin(async move {
             while interrupted.changed().await.is_ok() && !interrupted.borrow().contains(&target) {}
