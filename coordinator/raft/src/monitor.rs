@@ -12,6 +12,7 @@ use crate::timing::RESPONSE_DEADLINE;
 use holdfast_common::NodeId;
 use holdfast_common::histogram::DurationHistogram;
 use holdfast_proto::raft as pb;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -38,6 +39,9 @@ pub struct DiskMetrics {
     pub space: Option<DiskSpace>,
 }
 
+/// The faults that were current at the last [`log_changes`].
+type LoggedFaults = Arc<Mutex<Vec<(NodeId, MemberFault)>>>;
+
 /// A task that is started again only once it has ended.
 #[derive(Default)]
 struct Repeated(Option<JoinHandle<()>>);
@@ -54,7 +58,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
     let mut probes: BTreeMap<u64, Repeated> = BTreeMap::new();
     let mut idle_sync = Repeated::default();
     let mut transfer = Repeated::default();
-    let mut logged = Vec::new();
+    let logged = LoggedFaults::default();
     loop {
         {
             let Some(core) = core.upgrade().filter(|core| !core.has_failed()) else {
@@ -65,10 +69,12 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             probes.retain(|id, _| is_member(*id));
             for (id, node) in membership.nodes().filter(|(id, _)| **id != core.id()) {
                 let addr = core.peers.addr(*id, node);
-                probes
-                    .entry(*id)
-                    .or_default()
-                    .start(probe(Arc::clone(&core), *id, addr));
+                probes.entry(*id).or_default().start(probe(
+                    Arc::clone(&core),
+                    *id,
+                    addr,
+                    Arc::clone(&logged),
+                ));
             }
             // A simulated log is not on the real disk.
             if core.log.syncs().is_idle() && !holdfast_runtime::is_simulated() {
@@ -82,7 +88,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
                 (health.round_trip(), health.quorum_sync())
             };
             core.timing.observe_members(round_trip, quorum_sync);
-            logged = log_changes(&core, &logged);
+            log_changes(&core, &logged);
             if let Some(target) = core.much_faster_follower() {
                 transfer.start(leave_slow_disk(Arc::clone(&core), target));
             }
@@ -92,7 +98,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
 }
 
 /// Uses the heartbeats' connection: no entries delay it, and it is open when this coordinator becomes the leader.
-async fn probe(core: Arc<RaftCore>, id: u64, addr: String) {
+async fn probe(core: Arc<RaftCore>, id: u64, addr: String, logged: LoggedFaults) {
     let Ok(mut client) = core.peers.client(&addr, ConnectionKind::Heartbeat) else {
         return;
     };
@@ -105,6 +111,8 @@ async fn probe(core: Arc<RaftCore>, id: u64, addr: String) {
         Ok(Ok(response)) if response.get_ref().node_id == id => {
             let sample = sample(response.into_inner().health, core.clock.now_ms(), began.elapsed());
             core.health.lock().add(id, sample);
+            // An operator who sees a problem finds it in the log too.
+            log_changes(&core, &logged);
         }
         // The name may resolve to the right process by now.
         _ => core
@@ -169,8 +177,9 @@ async fn leave_slow_disk(core: Arc<RaftCore>, target: u64) {
     }
 }
 
-/// Logs the faults that have begun or ended since `before`, and returns the current ones.
-fn log_changes(core: &RaftCore, before: &[(NodeId, MemberFault)]) -> Vec<(NodeId, MemberFault)> {
+/// Logs the faults that have begun or ended since the last call.
+fn log_changes(core: &RaftCore, logged: &LoggedFaults) {
+    let mut before = logged.lock();
     let members = core.member_health().into_iter();
     let faults = members.flat_map(|member| member.faults.into_iter().map(move |fault| (member.id, fault)));
     let now: Vec<(NodeId, MemberFault)> = faults.collect();
@@ -178,13 +187,13 @@ fn log_changes(core: &RaftCore, before: &[(NodeId, MemberFault)]) -> Vec<(NodeId
         all.iter()
             .any(|(of, other)| of == id && discriminant(other) == discriminant(fault))
     };
-    for (id, fault) in now.iter().filter(|fault| !is_among(fault, before)) {
+    for (id, fault) in now.iter().filter(|fault| !is_among(fault, &before)) {
         tracing::warn!("coordinator {id} {fault}");
     }
     for (id, fault) in before.iter().filter(|fault| !is_among(fault, &now)) {
         tracing::info!("no longer observed: coordinator {id} {fault}");
     }
-    now
+    *before = now;
 }
 
 impl RaftCore {
