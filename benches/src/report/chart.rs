@@ -66,7 +66,7 @@ pub fn draw(view: &View<'_>) -> Result<String> {
 /// The cases from left to right, with a line through each system's medians. A sample at the run's limit is a cross.
 pub fn plot(view: &View<'_>) -> Result<String> {
     let bottom = TOP + PLOT_HEIGHT;
-    let (measure, mut out) = open(view, bottom)?;
+    let (measure, mut out) = open(view, bottom + 14.0)?;
     let of = |case: &str, system: &str| view.run.samples(case, system, measure);
     let all = view
         .cases
@@ -91,7 +91,17 @@ pub fn plot(view: &View<'_>) -> Result<String> {
         );
     }
     for (place, case) in view.cases.iter().enumerate() {
-        out += &text(centre(place), bottom + 14.0, "text-anchor='middle'", case);
+        // "Round trips of 20 ms" is wider than a column, and takes two lines.
+        let lines = case
+            .split_once(" of ")
+            .map_or([*case, ""], |(what, value)| [what, value]);
+        for (line, below) in lines
+            .into_iter()
+            .zip([14.0, 28.0])
+            .filter(|(line, _)| !line.is_empty())
+        {
+            out += &text(centre(place), bottom + below, "text-anchor='middle'", line);
+        }
     }
     for (index, (system, colour)) in view.systems.iter().zip(COLOURS).enumerate() {
         // The systems stand a little apart, so that equal samples hide nothing.
