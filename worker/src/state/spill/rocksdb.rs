@@ -33,6 +33,8 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 const DEFAULT_PART_OF_LIMIT: u64 = 4;
 /// RocksDB takes no smaller write buffer. A larger one is slower to search than the file that it would become.
 const BUFFER_BYTES: (usize, usize) = (64 << 10, 64 << 20);
+/// Compaction starts at so many files. A lookup asks the filter of each, which costs less than merging them earlier.
+const FILES_BEFORE_COMPACTION: i32 = 12;
 /// Keys that are read together. Their blocks stay in memory meanwhile.
 const KEYS_AT_ONCE: usize = 128;
 /// One read in so many fills the cache. That keeps filters and indexes there; values are cached by the spill store's owner, and
@@ -114,7 +116,9 @@ impl RocksResources {
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
         blocks.set_pin_top_level_index_and_filter(true);
-        let mut options = Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
+        let mut options = Options::default().get_options_from_string(
+            "avoid_flush_during_shutdown=true;compaction_options_universal={min_merge_width=4;}",
+        )?;
         options.set_block_based_table_factory(&blocks);
         options.create_if_missing(true);
         options.set_write_buffer_size(buffer_bytes);
@@ -124,7 +128,9 @@ impl RocksResources {
         options.set_memtable_prefix_bloom_ratio(0.02);
         // Each write buffer spans all keys: merging by level would rewrite a whole level for a few of them.
         options.set_compaction_style(DBCompactionStyle::Universal);
-        options.set_level_zero_file_num_compaction_trigger(6);
+        options.set_level_zero_file_num_compaction_trigger(FILES_BEFORE_COMPACTION);
+        options.set_level_zero_slowdown_writes_trigger(3 * FILES_BEFORE_COMPACTION);
+        options.set_level_zero_stop_writes_trigger(5 * FILES_BEFORE_COMPACTION);
         options.set_compression_type(DBCompressionType::None);
         options.set_max_background_jobs(self.budget.threads);
         options.set_max_file_opening_threads(1);
