@@ -14,6 +14,8 @@ const WAIT_CALLS_MAX: u32 = 2000;
 /// The current or last burst of one table.
 #[derive(Default)]
 pub(super) struct InputBurst {
+    /// When the table's first burst began.
+    first_began_ms: Option<u64>,
     began_ms: u64,
     ends_ms: u64,
     calls: u32,
@@ -21,10 +23,13 @@ pub(super) struct InputBurst {
 
 impl InputBurst {
     /// Whether maintenance waits, after so many lookups since the last call.
-    pub fn delays_maintenance(&mut self, now_ms: u64, lookups: usize) -> bool {
+    ///
+    /// Loading waits once only. Lookups are slow until it ends, so that on a busy machine each burst would last until the next.
+    pub fn delays_maintenance(&mut self, now_ms: u64, lookups: usize, is_loading: bool) -> bool {
         if lookups >= BURST_LOOKUPS {
+            let first_began_ms = *self.first_began_ms.get_or_insert(now_ms);
             if self.calls == 0 {
-                self.began_ms = now_ms;
+                self.began_ms = if is_loading { first_began_ms } else { now_ms };
             }
             self.ends_ms = now_ms + BURST_GAP_MS;
         }
@@ -44,13 +49,23 @@ mod tests {
     #[test]
     fn maintenance_waits_for_a_burst_and_not_for_input_without_end() {
         let mut burst = InputBurst::default();
-        assert!(!burst.delays_maintenance(5, 10));
-        assert!(burst.delays_maintenance(10, 4096));
-        assert!(burst.delays_maintenance(25, 0));
-        assert!(!burst.delays_maintenance(30, 0));
+        assert!(!burst.delays_maintenance(5, 10, false));
+        assert!(burst.delays_maintenance(10, 4096, false));
+        assert!(burst.delays_maintenance(25, 0, false));
+        assert!(!burst.delays_maintenance(30, 0, false));
         // Each of these batches takes longer than the gap.
         let times_ms = (100..5000).step_by(50);
-        let delayed = times_ms.filter(|now_ms| burst.delays_maintenance(*now_ms, 4096));
+        let delayed = times_ms.filter(|now_ms| burst.delays_maintenance(*now_ms, 4096, false));
         assert!(delayed.eq((100..1100).step_by(50)));
+    }
+
+    #[test]
+    fn loading_waits_for_the_first_burst_only() {
+        for (is_loading, waits_again) in [(true, false), (false, true)] {
+            let mut burst = InputBurst::default();
+            assert!(burst.delays_maintenance(0, 4096, is_loading));
+            assert!(!burst.delays_maintenance(900, 0, is_loading));
+            assert_eq!(burst.delays_maintenance(1000, 4096, is_loading), waits_again);
+        }
     }
 }

@@ -62,7 +62,11 @@ impl EncodedTable {
     pub fn maintain(&mut self, now_ms: u64) -> Result<(), StateError> {
         self.store.confirm(self.backend.checkpoints.completed());
         let lookups = std::mem::take(&mut self.store.lookups);
-        if !self.burst.delays_maintenance(now_ms, lookups) || self.store.is_loading_remotely() {
+        if !self
+            .burst
+            .delays_maintenance(now_ms, lookups, self.store.is_loading())
+            || self.store.is_loading_remotely()
+        {
             self.store.maintain()?;
         }
         let memory = &self.backend.memory;
