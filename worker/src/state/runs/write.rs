@@ -26,15 +26,22 @@ const REWRITE_PERIOD_MS: u64 = 3_600_000;
 /// key groups are rewritten. It ends inside a key group at twice the upper bound.
 const RUN_BYTES: (usize, usize) = (64 << 10, 4 << 20);
 
+fn estimated_state_bytes(capture: &TableCapture) -> usize {
+    let base_bytes = capture.listings.confirmed.base_bytes();
+    usize::try_from(base_bytes.max(capture.store.changed_bytes)).unwrap_or(usize::MAX)
+}
+
+/// The upper bound. Several runs are in memory on their way to storage, so a table with little managed memory has a lower one,
+/// unless its runs would become too many.
+fn run_bytes_max(capture: &TableCapture) -> usize {
+    let affordable_bytes = capture.store.memory_bytes_max.unwrap_or(usize::MAX) / 8;
+    affordable_bytes
+        .max(estimated_state_bytes(capture) / 512)
+        .clamp(RUN_BYTES.1 / 4, RUN_BYTES.1)
+}
+
 fn run_bytes(capture: &TableCapture) -> usize {
-    let state_bytes = capture
-        .listings
-        .confirmed
-        .base_bytes()
-        .max(capture.store.changed_bytes);
-    usize::try_from(state_bytes / 8)
-        .unwrap_or(usize::MAX)
-        .clamp(RUN_BYTES.0, RUN_BYTES.1)
+    (estimated_state_bytes(capture) / 8).clamp(RUN_BYTES.0, run_bytes_max(capture))
 }
 
 /// Where runs go.
@@ -63,6 +70,8 @@ struct RunSplitter<'a> {
     run: Run,
     groups: u32,
     run_bytes: usize,
+    /// The size at which a run ends inside a key group.
+    cut_bytes: usize,
     /// About how large a run becomes.
     expected_bytes: usize,
     has_filter: bool,
@@ -81,10 +90,10 @@ impl<'a> RunSplitter<'a> {
         let all_bytes = if is_base { state_bytes } else { changed_bytes };
         let all_bytes = usize::try_from(all_bytes).unwrap_or(usize::MAX);
         let group_bytes = all_bytes / capture.key_groups().len().max(1);
+        let cut_bytes = 2 * run_bytes_max(capture);
         Self {
-            expected_bytes: (run_bytes(capture) + group_bytes)
-                .min(2 * RUN_BYTES.1)
-                .min(all_bytes),
+            cut_bytes,
+            expected_bytes: (run_bytes(capture) + group_bytes).min(cut_bytes).min(all_bytes),
             sink,
             run: Run {
                 generation,
@@ -119,7 +128,7 @@ impl<'a> RunSplitter<'a> {
 
     fn push(&mut self, record: &StateRecord<'_>) -> Result<(), StateError> {
         let position = position(record.hash, self.groups);
-        if self.builder.bytes() >= 2 * RUN_BYTES.1 && self.builder.may_end_before(position) {
+        if self.builder.bytes() >= self.cut_bytes && self.builder.may_end_before(position) {
             let group = self.open.map(|(_, last)| (last, last));
             self.end_run()?;
             self.open = group;

@@ -52,6 +52,8 @@ pub struct FrozenStore {
     pub first_group: u32,
     pub layers: Vec<Layers>,
     pub spill: Option<FrozenOverflow>,
+    /// See [`RecordStore::memory_bytes_max`].
+    pub memory_bytes_max: Option<usize>,
     /// The restored checkpoint, while it is being loaded.
     pub stored: Option<Arc<RunSet>>,
     /// Bytes of the records that were deleted or have expired since the last capture.
@@ -496,6 +498,7 @@ impl RecordStore {
         let has_spilled = self.layers.iter().any(|layers| layers.is_spilled);
         Ok(FrozenStore {
             first_group: self.first_group,
+            memory_bytes_max: self.memory_bytes_max(),
             layers: self.layers.clone(),
             spill: self
                 .spill
