@@ -26,6 +26,9 @@ pub(super) fn comparison(matcher: &Matcher<'_>, is_drained: bool) -> Comparison 
             ..OperatorMapping::default()
         };
         comparison.is_identical &= mapping == own;
+        comparison.mapping.holds_sources |= decision.start == StartState::Filled
+            && decision.continued().is_some()
+            && !matches!(matcher.plan.nodes[*index].operator.spec, OperatorSpec::Sink(_));
         comparison.mapping.operators.insert(uid.clone(), mapping);
         comparison
             .report

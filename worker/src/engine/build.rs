@@ -333,6 +333,7 @@ impl TaskBuilder<'_> {
                 .unwrap_or_default(),
             rejections,
             is_dry_run: deployment.errors.is_dry_run,
+            is_held: source.is_some_and(|(_, node)| self.holds_source(&node.uid)),
             debloating: self.debloating,
             has_rounds: deployment.feature_level >= holdfast_common::features::ROUNDS
                 && deployment.graph.has_upsert_deletes(),

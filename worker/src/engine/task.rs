@@ -99,6 +99,8 @@ pub struct StreamTask {
     source_label: String,
     rejections: TaskRejections,
     is_dry_run: bool,
+    /// Its source reads nothing until a checkpoint has completed.
+    is_held: bool,
     /// The rounds that were announced last, if the job has any.
     rounds: Option<Rounds>,
     debloater: Option<Debloater>,
@@ -128,6 +130,8 @@ pub struct TaskParts {
     pub rejections: TaskRejections,
     /// Sinks discard their rows, so no checkpoint may cover them.
     pub is_dry_run: bool,
+    /// See [`holdfast_dataflow::compatibility::StateMapping::holds_sources`].
+    pub is_held: bool,
     /// Whether the job's tasks announce [`Rounds`].
     pub has_rounds: bool,
     /// How buffers are bounded by time, if they are.
@@ -168,6 +172,8 @@ impl StreamTask {
             source_label: parts.source_label,
             rejections: parts.rejections,
             is_dry_run: parts.is_dry_run,
+            // A dry run completes no checkpoint.
+            is_held: parts.is_held && !parts.is_dry_run,
             rounds: parts.has_rounds.then(Rounds::default),
         }
     }

@@ -214,8 +214,23 @@ impl TestHarness {
         self.step_task(self.below(tasks), 1 + self.below(3)).map(drop)
     }
 
+    /// Takes the checkpoint that sources wait for after a backfill, as the leader does.
+    fn release_sources(&mut self) -> Result<(), HarnessError> {
+        let mapping = self.completed.as_ref().and_then(|state| state.mapping.as_ref());
+        match mapping.is_some_and(|mapping| mapping.holds_sources) {
+            true => self.checkpoint(),
+            false => Ok(()),
+        }
+    }
+
     /// Steps all tasks until none has work.
     pub fn rest(&mut self) -> Result<(), HarnessError> {
+        self.step_until_idle()?;
+        self.release_sources()?;
+        self.step_until_idle()
+    }
+
+    fn step_until_idle(&mut self) -> Result<(), HarnessError> {
         // A task that was idle may have flushed rows that another one has yet to see.
         let mut idle_rounds = 0;
         while idle_rounds < 3 {
@@ -283,6 +298,7 @@ impl TestHarness {
 
     /// Runs the job to its end. Returns all changes that were committed.
     pub fn finish(mut self) -> Result<Vec<String>, HarnessError> {
+        self.release_sources()?;
         let tasks = self.attempt()?.tasks();
         self.until("the end", |job| job.finished == tasks)?;
         self.checkpoint()?;

@@ -125,6 +125,25 @@ fn a_top_n_or_a_join_behind_a_changelog_normalize() {
 }
 
 #[test]
+fn no_change_overtakes_the_backfill_of_unchanged_rows() {
+    let mini_batches = "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.size' = '100';
+                        SET 'table.exec.mini-batch.allow-latency' = '1 s';";
+    let query = |value| format!("{mini_batches}{}", script("p", &format!("SELECT a, {value} FROM up GROUP BY a")));
+    for seed in 0..6 {
+        let mut job = started(&query("SUM(b)"), seed);
+        feed(&mut job, "up: +I 1 10 100, +I 2 20 200");
+        let report = update(&mut job, &query("MAX(b)"));
+        assert_eq!(report.refusal(false), None);
+        job.tables.feed("up", "-D 1 10 100");
+        output(&mut job, "");
+        let mut unedited = started(&query("MAX(b)"), seed);
+        output(&mut unedited, "up: +I 2 20 200");
+        let [table, expected] = [job, unedited].map(|job| fold(job.committed(), Some(1)).unwrap());
+        assert_eq!(table, expected, "seed {seed}");
+    }
+}
+
+#[test]
 fn a_narrower_filter_deletes_no_key_that_the_job_has_not_written() {
     let rows = |least: i32| {
         script(

@@ -31,6 +31,13 @@ impl TaskBuilder<'_> {
         self.deployment.restore.as_ref()?.mapping.as_deref()
     }
 
+    /// Whether a source waits for a backfill. One without state may have to read before it can take a checkpoint.
+    pub(super) fn holds_source(&self, uid: &str) -> bool {
+        let mapping = self.state_mapping().filter(|mapping| mapping.holds_sources);
+        let own = mapping.and_then(|mapping| mapping.operators.get(uid));
+        own.is_some_and(|own| own.from.is_some())
+    }
+
     pub(super) fn inherited<'s>(
         &self,
         node: &'s OperatorNode,

@@ -30,6 +30,7 @@ impl StreamTask {
             return;
         }
         self.last_completed = checkpoint;
+        self.is_held = false;
         self.cell.checkpoints.on_complete(checkpoint);
         self.chain.notify_checkpoint_complete(checkpoint);
         for dead_letters in &mut self.rejections.dead_letters {

@@ -18,7 +18,7 @@ impl StreamTask {
             self.on_trigger(checkpoint)?;
             return Ok(Activity::Worked);
         }
-        if self.phase == TaskPhase::Created {
+        if self.phase == TaskPhase::Created || self.is_held {
             return Ok(Activity::AwaitsWake);
         }
         let TaskInput::Source(_, head) = &mut self.head else {

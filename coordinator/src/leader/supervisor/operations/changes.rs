@@ -13,6 +13,8 @@ use crate::leader::supervisor::plans::PlanStatus;
 use crate::leader::supervisor::preloading::{Preloads, are_preloaded, is_worth_preloading};
 use crate::leader::supervisor::{Ctx, JobSupervisor};
 use crate::leader::tracker::StopProgress;
+use holdfast_common::AttemptId;
+use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_machine::command::FailureCause;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStep};
 use holdfast_machine::state::{Job, JobStatus, SlotAssignment};
@@ -21,6 +23,8 @@ use holdfast_machine::state::{Job, JobStatus, SlotAssignment};
 const PRELOAD_MS_MAX: u64 = 300_000;
 /// The first checkpoint of an updated job comes after its interval, or after this.
 const CONFIRM_AFTER_MS: u64 = 5_000;
+/// The same if the sources wait for it.
+const RELEASE_AFTER_MS: u64 = 200;
 
 /// How long an update of a job that does not run waits for the old script's sinks to commit.
 const COMMIT_WAIT_MS: u64 = 30_000;
@@ -219,12 +223,26 @@ impl JobSupervisor {
         }
     }
 
-    /// An update is confirmed by a checkpoint, whatever the job's interval is.
-    pub(super) fn request_confirmation(&mut self, ctx: &Ctx<'_>, job: &Job) {
-        if job.unconfirmed_update().is_some() && self.tracker.in_flight().is_none() {
-            self.tracker
-                .request_at(ctx.now.mono_ms.saturating_add(CONFIRM_AFTER_MS));
+    /// A checkpoint confirms an update and releases sources that wait for a backfill, whatever the job's interval is.
+    pub(super) fn request_confirmation(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: AttemptId) {
+        let after_ms = match self.holds_sources(job, attempt) {
+            true => Some(RELEASE_AFTER_MS),
+            false => job.unconfirmed_update().map(|_| CONFIRM_AFTER_MS),
+        };
+        if let Some(after_ms) = after_ms.filter(|_| self.tracker.in_flight().is_none()) {
+            self.tracker.request_at(ctx.now.mono_ms.saturating_add(after_ms));
         }
+    }
+
+    /// Whether the attempt's sources wait for its first checkpoint. The mapping is decoded once.
+    fn holds_sources(&mut self, job: &Job, attempt: AttemptId) -> bool {
+        let Some(mapping) = job.mapping.as_ref().filter(|_| job.is_mapped()) else {
+            return false;
+        };
+        let known = &mut self.operations.holds_sources;
+        known.take_if(|(of, _)| *of != attempt);
+        let decode = || StateMapping::decode(&mapping.encoded).is_ok_and(|mapping| mapping.holds_sources);
+        known.get_or_insert_with(|| (attempt, decode())).1
     }
 
     /// Returns to the former script if the new one has failed before its first checkpoint. A worker that goes is not the script's

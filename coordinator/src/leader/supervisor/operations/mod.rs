@@ -15,6 +15,7 @@ use super::{Ctx, JobSupervisor, Purpose};
 use crate::leader::input::{Effect, LogLevel, Now};
 use crate::leader::operations::{OperationOutcome, OperationWork};
 use changes::PendingChange;
+use holdfast_common::AttemptId;
 use holdfast_machine::command::Command;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStatus, OperationStep};
 use holdfast_machine::state::{Job, JobStatus};
@@ -38,6 +39,8 @@ pub(super) struct OperationQueue {
     triggers: Triggers,
     change: Option<PendingChange>,
     scaling: Scaling,
+    /// Whether the state mapping of this attempt holds its sources.
+    holds_sources: Option<(AttemptId, bool)>,
 }
 
 impl OperationQueue {

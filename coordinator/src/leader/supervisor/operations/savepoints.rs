@@ -81,7 +81,7 @@ impl JobSupervisor {
         all_finished: bool,
     ) -> bool {
         let now_ms = ctx.now.mono_ms;
-        self.request_confirmation(ctx, job);
+        self.request_confirmation(ctx, job, attempt.id);
         let Some(operation) = next_operation(job).filter(takes_checkpoint) else {
             return true;
         };
