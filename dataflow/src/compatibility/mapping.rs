@@ -13,8 +13,8 @@ pub struct StateMapping {
     pub operators: BTreeMap<String, OperatorMapping>,
     /// The checkpoint was taken after the last watermark, so event time starts anew.
     pub resets_event_time: bool,
-    /// The sources that have state read nothing until a checkpoint has completed. An operator is backfilled with the rows that its
-    /// predecessor had, and a change that overtook one of them would never retract the result that a sink has of it.
+    /// The sources that have state read nothing until a checkpoint has completed. An operator is backfilled with the rows that
+    /// its predecessor had, and a change that overtook one of them would never retract the result that a sink has of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub holds_sources: bool,
     /// Of an update: [`super::on_return`].

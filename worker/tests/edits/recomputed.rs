@@ -126,9 +126,15 @@ fn a_top_n_or_a_join_behind_a_changelog_normalize() {
 
 #[test]
 fn no_change_overtakes_the_backfill_of_unchanged_rows() {
-    let mini_batches = "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.size' = '100';
+    let mini_batches =
+        "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.size' = '100';
                         SET 'table.exec.mini-batch.allow-latency' = '1 s';";
-    let query = |value| format!("{mini_batches}{}", script("p", &format!("SELECT a, {value} FROM up GROUP BY a")));
+    let query = |value| {
+        format!(
+            "{mini_batches}{}",
+            script("p", &format!("SELECT a, {value} FROM up GROUP BY a"))
+        )
+    };
     for seed in 0..6 {
         let mut job = started(&query("SUM(b)"), seed);
         feed(&mut job, "up: +I 1 10 100, +I 2 20 200");

@@ -18,6 +18,10 @@ use std::collections::BTreeMap;
 
 /// A restarted job has the disks and the storage to itself for this long, or until its first checkpoint.
 const RESTART_GRACE_MS: u64 = 1_000;
+/// A restarted job gets no new standby for ten seconds a gigabyte, and at most a minute. Its first copy would take the storage
+/// from the tasks that load their state.
+const CATCH_UP_BYTES_PER_MS: u64 = 100_000;
+const CATCH_UP_MS_MAX: u64 = 60_000;
 /// The interval at which standbys are chosen again between checkpoints. The leader ticks at least once per heartbeat.
 const CHOOSE_EVERY_MS: u64 = 200;
 
@@ -107,10 +111,14 @@ impl JobSupervisor {
                     .slots
                     .saturating_sub(ctx.slots.used_beside(job.id, entry.incarnation)),
             };
+            let catch_up_ms = newest.map_or(0, |c| c.state_bytes / CATCH_UP_BYTES_PER_MS);
+            let is_catching_up =
+                attempt.restored.is_some() && running_for_ms < catch_up_ms.min(CATCH_UP_MS_MAX);
             let staying = ctx
                 .registry
                 .iter()
-                .filter(|entry| !entry.leaving && !ctx.blocklist.has(entry));
+                .filter(|entry| !entry.leaving && !ctx.blocklist.has(entry))
+                .filter(|entry| !is_catching_up || self.copies.sent.contains_key(&entry.incarnation));
             self.copies.standbys = choose_standbys(&slots, &staying.map(candidate).collect::<Vec<_>>());
         }
         let mut followed = self.preloads(job);

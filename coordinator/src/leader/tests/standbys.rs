@@ -121,6 +121,19 @@ fn nothing_is_followed_below_feature_level_3() {
     assert_eq!(copies(&harness), [""; 3]);
 }
 
+#[test]
+fn a_restarted_job_with_large_state_catches_up_before_it_gets_a_new_standby() {
+    let mut harness = running(STANDBY);
+    harness.workers[0].state_bytes = 1 << 30;
+    harness.advance(2_000);
+    harness.kill(1);
+    wait_for_attempt(&mut harness, 2);
+    harness.advance(8_000);
+    assert_eq!(copies(&harness)[4], "");
+    harness.advance(5_000);
+    assert_eq!(copies(&harness)[4], "1");
+}
+
 /// A job with large state and no standbys, whose second worker is stopped while the next one is slow to copy.
 fn stopping() -> LeaderHarness {
     let mut harness = LeaderHarness::new(3, 1, 2, 0x5eed);

@@ -184,7 +184,7 @@ impl CheckpointFollower {
         let bytes = object.size;
         self.on_disk(move |copies| copies.check_space(bytes)).await?;
         let body = self.store.get(&object).await.map_err(RestoreError::from)?;
-        self.on_disk(move |copies| copies.write(&object.path, &body))
+        self.on_disk(move |copies| copies.write_synced(&object.path, &body))
             .await?;
         self.copies.update(self.job, |state| {
             state.missing_bytes = state.missing_bytes.saturating_sub(bytes);

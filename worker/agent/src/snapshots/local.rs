@@ -1,5 +1,5 @@
-//! Copies of checkpoints' objects on the worker's disk, which outlive the process. They only save time: nothing is synced, the
-//! reader checks what it gets, and a copy that is missing or damaged is read from snapshot storage.
+//! Copies of checkpoints' objects on the worker's disk, which outlive the process. They only save time: they need not be
+//! durable, the reader checks what it gets, and a copy that is missing or damaged is read from snapshot storage.
 //!
 //! A worker locks one directory `holdfast-local-state-N`. One that starts takes over a directory that has no owner, whichever
 //! process filled it, and reports its content to the leader. Beside the copies, `<job>.checkpoint` names the checkpoint that
@@ -329,6 +329,16 @@ impl LocalCopies {
             let _ = std::fs::remove_file(file);
         }
         Ok(())
+    }
+
+    /// As [`Self::write`], and waits for the disk. The kernel would otherwise write gigabytes at once, and every other user of
+    /// the disk would wait for seconds.
+    pub(super) fn write_synced(&self, path: &str, body: &[u8]) -> Result<(), LocalCopyError> {
+        self.write(path, body)?;
+        let directory = self.directory().map_err(|error| self.failed(error))?;
+        let file = locate(path).and_then(|(.., name)| File::open(directory.path.join(name)).ok());
+        let synced = file.map_or(Ok(()), |file| file.sync_data());
+        synced.map_err(|error| self.failed(error))
     }
 
     /// Stores the copy of an object that a checkpoint is uploading, and removes those of aborted checkpoints before it. A
