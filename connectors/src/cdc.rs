@@ -5,6 +5,8 @@ use holdfast_dataflow::connector::{ConnectorError, Source};
 use holdfast_dataflow::descriptor::LocationOption::Name;
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, OptionRole};
 use holdfast_dataflow::graph::TableSpec;
+#[cfg(feature = "jdbc")]
+use holdfast_dataflow::{option_table, option_table::OptionTable};
 use std::sync::Arc;
 
 const OPTION_ROLES: &[(&str, OptionRole)] = &[
@@ -13,6 +15,24 @@ const OPTION_ROLES: &[(&str, OptionRole)] = &[
     ("scan.startup.", OptionRole::Start),
     ("debezium.snapshot.mode", OptionRole::Start),
 ];
+
+#[cfg(feature = "jdbc")]
+pub(crate) const OTHER_OPTIONS: OptionTable = option_table! { "cdc-other":
+    Used ["debezium.database.ssl.mode", "jdbc.properties.ssl.mode"], "Other names of `sslmode`";
+    Ignored ["debezium.NAME"], "Ignored";
+};
+
+/// The declarations of one connector: all but the table that is named after the other one.
+#[cfg(feature = "jdbc")]
+fn option_tables_without(other: &str) -> Vec<OptionTable> {
+    let mut tables = holdfast_cdc::OPTION_TABLES.to_vec();
+    tables.retain(|table| table.name != other);
+    tables.push(OTHER_OPTIONS);
+    tables.extend(
+        ["jdbc.properties.", "debezium.database."].map(|prefix| holdfast_jdbc::URL_PARAMETERS.under(prefix)),
+    );
+    tables
+}
 
 /// `'connector' = 'postgres-cdc'`.
 pub(crate) struct PostgresCdcFactory;
@@ -29,6 +49,11 @@ impl ConnectorFactory for PostgresCdcFactory {
                 ..ConnectorDescriptor::new("postgres-cdc")
             }
         }
+    }
+
+    #[cfg(feature = "jdbc")]
+    fn option_tables(&self) -> Vec<OptionTable> {
+        option_tables_without("mysql-cdc")
     }
 
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
@@ -54,6 +79,11 @@ impl ConnectorFactory for MySqlCdcFactory {
                 ..ConnectorDescriptor::new("mysql-cdc")
             }
         }
+    }
+
+    #[cfg(feature = "jdbc")]
+    fn option_tables(&self) -> Vec<OptionTable> {
+        option_tables_without("postgres-cdc")
     }
 
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {

@@ -5,6 +5,8 @@ use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+#[cfg(feature = "jdbc")]
+use holdfast_dataflow::{ineffective_options::IneffectiveOption, option_table::OptionTable};
 use std::sync::Arc;
 
 /// `'connector' = 'jdbc'`.
@@ -25,6 +27,18 @@ impl ConnectorFactory for JdbcFactory {
                 ..ConnectorDescriptor::new("jdbc")
             }
         }
+    }
+
+    #[cfg(feature = "jdbc")]
+    fn option_tables(&self) -> Vec<OptionTable> {
+        holdfast_jdbc::OPTION_TABLES.to_vec()
+    }
+
+    #[cfg(feature = "jdbc")]
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        let mut found = IneffectiveOption::of_table(table, &self.option_tables());
+        found.extend(ineffective_parameters(table, "url"));
+        found
     }
 
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
@@ -53,6 +67,30 @@ impl ConnectorFactory for JdbcFactory {
         #[cfg(not(feature = "jdbc"))]
         Err(not_built(table))
     }
+}
+
+/// The parameters without effect in an option that is a JDBC URL.
+#[cfg(feature = "jdbc")]
+fn ineffective_parameters(table: &TableSpec, key: &str) -> Vec<IneffectiveOption> {
+    let url = table.options.get(key).map_or("", String::as_str);
+    let query = url.split_once('?').map_or("", |(_, query)| query);
+    let pairs = query
+        .split('&')
+        .filter_map(|pair| pair.trim().trim_start_matches("amp;").split_once('='));
+    // Anything else may be a part of a password.
+    let pairs = pairs.filter(|(name, _)| {
+        name.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+    });
+    let given = pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect();
+    let mut found =
+        IneffectiveOption::among(&given, &[holdfast_jdbc::URL_LOGIN, holdfast_jdbc::URL_PARAMETERS]);
+    for option in &mut found {
+        option.parameter = Some(std::mem::replace(&mut option.key, key.to_owned()));
+    }
+    found
 }
 
 #[cfg(not(feature = "jdbc"))]

@@ -19,7 +19,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::options::UnknownOption;
+use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
 use std::io::Read;
 use std::sync::Arc;
@@ -79,8 +79,8 @@ impl ConnectorRegistry for ResolvingRegistry {
         }
     }
 
-    fn unknown_options(&self, table: &TableSpec) -> Vec<UnknownOption> {
-        self.0.unknown_options(table)
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        self.0.ineffective_options(table)
     }
 
     fn catalog(&self, request: &CatalogRequest) -> ConnectorResult<CatalogResponse> {

@@ -2,16 +2,17 @@
 
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::config::Configuration;
-use holdfast_dataflow::catalog::{CatalogRequest, CatalogResponse};
+use holdfast_dataflow::catalog::{CatalogAction, CatalogRequest, CatalogResponse};
 use holdfast_dataflow::connector::{COLLECT, Cells, ConnectorError, ConnectorRegistry, Sink, Source};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, TableDirection, require_connector};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::options::UnknownOption;
+use holdfast_dataflow::ineffective_options::IneffectiveOption;
+use holdfast_dataflow::options::unknown_format_options;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
 /// In alphabetical order.
-const FACTORIES: &[&dyn ConnectorFactory] = &[
+pub(crate) const FACTORIES: &[&dyn ConnectorFactory] = &[
     &crate::blackhole::BlackholeFactory,
     &crate::datagen::DatagenFactory,
     &holdfast_elasticsearch::ELASTICSEARCH_6,
@@ -85,15 +86,36 @@ impl ConnectorRegistry for FactoryRegistry {
         self.factory(table, TableDirection::Sink)?.sink(table, &self.0)
     }
 
-    fn unknown_options(&self, table: &TableSpec) -> Vec<UnknownOption> {
-        let known = factory_of(table).and_then(|factory| factory.format_option_keys(table));
-        known.map_or_else(Vec::new, |known| UnknownOption::all(table, &known))
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        let Some(factory) = factory_of(table) else {
+            return Vec::new();
+        };
+        let mut found = factory.ineffective_options(table);
+        if let Some(known) = factory.format_option_keys(table) {
+            let mut of_formats = holdfast_formats::ineffective_options(table);
+            let unknown = unknown_format_options(table, &known);
+            of_formats.retain(|option| unknown.iter().all(|other| other.key != option.key));
+            found.extend(of_formats.into_iter().chain(unknown));
+        }
+        found
     }
 
     fn catalog(&self, request: &CatalogRequest) -> Result<CatalogResponse, ConnectorError> {
         let table = request.table();
-        self.factory(&table, TableDirection::Sink)?
-            .catalog(&table, &request.action, &self.0)
+        let factory = self.factory(&table, TableDirection::Sink)?;
+        // A new table needs no job, and has files from the start.
+        if matches!(request.action, CatalogAction::CreateTable { .. })
+            && let Some(option) = factory
+                .ineffective_options(&table)
+                .iter()
+                .find(|option| option.is_refused)
+        {
+            return Err(ConnectorError::definition(format!(
+                "table '{}': {option}",
+                table.name
+            )));
+        }
+        factory.catalog(&table, &request.action, &self.0)
     }
 
     fn cells(&self, rows: &arrow::record_batch::RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
@@ -139,13 +161,12 @@ mod tests {
             let options = [options, &[(key.as_str(), "true"), (known.as_str(), "true")]].concat();
             let table = test_table(connector, &options, &columns);
             assert!(registry().sink(&table).is_ok(), "{connector}");
-            let nearest = Some(known.clone());
+            let found = registry().ineffective_options(&table);
             assert_eq!(
-                registry().unknown_options(&table),
-                [UnknownOption {
-                    key: key.clone(),
-                    nearest
-                }]
+                found.iter().map(ToString::to_string).collect::<Vec<_>>(),
+                [format!(
+                    "the unknown format option '{key}' has no effect; did you mean '{known}'?"
+                )]
             );
         }
     }

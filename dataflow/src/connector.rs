@@ -51,8 +51,8 @@ pub trait ConnectorRegistry: Send + Sync {
     /// [`ConnectorError::definition`].
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError>;
 
-    /// The options of a table's formats that those do not have. [`Self::source`] and [`Self::sink`] ignore them.
-    fn unknown_options(&self, _table: &TableSpec) -> Vec<crate::options::UnknownOption> {
+    /// The options of a table that [`Self::source`] and [`Self::sink`] accept, and that have no effect.
+    fn ineffective_options(&self, _table: &TableSpec) -> Vec<crate::ineffective_options::IneffectiveOption> {
         Vec::new()
     }
 

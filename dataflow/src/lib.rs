@@ -11,6 +11,7 @@ pub mod descriptor;
 pub mod expr;
 pub mod graph;
 pub mod identity;
+pub mod ineffective_options;
 pub mod nested;
 pub mod operator;
 pub mod option_table;

@@ -4,10 +4,12 @@
 use crate::connector::ConnectorError;
 use crate::dead_letter::DEAD_LETTER_TABLE;
 use crate::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
+use crate::ineffective_options::{IneffectiveOption, NoEffectCause};
 use holdfast_common::config::ConfigValue;
 
 /// Options that the planner reads.
-const COMMON_KEYS: [&str; 4] = ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
+pub(crate) const COMMON_KEYS: [&str; 4] =
+    ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
 
 /// A table's options.
 pub struct Options<'a> {
@@ -164,27 +166,16 @@ fn is_format_option(table: &TableSpec, key: &str) -> bool {
     })
 }
 
-/// An option that the table's format does not have. It has no effect.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnknownOption {
-    /// Its key.
-    pub key: String,
-    /// The most similar key that the format has.
-    pub nearest: Option<String>,
-}
-
-impl UnknownOption {
-    /// The options of a table's formats that are not among the `known` ones.
-    #[must_use]
-    pub fn all(table: &TableSpec, known: &[String]) -> Vec<Self> {
-        let keys = table.options.keys();
-        let unknown = keys.filter(|key| is_format_option(table, key) && !known.contains(key));
-        let option = |key: &String| Self {
-            key: key.clone(),
-            nearest: nearest(key, known.iter().map(String::as_str)).map(str::to_owned),
-        };
-        unknown.map(option).collect()
-    }
+/// The options of a table's formats that are not among the `known` ones.
+#[must_use]
+pub fn unknown_format_options(table: &TableSpec, known: &[String]) -> Vec<IneffectiveOption> {
+    let options = table.options.iter();
+    let unknown = options.filter(|&(key, _)| is_format_option(table, key) && !known.contains(key));
+    let option = |(key, value): (&String, &String)| {
+        let nearest = nearest(key, known.iter().map(String::as_str)).map(str::to_owned);
+        IneffectiveOption::new(key, value, NoEffectCause::Unknown { nearest })
+    };
+    unknown.map(option).collect()
 }
 
 /// The name that is most similar to `key`, if any is similar enough.

@@ -40,6 +40,11 @@ pub trait Format: Sync {
     /// The keys of its options, without a prefix such as `value.`. `options` is for formats that accept a family of keys.
     fn option_keys(&self, medium: Medium, options: &Options<'_>) -> Vec<String>;
 
+    /// The format under whose name the options that it shares are declared.
+    fn shares_options_with(&self) -> &'static str {
+        self.identifier()
+    }
+
     /// The codec of a format whose files contain their schema, and can therefore be read without a table.
     fn binary_codec(&self) -> Option<Arc<dyn BinaryCodec>> {
         None

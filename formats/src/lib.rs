@@ -45,4 +45,4 @@ pub use format::{Format, Medium};
 pub use message::{MessageBatch, MessageCodec, MessageDecoder, MessageEncoder};
 pub use print::{TextColumn, TextStyle};
 pub use registry::OPTION_TABLES;
-pub use registry::formats;
+pub use registry::{formats, ineffective_options};

@@ -10,8 +10,11 @@ use crate::message::{DecodeMessage, WriteMessage};
 use crate::{avro, cdc, csv, json, parquet, raw};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{ConnectorError, RowKind};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::ineffective_options::{IneffectiveOption, NoEffectCause};
 use holdfast_dataflow::option_table::OptionTable;
-use holdfast_dataflow::options::Options;
+use holdfast_dataflow::options::{FORMAT_PREFIXES, Options};
+use std::collections::BTreeMap;
 
 /// Each line is a format. `=> Variant(decoder, writer)` follows if the format brings its own types for messages.
 macro_rules! registry {
@@ -104,6 +107,7 @@ pub(crate) fn select(medium: Medium, options: &Options<'_>) -> Result<&'static d
 /// The declarations of all formats' options.
 pub const OPTION_TABLES: &[OptionTable] = &[
     crate::avro::CONFLUENT_OPTIONS,
+    crate::avro::CONFLUENT_PROPERTIES,
     crate::avro::FILE_OPTIONS,
     crate::avro::MESSAGE_OPTIONS,
     crate::cdc::OPTIONS,
@@ -112,6 +116,48 @@ pub const OPTION_TABLES: &[OptionTable] = &[
     crate::parquet::OPTIONS,
     crate::raw::codec::OPTIONS,
 ];
+
+/// The options that a table's formats have, and that have no effect.
+#[must_use]
+pub fn ineffective_options(table: &TableSpec) -> Vec<IneffectiveOption> {
+    let mut tables = OPTION_TABLES.to_vec();
+    tables.push(avro::CONFLUENT_PROPERTIES.under("avro-confluent.properties.schema.registry."));
+    let mut found = Vec::new();
+    for prefix in FORMAT_PREFIXES {
+        let name = Options::with_prefix(table, prefix)
+            .text("format")
+            .unwrap_or_default();
+        let Some(format) = FORMATS
+            .iter()
+            .find(|format| name.trim().eq_ignore_ascii_case(format.identifier()))
+        else {
+            continue;
+        };
+        let written = format!("{prefix}{}.", format.identifier());
+        let declared = format!("{}.", format.shares_options_with());
+        let mut given = BTreeMap::new();
+        for (key, value) in &table.options {
+            let Some(rest) = key.strip_prefix(written.as_str()) else {
+                continue;
+            };
+            given.insert(format!("{declared}{rest}"), value.clone());
+            // Flink's options of the type map have their entries in one value too.
+            if rest == "properties" {
+                for (name, entry) in value.split(',').filter_map(|entry| entry.split_once(':')) {
+                    given.insert(format!("{declared}properties.{}", name.trim()), entry.to_owned());
+                }
+            }
+        }
+        for mut option in IneffectiveOption::among(&given, &tables) {
+            option.key = option.key.replacen(declared.as_str(), &written, 1);
+            if let NoEffectCause::Needs { key, .. } = &mut option.cause {
+                *key = key.replacen(declared.as_str(), &written, 1);
+            }
+            found.push(option);
+        }
+    }
+    found
+}
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,7 @@
 use crate::catalog::CatalogTable;
 use crate::error::Pos;
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_dataflow::options::UnknownOption;
+use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use std::fmt;
 
 /// A likely mistake in a script that is planned all the same. It is shown like an error.
@@ -35,16 +35,18 @@ impl PlanWarning {
         )
     }
 
-    /// One for each option that the table's formats do not have.
+    /// For an option of a table.
+    pub(crate) fn of_option(table: &CatalogTable, option: &IneffectiveOption) -> Self {
+        let pos = table.option_pos.get(&option.key).copied();
+        Self::new(pos.unwrap_or(table.with_pos), option.to_string())
+    }
+
+    /// One for each option of a table that has no effect.
     pub(crate) fn of_options(table: &CatalogTable, registry: &dyn ConnectorRegistry) -> Vec<Self> {
-        let warning = |UnknownOption { key, nearest }| {
-            let pos = table.option_pos.get(&key).copied().unwrap_or(table.with_pos);
-            Self::unknown(pos, "format option", &key, nearest.as_deref())
-        };
-        registry
-            .unknown_options(&table.spec)
-            .into_iter()
-            .map(warning)
+        let options = registry.ineffective_options(&table.spec);
+        options
+            .iter()
+            .map(|option| Self::of_option(table, option))
             .collect()
     }
 }

@@ -4,6 +4,8 @@ use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::ineffective_options::IneffectiveOption;
+use holdfast_dataflow::option_table::OptionTable;
 use holdfast_dataflow::options::FORMAT_PREFIXES;
 use holdfast_formats::MessageCodec;
 use holdfast_storage::S3Settings;
@@ -25,6 +27,17 @@ pub trait ConnectorFactory: Sync {
     /// existed take such text literally.
     fn resolves_references(&self) -> bool {
         true
+    }
+
+    /// The declarations of its options, with the prefixes that they have in a script. A connector whose options all take
+    /// effect can leave them out.
+    fn option_tables(&self) -> Vec<OptionTable> {
+        Vec::new()
+    }
+
+    /// The options of a table that have no effect, apart from those of its formats.
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        IneffectiveOption::of_table(table, &self.option_tables())
     }
 
     /// The keys of the options that the table's formats have; `None` if it names a format that does not exist.

@@ -16,6 +16,9 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::ineffective_options::{IneffectiveOption, NoEffectCause};
+use holdfast_dataflow::option_table::OptionTable;
+use holdfast_dataflow::options::Options;
 pub use option_tables::OPTION_TABLES;
 use std::sync::Arc;
 
@@ -51,6 +54,33 @@ const fn descriptor(identifier: &'static str) -> ConnectorDescriptor {
 impl ConnectorFactory for ElasticsearchFactory {
     fn descriptor(&self) -> &'static ConnectorDescriptor {
         self.0
+    }
+
+    fn option_tables(&self) -> Vec<OptionTable> {
+        OPTION_TABLES.to_vec()
+    }
+
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        let mut found = IneffectiveOption::of_table(table, OPTION_TABLES);
+        if Options::with_prefix(table, "")
+            .flag("allow-insecure")
+            .unwrap_or(false)
+        {
+            found.retain(|option| !option.key.starts_with("ssl."));
+            for (key, value) in table.options.iter().filter(|(key, _)| key.starts_with("ssl.")) {
+                let cause = NoEffectCause::Needs {
+                    key: "allow-insecure".to_owned(),
+                    values: &["false"],
+                };
+                found.push(IneffectiveOption::new(key, value, cause));
+            }
+        }
+        if !table.options.contains_key("format") {
+            found.extend(holdfast_formats::ineffective_options(&options::with_format(
+                table,
+            )));
+        }
+        found
     }
 
     fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {

@@ -11,16 +11,19 @@ pub(crate) const ELASTICSEARCH: OptionTable = option_table! { "elasticsearch":
     Used ["index"] = "Required", "A name or a [pattern](#dynamic-indexes)";
     Used ["index.suffix.field.name", "index.suffix.field.length"],
         "A column whose value, or its first characters, is appended to the index";
-    Used ["document-type"], "Required by `elasticsearch-6`, and ignored by the others";
+    Used ["document-type"], "Required by `elasticsearch-6`, and ignored by the others",
+        needs ["connector"] = ["elasticsearch-6"];
     Used ["document-id.key-delimiter"] = "`_`", "The text between the values of an id";
     Used ["format"] = "`json`",
         "Only [`json`](../formats/json.md), with its options. For the server to detect timestamps, set \
         `json.timestamp-format.standard` to `ISO-8601`.";
     Used ["username", "password"], "The login for basic authentication";
     Used ["ssl.truststore.location", "ssl.truststore.password"] = "The system's certificates",
-        "A PEM, JKS or PKCS#12 file with the certificates to trust.";
+        "A PEM, JKS or PKCS#12 file with the certificates to trust.",
+        needs ["hosts"] = ["https://…"];
     Refused ["ssl.certificate-fingerprint"], "Rejected. Use `ssl.truststore.location`.";
-    Used ["ssl.keystore.location", "ssl.keystore.password"], "The client's certificate and key, for mutual TLS";
+    Used ["ssl.keystore.location", "ssl.keystore.password"], "The client's certificate and key, for mutual TLS",
+        needs ["hosts"] = ["https://…"];
     Used ["allow-insecure"] = "`false`", "Accepts any server certificate, and uses neither store";
     Used ["connection.path-prefix"], "A path before `/_bulk`, for a proxy";
     Used ["connection.timeout"] = "`10 s`", "The timeout for connecting";

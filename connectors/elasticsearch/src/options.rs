@@ -38,10 +38,7 @@ pub(super) struct ElasticsearchTable {
 
 impl ElasticsearchTable {
     pub(super) fn new(spec: &TableSpec) -> Result<Self, ConnectorError> {
-        let mut spec = spec.clone();
-        spec.options
-            .entry("format".to_owned())
-            .or_insert_with(|| "json".to_owned());
+        let spec = with_format(spec);
         Options::with_prefix(&spec, "").choice("format", &["json"])?;
         let mut keys = MessageCodec::option_keys(&spec, "")?;
         keys.extend(ELASTICSEARCH.keys().map(str::to_owned));
@@ -87,6 +84,15 @@ impl std::fmt::Display for ElasticsearchTable {
             .collect();
         write!(f, "table '{}' at {}", self.name, origins.join(";"))
     }
+}
+
+/// The table with its default `format`.
+pub(super) fn with_format(spec: &TableSpec) -> TableSpec {
+    let mut spec = spec.clone();
+    spec.options
+        .entry("format".to_owned())
+        .or_insert_with(|| "json".to_owned());
+    spec
 }
 
 /// An option that `0` and `-1` switch off.

@@ -5,6 +5,7 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind, SplitKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::OptionTable;
 use std::sync::Arc;
 
 /// `'connector' = 'filesystem'`.
@@ -25,6 +26,10 @@ impl ConnectorFactory for FileSystemFactory {
                 ..ConnectorDescriptor::new("filesystem")
             }
         }
+    }
+
+    fn option_tables(&self) -> Vec<OptionTable> {
+        crate::OPTION_TABLES.to_vec()
     }
 
     fn format_option_keys(&self, table: &TableSpec) -> Option<Vec<String>> {

@@ -33,18 +33,24 @@ pub(crate) const PARTITIONS: OptionTable = option_table! { "filesystem-partition
     Used ["sink.partition-commit.policy.kind"] = "None",
         "With `success-file`, the sink writes an empty file into each complete partition, and again after late rows. The \
         end of the input completes all partitions.";
-    Used ["sink.partition-commit.success-file.name"] = "`_SUCCESS`", "The name of that file";
+    Used ["sink.partition-commit.success-file.name"] = "`_SUCCESS`", "The name of that file",
+        needs ["sink.partition-commit.policy.kind"] = ["success-file"];
     Used ["sink.partition-commit.trigger"] = "`process-time`",
         "With `process-time`, a partition is complete when the delay has passed since the checkpoint of its first file. \
         With `partition-time`, it is complete when the watermarks of all subtasks, including idle ones, have passed the \
-        partition's time plus the delay.";
-    Used ["sink.partition-commit.delay"] = "`0 s`", "The delay for the trigger";
+        partition's time plus the delay.",
+        needs ["sink.partition-commit.policy.kind"] = ["success-file"];
+    Used ["sink.partition-commit.delay"] = "`0 s`", "The delay for the trigger",
+        needs ["sink.partition-commit.policy.kind"] = ["success-file"];
     Used ["partition.time-extractor.timestamp-pattern"] = "The first partition column",
-        "How to build the partition's time, for example `$day $hour:00:00`";
+        "How to build the partition's time, for example `$day $hour:00:00`",
+        needs ["sink.partition-commit.trigger"] = ["partition-time"];
     Used ["partition.time-extractor.timestamp-formatter"] = "`yyyy-MM-dd HH:mm:ss` or `yyyy-MM-dd`",
-        "The format of that time";
+        "The format of that time",
+        needs ["sink.partition-commit.trigger"] = ["partition-time"];
     Used ["sink.partition-commit.watermark-time-zone"] = "`UTC`",
-        "The zone of that time, if the watermark is on a `TIMESTAMP_LTZ` column";
+        "The zone of that time, if the watermark is on a `TIMESTAMP_LTZ` column",
+        needs ["sink.partition-commit.trigger"] = ["partition-time"];
     Used ["partition.time-extractor.kind"] = "`default`", "Only `default` is supported.";
     Refused ["partition.time-extractor.class", "sink.partition-commit.policy.class",
         "sink.partition-commit.policy.class.parameters"], "Rejected, because Holdfast cannot run Java classes";

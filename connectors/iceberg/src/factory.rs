@@ -8,6 +8,7 @@ use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
 use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::OptionTable;
 use std::sync::Arc;
 
 /// `'connector' = 'iceberg'`, and the tables of an Iceberg catalog.
@@ -31,6 +32,14 @@ impl ConnectorFactory for IcebergFactory {
                 ..ConnectorDescriptor::new("iceberg")
             }
         }
+    }
+
+    fn option_tables(&self) -> Vec<OptionTable> {
+        [
+            crate::OPTION_TABLES,
+            &[crate::option_tables::OTHER.under("hadoop.")],
+        ]
+        .concat()
     }
 
     fn sink(&self, table: &TableSpec, context: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {

@@ -4,7 +4,7 @@ use holdfast_dataflow::option_table;
 use holdfast_dataflow::option_table::OptionTable;
 
 /// All tables of this crate.
-pub const OPTION_TABLES: &[OptionTable] = &[CATALOG, JDBC_CATALOG, WRITE];
+pub const OPTION_TABLES: &[OptionTable] = &[CATALOG, OTHER, JDBC_CATALOG, WRITE];
 
 pub(crate) const CATALOG: OptionTable = option_table! { "iceberg-catalog":
     Used ["catalog-type"],
@@ -17,13 +17,31 @@ pub(crate) const CATALOG: OptionTable = option_table! { "iceberg-catalog":
         calls the warehouse.";
     Used ["default-database", "base-namespace"],
         "The database after `USE CATALOG` (`default`), and the namespace that contains the databases";
-    Used ["credential", "scope", "oauth2-server-uri", "audience", "resource"], "An OAuth2 login with `ID:SECRET`";
+    Used ["credential", "scope", "oauth2-server-uri", "audience", "resource"], "An OAuth2 login with `ID:SECRET`",
+        needs ["catalog-type", "catalog-impl"] = ["rest"];
     Used ["token", "rest.auth.basic.username", "rest.auth.basic.password", "header.NAME"],
-        "A bearer token, a basic login, and further HTTP headers. SigV4 is not supported.";
+        "A bearer token, a basic login, and further HTTP headers. SigV4 is not supported.",
+        needs ["catalog-type", "catalog-impl"] = ["rest"];
     Used ["s3.endpoint", "s3.access-key-id", "s3.secret-access-key", "s3.session-token", "s3.path-style-access",
         "client.region"],
         "The S3 store. Hadoop's `fs.s3a.*` names work too. What the REST catalog returns for a table overrides these, and \
         the defaults are the process's [`s3.*` settings](../configuration.md).";
+};
+
+pub(crate) const OTHER: OptionTable = option_table! { "iceberg-other":
+    Used ["catalog-impl", "catalog-name", "catalog-database", "catalog-table"], "Where a table outside a catalog is";
+    Used ["location", "prefix"], "The directory of a new table, and the prefix of a REST catalog's paths";
+    Used ["rest.auth.type"], "`oauth2`, `basic` or `none`", needs ["rest.auth.type"] = ["oauth2", "basic", "none"];
+    Used ["s3.access-key", "s3.secret-key", "s3.path.style.access", "s3.region", "aws.region", "fs.s3a.endpoint",
+        "fs.s3a.endpoint.region", "fs.s3a.connection.ssl.enabled", "fs.s3a.access.key", "fs.s3a.secret.key",
+        "fs.s3a.session.token", "fs.s3a.path.style.access"],
+        "Other names of the S3 options. They also work after `hadoop.`.";
+    Used ["compression-level", "write.parquet.compression-level", "write.metadata.metrics.default", "write.metadata.path",
+        "gc.enabled"], "As in Iceberg";
+    Used ["overwrite-enabled"], "Only `false` is supported.";
+    Ignored ["fs.s3a.aws.credentials.provider"], "Ignored, because the keys in the options are always used",
+        needs ["fs.s3a.aws.credentials.provider"] = ["SimpleAWSCredentialsProvider", "TemporaryAWSCredentialsProvider"];
+    Ignored ["NAME"], "Ignored. As a property of a table, it can matter to other engines.";
 };
 
 pub(crate) const JDBC_CATALOG: OptionTable = option_table! { "iceberg-jdbc":

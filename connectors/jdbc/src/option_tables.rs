@@ -34,11 +34,45 @@ pub(crate) const LOOKUP: OptionTable = option_table! { "jdbc-lookup":
         "`PARTIAL` caches results in each subtask, and needs at least one of the next three options. `FULL` behaves like \
         `NONE`, as in Flink's JDBC connector.";
     Used ["lookup.partial-cache.max-rows"],
-        "The maximum number of cached keys. The least recently used key is evicted first. A cache never exceeds 256 MiB.";
-    Used ["lookup.partial-cache.expire-after-write"], "How long an entry is valid after it was fetched";
-    Used ["lookup.partial-cache.expire-after-access"], "How long an entry is valid after its last use";
-    Used ["lookup.partial-cache.cache-missing-key"] = "`true`", "Whether to cache the fact that a key has no row";
+        "The maximum number of cached keys. The least recently used key is evicted first. A cache never exceeds 256 MiB.",
+        needs ["lookup.cache"] = ["PARTIAL"];
+    Used ["lookup.partial-cache.expire-after-write"], "How long an entry is valid after it was fetched",
+        needs ["lookup.cache"] = ["PARTIAL"];
+    Used ["lookup.partial-cache.expire-after-access"], "How long an entry is valid after its last use",
+        needs ["lookup.cache"] = ["PARTIAL"];
+    Used ["lookup.partial-cache.cache-missing-key"] = "`true`", "Whether to cache the fact that a key has no row",
+        needs ["lookup.cache"] = ["PARTIAL"];
     Used ["lookup.cache.max-rows", "lookup.cache.ttl", "lookup.cache.caching-missing-key"] = "Off, `10 s`, `true`",
         "The legacy names of `max-rows`, `expire-after-write` and `cache-missing-key`. They work without `PARTIAL`.";
     Used ["lookup.max-retries"] = "`3`", "How often a statement is retried after a lost connection or a timeout";
 };
+
+/// The parameters of a URL for which the CDC sources have options of their own.
+pub const URL_LOGIN: OptionTable = option_table! { "jdbc-url-login":
+    Used ["user", "password"], "Alternatives to the table options";
+    Used ["connectTimeout", "socketTimeout"],
+        "Timeouts, in seconds for PostgreSQL and in milliseconds for MySQL. The defaults are 30 s for connecting, 60 s for a \
+        write, 5 minutes for a lookup, and one hour for the next row of a scan.";
+}
+.in_any_case();
+
+/// The other parameters of a URL.
+pub const URL_PARAMETERS: OptionTable = option_table! { "jdbc-url":
+    Used ["sslmode"],
+        "`disable`, `prefer` (the default, which uses TLS if it works), `require` (accepts any certificate), `verify-ca` or \
+        `verify-full`. MySQL's names for these modes also work. With MySQL, `verify-ca` checks the host name too.";
+    Used ["ssl", "useSSL", "requireSSL", "verifyServerCertificate", "trustServerCertificate", "sslfactory"],
+        "These select a TLS mode, as in the JDBC drivers.";
+    Used ["sslrootcert", "serverSslCert"],
+        "A PEM file on the workers with the trusted CA certificates. The default is the machine's CA certificates.";
+    Used ["sslcert", "sslkey"],
+        "PEM files on the workers with the client's certificate and key. Java keystores are not supported.";
+    Used ["currentSchema", "options", "ApplicationName", "targetServerType", "channelBinding"], "For PostgreSQL only";
+    Used ["sessionVariables", "jdbcCompliantTruncation"], "For MySQL only";
+    Used ["zeroDateTimeBehavior"], "For MySQL only. With `convertToNull`, a zero date is read as NULL.";
+    Ignored ["useUnicode", "characterEncoding"], "Ignored, because text is always UTF-8";
+    Ignored ["stringtype"], "Ignored, because strings always behave as with `unspecified`";
+    Ignored ["sslNegotiation"], "Ignored, because the client always asks the server before it starts TLS";
+    Ignored ["NAME"], "Ignored";
+}
+.in_any_case();

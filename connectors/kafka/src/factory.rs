@@ -5,6 +5,7 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind, SplitKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::OptionTable;
 use std::sync::Arc;
 
 const LOCATIONS: &[LocationOption] = &[
@@ -38,6 +39,10 @@ impl ConnectorFactory for KafkaFactory {
         }
     }
 
+    fn option_tables(&self) -> Vec<OptionTable> {
+        crate::OPTION_TABLES.to_vec()
+    }
+
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
         Ok(Arc::new(KafkaSource::new(table)?))
     }
@@ -62,6 +67,10 @@ impl ConnectorFactory for UpsertKafkaFactory {
                 ..ConnectorDescriptor::new("upsert-kafka")
             }
         }
+    }
+
+    fn option_tables(&self) -> Vec<OptionTable> {
+        crate::OPTION_TABLES.to_vec()
     }
 
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {

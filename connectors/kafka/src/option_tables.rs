@@ -1,10 +1,10 @@
-//! The declarations of the options of `kafka` and `upsert-kafka`. The keys of `SECURITY` and `CLIENT` follow `properties.`.
+//! The declarations of the options of `kafka` and `upsert-kafka`.
 
 use holdfast_dataflow::option_table;
 use holdfast_dataflow::option_table::OptionTable;
 
 /// All tables of this crate.
-pub const OPTION_TABLES: &[OptionTable] = &[COMMON, SOURCE, SINK, SECURITY, CLIENT];
+pub const OPTION_TABLES: &[OptionTable] = &[COMMON, SOURCE, SINK, SECURITY, CLIENT, IGNORED];
 
 pub(crate) const COMMON: OptionTable = option_table! { "kafka-common":
     Used ["properties.bootstrap.servers"] = "Required", "The brokers, as `host:port,host:port`";
@@ -23,12 +23,15 @@ pub(crate) const COMMON: OptionTable = option_table! { "kafka-common":
 pub(crate) const SOURCE: OptionTable = option_table! { "kafka-source":
     Used ["scan.startup.mode"] = "`group-offsets`",
         "Where a new job starts: `group-offsets`, `earliest-offset`, `latest-offset`, `timestamp` or `specific-offsets`";
-    Used ["scan.startup.timestamp-millis"], "The start time for the mode `timestamp`";
+    Used ["scan.startup.timestamp-millis"], "The start time for the mode `timestamp`",
+        needs ["scan.startup.mode"] = ["timestamp"];
     Used ["scan.startup.specific-offsets"],
-        "The offsets for the mode `specific-offsets`, such as `partition:0,offset:42;partition:1,offset:300`";
+        "The offsets for the mode `specific-offsets`, such as `partition:0,offset:42;partition:1,offset:300`",
+        needs ["scan.startup.mode"] = ["specific-offsets"];
     Used ["scan.bounded.mode"] = "`unbounded`",
         "Where the source finishes: `unbounded`, `latest-offset`, `group-offsets`, `timestamp` or `specific-offsets`";
-    Used ["scan.bounded.timestamp-millis", "scan.bounded.specific-offsets"], "The end position for those modes";
+    Used ["scan.bounded.timestamp-millis", "scan.bounded.specific-offsets"], "The end position for those modes",
+        needs ["scan.bounded.mode"] = ["timestamp", "specific-offsets"];
     Used ["properties.group.id"] = "None", "The consumer group for `group-offsets`";
     Used ["properties.commit.offsets.on.checkpoint"] = "`true`",
         "Whether the job [commits its offsets](#consumer-group-offsets) to that group";
@@ -49,7 +52,8 @@ pub(crate) const SINK: OptionTable = option_table! { "kafka-sink":
     Used ["sink.delivery-guarantee", "sink.semantic"] = "`at-least-once`",
         "`at-least-once` or `exactly-once`. The second key is the former name. With `at-least-once`, a restart writes the \
         rows since the last checkpoint again. `none` behaves like `at-least-once`.";
-    Used ["sink.transactional-id-prefix"] = "None", "Required for `exactly-once`. Several jobs can share a prefix.";
+    Used ["sink.transactional-id-prefix"] = "None", "Required for `exactly-once`. Several jobs can share a prefix.",
+        needs ["sink.delivery-guarantee", "sink.semantic"] = ["exactly-once", "exactly_once"];
     Used ["properties.transaction.timeout.ms"] = "15 minutes", "The broker aborts a transaction after this time.";
     Used ["sink.partitioner"] = "`default`",
         "`default` partitions by the hash of the key, like Kafka's Java client, or batch by batch if there is no key. \
@@ -64,22 +68,31 @@ pub(crate) const SINK: OptionTable = option_table! { "kafka-sink":
 pub(crate) const SECURITY: OptionTable = option_table! { "kafka-security":
     Used ["security.protocol"], "`PLAINTEXT`, `SSL`, `SASL_PLAINTEXT` or `SASL_SSL`";
     Used ["ssl.truststore.location", "ssl.truststore.password"],
-        "A PEM, JKS or PKCS#12 truststore. The default is the machine's CA certificates.";
+        "A PEM, JKS or PKCS#12 truststore. The default is the machine's CA certificates.",
+        needs ["security.protocol"] = ["SSL", "SASL_SSL"];
     Used ["ssl.keystore.location", "ssl.keystore.password", "ssl.key.password"],
-        "The [keystore](../../guides/security.md#supported-keystores) for mutual TLS";
+        "The [keystore](../../guides/security.md#supported-keystores) for mutual TLS",
+        needs ["security.protocol"] = ["SSL", "SASL_SSL"];
     Used ["ssl.truststore.certificates", "ssl.keystore.certificate.chain", "ssl.keystore.key"],
-        "PEM text, in place of those stores";
+        "PEM text, in place of those stores",
+        needs ["security.protocol"] = ["SSL", "SASL_SSL"];
     Used ["ssl.endpoint.identification.algorithm"],
         "An empty value disables host name verification. Otherwise the broker's certificate must name its host in a \
-        `subjectAltName` or, if it has none, in its common name.";
-    Used ["sasl.mechanism"], "`PLAIN`, `SCRAM-SHA-256`, `SCRAM-SHA-512` or `OAUTHBEARER`";
+        `subjectAltName` or, if it has none, in its common name.",
+        needs ["security.protocol"] = ["SSL", "SASL_SSL"];
+    Used ["sasl.mechanism"], "`PLAIN`, `SCRAM-SHA-256`, `SCRAM-SHA-512` or `OAUTHBEARER`",
+        needs ["security.protocol"] = ["SASL_SSL", "SASL_PLAINTEXT"];
     Used ["sasl.jaas.config"],
         "For `PLAIN` and SCRAM, `… required username=\"…\" password=\"…\";`. For `OAUTHBEARER`, either `clientId`, \
-        `clientSecret`, `scope` and `extension_…`, or a `token`.";
-    Used ["sasl.oauthbearer.token.endpoint.url"], "The endpoint that exchanges client credentials for tokens";
+        `clientSecret`, `scope` and `extension_…`, or a `token`.",
+        needs ["security.protocol"] = ["SASL_SSL", "SASL_PLAINTEXT"];
+    Used ["sasl.oauthbearer.token.endpoint.url"], "The endpoint that exchanges client credentials for tokens",
+        needs ["security.protocol"] = ["SASL_SSL", "SASL_PLAINTEXT"];
     Used ["sasl.oauthbearer.client.credentials.client.id", "sasl.oauthbearer.client.credentials.client.secret",
-        "sasl.oauthbearer.scope"], "An alternative to giving the client credentials in `sasl.jaas.config`";
-};
+        "sasl.oauthbearer.scope"], "An alternative to giving the client credentials in `sasl.jaas.config`",
+        needs ["security.protocol"] = ["SASL_SSL", "SASL_PLAINTEXT"];
+}
+.under("properties.");
 
 pub(crate) const CLIENT: OptionTable = option_table! { "kafka-client":
     Used ["batch.size"], "The default is 512 KiB.";
@@ -93,4 +106,15 @@ pub(crate) const CLIENT: OptionTable = option_table! { "kafka-client":
     Used ["partitioner.class"], "Only Kafka's own partitioners are supported.";
     Used ["acks", "client.id", "compression.type", "delivery.timeout.ms", "enable.idempotence", "fetch.max.wait.ms",
         "fetch.min.bytes", "max.partition.fetch.bytes", "partition.discovery.interval.ms", "partitioner.ignore.keys"], "";
-};
+}
+.under("properties.");
+
+const IGNORED: OptionTable = option_table! { "kafka-ignored":
+    Ignored ["ssl.truststore.type", "ssl.keystore.type"], "Ignored, because the type is detected from the content";
+    Ignored ["ssl.protocol"], "Ignored, because the client offers TLS 1.2 and 1.3";
+    Ignored ["ssl.enabled.protocols"], "Ignored, because the client offers TLS 1.2 and 1.3",
+        needs ["ssl.enabled.protocols"] = ["TLSv1.2"];
+    Ignored ["sasl.login.callback.handler.class"], "Ignored, because the client fetches OAuth tokens itself";
+    Ignored ["NAME"], "Ignored";
+}
+.under("properties.");

@@ -17,6 +17,7 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::option_table::OptionTable;
 pub use option_tables::OPTION_TABLES;
 use std::sync::Arc;
 
@@ -41,6 +42,10 @@ const DESCRIPTOR: ConnectorDescriptor = ConnectorDescriptor {
 impl ConnectorFactory for RedisFactory {
     fn descriptor(&self) -> &'static ConnectorDescriptor {
         &DESCRIPTOR
+    }
+
+    fn option_tables(&self) -> Vec<OptionTable> {
+        OPTION_TABLES.to_vec()
     }
 
     fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {

@@ -10,9 +10,11 @@ pub(crate) const REDIS: OptionTable = option_table! { "redis":
     Used ["command"] = "Required", "See [Commands](#commands). Case does not matter.";
     Used ["redis-mode"] = "`single`", "`single` or `standalone`, `cluster`, or `sentinel`";
     Used ["host", "port"] = "Port 6379", "The server in mode `single`";
-    Used ["cluster-nodes"] = "None", "Some nodes of the cluster: `HOST:PORT`, separated by commas";
+    Used ["cluster-nodes"] = "None", "Some nodes of the cluster: `HOST:PORT`, separated by commas",
+        needs ["redis-mode"] = ["cluster"];
     Used ["sentinels.info", "master.name", "sentinels.password"] = "None",
-        "The sentinels in the same form, their name for the master, and their own password";
+        "The sentinels in the same form, their name for the master, and their own password",
+        needs ["redis-mode"] = ["sentinel"];
     Used ["database"] = "`0`", "The number of the database";
     Used ["username", "password"] = "None",
         "The login. Passwords, users and hosts can be [references](../../guides/security.md) such as \

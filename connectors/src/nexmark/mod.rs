@@ -53,6 +53,10 @@ impl ConnectorFactory for NexmarkFactory {
         }
     }
 
+    fn option_tables(&self) -> Vec<OptionTable> {
+        vec![OPTIONS, stream::OPTIONS]
+    }
+
     fn resolves_references(&self) -> bool {
         false
     }

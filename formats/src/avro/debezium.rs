@@ -43,6 +43,10 @@ impl Format for DebeziumAvroFormat {
         Changelog::Retract
     }
 
+    fn shares_options_with(&self) -> &'static str {
+        "avro-confluent"
+    }
+
     fn option_keys(&self, _: Medium, options: &Options<'_>) -> Vec<String> {
         let mut keys = super::confluent_keys(NAME, options);
         keys.push(format!("{NAME}.{}", images::PLACEHOLDER_OPTION));

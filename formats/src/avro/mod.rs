@@ -44,12 +44,24 @@ pub(crate) const CONFLUENT_OPTIONS: OptionTable = option_table! { "avro-confluen
         defaults and aliases from it.";
     Used ["basic-auth.credentials-source", "basic-auth.user-info"], "`USER_INFO` together with `user:password`, or `URL`";
     Used ["bearer-auth.credentials-source", "bearer-auth.token"], "`STATIC_TOKEN` together with the token";
-    Used ["ssl.truststore.location", "ssl.truststore.password", "ssl.keystore.location", "ssl.keystore.password"] = "The machine's CA certificates",
-        "PEM, JKS or PKCS#12 files on the workers";
-    Used ["properties"],
-        "As `properties.NAME`: Confluent's names for the credentials and stores above, plus `bearer.auth.logical.cluster` \
-        and `bearer.auth.identity.pool.id`. Other properties are ignored.";
-};
+    Used ["ssl.truststore.location", "ssl.truststore.password", "ssl.keystore.location", "ssl.keystore.password",
+        "ssl.key.password"] = "The machine's CA certificates",
+        "PEM, JKS or PKCS#12 files on the workers", needs ["url", "schema-registry.url"] = ["https://…"];
+    Used ["properties"], "The settings of Confluent's client below, as `NAME:value,NAME:value` or each as `properties.NAME`";
+}
+.under("avro-confluent.");
+
+pub(crate) const CONFLUENT_PROPERTIES: OptionTable = option_table! { "avro-confluent-properties":
+    Used ["basic.auth.user.info", "bearer.auth.token", "ssl.truststore.location", "ssl.truststore.password",
+        "ssl.keystore.location", "ssl.keystore.password", "ssl.key.password"], "The same as the options above";
+    Used ["bearer.auth.logical.cluster", "bearer.auth.identity.pool.id"], "What Confluent Cloud needs beside a token";
+    Used ["basic.auth.credentials.source"], "`USER_INFO` or `URL`",
+        needs ["basic.auth.credentials.source"] = ["USER_INFO", "URL"];
+    Used ["bearer.auth.credentials.source"], "`STATIC_TOKEN`", needs ["bearer.auth.credentials.source"] = ["STATIC_TOKEN"];
+    Ignored ["ssl.truststore.type", "ssl.keystore.type"], "Ignored, because the type is detected from the file";
+    Ignored ["NAME"], "Ignored";
+}
+.under("avro-confluent.properties.");
 
 pub(crate) const FILE_OPTIONS: OptionTable = option_table! { "avro-files":
     Used ["avro.codec"] = "`snappy`", "The compression for writing: `snappy`, `null`, `deflate` or `zstandard`";

@@ -44,6 +44,10 @@ impl Format for &'static Envelope {
         true
     }
 
+    fn shares_options_with(&self) -> &'static str {
+        "json"
+    }
+
     fn option_keys(&self, _: Medium, _: &Options<'_>) -> Vec<String> {
         self.keys()
     }

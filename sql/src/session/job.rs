@@ -4,7 +4,7 @@ use super::{JobKind, display};
 use crate::bind::insert::{self, BoundInsert};
 use crate::bind::query::Binder;
 use crate::bind::size;
-use crate::catalog::{Catalog, scanned_table};
+use crate::catalog::{Catalog, CatalogTable, scanned_table};
 use crate::error::{PlanError, Pos, Result};
 use crate::level::PlanLevel;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
@@ -21,6 +21,7 @@ use holdfast_common::config::{Configuration, options};
 use holdfast_common::features::UNKNOWN_KEYS;
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::ineffective_options::NoEffectCause;
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::zone::Zone;
 use sqlparser::ast::{Ident, LimitClause, Query};
@@ -84,16 +85,25 @@ impl BoundJob {
         })
     }
 
-    /// The options of its tables that their formats do not have.
-    fn unknown_options(&self, registry: &dyn ConnectorRegistry) -> Vec<PlanWarning> {
+    /// The options of its tables that have no effect for a cause that `is_wanted`.
+    fn option_warnings(
+        &self,
+        registry: &dyn ConnectorRegistry,
+        is_wanted: fn(&NoEffectCause) -> bool,
+    ) -> Vec<PlanWarning> {
         let mut warnings = Vec::new();
+        let mut check = |table: &CatalogTable| {
+            let options = registry.ineffective_options(&table.spec);
+            let wanted = options.iter().filter(|option| is_wanted(&option.cause));
+            warnings.extend(wanted.map(|option| PlanWarning::of_option(table, option)));
+        };
         for insert in &self.inserts {
-            warnings.extend(PlanWarning::of_options(&insert.table, registry));
+            check(&insert.table);
             let _ = insert.plan.apply(|plan| {
                 if let LogicalPlan::TableScan(scan) = plan
                     && let Some(table) = scanned_table(&scan.source)
                 {
-                    warnings.extend(PlanWarning::of_options(table, registry));
+                    check(table);
                 }
                 Ok(TreeNodeRecursion::Continue)
             });
@@ -103,7 +113,7 @@ impl BoundJob {
 
     /// What has no effect on it, as far as the script alone tells. Its errors are reported when it is planned.
     pub(super) fn warnings(self, registry: &dyn ConnectorRegistry) -> Vec<PlanWarning> {
-        let mut warnings = self.unknown_options(registry);
+        let mut warnings = self.option_warnings(registry, |_| true);
         if self.settings.has_emit_strategy()
             && let Ok(config) = self.settings.over(&Configuration::new())
         {
@@ -117,8 +127,9 @@ impl BoundJob {
         base: &Configuration,
         registry: &dyn ConnectorRegistry,
     ) -> Result<JobGraph> {
+        let is_unknown = |cause: &NoEffectCause| matches!(cause, NoEffectCause::Unknown { .. });
         if !self.level.reached(UNKNOWN_KEYS)
-            && let Some(unknown) = self.unknown_options(registry).first()
+            && let Some(unknown) = self.option_warnings(registry, is_unknown).first()
         {
             self.level
                 .require(UNKNOWN_KEYS, "an unknown format option", unknown.pos)?;

@@ -103,7 +103,7 @@ fn kafka_is_reached_by_every_kind_of_store_and_login() {
             ("SSL", mutual("p12")),
             ("SSL", pem),
             ("SASL_SSL", login("PLAIN")),
-            ("SASL_PLAINTEXT", login("SCRAM-SHA-256")),
+            ("SASL_PLAINTEXT", login("SCRAM-SHA-256").replace(&trust, "")),
             ("SASL_SSL", login("SCRAM-SHA-512")),
             ("SASL_SSL", login("OAUTHBEARER")),
         ];

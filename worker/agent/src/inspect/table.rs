@@ -68,8 +68,11 @@ impl ConnectorRegistry for SavepointRegistry {
         }
     }
 
-    fn unknown_options(&self, table: &TableSpec) -> Vec<holdfast_dataflow::options::UnknownOption> {
-        self.others.unknown_options(table)
+    fn ineffective_options(
+        &self,
+        table: &TableSpec,
+    ) -> Vec<holdfast_dataflow::ineffective_options::IneffectiveOption> {
+        self.others.ineffective_options(table)
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
