@@ -29,7 +29,10 @@ pub async fn explain(args: &ExplainArgs) -> Result<Exit, CliError> {
         });
     }
     match args.target.output {
-        OutputFormat::Json => print_json(&serde_json::json!(ExplainResponse::of(jobs)))?,
+        OutputFormat::Json => print_json(&serde_json::json!(ExplainResponse::of(
+            jobs,
+            &script.analyzed.warnings
+        )))?,
         OutputFormat::Table if jobs.is_empty() => print("the script is valid, and has no job\n"),
         OutputFormat::Table => print(&jobs.iter().map(text).collect::<Vec<_>>().join("\n")),
     }

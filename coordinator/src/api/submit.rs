@@ -433,7 +433,7 @@ pub(crate) async fn explain(
         job.restore_error = new.refusal;
         jobs.push(job);
     }
-    Ok(Json(ExplainResponse::of(jobs)))
+    Ok(Json(ExplainResponse::of(jobs, &analyzed.warnings)))
 }
 
 #[cfg(test)]

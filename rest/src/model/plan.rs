@@ -134,18 +134,26 @@ pub struct ExplainResponse {
     /// All its jobs, if it has several.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     jobs: Vec<JobExplanation>,
+    /// What has no effect in the script.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl ExplainResponse {
-    /// The response for a script with these jobs.
+    /// The response for a script with these jobs and warnings.
     #[must_use]
-    pub fn of(mut jobs: Vec<JobExplanation>) -> Self {
+    pub fn of(mut jobs: Vec<JobExplanation>, warnings: impl IntoIterator<Item = impl ToString>) -> Self {
+        let warnings = warnings.into_iter().map(|warning| warning.to_string()).collect();
         let first = if jobs.len() > 1 {
             jobs.first().cloned()
         } else {
             jobs.pop()
         };
-        Self { first, jobs }
+        Self {
+            first,
+            jobs,
+            warnings,
+        }
     }
 }
 

@@ -86,6 +86,7 @@ pub(in crate::api) async fn plan_new_job(
             "--reset-source and --reset-watermarks apply to stored state, and the job starts without any",
         ));
     }
+    require_effective_security(api, &draft.graph, None)?;
     let mut new = NewJob {
         planned: draft,
         restore: None,
@@ -96,6 +97,26 @@ pub(in crate::api) async fn plan_new_job(
         start_over(api, sql, job, &mut new).await;
     }
     Ok(new)
+}
+
+/// Refuses a job with an option for encryption or authentication that has no effect, unless the `former` job had it too.
+pub(super) fn require_effective_security(
+    api: &Api,
+    graph: &JobGraph,
+    former: Option<&JobGraph>,
+) -> Result<(), ApiError> {
+    let registry = api.deps.registry.as_ref();
+    let kept = former
+        .map(|former| former.refused_options(registry))
+        .unwrap_or_default();
+    match graph
+        .refused_options(registry)
+        .iter()
+        .find(|option| !kept.contains(option))
+    {
+        Some((table, option)) => Err(ApiError::bad_request(format!("table '{table}': {option}"))),
+        None => Ok(()),
+    }
 }
 
 async fn open(store: &SnapshotStore, location: &str) -> Result<Savepoint, SavepointError> {

@@ -1,6 +1,6 @@
 //! Updates: a new script for a job, planned and compared with the job's state before anything changes.
 
-use super::new_job::plan_new_job;
+use super::new_job::{plan_new_job, require_effective_security};
 use super::rescales::require_slots;
 use super::restore::{allows_loss, refusal, require_key_groups};
 use super::{
@@ -184,11 +184,10 @@ async fn draft(
     let mut report = compare_with(&stored, graph, is_drained, &asked.options).report;
     report.set_sizes(&sizes(api, job).await.unwrap_or_default());
     let changed = changed_settings(&job.settings, &graph.settings);
+    let former = api.graph(job).await;
+    require_effective_security(api, graph, former.as_deref())?;
     // A level that changes nothing of the plan is not worth a new attempt.
-    let is_replanned = api
-        .graph(job)
-        .await
-        .is_some_and(|former| has_other_plan(&former, graph));
+    let is_replanned = former.is_some_and(|former| has_other_plan(&former, graph));
     let is_unchanged =
         is_same_script(&sql, &job.sql) && changed.is_empty() && asked.options.is_empty() && !is_replanned;
     report.settings.extend(changed);
