@@ -104,6 +104,8 @@ pub struct TableSpec {
     pub repeated_rows: RepeatedRows,
     /// For a source: the result depends on the order of its rows, so a file must not be read in parallel segments.
     pub needs_order: bool,
+    /// For a source: its job is a query that any failure ends, so its server need not keep anything for a later attempt.
+    pub is_never_resumed: bool,
     /// For a sink: the plan sends it nothing but inserts.
     pub gets_only_inserts: bool,
     /// Columns of PARTITIONED BY in its order, by their indexes in the schema.
@@ -140,6 +142,7 @@ impl Default for TableSpec {
             primary_key: Vec::new(),
             retracts_by_key: false,
             needs_order: false,
+            is_never_resumed: false,
             gets_only_inserts: false,
             repeated_rows: RepeatedRows::Harmless,
             partitioned_by: Vec::new(),

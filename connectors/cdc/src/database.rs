@@ -5,7 +5,7 @@ use super::error::{CdcError, CdcResult};
 use super::feed::TableFeed;
 use super::hub::CdcSubscription;
 use super::mysql::gtid::{Gtid, GtidSet};
-use super::position::ChangeLogPosition;
+use super::position::{CdcPosition, ChangeLogPosition};
 use super::postgres::DescribedRelation;
 use super::rows::RowImage;
 use super::shape::{SourceColumn, SourceTableName, TableShape};
@@ -195,6 +195,11 @@ pub(super) trait CdcDatabase: Sized {
 
     async fn start_position(&mut self, startup: &CdcStartup) -> CdcResult<ChangeLogPosition>;
 
+    /// A subscription's position as this server counts, which differs after `pg_upgrade`.
+    fn adopt_position(&self, _subscription: &CdcSubscription, position: CdcPosition) -> CdcPosition {
+        position
+    }
+
     /// Checks that the log still continues from a position.
     async fn check_position(&mut self, position: &ChangeLogPosition) -> CdcResult<()>;
 
@@ -225,6 +230,11 @@ pub(super) trait CdcDatabase: Sized {
     /// Whether queries see the transactions that were in the log at the first call. A commit that waits for a synchronous
     /// replica stays invisible for any length of time.
     async fn sees_earlier_commits(&mut self) -> CdcResult<bool>;
+
+    /// Whether the log has all changes of the table at a feed's cursor that a query does not see yet.
+    async fn may_snapshot(&mut self, _feed: &TableFeed<'_>) -> CdcResult<bool> {
+        Ok(true)
+    }
 
     /// Begins a read-only transaction on `scan`.
     async fn begin_snapshot(

@@ -57,6 +57,8 @@ pub(crate) const POSTGRES: OptionTable = option_table! { "postgres-cdc":
     Used ["debezium.slot.drop.on.stop"] = "`false`",
         "Drops the slot when the job has not used it for 15 s, if the worker still runs. A restart that takes longer loses \
         the slot too.";
+    Used ["debezium.slot.failover"] = "`true`",
+        "Lets standbys synchronize the slot, from PostgreSQL 17 on. An existing slot is altered only if the option is set.";
     Ignored ["decoding.plugin.name", "debezium.plugin.name"],
         "Ignored. The plugin is always `pgoutput`, which is part of PostgreSQL.";
     Ignored ["server-time-zone"], "Ignored";

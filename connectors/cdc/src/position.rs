@@ -3,20 +3,23 @@
 use super::audit::SuspectedChange;
 use super::mysql::gtid::GtidSet;
 use super::mysql::layout::BinlogLayouts;
-use super::postgres::CapturedTable;
+use super::postgres::{CapturedTable, WalHistory};
 use super::shape::{ChunkKey, SourceTableName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A point between two transactions of PostgreSQL's write-ahead log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct WalPosition {
     /// Transactions whose commit record begins before it are done.
     pub lsn: u64,
     /// The cluster's system identifier, which its standbys share.
     pub system: u64,
     pub timeline: u64,
+    /// `None` in a position of release 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<WalHistory>,
 }
 
 /// A point between two transactions of a binlog.
@@ -102,6 +105,9 @@ pub(super) struct CdcPosition {
     /// By object id, the number of rows that the job has of each PostgreSQL table whose rows and changes it reads in full.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub row_counts: BTreeMap<u32, i64>,
+    /// The object ids of PostgreSQL's tables and partitions that have left the publication while the job ran.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub departed: BTreeSet<String>,
     /// What an audit has yet to decide.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspected: Vec<SuspectedChange>,

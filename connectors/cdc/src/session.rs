@@ -116,7 +116,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         for (subscription, tables) in subscriptions.iter().zip(names) {
             let startup = &subscription.table.startup;
             let position = match &subscription.position {
-                Some(position) => position.clone(),
+                Some(position) => database.adopt_position(subscription, position.clone()),
                 None => CdcPosition {
                     log: if has_log {
                         Some(database.start_position(startup).await?)
@@ -205,9 +205,12 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             {
                 self.feeds.iter().for_each(TableFeed::warn_of_waiting_snapshot);
             }
-            let ready: Vec<usize> = (0..self.feeds.len())
-                .filter(|index| may_scan && self.feeds[*index].wants_chunk())
-                .collect();
+            let mut ready = Vec::new();
+            for (index, feed) in self.feeds.iter().enumerate() {
+                if may_scan && feed.wants_chunk() && self.database.may_snapshot(feed).await? {
+                    ready.push(index);
+                }
+            }
             if ready.is_empty() {
                 scan = None;
                 self.follow(None).await?;

@@ -130,6 +130,10 @@ pub(super) struct LogAccess {
     pub identity: String,
     pub slot: String,
     pub drops_slot: bool,
+    /// Whether a temporary slot takes the place of the named one.
+    pub has_temporary_slot: bool,
+    /// Whether standbys synchronize the slot, if the options say so.
+    pub slot_failover: Option<bool>,
     pub publication: String,
     pub publication_mode: PublicationMode,
     pub server_id: Option<u32>,
@@ -191,11 +195,21 @@ impl LogAccess {
             "debezium.publication.autocreate.mode",
             &["filtered", "all_tables", "disabled"],
         )?;
+        let has_temporary_slot =
+            is_postgres && options.table().is_never_resumed && *startup != CdcStartup::Earliest;
+        let failover = "debezium.slot.failover";
         Ok(Self {
-            identity: format!("{dialect:?} {user}@{database} {parameters:?} {slot} {publication} {start:?}"),
+            identity: format!(
+                "{dialect:?} {user}@{database} {parameters:?} {slot} {has_temporary_slot} {publication} {start:?}"
+            ),
             database,
             slot: slot.trim().to_owned(),
-            drops_slot: is_postgres && options.flag("debezium.slot.drop.on.stop")?,
+            drops_slot: is_postgres && options.flag("debezium.slot.drop.on.stop")? && !has_temporary_slot,
+            has_temporary_slot,
+            slot_failover: options
+                .text(failover)
+                .map(|_| options.flag(failover))
+                .transpose()?,
             publication: publication.trim().to_owned(),
             publication_mode: modes[mode],
             server_id: options

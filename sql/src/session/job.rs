@@ -135,7 +135,8 @@ impl BoundJob {
                 .require(UNKNOWN_KEYS, "an unknown format option", unknown.pos)?;
         }
         let mut config = self.settings.over(base)?;
-        if matches!(self.kind, JobKind::Query { .. }) {
+        let is_query = matches!(self.kind, JobKind::Query { .. });
+        if is_query {
             query_defaults(&mut config)?;
             // Lowering reports an invalid zone.
             let zone = Zone::of(&config).unwrap_or_default();
@@ -150,6 +151,13 @@ impl BoundJob {
             &config.get(&options::RUNTIME_MODE).map_err(PlanError::config)?,
             pos,
         )?;
+        let restarts = config.get(&options::RESTART_TYPE).map_err(PlanError::config)?;
+        let never_restarts = matches!(restarts.to_ascii_lowercase().as_str(), "none" | "off" | "disable");
+        for operator in graph.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain) {
+            if let OperatorSpec::Source(source) = &mut operator.spec {
+                source.table.is_never_resumed = is_query && never_restarts;
+            }
+        }
         Ok(graph)
     }
 }

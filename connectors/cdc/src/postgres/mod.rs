@@ -2,12 +2,14 @@
 
 mod catalog;
 mod count;
+mod history;
 pub(super) mod pgoutput;
 mod relation;
 mod slot;
 mod stream;
 
 pub(super) use catalog::CapturedTable;
+pub(super) use history::WalHistory;
 pub(super) use relation::DescribedRelation;
 pub(super) use slot::SlotDropper;
 
@@ -110,6 +112,7 @@ impl PostgresSource {
             lsn: parse_lsn(&lsn)?,
             system: number(&system)?,
             timeline: number(&timeline)?,
+            history: None,
         })
     }
 
@@ -229,11 +232,7 @@ impl CdcDatabase for PostgresSource {
             control,
             replication: None,
             version: version.parse().unwrap_or_default(),
-            server: WalPosition {
-                lsn: 0,
-                system: 0,
-                timeline: 0,
-            },
+            server: WalPosition::default(),
             confirmed_lsn: 0,
             earlier_commits: None,
         })
