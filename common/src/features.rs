@@ -39,6 +39,7 @@
 //! | 4 | the log has blocked workers ([`BLOCKLIST`]), and can be restored from a backup ([`BACKUPS`]) |
 //! | 4 | the log has the limits of ZooKeeper's tree ([`TREE_LIMITS`]); znodes get the time of their entry ([`ENTRY_TIME`]) |
 //! | 4 | the log has a job's ancestors and planned attempts ([`JOB_HISTORY`]); updates reset sources ([`UPDATE_RESETS`]) |
+//! | 4 | Iceberg's committables have the ids of table and columns, and staged file lists ([`ICEBERG_IDENTITY`]) |
 //! | 4 | Kafka positions name their cluster ([`KAFKA_CLUSTER_IDS`]) |
 //! | 4 | a large value of keyed state is stored as a head and chunks ([`CHUNKED_VALUES`]) |
 //! | 4 | updates convert types, swap the sides of joins, resize a Top-N, and recompute results ([`STATE_CONVERSIONS`]) |
@@ -171,6 +172,9 @@ pub const KAFKA_CLUSTER_IDS: u32 = 4;
 /// A plan of this level may take state with narrower types, swapped join sides or other ranks, and all its operators that hold
 /// their results backfill and delete rows. Before it, only a `GROUP BY` backfills.
 pub const STATE_CONVERSIONS: u32 = 4;
+
+/// From this level on an Iceberg sink's committables name its table and columns by their ids, and may refer to staged file lists.
+pub const ICEBERG_IDENTITY: u32 = 4;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

@@ -486,6 +486,17 @@ pub struct SinkContext {
     pub feature_level: u32,
     /// Decides about rows that cannot be written.
     pub rejections: Arc<Rejections>,
+    /// `None` if the job starts without a checkpoint, or if the sink is new in its script.
+    pub restored: Option<RestoredSink>,
+}
+
+/// What the restored checkpoint has of a sink.
+#[derive(Debug, Clone, Default)]
+pub struct RestoredSink {
+    /// Those of all former subtasks. They are committed already. A job that starts from a savepoint has none.
+    pub committables: Arc<[Committable]>,
+    /// Whether another script or job has taken the checkpoint.
+    pub is_updated: bool,
 }
 
 /// Something prepared and not yet visible.

@@ -69,5 +69,6 @@ pub fn sink_context() -> SinkContext {
         warnings: Arc::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),
+        restored: None,
     }
 }

@@ -122,6 +122,14 @@ impl StateMapping {
         Some(format!("{uid}{}", &stored[operator.len()..]))
     }
 
+    /// The reverse of [`Self::sink_uid`].
+    #[must_use]
+    pub fn stored_sink_uid(&self, planned: &str) -> Option<String> {
+        let operator = planned.strip_suffix("-rejected").unwrap_or(planned);
+        let stored = self.operators.get(operator)?.from.as_deref()?;
+        Some(format!("{stored}{}", &planned[operator.len()..]))
+    }
+
     /// As the log holds it.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

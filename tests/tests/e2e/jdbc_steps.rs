@@ -118,6 +118,7 @@ pub fn context(job: JobId, attempt: u64) -> SinkContext {
         warnings: Arc::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),
+        restored: None,
     }
 }
 

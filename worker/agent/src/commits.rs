@@ -127,6 +127,16 @@ pub(super) async fn recover_replaced(
     }
 }
 
+/// The committables that a manifest lists for a sink.
+pub(crate) fn from_record(sink: &SinkCommittables) -> Vec<Committable> {
+    let committables = sink.committables.iter().map(|c| Committable {
+        checkpoint: CheckpointId(c.checkpoint),
+        subtask: c.subtask,
+        data: c.data.to_vec(),
+    });
+    committables.collect()
+}
+
 fn commit_blocking(
     graph: &JobGraph,
     registry: &dyn ConnectorRegistry,
@@ -143,16 +153,7 @@ fn commit_blocking(
         let Some((name, sink)) = sinks.get(listed.uid.as_str()) else {
             return Err(CommitError::UnknownSink(listed.uid.clone()));
         };
-        let committables: Vec<Committable> = listed
-            .committables
-            .iter()
-            .map(|c| Committable {
-                checkpoint: CheckpointId(c.checkpoint),
-                subtask: c.subtask,
-                data: c.data.to_vec(),
-            })
-            .collect();
-        match sink.commit(work.checkpoint.unwrap_or_default(), &committables) {
+        match sink.commit(work.checkpoint.unwrap_or_default(), &from_record(listed)) {
             // It would not go away, and what the other sinks have to commit would be lost with it.
             Err(error) if error.kind == ConnectorErrorKind::Conflict => {
                 conflict.get_or_insert_with(|| failed(name, error));

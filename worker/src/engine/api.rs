@@ -7,7 +7,7 @@ use crate::state::runs::ObjectReader;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;
-use holdfast_dataflow::connector::{Committable, PrepareJob};
+use holdfast_dataflow::connector::{Committable, PrepareJob, RestoredSink};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_proto::control::TaskStatus;
 use holdfast_proto::snapshot::{KeyGroupState, ObjectRef, SubtaskState};
@@ -90,6 +90,22 @@ pub struct RestoreState {
     pub objects: Option<Arc<dyn KeyedObjects>>,
     /// If another script took it: which state each operator takes. The parts have the plan's own uids already.
     pub mapping: Option<Arc<StateMapping>>,
+    /// By the uids that the sinks have in the checkpoint.
+    pub committables: BTreeMap<String, Arc<[Committable]>>,
+}
+
+impl RestoreState {
+    /// What it has of the sink with this uid in the plan; `None` if the sink is new.
+    pub(super) fn sink(&self, uid: &str) -> Option<RestoredSink> {
+        let stored_uid = match &self.mapping {
+            Some(mapping) => mapping.stored_sink_uid(uid)?,
+            None => uid.to_owned(),
+        };
+        Some(RestoredSink {
+            committables: self.committables.get(&stored_uid).cloned().unwrap_or_default(),
+            is_updated: self.mapping.is_some(),
+        })
+    }
 }
 
 /// Chunks of keyed state as they are read.

@@ -291,6 +291,7 @@ impl Sim {
             entry.parts.push((subtask, state.write().unwrap()));
         }
         self.completed = Some(RestoreState {
+            committables: Default::default(),
             mapping: None,
             checkpoint,
             vertices,

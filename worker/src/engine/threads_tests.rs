@@ -156,6 +156,7 @@ impl Cluster {
             entry.parts.push((subtask, state));
         }
         RestoreState {
+            committables: Default::default(),
             mapping: None,
             checkpoint,
             vertices,

@@ -60,6 +60,7 @@ impl TestHarness {
         }
         if outcome.completes {
             self.completed = Some(RestoreState {
+                committables: Default::default(),
                 checkpoint,
                 vertices,
                 objects: Some(self.objects.clone()),

@@ -10,9 +10,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_common::inject::{self, points};
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;
+use holdfast_dataflow::connector::Committable;
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_proto::control::Restore;
-use holdfast_proto::snapshot::{KeyedChunks, Manifest, ObjectRef, SplitState, SubtaskState, VertexState};
+use holdfast_proto::snapshot::{
+    KeyedChunks, Manifest, ObjectRef, SinkCommittables, SplitState, SubtaskState, VertexState,
+};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, retry_if_damaged};
 use holdfast_worker::state::StateError;
 use holdfast_worker::state::runs::{Loading, ObjectReader, RangeRequest};
@@ -279,6 +282,10 @@ impl KeyedObjects for StoredObjects {
     }
 }
 
+fn committables_of(sink: &SinkCommittables) -> (String, Arc<[Committable]>) {
+    (sink.uid.clone(), crate::commits::from_record(sink).into())
+}
+
 /// Reads the parts of the given vertices.
 ///
 /// # Errors
@@ -297,6 +304,7 @@ pub async fn fetch(
         vertices: Default::default(),
         objects: Some(objects.clone()),
         mapping,
+        committables: manifest.sinks.iter().map(committables_of).collect(),
     };
     let stored: Vec<&[String]> = manifest
         .vertices
@@ -361,6 +369,7 @@ pub async fn fetch_operator(
         vertices,
         objects: Some(objects.clone()),
         mapping: None,
+        committables: BTreeMap::new(),
     })
 }
 

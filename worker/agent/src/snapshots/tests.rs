@@ -103,6 +103,7 @@ impl Task {
             parts: vec![(0, self.part(written).await)],
         };
         let restore = RestoreState {
+            committables: Default::default(),
             mapping: None,
             checkpoint: CheckpointId(1),
             vertices: Default::default(),

@@ -153,6 +153,11 @@ impl TaskBuilder<'_> {
         SinkContext {
             job: self.deployment.job,
             attempt: self.deployment.attempt,
+            restored: self
+                .deployment
+                .restore
+                .as_ref()
+                .and_then(|state| state.sink(&uid)),
             uid,
             subtask: cell.id.subtask,
             parallelism: vertex.parallelism,
