@@ -75,6 +75,8 @@ pub struct LiveJob {
     pub pending: Option<PendingCheckpoint>,
     /// The last object of a retained checkpoint that the leader has found missing.
     pub missing_object: Option<holdfast_proto::control::RepairedObject>,
+    /// How often the commit under way has failed, and why the last time.
+    pub commit_failures: Option<(u32, String)>,
     /// The leader is about to delete what aborted checkpoints have left.
     pub is_sweep_due: bool,
     /// For each slot its standby, if it has one; empty if the job asks for none.

@@ -26,7 +26,7 @@ pub fn update(known: &mut Vec<TaskWarning>, news: Vec<TaskWarning>) {
 #[must_use]
 pub fn sum<'a>(warnings: impl IntoIterator<Item = &'a TaskWarning>) -> Vec<TaskWarning> {
     let mut sums: Vec<TaskWarning> = Vec::new();
-    for warning in warnings {
+    for warning in warnings.into_iter().filter(|warning| warning.count > 0) {
         if let Some(sum) = sums.iter_mut().find(|sum| sum.message == warning.message) {
             sum.count += warning.count;
             if sum.example.is_empty() {

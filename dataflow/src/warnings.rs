@@ -19,6 +19,9 @@ pub const WARNING_KINDS_MAX: usize = 16;
 /// Characters of an example: a path, a position and a reason fit.
 pub const WARNING_EXAMPLE_CHARS_MAX: usize = 600;
 
+/// The warning by which a sink reports a table's long history, with [`Warnings::set`]. The leader lists it as a problem.
+pub const LONG_HISTORY: &str = "snapshots that every commit to a table has to rewrite";
+
 /// One kind of event, how often it happened, and its first case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskWarning {
@@ -59,6 +62,17 @@ impl Warnings {
                 example: example().chars().take(WARNING_EXAMPLE_CHARS_MAX).collect(),
             });
         }
+    }
+
+    /// As [`Self::report`], of a number that can also fall. A warning is not shown while its number is 0.
+    pub fn set(&self, what: &str, count: u64, example: impl FnOnce() -> String) {
+        let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = kinds.iter_mut().find(|note| note.what == what) {
+            known.count = count;
+            return;
+        }
+        drop(kinds);
+        self.report(what, count, example);
     }
 
     /// All of them, in the order in which they first came.

@@ -277,6 +277,7 @@ pub(crate) fn running() -> (State, LiveView) {
                 pending: None,
                 standbys: Vec::new(),
                 missing_object: None,
+                commit_failures: None,
                 is_sweep_due: false,
                 durations: crate::live::CheckpointDurations::default(),
             },

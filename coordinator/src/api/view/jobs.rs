@@ -8,7 +8,7 @@ use super::stalls::{self};
 use super::standbys::standbys;
 use super::tasks::{self};
 use super::{ClusterSnapshot, time_or_minus_one};
-use super::{progress, warnings};
+use super::{progress, sinks, warnings};
 use crate::api::results::collecting;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobFailure, JobStatus};
@@ -137,6 +137,7 @@ pub fn details(cluster_snapshot: ClusterSnapshot<'_>, job: &Job, graph: Option<&
             .into_iter()
             .chain(memory::of_job(cluster_snapshot, job))
             .chain(progress::restart_loop(cluster_snapshot, job))
+            .chain(sinks::failing_commit(cluster_snapshot, job))
             .chain(progress::slow_checkpoint(cluster_snapshot, job, graph))
             .collect(),
         standbys: standbys(cluster_snapshot, job),

@@ -13,6 +13,7 @@ pub mod operations;
 pub mod operators;
 pub mod problems;
 pub mod progress;
+pub mod sinks;
 pub mod stalls;
 pub mod standbys;
 pub mod tasks;

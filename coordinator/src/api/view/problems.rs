@@ -4,7 +4,7 @@ use super::ClusterSnapshot;
 use super::stalls::stalls;
 use super::workers::free_slots;
 use super::zookeeper::{limit_usage, zookeeper};
-use super::{memory, progress};
+use super::{memory, progress, sinks};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::TaskReport;
@@ -79,8 +79,10 @@ pub fn problems(
     }
     found.extend(super::blocklist::problems(cluster_snapshot));
     for job in cluster_snapshot.state.jobs.values() {
+        let histories = sinks::long_histories(cluster_snapshot, job).into_iter();
         let of_job = of_job(cluster_snapshot, cluster, job)
             .into_iter()
+            .chain(histories.map(|long| warning(sinks::HISTORY_GROWS, long.message, long.advice)))
             .chain(damaged_object(cluster_snapshot, job));
         found.extend(of_job.map(|problem| ProblemInfo {
             jid: Some(job.id.to_string()),
@@ -265,6 +267,9 @@ fn of_job(cluster_snapshot: ClusterSnapshot<'_>, cluster: &ClusterInfo, job: &Jo
     }
     if let Some(shortage) = slot_shortage(cluster_snapshot, job) {
         return Some(error(JOB_NEEDS_SLOTS, shortage.message, shortage.advice));
+    }
+    if let Some(commit) = sinks::failing_commit(cluster_snapshot, job) {
+        return Some(error(sinks::COMMIT_FAILS, commit.message, commit.advice));
     }
     if let Some(restart_loop) = progress::restart_loop(cluster_snapshot, job) {
         return Some(error(

@@ -57,7 +57,9 @@ impl JobSupervisor {
             },
             phase: c.phase.as_str(),
         });
+        let commit_error = self.commits.task.as_ref().and_then(|task| task.last_error());
         Some(LiveJob {
+            commit_failures: commit_error.map(|(tries, reason)| (tries, reason.to_owned())),
             attempt: attempt.id,
             tasks,
             pending,
