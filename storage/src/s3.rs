@@ -23,6 +23,10 @@ pub struct S3Settings {
     pub path_style: bool,
     /// `s3.endpoint.region`; without it the environment's, as other programs have it.
     pub region: Option<String>,
+    /// The value of the header `x-amz-server-side-encryption` of uploads, if an Iceberg catalog asks for one.
+    pub encryption: Option<&'static str>,
+    /// The KMS key of that encryption; without it the account's default key.
+    pub kms_key: Option<String>,
 }
 
 impl Default for S3Settings {
@@ -34,6 +38,8 @@ impl Default for S3Settings {
             session_token: None,
             path_style: true,
             region: None,
+            encryption: None,
+            kms_key: None,
         }
     }
 }
@@ -65,6 +71,7 @@ impl S3Settings {
                 true => Some(config.get(&options::S3_REGION)?),
                 false => None,
             },
+            ..Self::default()
         })
     }
 }
@@ -222,6 +229,15 @@ fn builder(
     }
     if let Some(token) = &s3.session_token {
         builder = builder.with_token(token);
+    }
+    // The library does not export the type of these keys.
+    for (key, value) in [
+        ("aws_server_side_encryption", s3.encryption),
+        ("aws_sse_kms_key_id", s3.kms_key.as_deref()),
+    ] {
+        if let Some(value) = value {
+            builder = builder.with_config(key.parse::<Key>()?, value);
+        }
     }
     Ok(builder)
 }
