@@ -51,6 +51,10 @@ pub enum CatalogAction {
         partitioned_by: Vec<usize>,
         /// The statement's own options.
         properties: BTreeMap<String, String>,
+        /// The table's COMMENT.
+        comment: Option<String>,
+        /// The COMMENT of each column that has one, by its name.
+        column_comments: BTreeMap<String, String>,
     },
     /// `DROP TABLE`
     DropTable {

@@ -365,17 +365,22 @@ impl ExternalCatalogs {
         &mut self,
         name: &FullName,
         table: &CatalogTable,
-        if_not_exists: bool,
+        definition: &CreateTable,
         properties: BTreeMap<String, String>,
     ) {
         let spec = table.written().spec;
+        let columns = definition.columns.iter();
+        let comments =
+            columns.filter_map(|column| Some((column.name.value.clone(), column.comment.clone()?)));
         self.stored.insert(name.clone());
         self.changes.push(CatalogRequest {
             name: spec.name,
             connector: spec.connector,
             options: spec.options,
             action: CatalogAction::CreateTable {
-                if_not_exists,
+                if_not_exists: definition.if_not_exists,
+                comment: definition.comment.clone(),
+                column_comments: comments.collect(),
                 schema: spec.schema,
                 primary_key: spec.primary_key,
                 partitioned_by: spec.partitioned_by,

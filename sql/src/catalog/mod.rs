@@ -262,7 +262,7 @@ impl Catalog {
             .insert(key.clone(), self.databases.persistent.dependencies());
         if let Some(properties) = properties {
             self.external
-                .create_table(&key.name, &table, definition.if_not_exists, properties);
+                .create_table(&key.name, &table, &definition, properties);
         }
         let definition = Arc::new(definition);
         self.relations.insert(key, Relation::Table { table, definition });
