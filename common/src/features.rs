@@ -43,6 +43,7 @@
 //! | 4 | Kafka positions name their cluster ([`KAFKA_CLUSTER_IDS`]) |
 //! | 4 | a large value of keyed state is stored as a head and chunks ([`CHUNKED_VALUES`]) |
 //! | 4 | updates convert types, swap the sides of joins, resize a Top-N, and recompute results ([`STATE_CONVERSIONS`]) |
+//! | 4 | CDC sources read their snapshots again, and in the order of a descending index ([`RESNAPSHOTS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -175,6 +176,9 @@ pub const STATE_CONVERSIONS: u32 = 4;
 
 /// From this level on an Iceberg sink's committables name its table and columns by their ids, and may refer to staged file lists.
 pub const ICEBERG_IDENTITY: u32 = 4;
+/// From this level on a CDC source may read its snapshot again: its position says so, channels carry its markers, and stored
+/// rows may be marked as stale. Its chunks may also follow an index with descending columns.
+pub const RESNAPSHOTS: u32 = 4;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

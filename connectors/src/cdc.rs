@@ -14,6 +14,8 @@ const OPTION_ROLES: &[(&str, OptionRole)] = &[
     ("port", OptionRole::Server),
     ("scan.startup.", OptionRole::Start),
     ("debezium.snapshot.mode", OptionRole::Start),
+    ("schema-name", OptionRole::Selection),
+    ("table-name", OptionRole::Selection),
 ];
 
 #[cfg(feature = "jdbc")]

@@ -21,6 +21,7 @@ use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -321,6 +322,10 @@ impl Source for Deferred<Arc<dyn Source>> {
 
     fn changelog(&self) -> Changelog {
         self.planned.changelog()
+    }
+
+    fn snapshots(&self) -> SnapshotSupport {
+        self.planned.snapshots()
     }
 
     fn idle_timeout(&self) -> Option<Duration> {

@@ -10,6 +10,7 @@ pub use crate::connector_error::{ConnectorError, ConnectorErrorKind};
 use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
 use crate::rejection::{Rejections, RowOrigins};
+use crate::resnapshot::{SnapshotMarker, SnapshotSupport};
 pub use crate::rows::{Changelog, RowKind};
 use crate::warnings::Warnings;
 use arrow::array::ArrayRef;
@@ -87,6 +88,11 @@ pub trait Source: Send + Sync {
     /// upsert has the primary key, and may have NULL in all other columns.
     fn changelog(&self) -> Changelog {
         Changelog::Append
+    }
+
+    /// Whether it reads its table again on [`SourceEdits::resnapshots`]. Its first subtask must then read all rows.
+    fn snapshots(&self) -> SnapshotSupport {
+        SnapshotSupport::None
     }
 
     /// The table's own `table.exec.source.idle-timeout`, if its options set one.
@@ -293,6 +299,8 @@ pub enum SourcePoll {
     Batch(SourceBatch),
     /// Rows with a kind for each.
     Changes(SourceBatch, Vec<RowKind>),
+    /// Only from a source with [`Source::snapshots`], and from the feature level of resnapshots on.
+    Marker(SnapshotMarker),
     /// Nothing now; ask again after this long at the latest.
     Pending(Duration),
     /// A split has come to its end (others may continue). It no longer holds the watermark back.

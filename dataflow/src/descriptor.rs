@@ -73,7 +73,7 @@ pub enum OptionRole {
     Offsets,
     /// Where a source ends. Its reader applies an edit.
     End,
-    /// Which splits a source reads. A bounded source selects them once.
+    /// Which splits a source reads. A bounded source selects them once, and a CDC source reads its snapshot again.
     Selection,
 }
 

@@ -6,6 +6,7 @@
 
 use crate::descriptor::ConnectorDescriptor;
 use crate::operator::{OperatorSpec, list};
+use crate::resnapshot::{ResnapshotEffect, SnapshotSupport};
 use crate::retractions::{RepeatedRows, RetractionRule};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::VertexId;
@@ -102,6 +103,10 @@ pub struct TableSpec {
     pub retracts_by_key: bool,
     /// For a source of changes: what the plan does with a snapshot that is sent twice.
     pub repeated_rows: RepeatedRows,
+    /// For a source: [`crate::connector::Source::snapshots`].
+    pub snapshots: SnapshotSupport,
+    /// For a source that can read its snapshot again: what the plan does with those rows.
+    pub resnapshot: ResnapshotEffect,
     /// For a source: the result depends on the order of its rows, so a file must not be read in parallel segments.
     pub needs_order: bool,
     /// For a source: its job is a query that any failure ends, so its server need not keep anything for a later attempt.
@@ -145,6 +150,8 @@ impl Default for TableSpec {
             is_never_resumed: false,
             gets_only_inserts: false,
             repeated_rows: RepeatedRows::Harmless,
+            snapshots: SnapshotSupport::None,
+            resnapshot: ResnapshotEffect::Duplicates,
             partitioned_by: Vec::new(),
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),

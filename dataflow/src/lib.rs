@@ -18,6 +18,7 @@ pub mod option_table;
 pub mod options;
 pub mod rejection;
 pub mod replay;
+pub mod resnapshot;
 pub mod retractions;
 pub mod rows;
 pub mod text;

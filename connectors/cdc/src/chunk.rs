@@ -7,13 +7,15 @@
 //! A table without a key is one chunk, whose transaction must tell exactly which changes it saw.
 
 use super::database::{CdcDatabase, LoggedTransaction, SnapshotView};
-use super::error::{CdcError, CdcResult, START_AGAIN};
+use super::error::{CdcError, CdcResult};
 use super::feed::{TableFeed, missing_column};
 use super::position::CdcSnapshotProgress;
 use super::rows::{ChangeRows, KeptRow, RowImage, RowProjection};
 use super::session::CaptureSession;
 use super::shape::{ChunkKey, SourceColumn, TableShape, find_column};
+use holdfast_common::features::RESNAPSHOTS;
 use holdfast_dataflow::connector::RowKind;
+use holdfast_dataflow::resnapshot::ResnapshotEffect;
 use holdfast_sql_client::{RowPoll, TextRows, WireConnection};
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -68,7 +70,7 @@ struct TableChunk {
 }
 
 /// Reads the next row of a query's answer. Returns false at its end.
-async fn next_row(scan: &mut WireConnection, row: &mut RowImage) -> CdcResult<bool> {
+pub(super) async fn next_row(scan: &mut WireConnection, row: &mut RowImage) -> CdcResult<bool> {
     row.clear();
     loop {
         match scan.poll_row(|value| row.push(value))? {
@@ -84,19 +86,21 @@ impl TableFeed<'_> {
     pub(super) async fn open_cursor(&mut self, database: &mut impl CdcDatabase) -> CdcResult<()> {
         self.cursor = None;
         while let Some(name) = self.position.snapshot.tables.first().cloned() {
-            let shape = database.describe(&name).await?;
-            if let Some((names, _)) = &self.position.snapshot.last_key
-                && shape.as_ref().is_none_or(|shape| shape.key_names() != *names)
-            {
-                return Err(CdcError::permanent(format!(
-                    "table '{}': {name} was dropped, or its key was altered, during its snapshot; {START_AGAIN}",
-                    self.table.name
-                )));
-            }
-            let Some(shape) = shape else {
+            let Some(mut shape) = database.describe(&name).await? else {
+                if self.position.snapshot.last_key.is_some() {
+                    self.lose_rows(&name, "was dropped during its snapshot")?;
+                }
                 self.finish_table();
                 continue;
             };
+            if let Some((names, _)) = &self.position.snapshot.last_key {
+                if shape.key_names() != *names || !shape.has_collations(&self.position.key_order) {
+                    return self.restart_snapshot(&name);
+                }
+                shape.set_directions(&self.position.key_order);
+            } else if self.subscription.feature_level < RESNAPSHOTS || !shape.has_mixed_directions() {
+                shape.set_directions(&[]);
+            }
             let mut indexes = Vec::new();
             for column in self
                 .table
@@ -161,6 +165,7 @@ impl TableFeed<'_> {
             tables: Arc::new(self.position.snapshot.tables.iter().skip(1).cloned().collect()),
             last_key: None,
         };
+        self.position.key_order.clear();
     }
 
     async fn read_chunk(
@@ -291,6 +296,29 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         columns: &ChunkColumns,
     ) -> CdcResult<()> {
         let mut chunk = self.feeds[index].read_chunk(scan, shape, columns).await?;
+        let order = shape.key_order();
+        let (is_first, is_last) = (
+            self.feeds[index].position.snapshot.last_key.is_none(),
+            chunk.last_key.is_none(),
+        );
+        // A job that can take rows twice starts over, so it is enough to ask after the last chunk.
+        let is_due = match self.feeds[index].resnapshot_effect() {
+            ResnapshotEffect::Duplicates => !(is_first && is_last),
+            _ => is_last && !is_first,
+        };
+        if is_due
+            && order.iter().any(|column| !column.collation.is_empty())
+            && let Some(now) = self.database.describe(&shape.name).await?
+            && (now.key_names() != shape.key_names() || !now.has_collations(&order))
+        {
+            return match is_first {
+                true => Err(CdcError::transient(format!(
+                    "the key of {} was altered",
+                    shape.name
+                ))),
+                false => self.feeds[index].restart_snapshot(&shape.name),
+            };
+        }
         self.catch_up().await?;
         let feed = &mut self.feeds[index];
         // A TRUNCATE has outdated the chunk.
@@ -326,7 +354,12 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         );
         feed.pending = chunk.rows;
         match chunk.last_key {
-            Some(last_key) => feed.position.snapshot.last_key = Some((shape.key_names(), last_key)),
+            Some(last_key) => {
+                feed.position.snapshot.last_key = Some((shape.key_names(), last_key));
+                if feed.subscription.feature_level >= RESNAPSHOTS {
+                    feed.position.key_order = order;
+                }
+            }
             None => {
                 feed.finish_table();
                 feed.open_cursor(&mut self.database).await?;

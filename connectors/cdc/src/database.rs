@@ -45,7 +45,7 @@ pub(super) enum BeforeImage {
     Omitted,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct LoggedChange {
     pub operation: RowOperation,
     pub before: RowImage,
@@ -109,6 +109,8 @@ impl SnapshotView {
 /// What a statement did to a table without logging rows.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum UnloggedEffect {
+    /// It removed all of them.
+    Truncated,
     RemovedRows,
     /// It may have removed others.
     AddedRows,

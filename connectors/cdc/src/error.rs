@@ -3,8 +3,8 @@
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 
 /// What a user can do when the log no longer has what the job needs.
-pub(super) const START_AGAIN: &str =
-    "to take a new snapshot, empty the job's sinks and run the job again without a savepoint";
+pub(super) const START_AGAIN: &str = "to take a new snapshot and keep the job's state, run `holdfast resnapshot JOB TABLE` (or --all), which says what it \
+     cannot repair";
 
 pub(super) type CdcResult<T> = Result<T, CdcError>;
 

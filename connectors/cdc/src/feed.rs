@@ -11,13 +11,17 @@ use super::database::{
 use super::error::{CdcError, CdcResult, START_AGAIN};
 use super::hub::{CdcDelivery, CdcSubscription};
 use super::position::{CdcPosition, ChangeLogPosition};
+use super::resnapshot::ResnapshotPhase;
 use super::rows::{ChangeRows, ImageCell, RowImage, RowProjection};
-use super::shape::{ChunkKey, SourceTableName, find_column};
+use super::shape::{ChunkKey, SourceTableName, TableShape, find_column};
 use super::table::CdcTable;
+use super::toast::{DEFERRED_CHANGES_MAX, DeferredChange};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{Changelog, RowKind};
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{SqlDialect, WireConnection};
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,11 +42,11 @@ const SKIP_TRUNCATES: &str =
     "to keep them and continue, set 'debezium.skipped.operations' = 't' with `holdfast update`";
 
 /// How the rows of one version of a database's table are read.
-struct TableRoute {
-    logged: Rc<LoggedTable>,
-    projection: RowProjection,
+pub(super) struct TableRoute {
+    pub logged: Rc<LoggedTable>,
+    pub projection: RowProjection,
     /// Whether the job can retract a row by the columns of its replica identity.
-    takes_identity: bool,
+    pub takes_identity: bool,
     /// PostgreSQL's object id.
     oid: Option<u32>,
 }
@@ -70,8 +74,16 @@ pub(super) struct TableFeed<'a> {
     rows_seen: u64,
     pub pending: ChangeRows,
     undecided: Vec<UndecidedRow>,
+    /// Changes that wait for values from the table.
+    pub deferred: Vec<DeferredChange>,
+    /// What the next delivery has in the place of rows.
+    pub marker: Option<SnapshotMarker>,
+    /// Whether a resnapshot has become necessary since the last flush.
+    pub is_outdated: Cell<bool>,
+    /// The matching tables as they were when the session or a resnapshot began.
+    pub shapes: HashMap<SourceTableName, Rc<TableShape>>,
     pub cursor: Option<ChunkCursor>,
-    /// The newest transactions with changes that were neither emitted nor withheld. A table's first chunk must see them.
+    /// The newest transactions with changes that were not withheld. A table's first chunk must see them.
     pub dropped: VecDeque<LoggedTransaction>,
     /// During an audit: a table's object id, and the database's count plus the changes that it has not seen.
     pub audit: Option<(u32, CountedRows)>,
@@ -116,6 +128,10 @@ impl<'a> TableFeed<'a> {
             rows_seen: 0,
             pending: ChangeRows::new(&table),
             undecided: Vec::new(),
+            deferred: Vec::new(),
+            marker: None,
+            is_outdated: Cell::new(false),
+            shapes: HashMap::new(),
             cursor: None,
             dropped: VecDeque::new(),
             audit: None,
@@ -142,7 +158,9 @@ impl<'a> TableFeed<'a> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.pending.kinds.len() >= self.batch_rows() || self.pending.bytes() >= BATCH_BYTES_MAX
+        self.pending.kinds.len() >= self.batch_rows()
+            || self.pending.bytes() >= BATCH_BYTES_MAX
+            || self.deferred.len() >= DEFERRED_CHANGES_MAX
     }
 
     /// A sink that writes at once keeps the rows of a failed attempt. The next attempt must read the log from before those
@@ -162,7 +180,8 @@ impl<'a> TableFeed<'a> {
     }
 
     fn note_dropped(&mut self, transaction: LoggedTransaction) {
-        if self.cursor.is_some() && self.dropped.back() != Some(&transaction) {
+        let may_scan = self.cursor.is_some() || self.table.resnapshot != ResnapshotEffect::Duplicates;
+        if may_scan && self.dropped.back() != Some(&transaction) {
             if self.dropped.len() == UNSEEN_TRANSACTIONS_MAX {
                 self.dropped.pop_front();
             }
@@ -174,7 +193,8 @@ impl<'a> TableFeed<'a> {
     fn is_new(&mut self, transaction: LoggedTransaction) -> bool {
         self.rows_seen += u64::from(!self.is_ahead);
         let is_new = !self.is_ahead && self.rows_seen > self.position.rows_skipped;
-        if !is_new {
+        // A resnapshot may begin at any time, and must not overwrite what was emitted with older rows.
+        if !is_new || self.table.resnapshot != ResnapshotEffect::Duplicates {
             self.note_dropped(transaction);
         }
         is_new
@@ -211,11 +231,9 @@ impl<'a> TableFeed<'a> {
             if !is_replaying() {
                 return Err(missing_column(&self.table, name, column));
             }
-            self.warn(
-                "columns that are NULL in changes from before their table was altered",
-                || format!("'{column}' of {name}"),
-            );
+            self.check_added_column(logged, column)?;
         }
+        self.note_table(name);
         let has_key = projection
             .primary_key
             .iter()
@@ -228,6 +246,30 @@ impl<'a> TableFeed<'a> {
         });
         self.routes.insert(name.clone(), route.clone());
         Ok(self.last_route.insert(route).clone())
+    }
+
+    /// A change is older than a column that the job reads. NULL is not its value if the column had another name then.
+    fn check_added_column(&self, logged: &LoggedTable, column: &str) -> CdcResult<()> {
+        if self.awaits_resnapshot() {
+            return Ok(());
+        }
+        let name = &logged.name;
+        let former = self.shapes.get(name).and_then(|now| {
+            let mut columns = logged.columns.iter();
+            columns.find(|former| find_column(&now.columns, &former.name).is_none())
+        });
+        if let Some(former) = former {
+            let how = format!(
+                "was changed before it had the column '{column}', which may have been renamed from '{}'",
+                former.name
+            );
+            return self.diverge(name, &how);
+        }
+        self.warn(
+            "columns that are NULL in changes from before their table was altered",
+            || format!("'{column}' of {name}"),
+        );
+        Ok(())
     }
 
     fn check_values(&self, route: &TableRoute, row: &RowImage) -> CdcResult<()> {
@@ -283,7 +325,36 @@ impl<'a> TableFeed<'a> {
             return Ok(());
         }
         let route = self.route(logged, is_replaying)?;
-        let (before_kind, after_kind) = self.kinds(&route, change);
+        let key = self.lookup_key(&route, change);
+        if self.deferred.is_empty() && (key.is_none() || self.awaits_resnapshot()) {
+            return self.apply_change(&route, change, false);
+        }
+        self.deferred.push(DeferredChange {
+            route,
+            change: change.clone(),
+            key,
+        });
+        Ok(())
+    }
+
+    /// `is_gone` tells that a later change deletes the new row, whose values are incomplete.
+    pub(super) fn apply_change(
+        &mut self,
+        route: &TableRoute,
+        change: &LoggedChange,
+        is_gone: bool,
+    ) -> CdcResult<()> {
+        let logged = &route.logged;
+        let (before_kind, after_kind) = self.kinds(route, change);
+        let after_kind = after_kind.filter(|_| !is_gone);
+        let resnapshot = self.resnapshot_phase();
+        if resnapshot == Some(ResnapshotPhase::Requested) {
+            if before_kind == Some(RowKind::Delete) {
+                self.pending
+                    .push(&route.projection, &change.before, before_kind, change.commit_ms);
+            }
+            return Ok(());
+        }
         let after = (change.operation != RowOperation::Delete).then_some(&change.after);
         let before = match (change.operation, change.before_image) {
             (RowOperation::Insert, _) => None,
@@ -291,7 +362,7 @@ impl<'a> TableFeed<'a> {
             _ => Some(&change.before),
         };
         if before.is_some() && change.before_image == BeforeImage::Complete {
-            self.check_values(&route, &change.before)?;
+            self.check_values(route, &change.before)?;
         } else if before.is_some() && !route.takes_identity && before_kind.or(after_kind).is_some() {
             let advice = identity_advice(&logged.name);
             return Err(CdcError::permanent(format!(
@@ -300,7 +371,7 @@ impl<'a> TableFeed<'a> {
             )));
         }
         if let Some(after) = after {
-            self.check_values(&route, after)?;
+            self.check_values(route, after)?;
         }
         let halves = [(before, before_kind, true), (after, after_kind, false)];
         let place_in_snapshot = self
@@ -324,26 +395,25 @@ impl<'a> TableFeed<'a> {
                 (None, _) => drop(push(kind)),
                 (Some(0), Some(cursor)) => {
                     let value = |name| Some(image.value(find_column(&logged.columns, name)?)?.to_vec());
-                    let key = cursor
+                    let key: Option<ChunkKey> = cursor
                         .shape
                         .key
                         .iter()
                         .map(|column| value(&column.name))
-                        .collect::<Option<_>>();
-                    let altered = || {
-                        let name = &logged.name;
-                        CdcError::permanent(format!(
-                            "the key of {name} was altered during its snapshot; {START_AGAIN}"
-                        ))
+                        .collect();
+                    let Some(key) = key else {
+                        self.restart_snapshot(&logged.name)?;
+                        return self.apply_change(route, change, is_gone);
                     };
                     self.undecided.push(UndecidedRow {
-                        key: key.ok_or_else(altered)?,
+                        key,
                         row: push(kind),
                         is_before,
                         has_partner: is_before && after.is_some(),
                         transaction: change.transaction,
                     });
                 }
+                _ if resnapshot.is_some() => drop(push(kind)),
                 _ => {
                     if is_before && self.forwards_retractions(self.subscription.is_restored) {
                         self.pending
@@ -364,9 +434,11 @@ impl<'a> TableFeed<'a> {
         how: &str,
         transaction: LoggedTransaction,
     ) -> CdcResult<()> {
-        use UnloggedEffect::{AddedRows, ChangedText, ChangedValues, CommittedEarlierRows, RemovedRows};
+        use UnloggedEffect::{
+            AddedRows, ChangedText, ChangedValues, CommittedEarlierRows, RemovedRows, Truncated,
+        };
         let matters = match effect {
-            RemovedRows | AddedRows => true,
+            Truncated | RemovedRows | AddedRows => true,
             CommittedEarlierRows => self.table.startup.has_snapshot(),
             ChangedValues(column) => self.table.read_type(column).is_some(),
             ChangedText(column) => self.table.reads_text_of(column),
@@ -375,7 +447,8 @@ impl<'a> TableFeed<'a> {
             return Ok(());
         }
         match effect {
-            RemovedRows => self.lose_rows(name, how),
+            Truncated if self.truncates(name) => Ok(()),
+            Truncated | RemovedRows => self.lose_rows(name, how),
             ChangedValues(_) | ChangedText(_) if !self.position.has_rows => Ok(()),
             _ => self.diverge(name, how),
         }
@@ -392,21 +465,24 @@ impl<'a> TableFeed<'a> {
         if let Some(cursor) = self.cursor.as_mut().filter(|_| place_in_snapshot == Some(0)) {
             cursor.withheld = None;
         }
-        place_in_snapshot.is_none_or(|place| place == 0 && snapshot.last_key.is_some())
+        self.position.resnapshot.is_some()
+            || place_in_snapshot.is_none_or(|place| place == 0 && snapshot.last_key.is_some())
     }
 
-    /// Whether the snapshot has yet to turn to this table.
+    /// Whether a snapshot that has yet to turn to this table replaces all that the job knows of it.
     pub(super) fn awaits_snapshot(&self, name: &SourceTableName) -> bool {
-        self.position
-            .snapshot
-            .tables
-            .iter()
-            .skip(1)
-            .any(|waiting| waiting == name)
+        let mut waiting = self.position.snapshot.tables.iter().skip(1);
+        match self.resnapshot_phase() {
+            Some(phase) => phase == ResnapshotPhase::Requested,
+            None => waiting.any(|waiting| waiting == name),
+        }
     }
 
     /// The job has emitted rows that are gone from the database, and cannot know which.
     pub(super) fn lose_rows(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
+        if self.position.has_rows && self.repairs(name, how) {
+            return Ok(());
+        }
         if self.position.has_rows && !self.table.skipped_operations.contains(&b't') {
             return Err(CdcError::permanent(format!(
                 "table '{}': {name} {how}, and the log does not have the removed rows; {SKIP_TRUNCATES}; {START_AGAIN}",
@@ -421,6 +497,14 @@ impl<'a> TableFeed<'a> {
 
     /// The database's rows have changed in a way that the job cannot follow.
     pub(super) fn diverge(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
+        if self.repairs(name, how) {
+            return Ok(());
+        }
+        self.keep_diverging(name, how)
+    }
+
+    /// As [`Self::diverge`], for a cause that lasts, so that no resnapshot ends it.
+    pub(super) fn keep_diverging(&self, name: &SourceTableName, how: &str) -> CdcResult<()> {
         if !self.table.skipped_operations.contains(&b't') {
             return Err(CdcError::permanent(format!(
                 "table '{}': {name} {how}, and the log does not have the affected rows; to continue with rows that may differ \
@@ -452,7 +536,7 @@ impl<'a> TableFeed<'a> {
         for (index, row) in undecided.into_iter().enumerate() {
             let is_passed = are_passed[index];
             let partner = if row.has_partner {
-                Some(are_passed[index + 1])
+                are_passed.get(index + 1).copied()
             } else {
                 partner_before
             };
@@ -460,6 +544,7 @@ impl<'a> TableFeed<'a> {
             let kind = self.pending.kinds[row.row];
             // An update that moves a row across the last key is a deletion or an insertion.
             self.pending.kinds[row.row] = match (is_passed, row.is_before) {
+                _ if self.position.resnapshot.is_some() => kind,
                 (true, _) if partner != Some(false) => kind,
                 (true, true) => Some(RowKind::Delete),
                 (true, false) => Some(RowKind::Insert),
@@ -488,6 +573,7 @@ impl<'a> TableFeed<'a> {
         read_to_ms: u64,
         control: &mut WireConnection,
     ) -> CdcResult<bool> {
+        self.settle_resnapshot();
         if self.is_ahead {
             return Ok(false);
         }
@@ -495,7 +581,7 @@ impl<'a> TableFeed<'a> {
         self.complete_to_ms = read_to_ms.min(self.subscription.clock.now_ms());
         self.position.log = Some(log.position());
         self.position.rows_skipped = self.position.rows_skipped.max(self.rows_seen);
-        if self.pending.kinds.iter().all(Option::is_none) {
+        if self.marker.is_none() && self.pending.kinds.iter().all(Option::is_none) {
             self.pending.take_batch(&self.table)?;
             let CdcSubscription { deliveries, link, .. } = &*self.subscription;
             if deliveries.capacity() == deliveries.max_capacity() {
@@ -515,7 +601,20 @@ impl<'a> TableFeed<'a> {
 
     /// Sends the pending rows to the reader, and waits while it is backpressured.
     pub(super) async fn deliver(&mut self, is_resumable: bool) -> CdcResult<()> {
+        self.settle_resnapshot();
+        if self.position.resnapshot.is_some() {
+            // A sink may append an insertion without looking for its key.
+            for kind in self.pending.kinds.iter_mut().flatten() {
+                if *kind == RowKind::Insert {
+                    *kind = RowKind::UpdateAfter;
+                }
+            }
+        }
         let rows = self.pending.take_batch(&self.table)?;
+        debug_assert!(
+            rows.is_none() || self.marker.is_none(),
+            "a marker follows a flush"
+        );
         self.position.has_rows |= rows.is_some();
         let position = is_resumable.then(|| self.position.clone());
         self.subscription.position.clone_from(&position);
@@ -526,6 +625,7 @@ impl<'a> TableFeed<'a> {
             .deliveries
             .send(CdcDelivery {
                 rows,
+                marker: self.marker.take(),
                 position,
                 complete_to_ms: self.complete_to_ms,
             })

@@ -8,12 +8,14 @@ use super::error::{CdcError, CdcResult};
 use super::mysql::MySqlSource;
 use super::position::CdcPosition;
 use super::postgres::{PostgresSource, SlotDropper};
+use super::resnapshot::skip_log;
 use super::session::CaptureSession;
 use super::table::CdcTable;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::JobId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{RowKind, SourceContext, Wake};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::SqlDialect;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -32,6 +34,8 @@ static HUBS: Mutex<Vec<Weak<CdcHub>>> = Mutex::new(Vec::new());
 
 pub(super) struct CdcDelivery {
     pub rows: Option<(RecordBatch, Vec<RowKind>)>,
+    /// In the place of rows.
+    pub marker: Option<SnapshotMarker>,
     /// After the rows; `None` if the table cannot continue from there.
     pub position: Option<CdcPosition>,
     /// The time up to which the table's changes are delivered with these rows; 0 if it is not known.
@@ -66,6 +70,9 @@ pub(super) struct CdcSubscription {
     pub is_resumable: bool,
     /// Whether an earlier attempt may have written rows from after the position to a sink.
     pub is_restored: bool,
+    /// Whether a resnapshot has given up the position, from which the log could not be read.
+    pub has_skipped_log: bool,
+    pub feature_level: u32,
     pub created_at: Instant,
 }
 
@@ -99,6 +106,8 @@ pub(super) fn subscribe(
         clock: context.clock.clone(),
         warnings: context.warnings.clone(),
         is_restored: position.is_some(),
+        has_skipped_log: false,
+        feature_level: context.feature_level,
         position,
         is_resumable: true,
         created_at: Instant::now(),
@@ -180,6 +189,7 @@ async fn capture<D: CdcDatabase>(subscriptions: &mut [CdcSubscription], label: &
                 tracing::warn!(database = %access.database, %error, "reconnecting to continue change data capture");
                 tokio::time::sleep(RECONNECT_PAUSE).await;
             }
+            Err(error) if skip_log(subscriptions, &error) => {}
             outcome => return outcome,
         }
     }

@@ -17,6 +17,7 @@ mod mysql;
 mod option_tables;
 mod position;
 mod postgres;
+mod resnapshot;
 mod rows;
 mod session;
 mod shape;
@@ -24,6 +25,7 @@ mod source;
 mod table;
 #[cfg(test)]
 mod tests;
+mod toast;
 
 use holdfast_dataflow::connector::{ConnectorError, Source};
 use holdfast_dataflow::graph::TableSpec;

@@ -4,7 +4,8 @@ use super::audit::SuspectedChange;
 use super::mysql::gtid::GtidSet;
 use super::mysql::layout::BinlogLayouts;
 use super::postgres::{CapturedTable, WalHistory};
-use super::shape::{ChunkKey, SourceTableName};
+use super::resnapshot::ResnapshotPhase;
+use super::shape::{ChunkKey, ChunkKeySorting, SourceTableName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,6 +90,15 @@ pub(super) struct CdcPosition {
     /// The table's changes in the next transaction that are done: a transaction may span checkpoints.
     pub rows_skipped: u64,
     pub snapshot: CdcSnapshotProgress,
+    /// The order in which the snapshot's last key is the last. Empty before feature level 4, whose chunks always ascend.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub key_order: Vec<ChunkKeySorting>,
+    /// Present while the snapshot is taken again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resnapshot: Option<ResnapshotPhase>,
+    /// The database's tables from which the job may have rows. Empty unless it can take a resnapshot.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tables: Arc<BTreeSet<SourceTableName>>,
     /// PostgreSQL's captured tables at the last check of its catalog. Its log has no DDL.
     pub captured: Arc<Vec<(SourceTableName, CapturedTable)>>,
     /// The transactions before this one had ended by that check.

@@ -24,7 +24,7 @@ pub(super) enum ImageCell {
 }
 
 /// One row, with a cell for each column of the database's table.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct RowImage {
     pub text: Vec<u8>,
     pub cells: Vec<ImageCell>,
@@ -41,6 +41,12 @@ impl RowImage {
         self.text.extend_from_slice(value.unwrap_or_default());
         self.cells
             .push(value.map_or(ImageCell::Null, |_| ImageCell::Text(start, self.text.len())));
+    }
+
+    /// Replaces the value of an existing column.
+    pub(super) fn set(&mut self, column: usize, value: Option<&[u8]>) {
+        self.push(value);
+        self.cells.swap_remove(column);
     }
 
     pub(super) fn value(&self, column: usize) -> Option<&[u8]> {

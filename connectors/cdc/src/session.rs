@@ -7,6 +7,7 @@ use super::feed::{TableFeed, missing_column};
 use super::hub::CdcSubscription;
 use super::position::{CdcPosition, CdcSnapshotProgress, ChangeLogPosition};
 use super::postgres::DescribedRelation;
+use super::resnapshot::ResnapshotPhase;
 use super::shape::{TableShape, find_column};
 use super::table::{CdcStartup, CdcTable, LogAccess};
 use holdfast_sql_client::WireConnection;
@@ -33,8 +34,10 @@ const COMMIT_WAIT_QUIET: Duration = Duration::from_secs(5);
 pub(super) struct CaptureSession<'a, D: CdcDatabase> {
     pub database: D,
     pub feeds: Vec<TableFeed<'a>>,
-    access: &'a LogAccess,
-    label: &'a str,
+    pub access: &'a LogAccess,
+    pub label: &'a str,
+    /// For unchanged TOAST values, once there are any.
+    pub lookups: Option<WireConnection>,
     /// The log, and its end when the session began; `None` if only snapshots are read.
     log: Option<(D::Log, ChangeLogPosition)>,
     /// Whether no change was read since the log's position.
@@ -53,7 +56,7 @@ pub(super) struct CaptureSession<'a, D: CdcDatabase> {
 }
 
 /// The database's tables that a table of the script reads, each with the columns that it reads.
-async fn shapes(
+pub(super) async fn shapes(
     database: &mut impl CdcDatabase,
     table: &CdcTable,
     is_fresh: bool,
@@ -90,7 +93,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         let has_log = subscriptions
             .iter()
             .all(|subscription| subscription.table.startup != CdcStartup::SnapshotOnly);
-        let mut names = Vec::new();
+        let mut matching = Vec::new();
         for subscription in &*subscriptions {
             let shapes = shapes(
                 &mut database,
@@ -101,7 +104,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             if has_log {
                 database.capture(subscription, &shapes).await?;
             }
-            names.push(shapes.into_iter().map(|shape| shape.name).collect::<Vec<_>>());
+            matching.push(shapes);
         }
         if has_log {
             database
@@ -113,10 +116,16 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                 .await?;
         }
         let mut positions = Vec::new();
-        for (subscription, tables) in subscriptions.iter().zip(names) {
+        for (subscription, shapes) in subscriptions.iter().zip(&matching) {
             let startup = &subscription.table.startup;
             let position = match &subscription.position {
                 Some(position) => database.adopt_position(subscription, position.clone()),
+                None if subscription.has_skipped_log => CdcPosition {
+                    log: Some(database.start_position(&CdcStartup::Initial).await?),
+                    resnapshot: Some(ResnapshotPhase::Requested),
+                    has_rows: true,
+                    ..CdcPosition::default()
+                },
                 None => CdcPosition {
                     log: if has_log {
                         Some(database.start_position(startup).await?)
@@ -130,7 +139,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                     },
                     snapshot: CdcSnapshotProgress {
                         tables: Arc::new(if startup.has_snapshot() {
-                            tables
+                            shapes.iter().map(|shape| shape.name.clone()).collect()
                         } else {
                             Vec::new()
                         }),
@@ -156,9 +165,10 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             None => None,
         };
         let mut feeds = Vec::new();
-        for (subscription, position) in subscriptions.iter_mut().zip(positions) {
+        for ((subscription, position), shapes) in subscriptions.iter_mut().zip(positions).zip(matching) {
             subscription.position = Some(position);
             let mut feed = TableFeed::new(subscription, start.as_ref(), database.zone());
+            feed.note_shapes(shapes);
             feed.open_cursor(&mut database).await?;
             feeds.push(feed);
         }
@@ -167,6 +177,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             feeds,
             access,
             label,
+            lookups: None,
             log,
             is_at_boundary: true,
             unflushed_since: None,
@@ -184,7 +195,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         for feed in &mut self.feeds {
             feed.deliver(true).await?;
         }
-        let mut may_scan = self.log.is_none() || !self.has_snapshot();
+        let mut may_scan = self.log.is_none();
         let mut quiet_since = Some(Instant::now());
         let mut scan = None;
         let mut checked_at = Instant::now();
@@ -196,8 +207,13 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                 may_audit = true;
             }
             self.probe_lag().await?;
+            self.advance_resnapshots().await?;
             may_audit = may_audit && self.audit().await?;
-            may_scan = may_scan || self.database.sees_earlier_commits().await?;
+            if self.has_snapshot() {
+                may_scan = may_scan || self.database.sees_earlier_commits().await?;
+            } else {
+                quiet_since = Some(Instant::now());
+            }
             if !may_scan
                 && quiet_since
                     .take_if(|since| since.elapsed() >= COMMIT_WAIT_QUIET)
@@ -249,9 +265,16 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         self.feeds.iter().any(|feed| feed.cursor.is_some())
     }
 
-    async fn check_captured(&mut self) -> CdcResult<()> {
+    pub(super) async fn check_captured(&mut self) -> CdcResult<()> {
         if self.log.is_some() {
             self.checked = self.database.check_tables(&mut self.feeds).await?;
+            // Transaction ids wrap around, so they must not be kept for ever.
+            if let Some(view) = &self.checked {
+                for feed in &mut self.feeds {
+                    feed.dropped
+                        .retain(|transaction| view.sees(transaction) != Some(true));
+                }
+            }
             self.unflushed_since.get_or_insert_with(Instant::now);
         }
         Ok(())
@@ -285,7 +308,10 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> CdcResult<()> {
+    pub(super) async fn flush(&mut self) -> CdcResult<()> {
+        for index in 0..self.feeds.len() {
+            self.apply_deferred(index).await?;
+        }
         let mut is_left = false;
         if let Some((log, _)) = &self.log {
             for feed in &mut self.feeds {
@@ -337,6 +363,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                     for feed in &mut self.feeds {
                         feed.on_unlogged(&name, &effect, &how, transaction)?;
                     }
+                    self.flush().await?;
                 }
                 ChangeLogEvent::Described(relation) => {
                     self.is_at_boundary = false;

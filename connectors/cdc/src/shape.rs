@@ -89,6 +89,15 @@ pub(super) struct ChunkKeyColumn {
     pub order: ChunkKeyOrder,
     /// The SQL before and after a literal, which gives it the column's type and collation.
     pub cast: (String, String),
+    pub sorting: ChunkKeySorting,
+}
+
+/// What decides the order of a key column's values, beside their type.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ChunkKeySorting {
+    /// Empty for a type without one.
+    pub collation: String,
+    pub is_descending: bool,
 }
 
 /// The text of each of a key's values.
@@ -114,6 +123,46 @@ fn integer(text: &[u8]) -> Option<i128> {
 impl TableShape {
     pub(super) fn key_names(&self) -> Vec<String> {
         self.key.iter().map(|column| column.name.clone()).collect()
+    }
+
+    pub(super) fn key_order(&self) -> Vec<ChunkKeySorting> {
+        self.key.iter().map(|column| column.sorting.clone()).collect()
+    }
+
+    /// Whether the key has the collations that it had in `order`, as far as that has any.
+    pub(super) fn has_collations(&self, order: &[ChunkKeySorting]) -> bool {
+        let mut columns = self.key.iter().zip(order);
+        columns.all(|(column, former)| column.sorting.collation == former.collation)
+    }
+
+    /// Makes the chunks go in the directions of `order`, or else ascend.
+    pub(super) fn set_directions(&mut self, order: &[ChunkKeySorting]) {
+        for (index, column) in self.key.iter_mut().enumerate() {
+            column.sorting.is_descending = order.get(index).is_some_and(|former| former.is_descending);
+        }
+    }
+
+    /// Whether the key's columns differ in their directions. An index whose columns all descend is read backwards.
+    pub(super) fn has_mixed_directions(&self) -> bool {
+        let descending = self.key.iter().filter(|column| column.sorting.is_descending);
+        (1..self.key.len()).contains(&descending.count())
+    }
+
+    /// The conditions of which one holds if `left` comes after `right`. Each is a range of the index, from the nearest on.
+    fn ranges_after(&self, left: &[String], right: &[String]) -> Vec<String> {
+        let range = |last: usize| {
+            let operator = if self.key[last].sorting.is_descending {
+                "<"
+            } else {
+                ">"
+            };
+            let equal = (0..last).map(|index| format!("{} = {}", left[index], right[index]));
+            let terms: Vec<String> = equal
+                .chain([format!("{} {operator} {}", left[last], right[last])])
+                .collect();
+            terms.join(" AND ")
+        };
+        (0..self.key.len()).rev().map(range).collect()
     }
 
     fn literals(&self, key: &ChunkKey) -> Vec<String> {
@@ -157,23 +206,34 @@ impl TableShape {
             .iter()
             .map(|column| self.dialect.quote(&column.name))
             .collect();
-        let filter = match (after.map(|key| self.literals(key)), self.dialect) {
-            (None, _) => String::new(),
-            (Some(values), SqlDialect::Postgres) => {
-                format!(" WHERE ({}) > ({})", names.join(", "), values.join(", "))
-            }
-            // MySQL uses no index for a comparison of rows.
-            (Some(values), SqlDialect::MySql) => {
-                let nested = names.iter().zip(&values).rfold(None, |rest, (name, value)| {
-                    Some(match rest {
-                        None => format!("{name} > {value}"),
-                        Some(rest) => format!("{name} > {value} OR {name} = {value} AND ({rest})"),
-                    })
-                });
-                format!(" WHERE {}", nested.unwrap_or_default())
-            }
+        let term = |(name, column): (&String, &ChunkKeyColumn)| match column.sorting.is_descending {
+            true => format!("{name} DESC"),
+            false => name.clone(),
         };
-        format!("{select}{filter} ORDER BY {} LIMIT {rows}", names.join(", "))
+        let terms: Vec<String> = names.iter().zip(&self.key).map(term).collect();
+        let order = format!("ORDER BY {} LIMIT {rows}", terms.join(", "));
+        let Some(values) = after.map(|key| self.literals(key)) else {
+            return format!("{select} {order}");
+        };
+        let ranges = self.ranges_after(&names, &values);
+        match self.dialect {
+            // MySQL uses no index for a comparison of rows.
+            SqlDialect::MySql => format!("{select} WHERE {} {order}", ranges.join(" OR ")),
+            SqlDialect::Postgres if self.key.iter().all(|column| !column.sorting.is_descending) => {
+                format!(
+                    "{select} WHERE ({}) > ({}) {order}",
+                    names.join(", "),
+                    values.join(", ")
+                )
+            }
+            // PostgreSQL begins an ordered scan only at a single range.
+            SqlDialect::Postgres => {
+                let scans = ranges
+                    .iter()
+                    .map(|range| format!("({select} WHERE {range} {order})"));
+                format!("{} {order}", scans.collect::<Vec<_>>().join(" UNION ALL "))
+            }
+        }
     }
 
     /// `None` if only the server can tell.
@@ -191,7 +251,11 @@ impl TableShape {
                 ChunkKeyOrder::Server => return None,
             };
             if order.is_ne() {
-                return Some(order);
+                return Some(if column.sorting.is_descending {
+                    order.reverse()
+                } else {
+                    order
+                });
             }
         }
         Some(Ordering::Equal)
@@ -211,8 +275,11 @@ impl TableShape {
         let unknown: Vec<usize> = (0..keys.len()).filter(|index| known[*index].is_none()).collect();
         let mut answers: Vec<bool> = known.into_iter().map(Option::unwrap_or_default).collect();
         for indexes in unknown.chunks(COMPARED_KEYS_MAX) {
-            let bound = self.literals(bound).join(", ");
-            let test = |index: &usize| format!("({}) <= ({bound})", self.literals(keys[*index]).join(", "));
+            let bound = self.literals(bound);
+            let test = |index: &usize| {
+                let ranges = self.ranges_after(&self.literals(keys[*index]), &bound);
+                format!("NOT ({})", ranges.join(" OR "))
+            };
             let tests: Vec<_> = indexes.iter().map(test).collect();
             let row = connection
                 .rows(&format!("SELECT {}", tests.join(", ")))

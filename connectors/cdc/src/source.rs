@@ -5,11 +5,14 @@ use super::position::{CdcPosition, ChangeLogPosition};
 use super::table::{CdcStartup, CdcTable};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
+use holdfast_common::features::RESNAPSHOTS;
+use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
     SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport};
 use holdfast_sql_client::SqlDialect;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,6 +30,22 @@ impl CdcSource {
     pub(super) fn new(spec: &TableSpec, dialect: SqlDialect) -> Result<Self, ConnectorError> {
         Ok(Self(Arc::new(CdcTable::new(spec, dialect)?)))
     }
+
+    fn conflict(&self, reason: &str) -> ConnectorError {
+        ConnectorError::conflict(format!("table '{}': {reason}", self.0.name))
+    }
+
+    fn decode(&self, state: &SplitState) -> Result<CdcPosition, ConnectorError> {
+        CdcPosition::decode(&state.position)
+            .ok_or_else(|| self.conflict("its position was written by a newer version"))
+    }
+}
+
+fn encode(table: &CdcTable, position: &CdcPosition) -> Result<Vec<u8>, ConnectorError> {
+    let failed = |error: serde_json::Error| {
+        ConnectorError::data(format!("table '{}': {error}", table.name)).caused_by(error)
+    };
+    position.encode().map_err(failed)
 }
 
 impl Source for CdcSource {
@@ -36,6 +55,44 @@ impl Source for CdcSource {
 
     fn changelog(&self) -> Changelog {
         self.0.changelog
+    }
+
+    fn snapshots(&self) -> SnapshotSupport {
+        match (self.0.changelog, &self.0.startup) {
+            (Changelog::Append, _) => SnapshotSupport::None,
+            (_, CdcStartup::Initial) => SnapshotSupport::Initial,
+            _ => SnapshotSupport::OnRequest,
+        }
+    }
+
+    fn adapt_splits(
+        &self,
+        context: &SourceContext,
+        mut restored: Vec<SplitState>,
+        edits: &SourceEdits,
+    ) -> Result<Vec<SplitState>, ConnectorError> {
+        let table = &self.0;
+        for state in restored.iter_mut().filter(|_| edits.resnapshots) {
+            if context.feature_level < RESNAPSHOTS {
+                return Err(self.conflict(
+                    "a resnapshot needs a newer feature level; finish the upgrade with `holdfast features enable`",
+                ));
+            }
+            let mut position = self.decode(state)?;
+            let is_other_data =
+                !position.tables.is_empty() && !position.tables.iter().any(|name| table.matches(name));
+            if is_other_data && table.resnapshot != ResnapshotEffect::Differences {
+                return Err(self.conflict(&format!(
+                    "{} matches none of the tables that the job has read, whose rows would stay in the sink; to accept \
+                     that, pass --reset-source {}",
+                    table.pattern(),
+                    table.name
+                )));
+            }
+            position.request_resnapshot();
+            state.position = encode(table, &position)?;
+        }
+        Ok(restored)
     }
 
     fn reader(
@@ -50,22 +107,18 @@ impl Source for CdcSource {
                 is_bounded: self.bounded(),
             }));
         }
-        let conflict = |reason: &str| ConnectorError::conflict(format!("table '{}': {reason}", table.name));
         let position = restored
             .iter()
             .find(|state| state.split_id == SPLIT)
-            .map(|state| {
-                CdcPosition::decode(&state.position)
-                    .ok_or_else(|| conflict("its position was written by a newer version"))
-            });
+            .map(|state| self.decode(state));
         let position = position.transpose()?;
         if position
             .as_ref()
             .is_some_and(|position| position.log.is_none() != self.bounded())
         {
-            return Err(conflict(
-                "'scan.startup.mode' cannot change to or from 'snapshot' in a job with state",
-            ));
+            return Err(
+                self.conflict("'scan.startup.mode' cannot change to or from 'snapshot' in a job with state")
+            );
         }
         let ignored = &table.ignored_options;
         context
@@ -139,6 +192,9 @@ impl SourceReader for CdcReader {
             self.link
                 .emitted_to_ms
                 .fetch_max(delivery.complete_to_ms, Relaxed);
+            if let Some(marker) = delivery.marker {
+                return Ok(SourcePoll::Marker(marker));
+            }
             if let Some((rows, kinds)) = delivery.rows {
                 let batch = SourceBatch { split: 0, rows };
                 return Ok(match self.table.changelog {
@@ -187,9 +243,7 @@ impl SourceReader for CdcReader {
         });
         Ok(vec![SplitState {
             split_id: SPLIT.to_owned(),
-            position: position
-                .encode()
-                .map_err(|error| ConnectorError::data(format!("table '{name}': {error}")).caused_by(error))?,
+            position: encode(&self.table, position)?,
             finished: self.is_finished(),
         }])
     }

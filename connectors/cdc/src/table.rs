@@ -8,6 +8,7 @@ use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
+use holdfast_dataflow::resnapshot::ResnapshotEffect;
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{DatabaseUrl, SqlDialect};
 use regex::{Regex, RegexBuilder};
@@ -318,6 +319,8 @@ pub(super) struct CdcTable {
     pub changelog: Changelog,
     /// Whether the job needs only the primary key of a retraction.
     pub retracts_by_key: bool,
+    /// What the job does with rows that it gets again.
+    pub resnapshot: ResnapshotEffect,
     pub zone: Option<Zone>,
     /// The letters of `debezium.skipped.operations`.
     pub skipped_operations: Vec<u8>,
@@ -402,6 +405,7 @@ impl CdcTable {
             changelog,
             retracts_by_key: !spec.primary_key.is_empty()
                 && (is_upsert || spec.retracts_by_key && changelog == Changelog::Retract),
+            resnapshot: spec.resnapshot,
             zone: zone.map_err(|reason| options.invalid("server-time-zone", &format!("is an {reason}")))?,
             skipped_operations: skipped_operations(&options)?,
             // A reader is not told which of its positions a completed checkpoint has, so the newest one is never certain.

@@ -72,7 +72,7 @@ fn read(
                     .fetch_add(u64::try_from(wait.as_millis()).unwrap(), Ordering::SeqCst);
             }
             SourcePoll::SplitFinished(_) => {}
-            SourcePoll::Changes(..) => panic!("the table only inserts"),
+            SourcePoll::Changes(..) | SourcePoll::Marker(_) => panic!("the table only inserts"),
             SourcePoll::End => return,
         }
     }
@@ -206,7 +206,7 @@ fn a_sequence_gives_every_number_once_and_bounds_the_source() {
                         .fetch_add(u64::try_from(wait.as_millis()).unwrap(), Ordering::SeqCst);
                 }
                 SourcePoll::SplitFinished(_) => {}
-                SourcePoll::Changes(..) => panic!("the table only inserts"),
+                SourcePoll::Changes(..) | SourcePoll::Marker(_) => panic!("the table only inserts"),
                 SourcePoll::End => break,
             }
         }

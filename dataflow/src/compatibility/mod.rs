@@ -19,6 +19,7 @@
 //! | `returning.rs` | what the former script fills again if an update fails |
 //! | `steps.rs` | what the user resets, and the other steps around a comparison |
 //! | `source_edits.rs` | what edited options do to a source that keeps its positions |
+//! | `resnapshots.rs` | which sources read their snapshot again |
 //! | `replanning.rs` | what a plan of another feature level changes |
 //! | `rewinding.rs` | what a restore of older state does to the sinks |
 //! | `history.rs` | what an operator remembers of earlier edits |
@@ -38,6 +39,7 @@ mod outcome;
 mod reach;
 mod replanning;
 mod report;
+mod resnapshots;
 mod returning;
 mod rewinding;
 mod sinks;

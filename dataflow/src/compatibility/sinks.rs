@@ -5,7 +5,7 @@ use super::decision::{BackfillRequests, OperatorDecision, StartState};
 use super::fit::pair;
 use super::lineage::{InputRoute, TracedOperator};
 use super::matching::Matcher;
-use super::{InputDescription, PathDescription, StatePart, table};
+use super::{InputDescription, PathDescription, StateEntry, StatePart, table};
 use crate::descriptor::{OptionRole, SinkKind};
 use crate::graph::TableSpec;
 use crate::operator::{ChangelogRole, OperatorSpec, ResultKey};
@@ -31,6 +31,11 @@ const RECOMPUTED: &str = "its rows are recomputed, and those that no longer belo
 const REFILTERED: &str = "its rows are recomputed, and the key of each row that fails the changed filter is deleted, whichever \
                           job has written it";
 const REWRITTEN: &str = "all its rows are deleted, and then recomputed";
+
+/// Whether a sink's table is missing rows or values that only its source still has.
+pub(super) fn is_incomplete(sink: &StateEntry) -> bool {
+    matches!(sink.note.as_deref(), Some(ADDED_COLUMNS | ONLY_CHANGES))
+}
 
 /// What an edit does to a sink's table.
 #[derive(Default)]

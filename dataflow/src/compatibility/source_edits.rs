@@ -33,6 +33,8 @@ pub struct SourceEdits {
     pub has_new_offsets: bool,
     /// An option with [`OptionRole::End`] is added, changed or removed.
     pub has_new_end: bool,
+    /// The source reads its snapshot again ([`crate::resnapshot`]).
+    pub resnapshots: bool,
 }
 
 impl SourceEdits {
@@ -55,11 +57,12 @@ impl SourceEdits {
                 .iter()
                 .any(|key| source.table.options.contains_key(key)),
             has_new_end: !edited(OptionRole::End).is_empty(),
+            resnapshots: false,
         }
     }
 }
 
-fn sources(planned: &JobGraph) -> impl Iterator<Item = (&OperatorNode, &SourceSpec)> {
+pub(super) fn sources(planned: &JobGraph) -> impl Iterator<Item = (&OperatorNode, &SourceSpec)> {
     operators(planned).filter_map(|node| match &node.spec {
         OperatorSpec::Source(source) => Some((node, source)),
         _ => None,
@@ -67,7 +70,7 @@ fn sources(planned: &JobGraph) -> impl Iterator<Item = (&OperatorNode, &SourceSp
 }
 
 /// The stored source with the name of this one's table.
-fn namesake<'a>(stored: &'a JobDescription, source: &SourceSpec) -> Option<&'a TableIdentity> {
+pub(super) fn namesake<'a>(stored: &'a JobDescription, source: &SourceSpec) -> Option<&'a TableIdentity> {
     let sources = stored.operators.iter().filter(|former| former.kind() == "source");
     let mut tables = sources.filter_map(|former| former.details.as_ref()?.table.as_ref());
     tables.find(|former| former.name == source.table.name)

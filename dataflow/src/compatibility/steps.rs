@@ -2,7 +2,7 @@
 
 use super::{
     Comparison, JobDescription, OperatorDescription, OperatorMapping, StateEntry, StateOutcome, compare,
-    replanning, source_edits,
+    replanning, resnapshots, source_edits,
 };
 use crate::graph::{JobGraph, OperatorNode};
 use crate::operator::OperatorSpec;
@@ -26,6 +26,8 @@ pub struct CompareOptions {
     pub reset_sources: BTreeSet<String>,
     /// `--reset-watermarks`: event time starts over in all operators.
     pub resets_watermarks: bool,
+    /// `--resnapshot`: the tables that read their snapshot again.
+    pub resnapshots: BTreeSet<String>,
 }
 
 impl CompareOptions {
@@ -64,6 +66,7 @@ pub fn compare_with(
     is_drained: bool,
     options: &CompareOptions,
 ) -> Comparison {
+    let (stored, reselected) = &resnapshots::with_new_selections(stored, planned);
     let moved = &options.reset_sources | &source_edits::repositioned_tables(stored, planned);
     let continued = with_planned_sources(stored, planned, &moved);
     let mut comparison = compare(&continued, planned, is_drained);
@@ -79,6 +82,7 @@ pub fn compare_with(
         mark_ordered_partitions(&mut comparison, planned);
     }
     source_edits::mark(&mut comparison, stored, planned);
+    resnapshots::mark(&mut comparison, planned, &(&options.resnapshots | reselected));
     replanning::mark(&mut comparison, stored, planned);
     comparison
 }

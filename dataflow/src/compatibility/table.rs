@@ -198,6 +198,6 @@ pub(super) fn same_columns(
 }
 
 /// Whether a sink keeps one row for each key, so that it may get a row twice.
-pub(super) fn takes_upserts(table: &TableSpec) -> bool {
+pub(crate) fn takes_upserts(table: &TableSpec) -> bool {
     !table.primary_key.is_empty() && table.descriptor.sink != Some(SinkKind::Append)
 }

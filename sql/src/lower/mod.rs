@@ -149,6 +149,7 @@ pub(crate) fn lower(
     let settings = settings::job_settings(config, level);
     let mut graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
     graph.attach_descriptors(registry);
+    graph.attach_resnapshot_effects();
     check_dead_letter_tables(&graph, registry)?;
     Ok(graph)
 }

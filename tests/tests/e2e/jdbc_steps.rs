@@ -370,7 +370,7 @@ pub fn read(reader: &mut Box<dyn SourceReader>, enough: usize) -> Result<Vec<i64
             SourcePoll::Batch(batch) => ids.extend(batch.rows.column(0).as_primitive::<Int64Type>().values()),
             SourcePoll::Pending(_) => std::thread::sleep(Duration::from_millis(1)),
             SourcePoll::SplitFinished(_) => {}
-            SourcePoll::Changes(..) => panic!("the table only inserts"),
+            SourcePoll::Changes(..) | SourcePoll::Marker(_) => panic!("the table only inserts"),
             SourcePoll::End => break,
         }
     }

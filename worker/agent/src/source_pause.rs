@@ -13,6 +13,7 @@ use holdfast_dataflow::connector::{
     SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::rejection::RowOrigins;
+use holdfast_dataflow::resnapshot::SnapshotSupport;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -117,6 +118,10 @@ impl Source for PausableSource {
 
     fn changelog(&self) -> Changelog {
         self.source.changelog()
+    }
+
+    fn snapshots(&self) -> SnapshotSupport {
+        self.source.snapshots()
     }
 
     fn idle_timeout(&self) -> Option<Duration> {

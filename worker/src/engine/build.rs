@@ -31,7 +31,7 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::expr::{CurrentWatermark, RuntimeContext};
 use holdfast_dataflow::graph::{Edge, Partitioning, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,6 +106,8 @@ struct TaskBuilder<'a> {
     local: BTreeMap<u32, (Arc<Inbox>, Arc<Credit>)>,
     /// First channel id of every edge.
     first_channel: BTreeMap<u32, u32>,
+    /// [`holdfast_dataflow::graph::JobGraph::marker_edges`].
+    marker_edges: BTreeSet<u32>,
     /// Silence after which a peer is gone.
     heartbeat_timeout: Duration,
     debloating: Option<Debloating>,
@@ -127,6 +129,7 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
         outbound: BTreeMap::new(),
         local: BTreeMap::new(),
         first_channel: channels::number_channels(deployment)?,
+        marker_edges: deployment.graph.marker_edges(),
         debloating: debloating(deployment, &*env.registry)?,
         heartbeat_timeout: deployment.settings.get(&HEARTBEAT_TIMEOUT)?,
     };

@@ -9,6 +9,7 @@ use crate::operators::{END_WATERMARK, NO_WATERMARK, OperatorError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::graph::Edge;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use std::sync::Arc;
 
@@ -81,6 +82,8 @@ pub enum InputPoll {
     Watermark(i64),
     /// Every input that has not ended is silent, and event time has come this far.
     Idle(i64),
+    /// See [`SnapshotMarker`].
+    Marker(SnapshotMarker),
     /// A barrier or an end: see the verdict.
     Aligned(AlignmentOutcome),
     /// Something that changes nothing; ask again.
@@ -275,6 +278,7 @@ impl InputGate {
                 self.update_oldest_round();
                 InputPoll::Again
             }
+            StreamEvent::Marker(marker) => InputPoll::Marker(marker),
             StreamEvent::End => {
                 let outcome = self.aligner.on_end(at);
                 self.update_oldest_round();

@@ -11,6 +11,7 @@ use crate::operators::{Collector, OperatorError, Recipients};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -203,6 +204,8 @@ pub struct TaskOutput {
     filled: Vec<usize>,
     /// Those of [`Recipients::Retracted`].
     retracted: Vec<usize>,
+    /// Those that carry [`SnapshotMarker`]s.
+    marked: Vec<usize>,
 }
 
 impl TaskOutput {
@@ -218,12 +221,18 @@ impl TaskOutput {
             recipients: Recipients::All,
             filled: Vec::new(),
             retracted: Vec::new(),
+            marked: Vec::new(),
         }
     }
 
     /// Sets the indexes of the edges that get a backfill, and of those that get its retractions.
     pub fn set_backfill_edges(&mut self, filled: Vec<usize>, retracted: Vec<usize>) {
         (self.filled, self.retracted) = (filled, retracted);
+    }
+
+    /// Sets the indexes of the edges that carry [`SnapshotMarker`]s.
+    pub fn set_marker_edges(&mut self, marked: Vec<usize>) {
+        self.marked = marked;
     }
 
     /// Sends what waits, as far as credit allows, and what has lingered long enough. Returns whether it can take more rows.
@@ -301,6 +310,17 @@ impl TaskOutput {
     /// If a destination is gone.
     pub fn rounds(&mut self, rounds: Rounds) -> Result<(), OperatorError> {
         self.broadcast(&StreamEvent::Rounds(rounds))
+    }
+
+    /// Passes a source's marker on to the operators that keep its rows.
+    ///
+    /// # Errors
+    /// If a destination is gone.
+    pub fn marker(&mut self, marker: SnapshotMarker) -> Result<(), OperatorError> {
+        for index in &self.marked {
+            self.edges[*index].broadcast(&StreamEvent::Marker(marker))?;
+        }
+        Ok(())
     }
 
     /// A checkpoint's cut.

@@ -17,6 +17,7 @@ use crate::operators::{Chain, Collector, OperatorError, OperatorFailure, Recipie
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::Readiness;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_proto::control::TaskStatus;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -92,6 +93,8 @@ pub struct StreamTask {
     watermark_ms: i64,
     /// Silence to pass on, once what is due is emitted.
     fall_idle: bool,
+    /// A marker to pass on, once the operators have emitted the rows before it.
+    marker: Option<SnapshotMarker>,
     /// A barrier, with the time of its alignment, that waits for rows which operators had collected.
     flushing: Option<(Barrier, u32)>,
     /// Bytes of rows that were taken since nothing was due last.
@@ -167,6 +170,7 @@ impl StreamTask {
             last_completed: parts.last,
             watermark_ms: parts.watermark_ms,
             fall_idle: false,
+            marker: None,
             flushing: None,
             ahead_bytes: 0,
             source_label: parts.source_label,
@@ -359,7 +363,7 @@ impl StreamTask {
         }
         self.ahead_bytes = 0;
         self.output.address(Recipients::All);
-        if self.capture_flushed()? {
+        if self.pass_marker()? || self.capture_flushed()? {
             return Ok(Activity::Worked);
         }
         if self.announce_rounds(now_ms)? {

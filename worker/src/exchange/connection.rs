@@ -125,6 +125,7 @@ impl RemoteOutput {
             StreamEvent::Idle => Signal::Idle,
             StreamEvent::Barrier(barrier) => Signal::Barrier(barrier),
             StreamEvent::Rounds(rounds) => Signal::Rounds(rounds),
+            StreamEvent::Marker(marker) => Signal::Marker(marker),
             StreamEvent::End => Signal::End,
         };
         let frame = Frame::Event {

@@ -7,6 +7,7 @@ use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Version of the protocol; the first thing that is compared.
@@ -25,6 +26,7 @@ const CREDIT: u8 = 9;
 const ALIVE: u8 = 10;
 const ROUNDS: u8 = 11;
 const GRANT: u8 = 12;
+const MARKER: u8 = 13;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +106,8 @@ pub enum Signal {
     Barrier(Barrier),
     /// See [`StreamEvent::Rounds`].
     Rounds(Rounds),
+    /// See [`StreamEvent::Marker`].
+    Marker(SnapshotMarker),
     /// See [`StreamEvent::End`].
     End,
 }
@@ -115,6 +119,7 @@ impl From<Signal> for StreamEvent {
             Signal::Idle => Self::Idle,
             Signal::Barrier(barrier) => Self::Barrier(barrier),
             Signal::Rounds(rounds) => Self::Rounds(rounds),
+            Signal::Marker(marker) => Self::Marker(marker),
             Signal::End => Self::End,
         }
     }
@@ -193,6 +198,7 @@ impl Frame {
                     p.put_u64_le(rounds.newest);
                     finish(ROUNDS, *channel, *seq, &p)
                 }
+                Signal::Marker(marker) => finish(MARKER, *channel, *seq, &[*marker as u8]),
                 Signal::End => finish(END, *channel, *seq, &[]),
             },
             Self::Credit { channel, bytes } => finish(CREDIT, *channel, 0, &bytes.to_le_bytes()),
@@ -288,6 +294,13 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
             oldest: take_u64(&mut rest)?,
             newest: take_u64(&mut rest)?,
         })),
+        MARKER => {
+            let [number] = take::<1>(&mut rest)?;
+            let unknown = || FrameError::Damaged(format!("unknown snapshot marker {number}"));
+            event(Signal::Marker(
+                SnapshotMarker::from_number(number).ok_or_else(unknown)?,
+            ))
+        }
         END => event(Signal::End),
         CREDIT => Frame::Credit {
             channel,
@@ -394,6 +407,7 @@ mod tests {
             Signal::Watermark(-5),
             Signal::Idle,
             Signal::Barrier(barrier),
+            Signal::Marker(SnapshotMarker::Truncate),
             Signal::End,
         ] {
             all.push(Frame::Event {

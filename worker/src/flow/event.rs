@@ -3,6 +3,7 @@
 use super::rounds::Rounds;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 
 /// Marks the cut of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub enum StreamEvent {
     Barrier(Barrier),
     /// See [`Rounds`].
     Rounds(Rounds),
+    /// See [`SnapshotMarker`].
+    Marker(SnapshotMarker),
     /// Nothing follows.
     End,
 }

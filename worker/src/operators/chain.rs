@@ -9,6 +9,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, Readiness};
 use holdfast_dataflow::expr::CurrentWatermark;
 use holdfast_dataflow::operator::EventTimeRole;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use std::time::Duration;
 
@@ -208,6 +209,18 @@ impl Chain {
         self.nodes
             .iter_mut()
             .for_each(|node| node.operator.on_rounds(rounds));
+    }
+
+    /// See [`Operator::on_marker`]. Only the first operator can have state.
+    ///
+    /// # Errors
+    /// The attempt fails.
+    pub fn on_marker(&mut self, marker: SnapshotMarker) -> Result<(), OperatorError> {
+        let Some(first) = self.nodes.first_mut() else {
+            return Ok(());
+        };
+        let done = first.operator.on_marker(marker);
+        done.map_err(|e| e.in_operator(&first.label))
     }
 
     /// Event time has advanced; [`Self::resume`] does the rest.

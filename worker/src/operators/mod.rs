@@ -48,6 +48,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::BTreeMap;
@@ -199,6 +200,11 @@ pub trait Operator: Send {
 
     /// The rounds of the task's input have advanced.
     fn on_rounds(&mut self, _rounds: Rounds) {}
+
+    /// The source of its rows has sent a marker ([`holdfast_dataflow::graph::JobGraph::marker_edges`]). No output is due.
+    fn on_marker(&mut self, _marker: SnapshotMarker) -> Result<(), OperatorError> {
+        Ok(())
+    }
 
     /// Captures the state between two inputs.
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {

@@ -14,6 +14,7 @@ use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{SourceSpec, WatermarkSpec};
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +27,8 @@ pub enum SourceStep {
     Rows(RowBatch),
     /// The subtask's watermark; after [`SourceStep::Idle`] it also marks the subtask active.
     Watermark(i64),
+    /// See [`SnapshotMarker`].
+    Marker(SnapshotMarker),
     /// Every split is idle: the subtask does not hold back the watermark.
     Idle,
     /// Something happened that brings nothing; ask again.
@@ -175,6 +178,7 @@ impl SourceHead {
         match self.poll().map_err(failed)? {
             SourcePoll::Batch(batch) => self.on_rows(batch.split, batch.rows.into()),
             SourcePoll::Changes(batch, kinds) => self.on_rows(batch.split, RowBatch::new(batch.rows, kinds)),
+            SourcePoll::Marker(marker) => Ok(SourceStep::Marker(marker)),
             SourcePoll::Pending(wanted) => {
                 let wait = self.wait(wanted);
                 if !wanted.is_zero() {

@@ -666,6 +666,9 @@ impl BinlogDecoder {
             BinlogStatement::Empty(table, how) => {
                 self.report_unlogged(&table, UnloggedEffect::RemovedRows, how)
             }
+            BinlogStatement::Truncate(table) => {
+                self.report_unlogged(&table, UnloggedEffect::Truncated, "was emptied by TRUNCATE")
+            }
             BinlogStatement::Fill(table, how) => self.report_unlogged(&table, UnloggedEffect::AddedRows, how),
             BinlogStatement::Write(table) => {
                 if self.is_captured(&table) {

@@ -18,7 +18,9 @@ use super::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use super::feed::TableFeed;
 use super::hub::CdcSubscription;
 use super::position::{BinlogPosition, ChangeLogPosition, file_number};
-use super::shape::{ChunkKeyColumn, ChunkKeyOrder, SourceColumn, SourceTableName, TableShape};
+use super::shape::{
+    ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, TableShape,
+};
 use super::table::{CdcStartup, CdcTable, LogAccess};
 use binlog::{BinlogDecoder, BinlogServer};
 use gtid::GtidSet;
@@ -58,7 +60,7 @@ fn literal(text: &str) -> String {
 }
 
 /// `None` if the column's order cannot be expressed by comparisons with its text.
-fn key_column(column: &BinlogColumn, collation: &str) -> Option<ChunkKeyColumn> {
+fn key_column(column: &BinlogColumn, collation: &str, is_descending: bool) -> Option<ChunkKeyColumn> {
     let cast = |to: &str| ("CAST(_utf8mb4 ".to_owned(), format!(" AS {to})"));
     let (order, cast) = match column.base_type() {
         "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "year" => {
@@ -81,6 +83,10 @@ fn key_column(column: &BinlogColumn, collation: &str) -> Option<ChunkKeyColumn> 
         name: column.name.clone(),
         order,
         cast,
+        sorting: ChunkKeySorting {
+            collation: collation.to_owned(),
+            is_descending,
+        },
     })
 }
 
@@ -290,17 +296,19 @@ impl CdcDatabase for MySqlSource {
             return Ok(None);
         }
         let sql = format!(
-            "SELECT INDEX_NAME, COLUMN_NAME, NULLABLE FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} \
+            "SELECT INDEX_NAME, COLUMN_NAME, NULLABLE = 'YES' OR SUB_PART IS NOT NULL OR INDEX_TYPE = 'HASH', `COLLATION` \
+             FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} \
              AND TABLE_NAME = {} AND NON_UNIQUE = 0 ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX",
             literal(&name.schema),
             literal(&name.table)
         );
-        let parts = self.control.query::<3>(&sql).await?;
-        let part = |[_, name, is_nullable]: &[String; 3]| {
+        let parts = self.control.query::<4>(&sql).await?;
+        // An index of prefixes or hashes has no order, so each chunk would sort the rest of the table.
+        let part = |[_, name, is_unusable, direction]: &[String; 4]| {
             let (column, collation) = columns
                 .iter()
-                .find(|(column, _)| column.is_named(name) && is_nullable != "YES")?;
-            key_column(column, collation)
+                .find(|(column, _)| column.is_named(name) && is_unusable != "1")?;
+            key_column(column, collation, direction == "D")
         };
         let key = parts
             .chunk_by(|a, b| a[0] == b[0])

@@ -44,6 +44,8 @@ pub(super) enum BinlogStatement {
     DropDatabase(String),
     /// The text continues a sentence whose subject is the table.
     Empty(SourceTableName, &'static str),
+    /// All rows are removed.
+    Truncate(SourceTableName),
     /// It puts rows into the table. The text is as above.
     Fill(SourceTableName, &'static str),
     Savepoint(String),
@@ -500,7 +502,7 @@ impl<'a> StatementParser<'a> {
             BinlogStatement::Write(self.table()?)
         } else if self.eat("TRUNCATE") {
             self.eat("TABLE");
-            BinlogStatement::Empty(self.table()?, "was emptied by TRUNCATE")
+            BinlogStatement::Truncate(self.table()?)
         } else if self.eat_any(&["DROP TABLE", "DROP TABLES"]) {
             self.eat("IF EXISTS");
             return self
@@ -650,7 +652,7 @@ mod tests {
             schema: schema.to_owned(),
             table: table.to_owned(),
         };
-        let emptied = BinlogStatement::Empty(name("other", "t"), "was emptied by TRUNCATE");
+        let emptied = BinlogStatement::Truncate(name("other", "t"));
         let renamed = vec![
             (name("shop", "t"), name("shop", "old")),
             (name("shop", "new"), name("shop", "t")),

@@ -369,7 +369,7 @@ impl PostgresSource {
         lsn: u64,
     ) -> CdcResult<()> {
         if let Some(leaf) = now.leaves.values().find(|leaf| leaf.is_unlogged) {
-            feed.diverge(
+            feed.keep_diverging(
                 name,
                 &format!(
                     "has the UNLOGGED partition {0} (run ALTER TABLE {0} SET LOGGED)",

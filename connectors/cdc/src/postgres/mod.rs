@@ -21,7 +21,8 @@ use super::hub::CdcSubscription;
 use super::position::{ChangeLogPosition, WalPosition};
 use super::rows::RowProjection;
 use super::shape::{
-    ChunkKeyColumn, ChunkKeyOrder, SourceColumn, SourceTableName, SourceValueKind, TableShape,
+    ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, SourceValueKind,
+    TableShape,
 };
 use super::table::{CdcStartup, CdcTable, LogAccess};
 use holdfast_dataflow::connector::Changelog;
@@ -141,31 +142,42 @@ impl PostgresSource {
         Ok(self.control.query_row(&sql).await? == ["t"])
     }
 
-    /// The index that cuts a table into chunks: its replica identity, else its primary key, else another unique index.
+    /// The index that cuts a table into chunks: its replica identity, else its primary key, else another unique index. It
+    /// must have the order that `ORDER BY` gives its columns, or each chunk would sort the rest of the table.
     async fn key(&mut self, oid: &str) -> CdcResult<Vec<ChunkKeyColumn>> {
         let sql = format!(
-            "WITH best AS (SELECT (indkey::int2[])[0:coalesce((to_jsonb(i) ->> 'indnkeyatts')::int, indnatts) - 1] AS columns \
+            "WITH best AS (SELECT (indkey::int2[])[0:coalesce((to_jsonb(i) ->> 'indnkeyatts')::int, indnatts) - 1] AS columns, \
+               indoption::int2[] AS sortings, NOT EXISTS (SELECT FROM pg_attribute a, pg_opclass o, \
+                 unnest(indkey::int2[], indcollation::oid[], indclass::oid[], indoption::int2[]) AS p (n, sorter, class_id, flags) \
+                 WHERE a.attrelid = indrelid AND a.attnum = p.n AND o.oid = p.class_id \
+                 AND (a.attcollation <> p.sorter OR NOT o.opcdefault OR p.flags NOT IN (0, 3))) AS is_ordered \
                FROM pg_index i WHERE indrelid = {oid} AND indisunique AND indisvalid AND indimmediate AND indpred IS NULL \
                AND indexprs IS NULL AND (indisprimary OR NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid \
                AND attnum = ANY (indkey) AND NOT attnotnull)) \
-               ORDER BY indisreplident DESC, indisprimary DESC, indexrelid LIMIT 1) \
+               ORDER BY indisreplident DESC, indisprimary DESC, is_ordered DESC, indexrelid LIMIT 1) \
              SELECT attname, format_type(atttypid, atttypmod), nullif(attcollation, 0)::oid, \
-               (SELECT format('%s.%I', collnamespace::regnamespace, collname) FROM pg_collation c WHERE c.oid = attcollation) \
+               (SELECT format('%s.%I', collnamespace::regnamespace, collname) FROM pg_collation c WHERE c.oid = attcollation), \
+               sortings[place - 1] = 3 \
              FROM best, unnest(columns) WITH ORDINALITY AS k (number, place), pg_attribute \
-             WHERE attrelid = {oid} AND attnum = number ORDER BY place"
+             WHERE attrelid = {oid} AND attnum = number AND is_ordered ORDER BY place"
         );
-        let column = |[name, type_name, has_collation, collation]: [String; 4]| ChunkKeyColumn {
-            name,
-            order: match type_name.as_str() {
-                "smallint" | "integer" | "bigint" => ChunkKeyOrder::Integer,
-                "uuid" | "bytea" => ChunkKeyOrder::Bytes,
-                _ => ChunkKeyOrder::Server,
-            },
-            cast: match has_collation.is_empty() {
-                true => (String::new(), format!("::{type_name}")),
-                false => (String::new(), format!("::{type_name} COLLATE {collation}")),
-            },
-        };
+        let column =
+            |[name, type_name, has_collation, collation, is_descending]: [String; 5]| ChunkKeyColumn {
+                name,
+                order: match type_name.as_str() {
+                    "smallint" | "integer" | "bigint" => ChunkKeyOrder::Integer,
+                    "uuid" | "bytea" => ChunkKeyOrder::Bytes,
+                    _ => ChunkKeyOrder::Server,
+                },
+                cast: match has_collation.is_empty() {
+                    true => (String::new(), format!("::{type_name}")),
+                    false => (String::new(), format!("::{type_name} COLLATE {collation}")),
+                },
+                sorting: ChunkKeySorting {
+                    collation,
+                    is_descending: is_descending == "t",
+                },
+            };
         Ok(self.control.query(&sql).await?.into_iter().map(column).collect())
     }
 
@@ -313,7 +325,7 @@ impl CdcDatabase for PostgresSource {
             )));
         }
         let table = &subscription.table;
-        let is_fresh = subscription.position.is_none();
+        let is_fresh = subscription.is_fresh();
         let warn = |what, example: String| {
             subscription
                 .warnings

@@ -106,7 +106,7 @@ impl PgOutputDecoder {
                     let name = self.relations.get(&id)?.name.clone();
                     let how = "was emptied by TRUNCATE".to_owned();
                     self.events
-                        .push_back(ChangeLogEvent::Unlogged(name, UnloggedEffect::RemovedRows, how));
+                        .push_back(ChangeLogEvent::Unlogged(name, UnloggedEffect::Truncated, how));
                 }
             }
             // Origins, types and logical messages.

@@ -30,7 +30,7 @@ fn changes(reader: &mut dyn SourceReader, count: usize) -> Vec<String> {
                         .map(|(kind, id)| format!("{}{id}", kind.short())),
                 );
             }
-            SourcePoll::Batch(_) => panic!("rows without kinds"),
+            SourcePoll::Batch(_) | SourcePoll::Marker(_) => panic!("rows without kinds"),
             SourcePoll::End => break,
             SourcePoll::Pending(_) | SourcePoll::SplitFinished(_) => {}
         }

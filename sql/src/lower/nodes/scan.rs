@@ -165,6 +165,7 @@ impl Lowering<'_> {
             None => None,
         };
         let mut spec = table.spec.clone();
+        spec.snapshots = source.snapshots();
         if let Some(read) = self.read.get(&table.name) {
             spec.unread = unread(table, read);
         }

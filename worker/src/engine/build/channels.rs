@@ -132,7 +132,10 @@ impl TaskBuilder<'_> {
         }
         let linger = self.deployment.settings.get(&BUFFER_TIMEOUT)?;
         let linger_ms = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
-        Ok(TaskOutput::new(out, cell.clone(), linger_ms))
+        let mut output = TaskOutput::new(out, cell.clone(), linger_ms);
+        let marked = (0..edges.len()).filter(|index| self.marker_edges.contains(&edges[*index].id));
+        output.set_marker_edges(marked.collect());
+        Ok(output)
     }
 
     fn outlet(

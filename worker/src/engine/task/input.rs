@@ -39,6 +39,7 @@ impl StreamTask {
                 }
             }
             SourceStep::Watermark(watermark_ms) => self.advance(watermark_ms),
+            SourceStep::Marker(marker) => self.marker = Some(marker),
             SourceStep::Idle => self.fall_idle = true,
             SourceStep::Again => {}
             SourceStep::Wait(wait) => return Ok(Activity::WaitsFor(wait)),
@@ -48,6 +49,20 @@ impl StreamTask {
             }
         }
         Ok(Activity::Worked)
+    }
+
+    /// Gives a waiting marker to the operators and to the next tasks. Returns whether there was one.
+    pub(super) fn pass_marker(&mut self) -> Result<bool, OperatorError> {
+        let Some(marker) = self.marker else {
+            return Ok(false);
+        };
+        self.chain.flush();
+        if !self.chain.is_busy() {
+            self.marker = None;
+            self.chain.on_marker(marker)?;
+            self.output.marker(marker)?;
+        }
+        Ok(true)
     }
 
     /// Passes a source's rows down the chain, so that an error can name the record at fault.
@@ -133,6 +148,7 @@ impl StreamTask {
                 }
                 self.after_alignment();
             }
+            InputPoll::Marker(marker) => self.marker = Some(marker),
             InputPoll::Again => {}
             InputPoll::Empty => return Ok(Activity::AwaitsWake),
         }

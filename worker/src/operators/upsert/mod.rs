@@ -7,6 +7,7 @@ mod factory;
 mod materialize;
 mod normalize;
 mod recall;
+mod sweep;
 mod versions;
 
 pub use buffer::UpsertBuffer;
@@ -24,8 +25,10 @@ use crate::state::{KeyedState, StateBackend, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
+use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::{RowBatch, RowKind};
 use std::collections::BTreeMap;
+use sweep::MarkerPass;
 use versions::Versions;
 
 /// What an operator does with a batch, given the slot of each row's key.
@@ -58,6 +61,7 @@ pub(super) struct ByKey<R> {
     schema: SchemaRef,
     keys: KeyBatch,
     backfill: Backfill,
+    pass: Option<MarkerPass>,
 }
 
 impl<R> ByKey<R> {
@@ -82,13 +86,14 @@ impl<R> ByKey<R> {
             schema,
             keys: KeyBatch::default(),
             backfill: Backfill::new(&backend.edit),
+            pass: None,
         })
     }
 
-    fn emit_collected(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn take_collected(&mut self) -> Result<RowBatch, OperatorError> {
         let kinds = std::mem::take(&mut self.state.kinds);
         let batch = batch_of(&self.schema, self.state.decoder.finish()?, kinds.len())?;
-        out.emit(RowBatch::new(batch, kinds))
+        Ok(RowBatch::new(batch, kinds))
     }
 }
 
@@ -107,7 +112,7 @@ impl<R: UpsertRule> Operator for ByKey<R> {
         let slots = self.state.table.load(&self.keys)?;
         self.rule.apply(&mut self.state, &rows, &slots)?;
         self.state.table.end_batch()?;
-        self.emit_collected(out)
+        out.emit(self.take_collected()?)
     }
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
@@ -116,10 +121,19 @@ impl<R: UpsertRule> Operator for ByKey<R> {
     }
 
     fn has_more(&self) -> bool {
-        self.backfill.is_due()
+        self.pass.is_some() || self.backfill.is_due()
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        if let Some(mut pass) = self.pass.take() {
+            pass.step(&mut self.state)?;
+            self.pass = (!pass.is_done()).then_some(pass);
+            let deletions = self.take_collected()?;
+            if deletions.is_empty() {
+                return Ok(());
+            }
+            return self.on_rows(0, deletions, out);
+        }
         let KeyedRows {
             table,
             decoder,
@@ -148,7 +162,12 @@ impl<R: UpsertRule> Operator for ByKey<R> {
                 _ => key.stored.rows().try_for_each(|row| emit(row, kind)),
             }
         })?;
-        self.emit_collected(out)
+        out.emit(self.take_collected()?)
+    }
+
+    fn on_marker(&mut self, marker: SnapshotMarker) -> Result<(), OperatorError> {
+        self.pass = Some(MarkerPass::new(marker, &mut self.state)?);
+        Ok(())
     }
 
     fn flush(&mut self) {

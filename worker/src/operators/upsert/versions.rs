@@ -15,6 +15,8 @@ pub struct Versions {
     newest: Option<Box<[u8]>>,
     /// The others, oldest first. Most keys never have any.
     earlier: Option<Box<Sequenced<EarlierVersion>>>,
+    /// The source is reading its snapshot again, and has not sent this key yet. It is stored as an empty first row.
+    is_stale: bool,
 }
 
 #[derive(Clone)]
@@ -56,8 +58,19 @@ impl Versions {
         earlier.map(EarlierVersion::bytes).chain(self.newest())
     }
 
+    /// Whether no row was added or removed since [`Self::mark_stale`].
+    pub fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    /// Marks the key, if it has a row.
+    pub fn mark_stale(&mut self) {
+        self.is_stale = self.newest.is_some();
+    }
+
     /// Adds a row.
     pub fn push(&mut self, row: &[u8]) {
+        self.is_stale = false;
         if let Some(previous) = self.newest.replace(row.into()) {
             self.earlier
                 .get_or_insert_default()
@@ -67,6 +80,7 @@ impl Versions {
 
     /// Removes the row that came last.
     pub fn pop(&mut self) -> Option<Box<[u8]>> {
+        self.is_stale = false;
         let previous = self.earlier.as_deref_mut().and_then(|earlier| {
             let last = earlier.len().checked_sub(1)?;
             Some(earlier.remove(last).0)
@@ -80,6 +94,7 @@ impl Versions {
         for row in stored.rows() {
             self.push(&conversion.convert(row)?);
         }
+        self.is_stale = stored.is_stale;
         Ok(())
     }
 
@@ -94,6 +109,7 @@ impl Versions {
             && let Some(index) = earlier.find(&[], row)
         {
             earlier.remove(index);
+            self.is_stale = false;
             return true;
         }
         self.newest() == Some(row) && self.pop().is_some()
@@ -112,14 +128,22 @@ impl StateValue for Versions {
     }
 
     fn encode(&self, out: &mut StateWriter) {
+        if self.is_stale {
+            out.bytes(&[]);
+        }
         self.rows().for_each(|row| out.bytes(row));
     }
 
     fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let mut versions = Self::default();
+        let mut is_stale = false;
         while from.remaining() > 0 {
-            versions.push(from.bytes()?);
+            match from.bytes()? {
+                [] => is_stale = true,
+                row => versions.push(row),
+            }
         }
+        versions.is_stale = is_stale;
         Ok(versions)
     }
 
@@ -131,12 +155,18 @@ impl StateValue for Versions {
 /// A table writes no change set of an empty value.
 impl Incremental for Versions {
     fn encode_changes(&mut self, out: &mut ChangeWriter) {
+        if self.is_stale {
+            out.bytes(&[]);
+        }
         out.bytes(self.newest().unwrap_or_default());
         self.earlier.get_or_insert_default().encode_changes(out);
     }
 
     fn apply_changes(&mut self, from: &mut StateReader<'_>) -> Result<(), StateError> {
-        self.newest = Some(from.bytes()?.into());
+        let first = from.bytes()?;
+        self.is_stale = first.is_empty();
+        let newest = if self.is_stale { from.bytes()? } else { first };
+        self.newest = Some(newest.into());
         self.earlier.get_or_insert_default().apply_changes(from)
     }
 }
@@ -157,7 +187,11 @@ mod tests {
             for (step, (random, value)) in steps.into_iter().enumerate() {
                 // The test goes on with what the change sets have built.
                 if step % 11 == 0 && !versions.is_empty() {
+                    if random % 2 == 0 {
+                        versions.mark_stale();
+                    }
                     replicate(&mut versions, &mut replica);
+                    prop_assert_eq!(replica.is_stale(), versions.is_stale());
                     std::mem::swap(&mut versions, &mut replica);
                 }
                 // The key grows at first and shrinks later.
@@ -174,6 +208,7 @@ mod tests {
             let mut stored = StateWriter::default();
             versions.encode(&mut stored);
             let restored = Versions::decode(&mut StateReader::new(&stored.out)).unwrap();
+            prop_assert_eq!(restored.is_stale(), versions.is_stale());
             prop_assert_eq!(restored.rows().flatten().copied().collect::<Vec<u8>>(), model);
         }
     }

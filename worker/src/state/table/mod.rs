@@ -388,8 +388,9 @@ impl<V: StateValue> StateTable<V> {
         Ok(due)
     }
 
-    /// Begins to read all values of a table that was just restored.
+    /// Begins to read all values as they are now, between batches.
     pub fn scan(&mut self) -> Result<TableScan, StateError> {
+        self.working.flush(&mut self.encoded)?;
         let store = self.encoded.store.share()?;
         Ok(TableScan::new(self.encoded.capture_of(store)))
     }

@@ -269,7 +269,7 @@ fn with_event_time_the_file_that_is_furthest_behind_is_read_next() {
             }
             SourcePoll::SplitFinished(split) => finished[split] = true,
             SourcePoll::Pending(_) => {}
-            SourcePoll::Changes(..) => panic!("the table only inserts"),
+            SourcePoll::Changes(..) | SourcePoll::Marker(_) => panic!("the table only inserts"),
             SourcePoll::End => break,
         }
     }

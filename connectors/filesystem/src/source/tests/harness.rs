@@ -139,7 +139,7 @@ pub(crate) fn drain(
             SourcePoll::Pending(wait) if wait.is_zero() => {}
             SourcePoll::Pending(_) => return Ok((ids, events)),
             SourcePoll::SplitFinished(split) => events.push(reader.splits()[split].clone()),
-            SourcePoll::Changes(..) => panic!("the table only inserts"),
+            SourcePoll::Changes(..) | SourcePoll::Marker(_) => panic!("the table only inserts"),
             SourcePoll::End => {
                 events.push("end".into());
                 return Ok((ids, events));

@@ -116,7 +116,7 @@ impl Subtask {
             }
             SourcePoll::SplitFinished(split) => drop(self.finished.insert(split)),
             SourcePoll::Pending(_) => {}
-            SourcePoll::Changes(..) => panic!("the table only inserts"),
+            SourcePoll::Changes(..) | SourcePoll::Marker(_) => panic!("the table only inserts"),
             SourcePoll::End => self.has_ended = true,
         }
         let open = (0..self.reached.len()).filter(|split| !self.finished.contains(split));

@@ -1,0 +1,165 @@
+//! Resnapshots: a source of changes reads its table again while the job keeps its state.
+//!
+//! The source puts a [`SnapshotMarker`] before and after the rows. An operator that keeps the table's rows by key emits only
+//! the rows that differ, and at the end deletes those that did not come. This file finds those operators in a job graph.
+
+use crate::compatibility::table::takes_upserts;
+use crate::descriptor::SinkKind;
+use crate::graph::{JobGraph, OperatorNode, Partitioning, TableSpec, Vertex};
+use crate::operator::OperatorSpec;
+use crate::retractions::{RepeatedRows, RetractionRule};
+use holdfast_common::VertexId;
+use std::collections::BTreeSet;
+
+/// What a source says about its whole table, in order with its rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum SnapshotMarker {
+    /// Every row of the table comes again before the next [`Self::End`].
+    Begin = 0,
+    /// The rows that have not come since the last [`Self::Begin`] are gone.
+    End = 1,
+    /// All rows are gone.
+    Truncate = 2,
+}
+
+impl SnapshotMarker {
+    /// The marker that has this number between workers.
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<Self> {
+        let all = [Self::Begin, Self::End, Self::Truncate];
+        all.into_iter().find(|marker| *marker as u8 == number)
+    }
+}
+
+/// Whether a source can read its table's rows again.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SnapshotSupport {
+    /// It cannot.
+    #[default]
+    None,
+    /// It starts without the table's rows, and reads them only if a user asks for it.
+    OnRequest,
+    /// It starts with the table's rows, so it may read them again whenever the job needs them.
+    Initial,
+}
+
+/// What a resnapshot does to the operators after a source. From the best to the worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ResnapshotEffect {
+    /// State has the old rows, so only the differences go on, deletions included.
+    Differences,
+    /// Each row replaces the one with its key. A row that is gone from the table may stay in a sink.
+    Overwrites,
+    /// Rows would count twice.
+    #[default]
+    Duplicates,
+}
+
+/// The first operator with state, or the sink, on one way from a source.
+pub(crate) struct SourceConsumer<'a> {
+    pub node: &'a OperatorNode,
+    pub vertex: VertexId,
+    /// The ids of the edges that bring it the source's markers; `None` if those could not stay in order with the rows.
+    edges: Option<Vec<u32>>,
+}
+
+impl SourceConsumer<'_> {
+    /// Whether it keeps one row for each key of the source, and gets the source's markers.
+    pub(crate) fn keeps_rows(&self) -> bool {
+        let is_by_key = matches!(self.node.spec, OperatorSpec::Normalize(_))
+            || matches!(self.node.retractions, RetractionRule::MaterializeByKey);
+        is_by_key && self.edges.is_some()
+    }
+
+    /// What a resnapshot of the source `table` does to it.
+    pub(crate) fn effect(&self, table: &TableSpec) -> ResnapshotEffect {
+        use ResnapshotEffect::{Differences, Duplicates, Overwrites};
+        match &self.node.spec {
+            OperatorSpec::Sink(sink)
+                if takes_upserts(sink) || sink.descriptor.sink == Some(SinkKind::Discard) =>
+            {
+                Overwrites
+            }
+            _ if !self.keeps_rows() => Duplicates,
+            OperatorSpec::Normalize(spec) if spec.ttl_ms.is_none() => Differences,
+            OperatorSpec::Materialize(spec) if spec.ttl_ms.is_none() => Differences,
+            OperatorSpec::Normalize(_) if table.repeated_rows == RepeatedRows::Harmless => Overwrites,
+            _ => Duplicates,
+        }
+    }
+}
+
+/// The table of the source with which a vertex begins, if it can be read again.
+pub(crate) fn snapshot_table(vertex: &Vertex) -> Option<&TableSpec> {
+    match &vertex.chain.first()?.spec {
+        OperatorSpec::Source(source) if source.table.snapshots != SnapshotSupport::None => {
+            Some(&source.table)
+        }
+        _ => None,
+    }
+}
+
+impl JobGraph {
+    /// The consumers of the source with which a vertex begins.
+    pub(crate) fn consumers<'a>(&'a self, source: &'a Vertex) -> Vec<SourceConsumer<'a>> {
+        let is_consumer = |node: &&OperatorNode| match node.spec {
+            OperatorSpec::Source(_) => false,
+            OperatorSpec::Sink(_) => true,
+            _ => node.spec.is_stateful(),
+        };
+        let mut consumers = Vec::new();
+        let mut seen = BTreeSet::new();
+        // With each vertex, whether one of its subtasks gets all rows of the source. Otherwise each would repeat a marker.
+        let mut open = vec![(source, Some(Vec::new()), true)];
+        while let Some((vertex, edges, is_forwarded)) = open.pop() {
+            if let Some(node) = vertex.chain.iter().find(is_consumer) {
+                consumers.push(SourceConsumer {
+                    node,
+                    vertex: vertex.id,
+                    edges,
+                });
+                continue;
+            }
+            for edge in self.outputs(vertex.id).filter(|edge| seen.insert(edge.to)) {
+                let is_ordered = is_forwarded && self.inputs(edge.to).count() == 1;
+                let mut longer: Option<Vec<u32>> = edges.clone().filter(|_| is_ordered);
+                if let Some(longer) = &mut longer {
+                    longer.push(edge.id);
+                }
+                let is_forward = edge.partitioning == Partitioning::Forward;
+                open.extend(self.vertex(edge.to).map(|next| (next, longer, is_forward)));
+            }
+        }
+        consumers
+    }
+
+    /// The ids of the edges that carry [`SnapshotMarker`]s.
+    #[must_use]
+    pub fn marker_edges(&self) -> BTreeSet<u32> {
+        let sources = self
+            .vertices
+            .iter()
+            .filter(|vertex| snapshot_table(vertex).is_some());
+        sources
+            .flat_map(|source| self.consumers(source))
+            .filter(SourceConsumer::keeps_rows)
+            .flat_map(|consumer| consumer.edges.unwrap_or_default())
+            .collect()
+    }
+
+    /// Sets [`TableSpec::resnapshot`] of every source. The tables must have their descriptors.
+    pub fn attach_resnapshot_effects(&mut self) {
+        let worst = |vertex: &Vertex| {
+            let table = snapshot_table(vertex)?;
+            let consumers = self.consumers(vertex).into_iter();
+            consumers.map(|consumer| consumer.effect(table)).max()
+        };
+        let effects: Vec<Option<ResnapshotEffect>> = self.vertices.iter().map(worst).collect();
+        for (vertex, effect) in self.vertices.iter_mut().zip(effects) {
+            if let Some(OperatorSpec::Source(source)) = vertex.chain.first_mut().map(|node| &mut node.spec) {
+                source.table.resnapshot = effect.unwrap_or_default();
+            }
+        }
+    }
+}
