@@ -1,8 +1,8 @@
-//! One bulk request to the first host that answers, and what its response says about each action. No error contains a password.
+//! One request to the first host that answers, and what a bulk response says about each action. No error contains a password.
 
 use bytes::Bytes;
 use holdfast_runtime::tls::{self, ClientTls, ClientTlsError, ServerCheck};
-use reqwest::{Client, StatusCode, Url};
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -29,6 +29,29 @@ const TABLE_FAULTS: [(&str, &str); 5] = [
 ];
 const NEEDS_SCRIPTS: &str = "a table with a PRIMARY KEY and a MAP needs inline Painless scripts";
 
+/// Faults of one document. An ingest pipeline's exception has status 500, like some outages.
+const PIPELINE_FAULTS: [&str; 9] = [
+    "fail_processor_exception",
+    "script_exception",
+    "null_pointer_exception",
+    "class_cast_exception",
+    "arithmetic_exception",
+    "index_out_of_bounds_exception",
+    "string_index_out_of_bounds_exception",
+    "date_time_parse_exception",
+    "json_parse_exception",
+];
+/// A server refuses a whole request with these for one update, for example one with a duplicate field.
+const PARSER_FAULTS: [&str; 3] = [
+    "x_content_parse_exception",
+    "json_parse_exception",
+    "stream_constraints_exception",
+];
+/// The ids of the blocks that retire one index: closed, read-only, and without writes.
+const INDEX_BLOCKS: [&str; 3] = ["FORBIDDEN/4/", "FORBIDDEN/5/", "FORBIDDEN/8/"];
+/// Old servers report a full disk with status 403, and lift the block themselves.
+const DISK_BLOCK: &str = "FORBIDDEN/12/";
+
 /// Where requests go, and as whom.
 pub(super) struct BulkEndpoint {
     pub urls: Vec<Url>,
@@ -48,6 +71,9 @@ pub(super) enum BulkError {
     Unavailable(String),
     #[error("it is larger than the server's http.max_content_length")]
     TooLarge,
+    /// The server cannot parse one of the documents, and has applied none.
+    #[error("{0}")]
+    Unparsable(String),
     /// The server has found an action invalid, and has applied none.
     #[error("{0}")]
     Invalid(String),
@@ -75,6 +101,12 @@ pub(super) struct BulkItem {
     error: Value,
     #[serde(default, rename = "_id")]
     pub id: Option<String>,
+    /// Never an alias, if there is a `result`.
+    #[serde(default, rename = "_index")]
+    pub index: Option<String>,
+    /// Such as `created`; none with an error.
+    #[serde(default)]
+    pub result: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -93,6 +125,28 @@ impl BulkItem {
         describe(self.status, &self.error)
     }
 
+    /// Whether an ingest pipeline has failed on the document.
+    pub(super) fn is_pipeline_fault(&self) -> bool {
+        let names_processor = causes(&self.error).any(|cause| !cause["header"]["processor_type"].is_null());
+        self.status == 500 && (names_processor || has_cause(&self.error, &PIPELINE_FAULTS))
+    }
+
+    /// Whether the document's index was closed or made read-only, as lifecycle policies do with old ones.
+    pub(super) fn is_index_retired(&self) -> bool {
+        self.error_type() == "index_closed_exception"
+            || INDEX_BLOCKS.iter().any(|block| self.has_block(block))
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.has_block(DISK_BLOCK)
+    }
+
+    /// The servers name a block only in the reason.
+    fn has_block(&self, block: &str) -> bool {
+        let reason = self.error["reason"].as_str().unwrap_or_default();
+        self.error_type() == "cluster_block_exception" && reason.contains(block)
+    }
+
     /// What to do, if the index would refuse any row in this way.
     pub(super) fn table_advice(&self) -> Option<&'static str> {
         table_advice(&self.error)
@@ -101,6 +155,10 @@ impl BulkItem {
 
 fn causes(error: &Value) -> impl Iterator<Item = &Value> {
     std::iter::successors(Some(error), |error| error.get("caused_by"))
+}
+
+fn has_cause(error: &Value, types: &[&str]) -> bool {
+    causes(error).any(|cause| types.iter().any(|name| cause["type"] == *name))
 }
 
 fn table_advice(error: &Value) -> Option<&'static str> {
@@ -139,6 +197,9 @@ pub(super) struct BulkClient<'a> {
     http: Client,
     /// The host that answered last. It is kept, so that a dead one costs its timeout only once.
     host: usize,
+    /// A stalled server still accepts requests, and would later apply the copy that each retry had sent. So after a timeout, a
+    /// host must answer before it gets another one.
+    has_timed_out: bool,
 }
 
 impl<'a> BulkClient<'a> {
@@ -163,14 +224,35 @@ impl<'a> BulkClient<'a> {
             endpoint,
             http,
             host: subtask as usize % endpoint.urls.len(),
+            has_timed_out: false,
         })
     }
 
-    /// Sends a body of so many actions, and returns one item for each.
-    pub(super) async fn send(&mut self, body: Bytes, actions: usize) -> Result<Vec<BulkItem>, BulkError> {
+    /// A JSON resource by its path, or null if it does not exist. With a body, the request is a POST.
+    pub(super) async fn read(&mut self, path: &[&str], body: Option<&Value>) -> Result<Value, BulkError> {
+        let request = |http: &Client, bulk: &Url| match body {
+            Some(body) => http
+                .post(beside(bulk, path))
+                .header("content-type", "application/json")
+                .body(body.to_string()),
+            None => http.get(beside(bulk, path)),
+        };
+        match self.call(request).await? {
+            (StatusCode::NOT_FOUND, _) => Ok(Value::Null),
+            (_, text) => serde_json::from_slice(&text)
+                .map_err(|error| BulkError::Refused(format!("invalid JSON: {error}"))),
+        }
+    }
+
+    /// The status, which is a success or 404, and the body of the first host that answers.
+    async fn call(
+        &mut self,
+        request: impl Fn(&Client, &Url) -> RequestBuilder,
+    ) -> Result<(StatusCode, Vec<u8>), BulkError> {
         let mut hosts_left = self.endpoint.urls.len();
         loop {
-            let result = self.send_once(body.clone(), actions).await;
+            let request = request(&self.http, &self.endpoint.urls[self.host]);
+            let result = self.call_once(request).await;
             if !matches!(result, Err(BulkError::Unavailable(_))) {
                 return result;
             }
@@ -182,26 +264,46 @@ impl<'a> BulkClient<'a> {
         }
     }
 
-    async fn send_once(&self, body: Bytes, actions: usize) -> Result<Vec<BulkItem>, BulkError> {
-        let mut request = self.http.post(self.endpoint.urls[self.host].clone());
-        if let Some((username, password)) = &self.endpoint.login {
-            request = request.basic_auth(username, Some(password));
-        }
-        let request = request.header("content-type", "application/x-ndjson").body(body);
-        let mut response = request.send().await.map_err(transport_error)?;
-        let status = response.status();
-        if status == StatusCode::PAYLOAD_TOO_LARGE {
-            return Err(BulkError::TooLarge);
-        }
-        let mut text = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(transport_error)? {
-            text.extend_from_slice(&chunk);
-            if text.len() > RESPONSE_BYTES_MAX {
-                return Err(BulkError::Refused(format!(
-                    "the response exceeds {RESPONSE_BYTES_MAX} bytes"
-                )));
+    async fn call_once(&mut self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), BulkError> {
+        if self.has_timed_out {
+            let probe = self.http.head(beside(&self.endpoint.urls[self.host], &[]));
+            let response = self.with_login(probe).send().await.map_err(transport_error)?;
+            let status = response.status().as_u16();
+            if is_retriable(status) {
+                return Err(status_error(status, &[]));
             }
         }
+        let result = receive(self.with_login(request)).await;
+        self.has_timed_out = match &result {
+            Ok((status, _)) => *status == StatusCode::GATEWAY_TIMEOUT,
+            Err(error) => error.is_timeout(),
+        };
+        let (status, text) = result.map_err(transport_error)?;
+        match status {
+            StatusCode::PAYLOAD_TOO_LARGE => Err(BulkError::TooLarge),
+            _ if text.len() > RESPONSE_BYTES_MAX => Err(BulkError::Refused(format!(
+                "the response exceeds {RESPONSE_BYTES_MAX} bytes"
+            ))),
+            _ if status.is_success() || status == StatusCode::NOT_FOUND => Ok((status, text)),
+            _ => Err(status_error(status.as_u16(), &text)),
+        }
+    }
+
+    fn with_login(&self, request: RequestBuilder) -> RequestBuilder {
+        match &self.endpoint.login {
+            Some((username, password)) => request.basic_auth(username, Some(password)),
+            None => request,
+        }
+    }
+
+    /// Sends a body of so many actions, and returns one item for each.
+    pub(super) async fn send(&mut self, body: Bytes, actions: usize) -> Result<Vec<BulkItem>, BulkError> {
+        let request = |http: &Client, bulk: &Url| {
+            http.post(bulk.clone())
+                .header("content-type", "application/x-ndjson")
+                .body(body.clone())
+        };
+        let (status, text) = self.call(request).await?;
         if !status.is_success() {
             return Err(status_error(status.as_u16(), &text));
         }
@@ -220,6 +322,31 @@ impl<'a> BulkClient<'a> {
     }
 }
 
+/// Another URL of the server that has this URL for bulk requests.
+fn beside(bulk: &Url, path: &[&str]) -> Url {
+    let mut url = bulk.clone();
+    url.set_query(None);
+    if let Ok(mut segments) = url.path_segments_mut() {
+        segments.pop().extend(path);
+    }
+    url
+}
+
+/// Stops reading beyond [`RESPONSE_BYTES_MAX`].
+async fn receive(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), reqwest::Error> {
+    let mut response = request.send().await?;
+    let status = response.status();
+    let mut text = Vec::new();
+    // A server that refuses a large request may close the connection before its response ends.
+    while status != StatusCode::PAYLOAD_TOO_LARGE
+        && text.len() <= RESPONSE_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        text.extend_from_slice(&chunk);
+    }
+    Ok((status, text))
+}
+
 fn status_error(status: u16, body: &[u8]) -> BulkError {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let reason = describe(status, &body["error"]);
@@ -230,6 +357,7 @@ fn status_error(status: u16, body: &[u8]) -> BulkError {
         400 if body["error"]["type"] == "action_request_validation_exception" => BulkError::Invalid(format!(
             "{reason}; check that 'connector' names the server's version"
         )),
+        400 | 500 if has_cause(&body["error"], &PARSER_FAULTS) => BulkError::Unparsable(reason),
         _ if is_retriable(status) => BulkError::Unavailable(reason),
         401 | 403 => BulkError::Refused(format!(
             "{reason}; check 'username', 'password' and the user's privileges"

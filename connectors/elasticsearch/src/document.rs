@@ -2,7 +2,7 @@
 
 use super::index::IndexPattern;
 use arrow::array::{Array, ArrayRef, make_array};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, Wake};
@@ -13,6 +13,16 @@ use std::sync::Arc;
 
 /// The servers' limit. They refuse a whole request for one longer id.
 const ID_BYTES_MAX: usize = 512;
+/// Removes from a stored document the entries that the row's columns with a `MAP` no longer have.
+const PRUNING_SCRIPT: &str = "boolean prune(def stored, def row) { \
+    if (!(stored instanceof Map) || !(row instanceof Map)) { return false; } \
+    Map entries = (Map) stored; Map kept = (Map) row; \
+    boolean changed = entries.keySet().retainAll(kept.keySet()); \
+    for (def key : entries.keySet()) { if (prune(entries.get(key), kept.get(key))) { changed = true; } } \
+    return changed; } \
+    boolean changed = false; \
+    for (def column : params.columns) { if (prune(ctx._source.get(column), params.doc.get(column))) { changed = true; } } \
+    if (!changed) { ctx.op = 'none'; }";
 
 /// What an action does to its document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +31,18 @@ pub(super) enum BulkOperation {
     Add,
     Upsert,
     Delete,
+    /// Precedes an upsert, which merges objects and so would keep the entries that a `MAP` has lost. The script writes no value,
+    /// because the index's ingest pipeline would not see it.
+    Prune,
+}
+
+/// One item of a bulk request. Most actions have one.
+pub(super) struct BulkStep {
+    /// The position of its action in the request.
+    pub action: usize,
+    pub operation: BulkOperation,
+    /// The index that has the document, in place of the action's alias.
+    pub index: Option<String>,
 }
 
 /// The bulk action for [`BulkOperation::Add`].
@@ -37,6 +59,8 @@ pub(super) struct BulkAction {
     /// How many rows the writer was given before this one.
     pub ordinal: u64,
     pub operation: BulkOperation,
+    pub index: String,
+    pub id: Option<String>,
     /// The index and the id, as members of a JSON object. With a key, equal targets are the same document.
     pub target: Arc<str>,
     /// The row as JSON.
@@ -63,8 +87,8 @@ pub(super) struct DocumentLayout {
     codec: MessageCodec,
     /// An upsert leaves out its NULL columns, so it does not replace the previous one.
     omits_nulls: bool,
-    /// An update merges objects, which would keep the entries that a MAP has lost.
-    has_map: bool,
+    /// The body of [`BulkOperation::Prune`] up to the row, if the table has a `MAP`.
+    pruning: Option<String>,
 }
 
 impl DocumentLayout {
@@ -104,16 +128,16 @@ impl DocumentLayout {
                 .filter(|retries| *retries > 0),
             codec,
             omits_nulls: options.flag("json.encode.ignore-null-fields")?,
-            has_map: table
-                .schema
-                .fields()
-                .iter()
-                .any(|field| has_map(field.data_type())),
+            pruning: pruning(&table.schema),
         })
     }
 
     pub(super) fn has_key(&self) -> bool {
         !self.key.is_empty()
+    }
+
+    pub(super) fn has_map(&self) -> bool {
+        self.pruning.is_some()
     }
 
     pub(super) fn changelog(&self) -> Changelog {
@@ -130,7 +154,7 @@ impl DocumentLayout {
     /// Whether this action makes an earlier one for the same document needless.
     pub(super) fn supersedes(&self, action: &BulkAction) -> bool {
         match action.operation {
-            BulkOperation::Add => false,
+            BulkOperation::Add | BulkOperation::Prune => false,
             BulkOperation::Upsert => !self.omits_nulls,
             BulkOperation::Delete => true,
         }
@@ -166,7 +190,9 @@ impl DocumentLayout {
                     _ => BulkOperation::Add,
                 },
                 defect: defect(&index, id.as_deref()),
-                target: self.target(index, id).into(),
+                target: self.target(&index, id.as_deref()).into(),
+                index,
+                id,
                 document,
             })
         };
@@ -192,39 +218,36 @@ impl DocumentLayout {
         String::from_utf8_lossy(&id).into_owned()
     }
 
-    fn target(&self, index: String, id: Option<String>) -> String {
+    fn target(&self, index: &str, id: Option<&str>) -> String {
         let mut target = format!(r#""_index":{}"#, Value::from(index));
-        for (name, value) in [("_type", self.document_type.clone()), ("_id", id)] {
+        for (name, value) in [("_type", self.document_type.as_deref()), ("_id", id)] {
             target.extend(value.map(|value| format!(r#","{name}":{}"#, Value::from(value))));
         }
         target
     }
 
-    /// Appends an action's lines to the body of a request.
-    pub(super) fn write(&self, body: &mut Vec<u8>, action: &BulkAction, add: AddAction) {
+    /// Appends the lines of one of an action's steps to the body of a request.
+    pub(super) fn write(&self, body: &mut Vec<u8>, action: &BulkAction, step: &BulkStep, add: AddAction) {
         let document = action.document.as_slice();
-        let (name, source): (&str, &[&[u8]]) = match action.operation {
+        let pruning = self.pruning.as_deref().unwrap_or_default().as_bytes();
+        let (name, source): (&str, &[&[u8]]) = match step.operation {
             BulkOperation::Add if add == AddAction::Create => ("create", &[document, b"\n"]),
             BulkOperation::Add => ("index", &[document, b"\n"]),
             BulkOperation::Delete => ("delete", &[]),
+            BulkOperation::Prune => ("update", &[pruning, document, b"}}}\n"]),
             // Like Flink's, an update keeps the fields that the table does not have.
-            BulkOperation::Upsert if self.has_map => {
-                const SCRIPT: &[u8] =
-                    br#"{"script":{"source":"ctx._source.putAll(params.doc)","params":{"doc":"#;
-                (
-                    "update",
-                    &[SCRIPT, document, br#"}},"upsert":"#, document, b"}\n"],
-                )
-            }
             BulkOperation::Upsert => ("update", &[br#"{"doc_as_upsert":true,"doc":"#, document, b"}\n"]),
         };
-        let retries = self
-            .retries_on_conflict
-            .filter(|_| action.operation == BulkOperation::Upsert);
+        let other_target = step
+            .index
+            .as_deref()
+            .map(|index| self.target(index, action.id.as_deref()));
+        let target = other_target.as_deref().unwrap_or(&*action.target);
+        let retries = self.retries_on_conflict.filter(|_| name == "update");
         let retries = retries
             .map(|count| format!(r#","retry_on_conflict":{count}"#))
             .unwrap_or_default();
-        for text in ["{\"", name, "\":{", &action.target, &retries, "}}\n"] {
+        for text in ["{\"", name, "\":{", target, &retries, "}}\n"] {
             body.extend_from_slice(text.as_bytes());
         }
         source.iter().for_each(|bytes| body.extend_from_slice(bytes));
@@ -238,6 +261,18 @@ fn defect(index: &str, id: Option<&str>) -> Option<&'static str> {
         Some(id) if id.len() > ID_BYTES_MAX => Some("its id is longer than 512 bytes"),
         _ => None,
     }
+}
+
+fn pruning(schema: &Schema) -> Option<String> {
+    let fields = schema.fields().iter().filter(|field| has_map(field.data_type()));
+    let columns: Vec<&str> = fields.map(|field| field.name().as_str()).collect();
+    if columns.is_empty() {
+        return None;
+    }
+    let (source, columns) = (Value::from(PRUNING_SCRIPT), Value::from(columns));
+    Some(format!(
+        r#"{{"script":{{"source":{source},"params":{{"columns":{columns},"doc":"#
+    ))
 }
 
 /// An update replaces an array as a whole, so the maps within one do not count.

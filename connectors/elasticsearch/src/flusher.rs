@@ -1,8 +1,9 @@
 //! Sends a subtask's actions, one bulk request at a time, and classifies those that fail.
 
 use super::client::{BulkClient, BulkError, BulkItem, is_retriable};
-use super::document::{AddAction, BulkAction, BulkOperation};
+use super::document::{AddAction, BulkAction, BulkOperation, BulkStep};
 use super::options::ElasticsearchTable;
+use super::rollover::Rollovers;
 use super::sink::BulkBuffer;
 use holdfast_base::async_sink::pipeline::{self, ItemOutcome, PipelinedTable};
 use holdfast_base::async_sink::{FlushQueue, Flusher, SinkRetries, WriteObstacle, WriteReport};
@@ -17,7 +18,10 @@ pub(super) struct BulkFlusher<'a> {
     pub table: &'a ElasticsearchTable,
     pub context: &'a SinkContext,
     pub client: BulkClient<'a>,
+    pub rollovers: Rollovers<'a>,
     pub pending: VecDeque<BulkAction>,
+    /// Shrinks until the document that the server cannot parse is alone.
+    pub request_actions: usize,
     /// Shrinks when the server finds a request too large.
     pub request_bytes: usize,
     pub add_action: AddAction,
@@ -26,6 +30,8 @@ pub(super) struct BulkFlusher<'a> {
 impl Flusher<BulkBuffer> for BulkFlusher<'_> {
     fn accept(&mut self, buffer: BulkBuffer) {
         self.pending.extend(buffer.actions);
+        self.request_actions = self.table.flush.rows_max;
+        self.rollovers.begin_flush();
     }
 
     fn is_idle(&self) -> bool {
@@ -57,7 +63,7 @@ impl BulkFlusher<'_> {
         };
         self.pending
             .iter()
-            .take(self.table.flush.rows_max)
+            .take(self.request_actions)
             .take_while(fits)
             .count()
             .max(1)
@@ -65,34 +71,34 @@ impl BulkFlusher<'_> {
 
     /// The outcome of each of the first `count` actions, or `None` if they must be sent again in another form.
     async fn send(&mut self, count: usize) -> Option<Vec<ItemOutcome>> {
-        self.pending.make_contiguous();
-        let actions = &self.pending.as_slices().0[..count];
-        if let Some(defect) = actions[0].defect {
-            return Some(vec![match actions[0].operation {
+        let first = &self.pending[0];
+        if let Some(defect) = first.defect {
+            return Some(vec![match first.operation {
                 // No such document was ever written.
                 BulkOperation::Delete => ItemOutcome::Written,
                 _ => ItemOutcome::BadRow(defect.to_owned()),
             }]);
         }
-        let mut body = Vec::new();
-        actions
-            .iter()
-            .for_each(|action| self.table.layout.write(&mut body, action, self.add_action));
-        let of_all = match self.client.send(body.into(), actions.len()).await {
-            Ok(items) => {
-                return Some(
-                    actions
-                        .iter()
-                        .zip(&items)
-                        .map(|(action, item)| self.outcome(action, item))
-                        .collect(),
-                );
-            }
-            Err(BulkError::TooLarge) if actions.len() > 1 => {
-                self.request_bytes = actions.iter().map(BulkAction::bytes).sum::<usize>() / 2;
+        let of_all = match self.request(count).await {
+            Ok(outcomes) => return outcomes,
+            Err(BulkError::TooLarge) if count > 1 => {
+                self.request_bytes = self
+                    .pending
+                    .iter()
+                    .take(count)
+                    .map(BulkAction::bytes)
+                    .sum::<usize>()
+                    / 2;
                 return None;
             }
-            Err(error @ BulkError::TooLarge) => ItemOutcome::BadRow(error.to_string()),
+            Err(BulkError::Unparsable(_)) if count > 1 => {
+                self.request_actions = count / 2;
+                return None;
+            }
+            Err(error @ (BulkError::TooLarge | BulkError::Unparsable(_))) => {
+                self.request_actions = self.table.flush.rows_max;
+                ItemOutcome::BadRow(error.to_string())
+            }
             Err(BulkError::Unavailable(reason)) => ItemOutcome::Retriable(reason),
             Err(BulkError::Invalid(_))
                 if self.add_action == AddAction::Create && !self.table.layout.has_key() =>
@@ -102,45 +108,108 @@ impl BulkFlusher<'_> {
             }
             Err(BulkError::Invalid(reason) | BulkError::Refused(reason)) => ItemOutcome::BadTable(reason),
         };
-        Some(vec![of_all; actions.len()])
+        Some(vec![of_all; count])
     }
 
-    fn outcome(&self, action: &BulkAction, item: &BulkItem) -> ItemOutcome {
+    /// As [`Self::send`], for actions without a defect.
+    async fn request(&mut self, count: usize) -> Result<Option<Vec<ItemOutcome>>, BulkError> {
+        self.pending.make_contiguous();
+        let actions = &self.pending.as_slices().0[..count];
+        let holders = self.rollovers.locate(&mut self.client, actions).await?;
+        let steps = self.steps(actions, holders);
+        let mut body = Vec::new();
+        for step in &steps {
+            self.table
+                .layout
+                .write(&mut body, &actions[step.action], step, self.add_action);
+        }
+        let items = self.client.send(body.into(), steps.len()).await?;
+        if self.table.layout.has_key()
+            && self
+                .rollovers
+                .observe(&mut self.client, actions, &steps, &items)
+                .await?
+        {
+            return Ok(None);
+        }
+        let mut outcomes = vec![ItemOutcome::Written; count];
+        for (step, item) in steps.iter().zip(&items) {
+            match self.outcome(step, item) {
+                ItemOutcome::Written => {}
+                failure => outcomes[step.action] = failure,
+            }
+        }
+        Ok(Some(outcomes))
+    }
+
+    /// `holders` has for each action the indexes that take the place of its alias.
+    fn steps(&self, actions: &[BulkAction], holders: Vec<Vec<String>>) -> Vec<BulkStep> {
+        let mut steps = Vec::with_capacity(actions.len());
+        for (position, (action, indexes)) in actions.iter().zip(holders).enumerate() {
+            let as_named = indexes.is_empty().then_some(None);
+            for index in indexes.into_iter().map(Some).chain(as_named) {
+                let is_stray = index
+                    .as_ref()
+                    .is_some_and(|index| self.rollovers.is_stray(action, index));
+                let operation = if is_stray {
+                    BulkOperation::Delete
+                } else {
+                    action.operation
+                };
+                if operation == BulkOperation::Upsert && self.table.layout.has_map() {
+                    steps.push(BulkStep {
+                        action: position,
+                        operation: BulkOperation::Prune,
+                        index: index.clone(),
+                    });
+                }
+                steps.push(BulkStep {
+                    action: position,
+                    operation,
+                    index,
+                });
+            }
+        }
+        steps
+    }
+
+    fn outcome(&self, step: &BulkStep, item: &BulkItem) -> ItemOutcome {
         if let Some(advice) = item.table_advice() {
             return ItemOutcome::BadTable(format!("{}; {advice}", item.reason()));
         }
-        let has_one_index = self.table.layout.index.columns().next().is_none();
+        let adds = step.operation == BulkOperation::Add;
+        let removes = matches!(step.operation, BulkOperation::Delete | BulkOperation::Prune);
+        // Other rows go to other indexes then.
+        let has_own_index = step.index.is_some() || self.table.layout.index.columns().next().is_some();
+        // The id that the server has chosen would make the same error look new in every attempt.
+        let bad_row = || {
+            ItemOutcome::BadRow(match item.id.as_deref().filter(|_| adds) {
+                Some(id) => item.reason().replace(id, ""),
+                None => item.reason(),
+            })
+        };
         match (item.status, item.error_type()) {
             (200..300, _) => ItemOutcome::Written,
-            (404, _) | (_, "invalid_index_name_exception") if action.operation == BulkOperation::Delete => {
-                ItemOutcome::Written
-            }
+            (404, _) | (_, "invalid_index_name_exception") if removes => ItemOutcome::Written,
             // A time series data stream or an ingest pipeline computes the id, so every replay meets its own documents.
-            (409, _) if action.operation == BulkOperation::Add => {
+            (409, _) if adds => {
                 self.context
                     .warnings
                     .report(DUPLICATES, 1, || format!("{}: {}", self.table, item.reason()));
                 ItemOutcome::Written
             }
-            // Another writer has changed the document during the update.
-            (status, _) if status == 409 || is_retriable(status) => ItemOutcome::Retriable(item.reason()),
+            _ if item.is_pipeline_fault() || (has_own_index && item.is_index_retired()) => bad_row(),
+            // With 409, another writer has changed the document during the update.
+            (status, _) if status == 409 || is_retriable(status) || item.is_disk_full() => {
+                ItemOutcome::Retriable(item.reason())
+            }
             (401 | 403, _) | (_, "index_closed_exception" | "validation_exception") => {
                 ItemOutcome::BadTable(item.reason())
             }
-            (_, "index_not_found_exception" | "invalid_index_name_exception") if has_one_index => {
+            (_, "index_not_found_exception" | "invalid_index_name_exception") if !has_own_index => {
                 ItemOutcome::BadTable(item.reason())
             }
-            // The id that the server has chosen would make the same error look new in every attempt.
-            _ => ItemOutcome::BadRow(
-                match item
-                    .id
-                    .as_deref()
-                    .filter(|_| action.operation == BulkOperation::Add)
-                {
-                    Some(id) => item.reason().replace(id, ""),
-                    None => item.reason(),
-                },
-            ),
+            _ => bad_row(),
         }
     }
 }
@@ -167,7 +236,7 @@ impl PipelinedTable for ElasticsearchTable {
         let target: String = action.target.chars().take(200).collect();
         let reason = format!(
             "{self}: cannot write the document {{{target}}}: {reason}; correct or filter out the row in the query, or change \
-             the index's mapping"
+             the index's mapping, pipeline or settings"
         );
         if self.ignores_failures && !context.rejections.has_dead_letter_table() {
             context.warnings.report(IGNORED, 1, || reason);

@@ -1,6 +1,7 @@
 //! The sinks for Elasticsearch and OpenSearch. All versions take the same bulk requests, so one sink serves Flink's six names.
 //!
 //! `document` turns rows into actions, `sink` buffers them on the slot thread, and `flusher` sends them through `client`.
+//! `rollover` finds their documents behind an alias.
 
 mod client;
 mod document;
@@ -8,6 +9,7 @@ mod flusher;
 mod index;
 mod option_tables;
 mod options;
+mod rollover;
 mod sink;
 #[cfg(test)]
 mod tests;

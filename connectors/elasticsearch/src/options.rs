@@ -159,7 +159,9 @@ fn endpoint(options: &Options<'_>) -> Result<BulkEndpoint, ConnectorError> {
             .pop_if_empty()
             .extend(segments)
             .push("_bulk");
-        url.set_query(Some("filter_path=error,items.*.status,items.*.error,items.*._id"));
+        url.set_query(Some(
+            "filter_path=error,items.*.status,items.*.error,items.*._id,items.*._index,items.*.result",
+        ));
         Some(url)
     };
     let hosts = options.required("hosts", "the servers, such as http://localhost:9200")?;

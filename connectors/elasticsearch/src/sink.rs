@@ -4,6 +4,7 @@ use super::client::BulkClient;
 use super::document::{AddAction, BulkAction, BulkOperation};
 use super::flusher::BulkFlusher;
 use super::options::ElasticsearchTable;
+use super::rollover::Rollovers;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
@@ -13,6 +14,17 @@ use std::sync::Arc;
 const NOT_RETRACTED: &str =
     "updated or deleted rows whose old documents remain, because the table has no PRIMARY KEY";
 
+/// More retractions than this wait only if a filter drops their new rows.
+const HELD_RETRACTIONS_MAX: usize = 10_000;
+
+/// The first half of an update. It deletes the document only if the second half is in another index, or does not come: otherwise
+/// the fields of other writers would be lost.
+struct HeldRetraction {
+    action: BulkAction,
+    /// It was held at the last release already.
+    is_old: bool,
+}
+
 /// The actions of the next flush. A hot key has only its last one here.
 #[derive(Default)]
 pub(super) struct BulkBuffer {
@@ -20,6 +32,8 @@ pub(super) struct BulkBuffer {
     /// The index in `actions` of each document's last action.
     last_actions: HashMap<Arc<str>, usize>,
     bytes: usize,
+    /// By their ids.
+    held: HashMap<String, HeldRetraction>,
 }
 
 impl BulkBuffer {
@@ -64,6 +78,29 @@ impl AsyncTable for ElasticsearchTable {
         }
     }
 
+    fn holds_rows(buffer: &BulkBuffer) -> bool {
+        !buffer.held.is_empty()
+    }
+
+    fn release(&self, buffer: &mut BulkBuffer, all: bool) {
+        let released = buffer
+            .held
+            .extract_if(|_, held| std::mem::replace(&mut held.is_old, true) || all);
+        let mut actions: Vec<BulkAction> = released.map(|(_, held)| held.action).collect();
+        actions.sort_unstable_by_key(|action| action.ordinal);
+        for action in actions {
+            buffer.push(action, true);
+        }
+    }
+
+    fn take(&self, buffer: &mut BulkBuffer) -> BulkBuffer {
+        let rest = BulkBuffer {
+            held: std::mem::take(&mut buffer.held),
+            ..BulkBuffer::default()
+        };
+        std::mem::replace(buffer, rest)
+    }
+
     fn encode(
         &self,
         buffer: &mut BulkBuffer,
@@ -83,8 +120,28 @@ impl AsyncTable for ElasticsearchTable {
             context.warnings.report(NOT_RETRACTED, skipped as u64, advice);
         }
         for action in actions {
-            let supersedes = layout.supersedes(&action);
-            buffer.push(action, supersedes);
+            if let Some(held) = action.id.as_ref().and_then(|id| buffer.held.remove(id))
+                && (action.operation != BulkOperation::Upsert || action.target != held.action.target)
+            {
+                buffer.push(held.action, true);
+            }
+            let is_retraction =
+                kinds.get((action.ordinal - ordinal) as usize) == Some(&RowKind::UpdateBefore);
+            if is_retraction && let Some(id) = action.id.clone() {
+                buffer.held.insert(
+                    id,
+                    HeldRetraction {
+                        action,
+                        is_old: false,
+                    },
+                );
+            } else {
+                let supersedes = layout.supersedes(&action);
+                buffer.push(action, supersedes);
+            }
+        }
+        if buffer.held.len() > HELD_RETRACTIONS_MAX {
+            self.release(buffer, false);
         }
         Ok(())
     }
@@ -101,7 +158,9 @@ impl AsyncTable for ElasticsearchTable {
             table: self,
             context,
             client,
+            rollovers: Rollovers::new(self, context),
             pending: VecDeque::new(),
+            request_actions: self.flush.rows_max,
             request_bytes: self.flush.bytes_max,
             add_action: AddAction::Create,
         };

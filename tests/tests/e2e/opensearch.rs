@@ -27,6 +27,7 @@ fn opensearch_gets_every_change() -> Result<()> {
     let mut cluster = Cluster::start("opensearch", options)?;
     let mut server = OpenSearchServer::start()?;
     updates_keep_other_fields_and_replace_maps(&cluster, &server)?;
+    a_key_keeps_one_document_after_a_rollover(&cluster, &server)?;
     rejected_documents_are_dead_letters(&cluster, &server)?;
     data_streams_take_rows_without_a_key(&cluster, &server)?;
     faults_of_an_index_skip_no_rows(&cluster, &server)?;
@@ -80,6 +81,33 @@ fn updates_keep_other_fields_and_replace_maps(cluster: &Cluster, server: &OpenSe
             "maps-1970-01-02/7_1970-01-01T23:30": {"other": 1, "tags": {"new": 2}, "note": "old", "id": 7, "at_time": at},
             "plain-1970-01-02/7_1970-01-01T23:30": {"other": 1, "tags": {"old": 1}, "note": null, "id": 7, "at_time": at},
         })
+    );
+    Ok(())
+}
+
+fn a_key_keeps_one_document_after_a_rollover(cluster: &Cluster, server: &OpenSearchServer) -> Result<()> {
+    let aliases = json!({"aliases": {"rolling": {"is_write_index": true}}});
+    server.call(Method::PUT, "/rolling-000001", Some(aliases))?;
+    server.call(
+        Method::PUT,
+        "/rolling/_doc/1",
+        Some(json!({"v": "old", "other": 1})),
+    )?;
+    server.call(Method::POST, "/rolling/_rollover", None)?;
+    let sink = table(
+        server,
+        "t",
+        "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED",
+        "rolling",
+        "",
+    );
+    run(
+        cluster,
+        &format!("{sink} INSERT INTO t VALUES (1, 'new'), (2, 'new');"),
+    )?;
+    assert_eq!(
+        json!(server.documents("rolling-*")?),
+        json!({"rolling-000001/1": {"id": 1, "v": "new", "other": 1}, "rolling-000002/2": {"id": 2, "v": "new"}})
     );
     Ok(())
 }

@@ -67,6 +67,19 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
     /// How much a buffer holds.
     fn fill(buffer: &Self::Buffer) -> BufferFill;
 
+    /// Whether the buffer holds rows back that later ones may replace. They are not part of its [`Self::fill`].
+    fn holds_rows(_buffer: &Self::Buffer) -> bool {
+        false
+    }
+
+    /// Ends the wait of `all` held rows, or else of those that were already held at the last call.
+    fn release(&self, _buffer: &mut Self::Buffer, _all: bool) {}
+
+    /// The rows of a flush. Held rows stay.
+    fn take(&self, buffer: &mut Self::Buffer) -> Self::Buffer {
+        std::mem::replace(buffer, self.buffer())
+    }
+
     /// Appends rows, on the slot thread. Without `kinds`, all are insertions. The writer was given `ordinal` rows before them.
     fn encode(
         &self,

@@ -12,11 +12,15 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+/// Held rows are released after the sink has accepted input for one to two times as long.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
+
 pub(super) struct AsyncWriter<T: AsyncTable> {
     table: Arc<T>,
     context: SinkContext,
     buffer: T::Buffer,
     waiting_since_ms: Option<u64>,
+    holding_since_ms: Option<u64>,
     /// How many rows it was given.
     rows: u64,
     /// `poll` bounds it.
@@ -40,6 +44,7 @@ impl<T: AsyncTable> AsyncWriter<T> {
             context: context.clone(),
             buffer: table.buffer(),
             waiting_since_ms: None,
+            holding_since_ms: None,
             rows: 0,
             flushes,
             progress: progress.clone(),
@@ -54,23 +59,27 @@ impl<T: AsyncTable> AsyncWriter<T> {
     }
 
     fn flush(&mut self, barrier: Option<QueuedBarrier>) -> Result<(), ConnectorError> {
-        let buffer = std::mem::replace(&mut self.buffer, self.table.buffer());
+        let buffer = self.table.take(&mut self.buffer);
         self.waiting_since_ms = None;
         self.progress.in_flight.fetch_add(1, Ordering::SeqCst);
         let sent = self.flushes.send(QueuedFlush { buffer, barrier });
         sent.map_err(|_| failure(&*self.table, &self.progress))
     }
-}
 
-impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
-    fn debloat(&mut self, target: Duration) {
-        let policy = self.table.flush_policy();
-        if policy.debloats {
-            *self.progress.limit() = Some(BufferLimit::new(target, policy.rows, 1..=policy.rows_max));
+    /// Returns when to call it again.
+    fn release_held(&mut self, now_ms: u64) -> Option<Duration> {
+        let waited = |since_ms: u64| Duration::from_millis(now_ms.abs_diff(since_ms));
+        let is_due = |since_ms: &mut u64| waited(*since_ms) >= RELEASE_INTERVAL;
+        if self.holding_since_ms.take_if(is_due).is_some() {
+            self.table.release(&mut self.buffer, false);
         }
+        let since_ms = self.holding_since_ms.unwrap_or(now_ms);
+        self.holding_since_ms = T::holds_rows(&self.buffer).then_some(since_ms);
+        self.holding_since_ms
+            .map(|since_ms| RELEASE_INTERVAL.saturating_sub(waited(since_ms)))
     }
 
-    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
+    fn flush_if_due(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
         if self.progress.failure.get().is_some() || self.flushes.is_closed() {
             return Err(failure(&*self.table, &self.progress));
         }
@@ -94,6 +103,29 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
             Some(_) => Ok(Readiness::Full),
         }
     }
+}
+
+impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
+    fn debloat(&mut self, target: Duration) {
+        let policy = self.table.flush_policy();
+        if policy.debloats {
+            *self.progress.limit() = Some(BufferLimit::new(target, policy.rows, 1..=policy.rows_max));
+        }
+    }
+
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
+        let release_due = self.release_held(now_ms);
+        match self.flush_if_due(now_ms)? {
+            Readiness::Ready(flush_due) => {
+                Ok(Readiness::Ready(flush_due.into_iter().chain(release_due).min()))
+            }
+            Readiness::Full => {
+                // The rows that the held ones wait for cannot arrive meanwhile.
+                self.holding_since_ms = None;
+                Ok(Readiness::Full)
+            }
+        }
+    }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
         self.write_changelog(rows, &[])
@@ -109,6 +141,7 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
     fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         let (passed, waiting) = std::sync::mpsc::channel();
         let rows_before = self.rows;
+        self.table.release(&mut self.buffer, true);
         self.flush(Some(QueuedBarrier { rows_before, passed }))?;
         let table = self.table.clone();
         let progress = self.progress.clone();

@@ -1,7 +1,7 @@
 //! Options, ids, indexes and the bodies of requests.
 
 use super::table;
-use crate::document::AddAction;
+use crate::document::{AddAction, BulkStep};
 use crate::options::ElasticsearchTable;
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int32Array, StringArray,
@@ -32,11 +32,13 @@ fn body(values: Vec<ArrayRef>, key: usize, options: &[(&str, &str)], connector: 
     let layout = ElasticsearchTable::new(&spec).unwrap().layout;
     let rows = RecordBatch::try_new(spec.schema, values).unwrap();
     let mut body = Vec::new();
-    layout.write(
-        &mut body,
-        &layout.actions(&rows, &[], 0, LATE_MS.cast_unsigned()).unwrap()[0],
-        AddAction::Create,
-    );
+    let actions = layout.actions(&rows, &[], 0, LATE_MS.cast_unsigned()).unwrap();
+    let step = BulkStep {
+        action: 0,
+        operation: actions[0].operation,
+        index: None,
+    };
+    layout.write(&mut body, &actions[0], &step, AddAction::Create);
     String::from_utf8(body).unwrap()
 }
 

@@ -14,12 +14,27 @@ pub(super) enum MockReply {
     Whole(u16, &'static str),
     /// Closes the connection.
     Nothing,
+    /// Waits until the client closes it.
+    Silence,
 }
 
 #[derive(Clone)]
 pub(super) struct MockRequest {
     pub head: String,
     pub body: String,
+}
+
+impl MockRequest {
+    fn is_bulk(&self) -> bool {
+        self.head.contains("/_bulk")
+    }
+
+    fn summary(&self) -> String {
+        match self.is_bulk() {
+            true => actions(&self.body).join(", "),
+            false => self.head.split(" HTTP/").next().unwrap().to_owned(),
+        }
+    }
 }
 
 pub(super) struct MockSearchServer {
@@ -76,12 +91,9 @@ impl MockSearchServer {
         self.requests.lock().unwrap().clone()
     }
 
-    /// Each request as its actions, such as `update i/1=a`, with the value of the column `v`.
+    /// Each bulk request as its actions, such as `update i/1=a` with the value of the column `v`; any other as `GET /path`.
     pub(super) fn summary(&self) -> Vec<String> {
-        self.requests()
-            .iter()
-            .map(|request| actions(&request.body).join(", "))
-            .collect()
+        self.requests().iter().map(MockRequest::summary).collect()
     }
 }
 
@@ -125,13 +137,17 @@ fn serve(
     let length = head
         .lines()
         .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    let body = std::io::read_to_string(
-        stream
-            .by_ref()
-            .take(length.ok_or(std::io::ErrorKind::InvalidData)?),
-    )?;
-    let count = actions(&body).len();
-    requests.lock().unwrap().push(MockRequest { head, body });
+    if head.is_empty() {
+        return Ok(());
+    }
+    let body = std::io::read_to_string(stream.by_ref().take(length.unwrap_or(0)))?;
+    let request = MockRequest { head, body };
+    let count = if request.is_bulk() {
+        actions(&request.body).len()
+    } else {
+        0
+    };
+    requests.lock().unwrap().push(request);
     let (status, text) = match replies
         .pop_front()
         .unwrap_or_else(|| MockReply::Items(vec![(200, ""); count]))
@@ -148,6 +164,7 @@ fn serve(
         }
         MockReply::Whole(status, text) => (status, text.to_owned()),
         MockReply::Nothing => return Ok(()),
+        MockReply::Silence => return std::io::read_to_string(stream).map(drop),
     };
     let stream = stream.get_mut();
     write!(

@@ -4,6 +4,7 @@
 mod documents;
 mod mock;
 mod requests;
+mod routine;
 
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;

@@ -15,22 +15,22 @@ use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::sync::Arc;
 use std::time::Duration;
 
-const OK: (u16, &str) = (200, "");
+pub(super) const OK: (u16, &str) = (200, "");
 const BUSY: (u16, &str) = (429, "es_rejected_execution_exception");
 const UNMAPPED: (u16, &str) = (400, "mapper_parsing_exception");
-const DEAD_LETTERS: RejectionPolicy = RejectionPolicy {
+pub(super) const DEAD_LETTERS: RejectionPolicy = RejectionPolicy {
     dead_letters: true,
     blocks_sink: false,
 };
 
 /// A writer of a table with the columns `k` and `v`.
-struct TestWriter {
-    writer: Box<dyn SinkWriter>,
-    context: SinkContext,
+pub(super) struct TestWriter {
+    pub writer: Box<dyn SinkWriter>,
+    pub context: SinkContext,
 }
 
 impl TestWriter {
-    fn new(hosts: &str, key: usize, options: &[(&str, &str)], policy: RejectionPolicy) -> Self {
+    pub(super) fn new(hosts: &str, key: usize, options: &[(&str, &str)], policy: RejectionPolicy) -> Self {
         let options = [
             &[("hosts", hosts), ("sink.bulk-flush.backoff.delay", "1ms")],
             options,
@@ -50,19 +50,17 @@ impl TestWriter {
         Self { writer, context }
     }
 
-    fn keyed(server: &MockSearchServer, options: &[(&str, &str)]) -> Self {
+    pub(super) fn keyed(server: &MockSearchServer, options: &[(&str, &str)]) -> Self {
         Self::new(&server.url(), 1, options, RejectionPolicy::default())
     }
 
-    /// Takes changes like `+1=a -2=b`.
-    fn write(&mut self, changes: &str) -> &mut Self {
+    /// Takes changes like `+1=a -2=b`. `<1=a` is the first half of an update.
+    pub(super) fn write(&mut self, changes: &str) -> &mut Self {
         let changes: Vec<&str> = changes.split(' ').collect();
-        let kind = |change: &&str| {
-            if change.starts_with('+') {
-                RowKind::Insert
-            } else {
-                RowKind::Delete
-            }
+        let kind = |change: &&str| match &change[..1] {
+            "+" => RowKind::Insert,
+            "<" => RowKind::UpdateBefore,
+            _ => RowKind::Delete,
         };
         let kinds: Vec<RowKind> = changes.iter().map(kind).collect();
         let column = |index: usize| -> ArrayRef {
@@ -78,11 +76,11 @@ impl TestWriter {
         self
     }
 
-    fn checkpoint(&mut self) -> Result<(), ConnectorError> {
+    pub(super) fn checkpoint(&mut self) -> Result<(), ConnectorError> {
         self.writer.prepare(CheckpointId(1))?().map(drop)
     }
 
-    fn warnings(&self) -> Vec<u64> {
+    pub(super) fn warnings(&self) -> Vec<u64> {
         self.context
             .warnings
             .list()

@@ -1,0 +1,219 @@
+//! Finds the documents that a rollover has left in the older indexes of an alias. The server sends every change to the alias's
+//! write index, where an update would make a second document and a delete would miss.
+//!
+//! An alias is recognised by the index that a response names, so a table on a plain index costs no further request.
+
+use super::client::{BulkClient, BulkError, BulkItem};
+use super::document::{BulkAction, BulkStep};
+use super::options::ElasticsearchTable;
+use holdfast_dataflow::connector::SinkContext;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+/// Each costs one lookup for each row.
+const OLDER_INDEXES_MAX: usize = 16;
+const LOOKUPS_PER_REQUEST_MAX: usize = 10_000;
+/// Lifecycle policies shrink and delete older indexes, and no response shows that.
+const LISTING_VALID_MS: u64 = 10_000;
+/// Errors of one lookup that a retry does not resolve.
+const UNREADABLE: [&str; 3] = [
+    "index_closed_exception",
+    "security_exception",
+    "cluster_block_exception",
+];
+const NOT_SEARCHED: &str =
+    "lookups that left out older indexes of an alias, where outdated documents may remain after a rollover";
+
+/// A name for which the server has written to an index of another name.
+#[derive(Default)]
+struct KnownAlias {
+    /// That index. An ingest pipeline can choose one too, and then nothing is listed.
+    answered: String,
+    write_index: Option<String>,
+    older: Vec<String>,
+    listed_ms: u64,
+}
+
+/// The aliases that one subtask writes to.
+pub(super) struct Rollovers<'a> {
+    table: &'a ElasticsearchTable,
+    context: &'a SinkContext,
+    aliases: HashMap<String, KnownAlias>,
+    /// By their targets, the documents that this flush has created in an index before it knew of that index.
+    strays: HashMap<Arc<str>, String>,
+}
+
+impl<'a> Rollovers<'a> {
+    pub(super) fn new(table: &'a ElasticsearchTable, context: &'a SinkContext) -> Self {
+        Self {
+            table,
+            context,
+            aliases: HashMap::new(),
+            strays: HashMap::new(),
+        }
+    }
+
+    pub(super) fn begin_flush(&mut self) {
+        self.strays.clear();
+    }
+
+    /// Whether the action's document in this index is a second copy that the sink has just made.
+    pub(super) fn is_stray(&self, action: &BulkAction, index: &str) -> bool {
+        self.strays
+            .get(&action.target)
+            .is_some_and(|stray| stray == index)
+    }
+
+    /// For each action, all indexes that have its document; none unless an older index of an alias has it.
+    pub(super) async fn locate(
+        &mut self,
+        client: &mut BulkClient<'_>,
+        actions: &[BulkAction],
+    ) -> Result<Vec<Vec<String>>, BulkError> {
+        let mut holders: Vec<Vec<String>> = vec![Vec::new(); actions.len()];
+        if self.aliases.is_empty() {
+            return Ok(holders);
+        }
+        let now_ms = self.context.clock.now_ms();
+        let names: BTreeSet<&str> = actions.iter().map(|action| action.index.as_str()).collect();
+        for name in names {
+            let listed_ms = self.aliases.get(name).map(|alias| alias.listed_ms);
+            if listed_ms.is_some_and(|listed_ms| now_ms.abs_diff(listed_ms) >= LISTING_VALID_MS) {
+                self.list(client, name).await?;
+            }
+        }
+        // The write index is the last of each action.
+        let mut lookups: Vec<(usize, &String, bool)> = Vec::new();
+        for (position, action) in actions.iter().enumerate() {
+            if let Some(alias) = self
+                .aliases
+                .get(&action.index)
+                .filter(|alias| !alias.older.is_empty())
+            {
+                lookups.extend(alias.older.iter().map(|index| (position, index, true)));
+                lookups.extend(alias.write_index.iter().map(|index| (position, index, false)));
+            }
+        }
+        for chunk in lookups.chunks(LOOKUPS_PER_REQUEST_MAX) {
+            let asked = chunk.iter().map(|(position, index, _)| {
+                json!({"_index": index, "_id": actions[*position].id, "_source": false})
+            });
+            let body = json!({"docs": asked.collect::<Vec<_>>()});
+            let response = self.read(client, &["_mget"], Some(&body)).await?;
+            let documents = response["docs"].as_array().into_iter().flatten();
+            for (&(position, index, is_older), document) in chunk.iter().zip(documents) {
+                if self.is_found(index, document)? && (is_older || !holders[position].is_empty()) {
+                    holders[position].push(index.clone());
+                }
+            }
+        }
+        Ok(holders)
+    }
+
+    fn is_found(&self, index: &str, document: &Value) -> Result<bool, BulkError> {
+        match document["error"]["type"].as_str() {
+            None | Some("index_not_found_exception") => {}
+            Some(kind) if UNREADABLE.contains(&kind) => {
+                self.warn(&format!("cannot read the index '{index}': {kind}"))
+            }
+            Some(kind) => {
+                return Err(BulkError::Unavailable(format!(
+                    "cannot read the index '{index}': {kind}"
+                )));
+            }
+        }
+        Ok(document["found"] == true)
+    }
+
+    /// Learns from a response. Returns whether its request must be repeated, because an alias has rolled over before it.
+    pub(super) async fn observe(
+        &mut self,
+        client: &mut BulkClient<'_>,
+        actions: &[BulkAction],
+        steps: &[BulkStep],
+        items: &[BulkItem],
+    ) -> Result<bool, BulkError> {
+        let mut moved: BTreeMap<&str, &str> = BTreeMap::new();
+        for (step, item) in steps.iter().zip(items) {
+            let action = &actions[step.action];
+            let (None, Some(index), Some(result)) = (&step.index, &item.index, &item.result) else {
+                continue;
+            };
+            let known = self.aliases.get(&action.index);
+            if index == known.map_or(&action.index, |alias| &alias.answered) {
+                continue;
+            }
+            if result == "created" {
+                self.strays.insert(action.target.clone(), index.clone());
+            }
+            moved.insert(action.index.as_str(), index.as_str());
+        }
+        let mut has_rolled_over = false;
+        for (name, index) in moved {
+            let before = self.aliases.get(name).and_then(|alias| alias.write_index.clone());
+            let alias = self.list(client, name).await?;
+            index.clone_into(&mut alias.answered);
+            has_rolled_over |= alias.write_index != before && !alias.older.is_empty();
+        }
+        Ok(has_rolled_over)
+    }
+
+    /// Asks for the indexes of an alias.
+    async fn list(&mut self, client: &mut BulkClient<'_>, name: &str) -> Result<&mut KnownAlias, BulkError> {
+        let response = self.read(client, &["_alias", name], None).await?;
+        let members = response.as_object().into_iter().flatten();
+        let members: Vec<(&String, &Value)> = members
+            .filter_map(|(index, entry)| Some((index, entry["aliases"].get(name)?)))
+            .collect();
+        let writes = members.iter().find(|(_, alias)| alias["is_write_index"] == true);
+        let write_index = writes.map(|&(index, _)| index.clone());
+        let is_older = |index: &String| write_index.as_ref().is_some_and(|other| other != index);
+        let mut older: Vec<String> = members
+            .iter()
+            .map(|&(index, _)| index.clone())
+            .filter(is_older)
+            .collect();
+        // The newest first. A shrunk index has a prefix, and keeps its number at the end.
+        older.sort_by(|a, b| (b.rsplit('-').next(), b).cmp(&(a.rsplit('-').next(), a)));
+        // A document with the same id may then not belong to the alias, or be in another shard.
+        let is_partial = |alias: &Value| alias.get("filter").or(alias.get("index_routing")).is_some();
+        if !older.is_empty() && members.iter().any(|&(_, alias)| is_partial(alias)) {
+            self.warn(&format!("the alias '{name}' has a filter or a routing"));
+            older.clear();
+        }
+        if older.len() > OLDER_INDEXES_MAX {
+            self.warn(&format!(
+                "the alias '{name}' has more than {OLDER_INDEXES_MAX} older indexes"
+            ));
+            older.truncate(OLDER_INDEXES_MAX);
+        }
+        let listed_ms = self.context.clock.now_ms();
+        let alias = self.aliases.entry(name.to_owned()).or_default();
+        alias.write_index = write_index;
+        alias.older = older;
+        alias.listed_ms = listed_ms;
+        Ok(alias)
+    }
+
+    /// A user who may only write gets a warning, and an empty response.
+    async fn read(
+        &self,
+        client: &mut BulkClient<'_>,
+        path: &[&str],
+        body: Option<&Value>,
+    ) -> Result<Value, BulkError> {
+        match client.read(path, body).await {
+            Err(error) if !matches!(error, BulkError::Unavailable(_)) => {
+                self.warn(&format!("/{}: {error}", path.join("/")));
+                Ok(Value::Null)
+            }
+            other => other,
+        }
+    }
+
+    fn warn(&self, reason: &str) {
+        let example = || format!("{}: {reason}", self.table);
+        self.context.warnings.report(NOT_SEARCHED, 1, example);
+    }
+}

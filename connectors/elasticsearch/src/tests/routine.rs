@@ -1,0 +1,206 @@
+//! What administrators and other writers do: ingest pipelines, read-only indexes, rollovers, shared documents, and stalls.
+
+use super::mock::{MockReply, MockSearchServer};
+use super::requests::{DEAD_LETTERS, OK, TestWriter};
+use super::table;
+use arrow::array::{Array, ArrayRef, MapArray, StringArray};
+use arrow::record_batch::RecordBatch;
+use holdfast_base::factory::ConnectorFactory as _;
+use holdfast_base::testing::sink_context;
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::Readiness;
+use holdfast_dataflow::rejection::RecordOrigin;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+fn reply(body: Value) -> MockReply {
+    MockReply::Whole(200, body.to_string().leak())
+}
+
+/// A bulk response with these items.
+fn items(items: &[Value]) -> MockReply {
+    let items: Vec<Value> = items.iter().map(|item| json!({"any": item})).collect();
+    reply(json!({"items": items}))
+}
+
+fn failed(status: u16, kind: &str, reason: &str) -> Value {
+    json!({"status": status, "error": {"type": kind, "reason": reason}})
+}
+
+fn answered(index: &str, status: u16, result: &str) -> Value {
+    json!({"status": status, "_index": index, "result": result})
+}
+
+fn dead_letters(sink: &TestWriter) -> Vec<RecordOrigin> {
+    let letters = sink.context.rejections.take_dead_letters(u64::MAX);
+    letters.into_iter().map(|letter| letter.origin).collect()
+}
+
+#[test]
+fn a_fault_of_one_document_is_a_dead_letter_and_an_outage_is_retried() {
+    let blocked = |block: &str| failed(403, "cluster_block_exception", &format!("blocked by: [{block}];"));
+    let of_processor =
+        json!({"status": 500, "error": {"type": "exception", "header": {"processor_type": "grok"}}});
+    for (item, is_dead_letter) in [
+        (failed(500, "fail_processor_exception", "negative"), true),
+        (of_processor, true),
+        (blocked("FORBIDDEN/8/index write (api)"), true),
+        (failed(400, "index_closed_exception", "closed"), true),
+        (failed(500, "node_disconnected_exception", "gone"), false),
+        (
+            blocked("FORBIDDEN/12/index read-only / allow delete (api)"),
+            false,
+        ),
+    ] {
+        let server = MockSearchServer::start([items(&[item.clone(), json!({"status": 201})])], None);
+        let mut sink = TestWriter::new(&server.url(), 0, &[("index", "i-{v}")], DEAD_LETTERS);
+        sink.write("+1=a +2=b").checkpoint().unwrap();
+        let found = (dead_letters(&sink), server.summary()[1..].join(";"));
+        let expected = match is_dead_letter {
+            true => (vec![RecordOrigin::Row(0)], String::new()),
+            false => (Vec::new(), "create i-a/=a".to_owned()),
+        };
+        assert_eq!(found, expected, "{item}");
+    }
+}
+
+#[test]
+fn a_block_of_the_only_index_or_of_the_cluster_skips_no_row() {
+    for (index, block) in [
+        ("i", "FORBIDDEN/8/index write (api)"),
+        ("i-{v}", "FORBIDDEN/6/cluster read-only (api)"),
+    ] {
+        let server = MockSearchServer::start([items(&[failed(403, "cluster_block_exception", block)])], None);
+        let mut sink = TestWriter::new(&server.url(), 1, &[("index", index)], DEAD_LETTERS);
+        sink.write("+1=a").checkpoint().unwrap_err();
+        assert_eq!(sink.context.rejections.failed(), Some(RecordOrigin::Table));
+    }
+}
+
+#[test]
+fn a_document_for_which_the_whole_request_is_refused_is_found_by_halving() {
+    let refusal = || MockReply::Whole(400, r#"{"error":{"type":"x_content_parse_exception"}}"#);
+    let server = MockSearchServer::start([refusal(), MockReply::Items(vec![OK]), refusal()], None);
+    let mut sink = TestWriter::new(&server.url(), 1, &[], DEAD_LETTERS);
+    sink.write("+1=a +2=b +3=c").checkpoint().unwrap();
+    assert_eq!(
+        server.summary()[1..],
+        ["update i/1=a", "update i/2=b", "update i/3=c"]
+    );
+    assert_eq!(dead_letters(&sink), [RecordOrigin::Row(1)]);
+}
+
+#[test]
+fn the_values_of_a_row_with_a_map_are_written_by_an_update_that_pipelines_see() {
+    let values = StringArray::from(vec!["paid"]);
+    let tags = MapArray::new_from_strings(["step"].into_iter(), &values, &[0, 1]).unwrap();
+    let key: ArrayRef = Arc::new(StringArray::from(vec!["1"]));
+    let server = MockSearchServer::start(
+        [MockReply::Items(vec![(404, "document_missing_exception"), OK])],
+        None,
+    );
+    let columns = [("k", key.data_type().clone()), ("tags", tags.data_type().clone())];
+    let spec = table(&[("hosts", server.url().as_str())], &columns, 1);
+    let sink = crate::ELASTICSEARCH_7.sink(&spec, &Default::default()).unwrap();
+    let mut writer = sink.writer(sink_context()).unwrap();
+    let rows = RecordBatch::try_new(spec.schema.clone(), vec![key, Arc::new(tags)]).unwrap();
+    writer.write(&rows).unwrap();
+    writer.prepare(CheckpointId(1)).unwrap()().unwrap();
+    let requests = server.requests();
+    let lines = requests.iter().flat_map(|request| request.body.lines());
+    let lines: Vec<Value> = lines.map(|line| serde_json::from_str(line).unwrap()).collect();
+    let row = json!({"k": "1", "tags": {"step": "paid"}});
+    assert_eq!(lines.len(), 4);
+    assert_eq!(
+        lines[1]["script"]["params"],
+        json!({"columns": ["tags"], "doc": row})
+    );
+    assert_eq!(lines[1].get("upsert"), None);
+    assert_eq!(lines[3], json!({"doc_as_upsert": true, "doc": row}));
+}
+
+#[test]
+fn an_update_deletes_its_document_only_if_it_leaves_the_index() {
+    let server = MockSearchServer::start([], None);
+    let options = [
+        ("index", "i-{v}"),
+        ("json.encode.ignore-null-fields", "true"),
+        ("sink.bulk-flush.max-actions", "1"),
+    ];
+    let mut sink = TestWriter::keyed(&server, &options);
+    // A flush comes between the halves of the first update.
+    sink.write("+0=a <1=a").writer.poll(0).unwrap();
+    sink.write("+1=a <2=a +2=b <3=a").checkpoint().unwrap();
+    assert_eq!(
+        server.summary(),
+        [
+            "update i-a/0=a",
+            "update i-a/1=a",
+            "delete i-a/2=",
+            "update i-b/2=b",
+            "delete i-a/3="
+        ]
+    );
+}
+
+#[test]
+fn a_retraction_without_a_new_row_does_not_wait_for_a_checkpoint() {
+    let server = MockSearchServer::start([], None);
+    let mut sink = TestWriter::keyed(&server, &[("index", "i-{v}")]);
+    let due_in = |ms| Ok(Readiness::Ready(Some(Duration::from_millis(ms))));
+    assert_eq!(sink.write("<1=a").writer.poll(0), due_in(250));
+    assert_eq!(sink.writer.poll(250), due_in(250));
+    assert_eq!(sink.writer.poll(500), due_in(1_000));
+    assert_eq!(sink.writer.poll(1_500), Ok(Readiness::Ready(None)));
+    sink.write("+2=a").checkpoint().unwrap();
+    assert_eq!(server.summary(), ["delete i-a/1=", "update i-a/2=a"]);
+}
+
+#[test]
+fn after_a_rollover_a_change_finds_its_document_in_the_older_index() {
+    let found = [true, true, true, false, false, true].map(|found| json!({"found": found}));
+    let replies = [
+        items(&[
+            answered("i-2", 201, "created"),
+            answered("i-2", 404, "not_found"),
+            answered("i-2", 201, "created"),
+        ]),
+        reply(json!({"i-1": {"aliases": {"i": {}}}, "i-2": {"aliases": {"i": {"is_write_index": true}}}})),
+        reply(json!({"docs": found})),
+    ];
+    let server = MockSearchServer::start(replies, None);
+    let mut sink = TestWriter::keyed(&server, &[]);
+    sink.write("+1=b -2=a +3=a").checkpoint().unwrap();
+    assert_eq!(
+        server.summary()[1..],
+        [
+            "GET /_alias/i",
+            "POST /_mget",
+            "update i-1/1=b, delete i-2/1=, delete i-1/2=, update i/3=a"
+        ]
+    );
+    assert_eq!(sink.warnings(), [0; 0]);
+}
+
+#[test]
+fn an_alias_that_cannot_be_listed_gets_a_warning() {
+    let replies = [
+        items(&[answered("i-2", 201, "created")]),
+        MockReply::Whole(403, ""),
+    ];
+    let server = MockSearchServer::start(replies, None);
+    let mut sink = TestWriter::keyed(&server, &[]);
+    sink.write("+1=a").checkpoint().unwrap();
+    assert_eq!((server.requests().len(), sink.warnings()), (2, vec![1]));
+}
+
+#[test]
+fn after_a_timeout_no_document_is_sent_until_the_server_answers() {
+    let server = MockSearchServer::start([MockReply::Silence, MockReply::Silence], None);
+    let mut sink = TestWriter::new(&server.url(), 0, &[("socket.timeout", "300 ms")], DEAD_LETTERS);
+    sink.write("+1=a").checkpoint().unwrap();
+    let summary = server.summary();
+    assert_eq!(summary[1..3], ["HEAD /", "HEAD /"]);
+    assert_eq!(summary.last().unwrap(), "create i/=a");
+}
