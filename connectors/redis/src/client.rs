@@ -3,19 +3,22 @@
 //! The library's cluster client retries by itself and sends a pipeline to one node. The sink needs each command's own reply
 //! to keep a key's order, so it routes here, over the library's plain connections.
 
-use super::layout::RedisWrite;
+use super::connection::{RedisConnection, connect};
+use super::layout::{CommandLayout, RedisWrite};
 use super::refusal::RedisRefusal;
 use holdfast_base::async_sink::pipeline::ItemOutcome;
-use redis::aio::MultiplexedConnection;
+use holdfast_dataflow::connector::Changelog;
 use redis::cluster_routing::Slot;
-use redis::{
-    AsyncConnectionConfig, ErrorKind, IntoConnectionInfo, RedisConnectionInfo, RedisError, RedisResult,
-    ServerError, Value,
-};
+use redis::{ErrorKind, RedisConnectionInfo, RedisError, RedisResult, ServerError, Value};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// How long the repetition of increments or pushes may take. With the table's own timeout, a server that answers but is slow
+/// would get them with every retry.
+const REPETITION_TIMEOUT: Duration = Duration::from_secs(120);
+/// A large command is at fault once so many new connections have ended at it.
+const LARGE_DROPS_MAX: u32 = 2;
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A host and a port.
@@ -52,18 +55,23 @@ pub(super) struct RedisClient<'a> {
     /// The servers to ask for routes: those of the options, and the masters of a cluster. They rotate after a failure, since
     /// one that is cut off answers with old routes.
     seeds: Vec<RedisAddress>,
-    /// The servers that have answered commands since the last barrier.
-    written: BTreeSet<RedisAddress>,
+    layout: &'a CommandLayout,
+    /// The servers that have applied commands since the last barrier, each with its `run_id` at the first of them.
+    written: BTreeMap<RedisAddress, Option<String>>,
+    /// The servers whose last pipeline has timed out.
+    stalled: BTreeSet<RedisAddress>,
     routes: Option<RedisRoutes>,
-    connections: HashMap<RedisAddress, MultiplexedConnection>,
+    connections: HashMap<RedisAddress, RedisConnection>,
 }
 
 impl<'a> RedisClient<'a> {
-    pub(super) fn new(endpoint: &'a RedisEndpoint) -> Self {
+    pub(super) fn new(endpoint: &'a RedisEndpoint, layout: &'a CommandLayout) -> Self {
         Self {
             endpoint,
             seeds: endpoint.seeds.clone(),
-            written: BTreeSet::new(),
+            layout,
+            written: BTreeMap::new(),
+            stalled: BTreeSet::new(),
             routes: None,
             connections: HashMap::new(),
         }
@@ -82,8 +90,8 @@ impl<'a> RedisClient<'a> {
         self.connections.clear();
     }
 
-    /// Sends one pipeline to each server, and returns the outcome of each command.
-    pub(super) async fn send(&mut self, writes: &[RedisWrite]) -> Vec<ItemOutcome> {
+    /// Sends one pipeline to each server, and returns the outcome of each command. Marks those that have set their expiry.
+    pub(super) async fn send(&mut self, writes: &mut [RedisWrite]) -> Vec<ItemOutcome> {
         let routes = match self.take_routes().await {
             Ok(routes) => routes,
             Err(outcome) => return vec![outcome; writes.len()],
@@ -117,53 +125,147 @@ impl<'a> RedisClient<'a> {
         server: &RedisAddress,
         is_importing: bool,
         indexes: &[usize],
-        writes: &[RedisWrite],
+        writes: &mut [RedisWrite],
         outcomes: &mut [ItemOutcome],
     ) -> BTreeMap<RedisAddress, Vec<usize>> {
-        let mut pipeline = redis::Pipeline::with_capacity(indexes.len());
-        for write in indexes.iter().map(|index| &writes[*index]) {
-            if is_importing {
-                pipeline.cmd("ASKING");
-            }
-            pipeline.cmd(write.name).arg(&write.arguments);
-        }
-        let replies = self.exchange(server, &pipeline).await;
+        let sent: Vec<&RedisWrite> = indexes.iter().map(|index| &writes[*index]).collect();
+        let replies = self.exchange(server, is_importing, &sent).await;
         let mut redirected: BTreeMap<RedisAddress, Vec<usize>> = BTreeMap::new();
         for (nth, index) in indexes.iter().copied().enumerate() {
-            let position = if is_importing { 2 * nth + 1 } else { nth };
-            outcomes[index] = match replies.as_ref().map(|replies| replies.get(position)) {
-                Ok(Some(Value::ServerError(error))) => {
+            outcomes[index] = match replies.as_ref().map(|replies| replies.get(nth)) {
+                Ok(Some((Value::ServerError(error), _))) => {
                     if let Some(target) = importing_server(error, server) {
                         redirected.entry(target).or_default().push(index);
                     }
                     self.refusal(server, error, &writes[index])
                 }
-                Ok(Some(_)) => ItemOutcome::Written,
+                Ok(Some((_, has_expiry))) => {
+                    writes[index].has_set_expiry = *has_expiry;
+                    ItemOutcome::Written
+                }
                 Ok(None) => ItemOutcome::Retriable("a reply is missing".to_owned()),
-                Err(error) => failure(server, error),
+                Err(outcome) => outcome.clone(),
             };
-        }
-        if indexes
-            .iter()
-            .any(|index| matches!(outcomes[*index], ItemOutcome::Written))
-        {
-            self.written.insert(server.clone());
         }
         redirected
     }
 
-    /// At a barrier: a server that was written since the last one, and that the sentinels have replaced or are replacing. It
-    /// acknowledges writes for some more seconds, and then discards them. While no sentinel answers, there is no failover.
-    pub(super) async fn replaced_master(&mut self) -> Option<RedisAddress> {
-        let mut written = std::mem::take(&mut self.written);
+    /// The replies of [`RedisConnection::send`], or the outcome of all commands.
+    async fn exchange(
+        &mut self,
+        server: &RedisAddress,
+        is_importing: bool,
+        writes: &[&RedisWrite],
+    ) -> Result<Vec<(Value, bool)>, ItemOutcome> {
+        let is_large = writes.iter().any(|write| write.is_large());
+        let mut drops = 0;
+        while drops < LARGE_DROPS_MAX {
+            let is_new = !self.connections.contains_key(server);
+            let connection = self.take_connection(server).await;
+            let mut connection = connection.map_err(|error| failure(server, &error))?;
+            let timeout = match self.stalled.remove(server) && self.layout.changelog() != Changelog::Upsert {
+                true => self.endpoint.timeout.max(REPETITION_TIMEOUT),
+                false => self.endpoint.timeout,
+            };
+            match connection.send(writes, is_importing, timeout).await {
+                Ok(replies) => {
+                    let has_written = replies
+                        .iter()
+                        .any(|(reply, _)| !matches!(reply, Value::ServerError(_)));
+                    if has_written {
+                        self.written
+                            .entry(server.clone())
+                            .or_insert_with(|| connection.run_id.clone());
+                    }
+                    // The server closes the connection after it has refused a large command.
+                    if has_written || !is_large {
+                        self.connections.insert(server.clone(), connection);
+                    }
+                    return Ok(replies);
+                }
+                Err(error) if error.is_timeout() => {
+                    self.stalled.insert(server.clone());
+                    return Err(failure(server, &error));
+                }
+                Err(_) if is_large => drops += u32::from(is_new),
+                Err(error) => return Err(failure(server, &error)),
+            }
+        }
+        let (host, port) = server;
+        Err(ItemOutcome::BadRow(format!(
+            "{host}:{port} closes the connection at this command, which is too large for its proto-max-bulk-len or \
+             client-query-buffer-limit"
+        )))
+    }
+
+    async fn take_connection(&mut self, server: &RedisAddress) -> RedisResult<RedisConnection> {
+        let loads_script = self.layout.expiry_after(self.layout.command.name).is_some();
+        match self.connections.remove(server) {
+            Some(connection) => Ok(connection),
+            None => RedisConnection::open(server, self.endpoint, loads_script).await,
+        }
+    }
+
+    /// If a server that was written since the last barrier is now another process, a message that says so.
+    pub(super) fn restarted_server(&self) -> Option<String> {
+        self.written.iter().find_map(|(server, former)| {
+            let current = self.connections.get(server)?.run_id.as_ref()?;
+            let (host, port) = server;
+            (former.as_ref()? != current).then(|| format!("the server {host}:{port} has restarted"))
+        })
+    }
+
+    /// At a barrier: why the writes since the last one may be lost, if they may. Fails while a written server does not answer.
+    pub(super) async fn lost_writes(&mut self) -> RedisResult<Option<String>> {
+        if let Some((host, port)) = self.replaced_master().await {
+            return Ok(Some(format!(
+                "a sentinel failover has replaced the master {host}:{port}"
+            )));
+        }
+        let servers: Vec<RedisAddress> = self.written.keys().cloned().collect();
+        for server in servers {
+            if let Err(error) = self.ping(&server).await {
+                let (host, port) = &server;
+                return match self.has_lost_its_slots(&server).await {
+                    true => Ok(Some(format!(
+                        "a cluster failover has replaced the master {host}:{port}"
+                    ))),
+                    false => Err(error),
+                };
+            }
+        }
+        let restarted = self.restarted_server();
+        self.written.clear();
+        Ok(restarted)
+    }
+
+    async fn ping(&mut self, server: &RedisAddress) -> RedisResult<()> {
+        let mut connection = self.take_connection(server).await?;
+        connection.ping(self.endpoint.timeout).await?;
+        self.connections.insert(server.clone(), connection);
+        Ok(())
+    }
+
+    async fn has_lost_its_slots(&mut self, server: &RedisAddress) -> bool {
+        if !matches!(self.endpoint.mode, RedisMode::Cluster) {
+            return false;
+        }
+        self.reset();
+        let routes = self.take_routes().await;
+        routes.is_ok_and(|routes| routes.slots.values().all(|owner| **owner != *server))
+    }
+
+    /// A server that was written since the last barrier, and that the sentinels have replaced or are replacing. It acknowledges
+    /// writes for some more seconds, and then discards them. While no sentinel answers, there is no failover.
+    async fn replaced_master(&mut self) -> Option<RedisAddress> {
         let RedisMode::Sentinel { master, login } = &self.endpoint.mode else {
             return None;
         };
-        written.first()?;
+        self.written.first_key_value()?;
         for _ in 0..self.seeds.len() {
             if let Ok(current) = self.stable_master(master, login).await {
-                written.retain(|server| Some(server) != current.as_ref());
-                return written.pop_first();
+                let mut written = self.written.keys();
+                return written.find(|server| Some(*server) != current.as_ref()).cloned();
             }
             self.seeds.rotate_left(1);
         }
@@ -176,7 +278,7 @@ impl<'a> RedisClient<'a> {
         master: &str,
         login: &RedisConnectionInfo,
     ) -> RedisResult<Option<RedisAddress>> {
-        let mut sentinel = self.connect(&self.seeds[0], login).await?;
+        let mut sentinel = connect(&self.seeds[0], login, self.endpoint.timeout).await?;
         let began = Instant::now();
         while began.elapsed() < self.endpoint.timeout {
             let mut state: HashMap<String, String> = redis::cmd("SENTINEL")
@@ -194,41 +296,6 @@ impl<'a> RedisClient<'a> {
             tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
         }
         Ok(None)
-    }
-
-    async fn exchange(
-        &mut self,
-        server: &RedisAddress,
-        pipeline: &redis::Pipeline,
-    ) -> RedisResult<Vec<Value>> {
-        let mut connection = match self.connections.remove(server) {
-            Some(connection) => connection,
-            None => self.connect(server, &self.endpoint.login).await?,
-        };
-        let replies = connection
-            .send_packed_commands(pipeline, 0, pipeline.len())
-            .await?;
-        self.connections.insert(server.clone(), connection);
-        Ok(replies)
-    }
-
-    async fn connect(
-        &self,
-        server: &RedisAddress,
-        login: &RedisConnectionInfo,
-    ) -> RedisResult<MultiplexedConnection> {
-        let timeout = Some(self.endpoint.timeout);
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(timeout)
-            .set_response_timeout(timeout);
-        let info = server
-            .clone()
-            .into_connection_info()?
-            .set_redis_settings(login.clone());
-        let info = info.set_tcp_settings(redis::io::tcp::TcpSettings::default().set_nodelay(true));
-        redis::Client::open(info)?
-            .get_multiplexed_async_connection_with_config(&config)
-            .await
     }
 
     /// The known routes, or those of the first seed that answers.
@@ -253,7 +320,7 @@ impl<'a> RedisClient<'a> {
         match &self.endpoint.mode {
             RedisMode::Single => {}
             RedisMode::Sentinel { master, login } => {
-                let mut sentinel = self.connect(seed, login).await?;
+                let mut sentinel = connect(seed, login, self.endpoint.timeout).await?;
                 let found: Option<RedisAddress> = redis::cmd("SENTINEL")
                     .arg("GET-MASTER-ADDR-BY-NAME")
                     .arg(master)
@@ -265,7 +332,7 @@ impl<'a> RedisClient<'a> {
                 ))?;
             }
             RedisMode::Cluster => {
-                let mut node = self.connect(seed, &self.endpoint.login).await?;
+                let mut node = connect(seed, &self.endpoint.login, self.endpoint.timeout).await?;
                 let ranges: Vec<Value> = redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut node).await?;
                 for (slots, owner) in ranges.iter().filter_map(|range| slot_range(range, seed)) {
                     let owner = Arc::new(owner);
@@ -337,7 +404,7 @@ fn failure((host, port): &RedisAddress, error: &RedisError) -> ItemOutcome {
     match (error.kind(), error.code()) {
         // Redis says it in reply to the login.
         _ if refusal == Some(RedisRefusal::TooManyClients) => ItemOutcome::Retriable(reason),
-        (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "NOPERM" | "WRONGPASS")) => {
+        (ErrorKind::AuthenticationFailed, _) | (_, Some("NOAUTH" | "NOPERM" | "WRONGPASS" | "DENIED")) => {
             ItemOutcome::BadTable(format!("{reason}; check 'username' and the passwords"))
         }
         (ErrorKind::InvalidClientConfig, _) | (_, Some("ERR")) => {

@@ -35,8 +35,15 @@ impl Flusher<RedisBuffer> for RedisFlusher<'_> {
         rows_max: usize,
         _: &mut FlushQueue<RedisBuffer>,
     ) -> Result<WriteReport, ConnectorError> {
-        let count = self.pending.len().min(rows_max).min(PIPELINE_COMMANDS_MAX);
-        let outcomes = self.client.send(&self.pending.make_contiguous()[..count]).await;
+        let next = self.pending.iter().take(rows_max.min(PIPELINE_COMMANDS_MAX));
+        let count = next.take_while(|write| !write.is_large()).count().max(1);
+        let outcomes = self
+            .client
+            .send(&mut self.pending.make_contiguous()[..count])
+            .await;
+        if let Some(reason) = self.client.restarted_server() {
+            return Err(self.replay(&reason));
+        }
         settle(self.table, self.context, &mut self.pending, outcomes)
     }
 
@@ -44,19 +51,38 @@ impl Flusher<RedisBuffer> for RedisFlusher<'_> {
         self.client.reset();
     }
 
-    /// Fails the attempt after a failover, so that the rows since the last checkpoint are written again.
+    /// Waits for a server that does not answer, because it may come back without its latest rows.
     async fn confirm(&mut self) -> Result<(), ConnectorError> {
-        let Some((host, port)) = self.client.replaced_master().await else {
-            return Ok(());
-        };
-        Err(ConnectorError::io(format!(
-            "{}: a sentinel failover has replaced the master {host}:{port}; a restart writes its latest rows again",
-            self.table
-        )))
+        let policy = self.table.retries();
+        let mut retries = 0;
+        loop {
+            match self.client.lost_writes().await {
+                Ok(None) => return Ok(()),
+                Ok(Some(reason)) => return Err(self.replay(&reason)),
+                Err(error) if retries >= policy.retries_max => {
+                    return Err(
+                        self.replay(&format!("Redis does not answer after {retries} retries: {error}"))
+                    );
+                }
+                Err(_) => self.client.reset(),
+            }
+            tokio::time::sleep(policy.backoff.delay(retries)).await;
+            retries += 1;
+        }
     }
 }
 
-/// As [`pipeline::settle`]. The next pipeline begins with one `EXPIRE` for each written key that needs it.
+impl RedisFlusher<'_> {
+    /// Fails the attempt, so that the rows since the last checkpoint are written again.
+    fn replay(&self, reason: &str) -> ConnectorError {
+        ConnectorError::io(format!(
+            "{}: {reason}; the job restarts to write its latest rows again",
+            self.table
+        ))
+    }
+}
+
+/// As [`pipeline::settle`]. The next pipeline begins with one `EXPIRE` for each written key that still needs it.
 pub(super) fn settle(
     table: &RedisTable,
     context: &SinkContext,
@@ -66,7 +92,7 @@ pub(super) fn settle(
     let mut expiries = Vec::new();
     let mut expiring_keys = HashSet::new();
     let report = pipeline::settle(table, context, pending, outcomes, |write| {
-        let expiry = table.layout.expiry(write);
+        let expiry = write.expire();
         expiries.extend(expiry.filter(|_| expiring_keys.insert(write.key().to_vec())));
     })?;
     while let Some(expiry) = expiries.pop() {

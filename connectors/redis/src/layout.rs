@@ -1,6 +1,7 @@
 //! Rows as Redis commands. The columns are the command's arguments, in their order. Pure.
 
 use super::command::{ArgumentRole, RedisCommand, RedisRetraction};
+use super::connection::KeyExpiry;
 use arrow::array::ArrayRef;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit};
@@ -9,6 +10,9 @@ use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind};
 use holdfast_dataflow::options::Options;
 use holdfast_formats::{TextColumn, TextStyle, sql_name};
+
+/// Half of the least that `proto-max-bulk-len` and `client-query-buffer-limit` can be.
+const LARGE_BYTES: usize = 512 << 10;
 
 /// One command on its way to the server.
 pub(super) struct RedisWrite {
@@ -19,6 +23,10 @@ pub(super) struct RedisWrite {
     pub arguments: Vec<Vec<u8>>,
     /// An argument that is NULL and must not be. Such a command is not sent.
     pub missing: Option<ArgumentRole>,
+    /// The expiry that its key needs once it has succeeded.
+    pub expiry: Option<KeyExpiry>,
+    /// A script has set that with it, when it was last sent.
+    pub has_set_expiry: bool,
 }
 
 impl RedisWrite {
@@ -31,6 +39,27 @@ impl RedisWrite {
         size_of::<Self>()
             + size_of_val(self.arguments.as_slice())
             + self.arguments.iter().map(Vec::len).sum::<usize>()
+    }
+
+    /// Whether a server may close the connection at it. It is sent alone, so that no other reply is lost with it.
+    pub(super) fn is_large(&self) -> bool {
+        self.bytes() > LARGE_BYTES
+    }
+
+    /// The `EXPIRE` that follows it on a server without scripts. It is sent only after this command has succeeded, so that it
+    /// never hits another application's key of another type.
+    pub(super) fn expire(&self) -> Option<Self> {
+        let expiry = self.expiry.filter(|_| !self.has_set_expiry)?;
+        let mut arguments = vec![self.key().to_vec(), expiry.seconds.to_string().into_bytes()];
+        arguments.extend(expiry.is_kept.then(|| b"NX".to_vec()));
+        Some(Self {
+            ordinal: None,
+            name: "EXPIRE",
+            arguments,
+            missing: None,
+            expiry: None,
+            has_set_expiry: false,
+        })
     }
 
     /// The command and its arguments, separated by spaces.
@@ -49,9 +78,7 @@ pub(super) struct CommandLayout {
     /// The last argument is the whole row.
     joins_row: bool,
     if_absent: bool,
-    ttl_seconds: Option<u32>,
-    /// A key that expires already keeps its time.
-    keeps_expiry: bool,
+    expiry: Option<KeyExpiry>,
 }
 
 impl CommandLayout {
@@ -88,7 +115,7 @@ impl CommandLayout {
         } else {
             "key.ttl"
         };
-        let ttl_seconds = options.value(ttl_key)?;
+        let ttl_seconds: Option<u32> = options.value(ttl_key)?;
         if ttl_seconds == Some(0) {
             return Err(options.invalid(
                 ttl_key,
@@ -97,15 +124,14 @@ impl CommandLayout {
         }
         let columns = if joins_row { declared } else { roles.len() };
         check_columns(options, columns)?;
-        let keeps_expiry = options.flag("ttl.key.not.absent")?;
+        let is_kept = options.flag("ttl.key.not.absent")?;
         Ok(Self {
             command,
             roles,
             columns,
             joins_row,
             if_absent,
-            ttl_seconds,
-            keeps_expiry,
+            expiry: ttl_seconds.map(|seconds| KeyExpiry { seconds, is_kept }),
         })
     }
 
@@ -188,7 +214,7 @@ impl CommandLayout {
         let name = removal.unwrap_or(self.command.name);
         if name == "SET" {
             arguments.extend(self.if_absent.then(|| b"NX".to_vec()));
-            if let Some(seconds) = self.ttl_seconds {
+            if let Some(KeyExpiry { seconds, .. }) = self.expiry {
                 arguments.extend([b"EX".to_vec(), seconds.to_string().into_bytes()]);
             }
         }
@@ -197,23 +223,15 @@ impl CommandLayout {
             name,
             arguments,
             missing,
+            expiry: self.expiry_after(name),
+            has_set_expiry: false,
         })
     }
 
-    /// The `EXPIRE` that follows a command. It is sent only after that has succeeded, so that it never hits another
-    /// application's key of another type.
-    pub(super) fn expiry(&self, written: &RedisWrite) -> Option<RedisWrite> {
-        let seconds = self
-            .ttl_seconds
-            .filter(|_| !matches!(written.name, "SET" | "DEL" | "PUBLISH" | "EXPIRE"))?;
-        let mut arguments = vec![written.key().to_vec(), seconds.to_string().into_bytes()];
-        arguments.extend(self.keeps_expiry.then(|| b"NX".to_vec()));
-        Some(RedisWrite {
-            ordinal: None,
-            name: "EXPIRE",
-            arguments,
-            missing: None,
-        })
+    /// The expiry that a command does not set by itself, if it can leave a key behind.
+    pub(super) fn expiry_after(&self, command: &str) -> Option<KeyExpiry> {
+        self.expiry
+            .filter(|_| !matches!(command, "SET" | "DEL" | "PUBLISH"))
     }
 }
 

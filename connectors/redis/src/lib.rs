@@ -4,11 +4,14 @@
 
 mod client;
 mod command;
+mod connection;
 mod flusher;
 mod layout;
 mod option_tables;
 mod options;
 mod refusal;
+#[cfg(test)]
+mod server_tests;
 mod sink;
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,7 @@ pub(crate) const REDIS: OptionTable = option_table! { "redis":
     Used ["username", "password"] = "None",
         "The login. Passwords, users and hosts can be [references](../../guides/security.md) such as \
         `${env:REDIS_PASSWORD}`.";
-    Used ["ttl", "key.ttl"] = "None", "The whole key expires so many seconds after its last write.";
+    Used ["ttl", "key.ttl"] = "None", "The whole key expires so many seconds after its [last write](#expiry).";
     Used ["ttl.key.not.absent"] = "`false`",
         "With `true`, a key that has an expiry keeps it, except with `SET`. Needs Redis 7.";
     Used ["set.if.absent"] = "`false`",

@@ -1,0 +1,204 @@
+//! Stalls, restarts, large values and expiries, against a mock server on loopback.
+#![allow(clippy::unwrap_used)]
+
+use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use arrow::datatypes::DataType;
+use holdfast_base::factory::ConnectorFactory as _;
+use holdfast_base::testing::{sink_context, test_table};
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::{ConnectorError, SinkContext, SinkWriter};
+use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+const VALUE_BYTES_MAX: usize = 1 << 20;
+
+/// What the server does with a command.
+enum MockAnswer {
+    Reply(&'static str),
+    /// Nothing more on this connection.
+    Stall,
+    Close,
+}
+
+/// For a command and all before it; `None` for the usual reply.
+type Script = fn(&str, &[String]) -> Option<MockAnswer>;
+
+struct MockRedis {
+    commands: Arc<Mutex<Vec<String>>>,
+    writer: Box<dyn SinkWriter>,
+    context: SinkContext,
+}
+
+impl MockRedis {
+    /// With the writer of a table of two columns.
+    fn start(options: &[(&str, &str)], script: Script) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port().to_string();
+        let commands: Arc<Mutex<Vec<String>>> = Arc::default();
+        let log = commands.clone();
+        std::thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                let log = log.clone();
+                std::thread::spawn(move || serve(&socket, &log, script));
+            }
+        });
+        let options = [&[("host", "127.0.0.1"), ("port", port.as_str())], options].concat();
+        let spec = test_table("redis", &options, &[("k", DataType::Utf8), ("v", DataType::Utf8)]);
+        let policy = RejectionPolicy {
+            dead_letters: true,
+            blocks_sink: false,
+        };
+        let context = SinkContext {
+            rejections: Arc::new(Rejections::new(policy)),
+            ..sink_context()
+        };
+        let sink = crate::RedisFactory.sink(&spec, &Default::default()).unwrap();
+        Self {
+            commands,
+            writer: sink.writer(context.clone()).unwrap(),
+            context,
+        }
+    }
+
+    /// Writes values to the key `k`, and takes a checkpoint.
+    fn write(&mut self, values: &[&str]) -> Result<(), ConnectorError> {
+        let column = |texts: Vec<&str>| Arc::new(StringArray::from(texts)) as ArrayRef;
+        let columns = [
+            ("k", column(vec!["k"; values.len()])),
+            ("v", column(values.to_vec())),
+        ];
+        self.writer.write(&RecordBatch::try_from_iter(columns).unwrap())?;
+        self.writer.prepare(CheckpointId(1))?().map(drop)
+    }
+
+    /// The commands that name the key.
+    fn received(&self) -> Vec<String> {
+        let mut commands = self.commands.lock().unwrap().clone();
+        commands.retain(|command| command.contains(" k "));
+        commands
+    }
+}
+
+fn read_length(stream: &mut impl BufRead) -> Option<usize> {
+    let mut line = String::new();
+    stream.read_line(&mut line).ok()?;
+    line.get(1..)?.trim().parse().ok()
+}
+
+fn serve(mut socket: &TcpStream, log: &Mutex<Vec<String>>, script: Script) -> Option<()> {
+    let mut stream = BufReader::new(socket);
+    let mut is_stalled = false;
+    loop {
+        let mut words = Vec::new();
+        for _ in 0..read_length(&mut stream)? {
+            let length = read_length(&mut stream).filter(|length| *length <= VALUE_BYTES_MAX)?;
+            let mut word = vec![0; length + 2];
+            stream.read_exact(&mut word).ok()?;
+            words.push(String::from_utf8_lossy(&word[..length]).into_owned());
+        }
+        let command = words.join(" ");
+        let mut log = log.lock().unwrap();
+        let answer = script(&command, &log).unwrap_or(MockAnswer::Reply(match words[0].as_str() {
+            "INFO" => "$8\r\nrun_id:a\r\n",
+            "SCRIPT" => "$3\r\nsha\r\n",
+            _ => ":1\r\n",
+        }));
+        log.push(command);
+        match answer {
+            MockAnswer::Reply(text) if !is_stalled => socket.write_all(text.as_bytes()).ok()?,
+            MockAnswer::Reply(_) | MockAnswer::Stall => is_stalled = true,
+            MockAnswer::Close => return None,
+        }
+    }
+}
+
+fn count(commands: &[String], name: &str) -> usize {
+    commands
+        .iter()
+        .filter(|command| command.starts_with(name))
+        .count()
+}
+
+#[test]
+fn a_stall_of_several_timeouts_repeats_an_increment_once() {
+    // It answers nothing from the first increment on, until three more commands have come.
+    let mut redis = MockRedis::start(&[("command", "INCRBY"), ("timeout", "300")], |command, before| {
+        let first = before.iter().position(|command| command.starts_with("INCRBY"));
+        let stalls = first.map_or(command.starts_with("INCRBY"), |first| before.len() - first < 3);
+        stalls.then_some(MockAnswer::Stall)
+    });
+    redis.write(&["1"]).unwrap();
+    assert_eq!(redis.received(), ["INCRBY k 1"; 2]);
+}
+
+#[test]
+fn a_value_at_which_the_server_closes_the_connection_is_one_dead_letter() {
+    let mut redis = MockRedis::start(&[("command", "RPUSH")], |_, _| None);
+    redis
+        .write(&["a", &"x".repeat(VALUE_BYTES_MAX + 1), "b"])
+        .unwrap();
+    assert_eq!(redis.received(), ["RPUSH k a", "RPUSH k b"]);
+    let letters = redis.context.rejections.take_dead_letters(u64::MAX);
+    assert_eq!(letters.len(), 1);
+    assert_eq!(letters[0].origin, RecordOrigin::Row(1));
+    assert!(
+        letters[0].reason.contains("proto-max-bulk-len"),
+        "{}",
+        letters[0].reason
+    );
+}
+
+#[test]
+fn a_checkpoint_fails_if_the_server_has_restarted_but_not_if_it_has_closed_a_connection() {
+    let mut restarted = MockRedis::start(&[("command", "SET")], |command, before| {
+        match count(before, "PING") {
+            0 => (command == "PING").then_some(MockAnswer::Close),
+            _ => command
+                .starts_with("INFO")
+                .then_some(MockAnswer::Reply("$8\r\nrun_id:b\r\n")),
+        }
+    });
+    let error = restarted.write(&["a"]).unwrap_err();
+    assert!(error.message.contains("has restarted"), "{error}");
+    let mut closed = MockRedis::start(&[("command", "SET")], |command, before| {
+        (command == "PING" && count(before, "PING") == 0).then_some(MockAnswer::Close)
+    });
+    closed.write(&["a"]).unwrap();
+    assert_eq!(closed.received(), ["SET k a"]);
+}
+
+#[test]
+fn a_command_and_its_expiry_are_one_script_where_the_server_has_scripts() {
+    let options = [("command", "RPUSH"), ("ttl", "9")];
+    let cases: [(Script, &[&str]); 4] = [
+        (|_, _| None, &["EVALSHA sha 1 k 9 0 RPUSH a"]),
+        (
+            |command, _| {
+                command
+                    .starts_with("EVALSHA")
+                    .then_some(MockAnswer::Reply(":0\r\n"))
+            },
+            &["EVALSHA sha 1 k 9 0 RPUSH a", "EXPIRE k 9"],
+        ),
+        (
+            |command, _| {
+                command
+                    .starts_with("SCRIPT")
+                    .then_some(MockAnswer::Reply("-NOPERM no\r\n"))
+            },
+            &["RPUSH k a", "EXPIRE k 9"],
+        ),
+        // A proxy without INFO.
+        (
+            |command, _| command.starts_with("INFO").then_some(MockAnswer::Close),
+            &["RPUSH k a", "EXPIRE k 9"],
+        ),
+    ];
+    for (script, expected) in cases {
+        let mut redis = MockRedis::start(&options, script);
+        redis.write(&["a"]).unwrap();
+        assert_eq!(redis.received(), expected);
+    }
+}
