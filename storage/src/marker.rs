@@ -26,12 +26,14 @@ impl SnapshotStore {
     /// them is here, this is another storage.
     ///
     /// # Errors
-    /// [`StorageError::Unavailable`] if this is another storage, or does not answer.
+    /// [`StorageError::Unavailable`] if this is another storage, or does not answer. [`StorageError::Invalid`] if the cluster
+    /// has not used it yet, and it ignores `If-None-Match`.
     pub async fn mark(&self, cluster: ClusterId, known: &[String]) -> Result<(), StorageError> {
         let mark = layout::mark(cluster);
         match self.read_unchecked(&mark, 0).await {
             Err(StorageError::NotFound(_)) => {}
-            answer => return answer.map(|_| ()),
+            Err(error) => return Err(error),
+            Ok(_) => return self.check_conditional_writes(&mark, true).await,
         }
         let mut is_ours = known.is_empty();
         for path in known {
@@ -48,7 +50,30 @@ impl SnapshotStore {
             return Err(self.wrong_storage(&mark));
         }
         let body = Bytes::from_static(TEXT.as_bytes());
-        self.create(&mark, body).await.map(|_| ())
+        self.create(&mark, body).await?;
+        self.check_conditional_writes(&mark, !known.is_empty()).await
+    }
+
+    /// Creates the marker once more, which must fail. A cluster whose store `is_in_use` only gets a warning, so that its jobs
+    /// go on.
+    async fn check_conditional_writes(&self, mark: &str, is_in_use: bool) -> Result<(), StorageError> {
+        if self.is_local() || !self.overwrites(mark, Bytes::from_static(TEXT.as_bytes())).await? {
+            return Ok(());
+        }
+        let reason = format!(
+            "'{}' ignores If-None-Match on PUT, so an outdated process could overwrite the objects of a newer one; upgrade the \
+             store, or use one with conditional writes",
+            self.url()
+        );
+        if is_in_use {
+            tracing::warn!(reason, "snapshot storage is not safe");
+            return Ok(());
+        }
+        // Without the marker, no process writes to the store.
+        if let Err(error) = self.delete(vec![mark.to_owned()]).await {
+            tracing::warn!(%error, "failed to delete the marker of an unsafe store");
+        }
+        Err(StorageError::Invalid(reason))
     }
 
     /// Refuses if the cluster of an object has not marked this store.
@@ -66,8 +91,8 @@ impl SnapshotStore {
     fn wrong_storage(&self, mark: &str) -> StorageError {
         StorageError::Unavailable(format!(
             "'{}' is not where this cluster keeps its checkpoints: is the disk mounted here, and is \
-             execution.checkpointing.dir the same on every coordinator and worker? If the old storage is \
-             permanently lost, create the empty file '{mark}' there",
+             execution.checkpointing.dir the same on every coordinator and worker? The leader's log says if it \
+             cannot mark the storage. If the old storage is permanently lost, create the empty file '{mark}' there",
             self.url()
         ))
     }

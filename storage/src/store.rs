@@ -4,7 +4,7 @@ use crate::StoreRefusal::{NoSuchBucket, NoSuchKey};
 use crate::location::ObjectLocation;
 use crate::{S3Settings, StorageError, StoreRefusal, fault_injection, read_files, staged};
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use holdfast_common::config::Configuration;
 use holdfast_common::limits;
 use holdfast_proto::snapshot::ObjectRef;
@@ -148,6 +148,17 @@ impl SnapshotStore {
         )))
     }
 
+    /// Whether the store creates an object that exists. It then has this body.
+    pub(crate) async fn overwrites(&self, path: &str, body: Bytes) -> Result<bool, StorageError> {
+        let object = ObjectRef {
+            path: path.to_owned(),
+            size: body.len() as u64,
+            crc32c: checksum(&body),
+        };
+        let put = self.put_once(&self.location.join(path)?, &object, &body).await?;
+        Ok(matches!(put, Put::Created))
+    }
+
     async fn put_once(
         &self,
         full: &object_store::path::Path,
@@ -279,19 +290,26 @@ impl SnapshotStore {
     /// If the store does not answer.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, StorageError> {
         let full = self.location.join(prefix)?;
-        let listing = self
-            .location
-            .store
-            .list(Some(&full))
-            .map_ok(|meta| self.location.strip(&meta.location))
-            .try_collect::<Vec<_>>();
-        let result = self
-            .with_timeout(limits::STORAGE_DEADLINE, "list", prefix, listing)
+        let mut listing = self.location.store.list(Some(&full));
+        let mut paths = Vec::new();
+        let mut next = self
+            .with_timeout(limits::STORAGE_DEADLINE, "list", prefix, listing.next())
             .await?;
-        let mut paths = match result {
-            Err(object_store::Error::NotFound { .. }) => Vec::new(),
-            other => other.map_err(|e| StorageError::from_store(prefix, "list", &e))?,
-        };
+        loop {
+            match next {
+                Some(Ok(meta)) => paths.push(self.location.strip(&meta.location)),
+                None => break,
+                Some(Err(object_store::Error::NotFound { .. })) => {
+                    paths.clear();
+                    break;
+                }
+                Some(Err(e)) => return Err(StorageError::from_store(prefix, "list", &e)),
+            }
+            // Each page is a request, with its own deadline.
+            next = tokio::time::timeout(limits::STORAGE_DEADLINE, listing.next())
+                .await
+                .map_err(|_| self.timed_out(limits::STORAGE_DEADLINE, "list", prefix))?;
+        }
         if let Some(directory) = self.location.on_disk(&full) {
             let left = self
                 .on_files("list", prefix, move || staged::find(&directory))
@@ -418,17 +436,21 @@ impl SnapshotStore {
             }
             work.await
         };
-        let done = tokio::time::timeout(deadline, work).await.map_err(|_| {
-            StorageError::Unavailable(format!(
-                "cannot {action} '{path}': request to {} timed out after {} s",
-                self.location.url,
-                deadline.as_secs()
-            ))
-        })?;
+        let done = tokio::time::timeout(deadline, work)
+            .await
+            .map_err(|_| self.timed_out(deadline, action, path))?;
         if fault.fails_after {
             return Err(fault_injection::failed(action, path));
         }
         Ok(done)
+    }
+
+    fn timed_out(&self, deadline: Duration, action: &str, path: &str) -> StorageError {
+        StorageError::Unavailable(format!(
+            "cannot {action} '{path}': request to {} timed out after {} s",
+            self.location.url,
+            deadline.as_secs()
+        ))
     }
 }
 

@@ -205,3 +205,25 @@ async fn ranges_of_files_are_read_together_and_a_short_or_missing_file_is_left_o
         [None, None, None]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_may_take_longer_than_one_deadline_while_it_advances() {
+    use object_store::throttle::{ThrottleConfig, ThrottledStore};
+    for (pause, is_listed) in [
+        (limits::STORAGE_DEADLINE / 2, true),
+        (limits::STORAGE_DEADLINE * 2, false),
+    ] {
+        let mut store = SnapshotStore::open("memory://slow-listing", &Configuration::new()).unwrap();
+        let config = ThrottleConfig {
+            wait_list_per_entry: pause,
+            ..ThrottleConfig::default()
+        };
+        let objects = object_store::memory::InMemory::new();
+        store.location.store = std::sync::Arc::new(ThrottledStore::new(objects, config));
+        for name in ["a/1", "a/2", "a/3", "a/4"] {
+            store.put_new(name, body("x")).await.unwrap();
+        }
+        let listed = store.list("a").await.map(|paths| paths.len());
+        assert_eq!(listed.ok(), is_listed.then_some(4));
+    }
+}
