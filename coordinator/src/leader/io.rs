@@ -458,7 +458,8 @@ impl Snapshots for StorageWithTimeout {
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<String>, StorageError> {
-        deadline(self.0.list(prefix)).await
+        // The store has a deadline for each page.
+        self.0.list(prefix).await
     }
 
     async fn delete(&self, paths: Vec<String>) -> Result<(), StorageError> {

@@ -10,7 +10,8 @@ const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and resum
      input record is the cause, correct or remove it (delete Kafka records only if the table has \
      'properties.auto.offset.reset' = 'earliest'), or skip bad records with the table option 'dead-letter.table' or TRY_CAST";
 const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job resumes automatically once the target \
-     accepts the row. To skip such rows, use the table option 'dead-letter.table' in the script";
+     accepts the row. The table option 'dead-letter.table' skips a row that is itself at fault, but none for a fault of the \
+     whole table";
 
 /// `None` if the job is not blocked.
 #[must_use]
