@@ -176,6 +176,7 @@ pub const STATE_CONVERSIONS: u32 = 4;
 
 /// From this level on an Iceberg sink's committables name its table and columns by their ids, and may refer to staged file lists.
 pub const ICEBERG_IDENTITY: u32 = 4;
+
 /// From this level on a CDC source may read its snapshot again: its position says so, channels carry its markers, and stored
 /// rows may be marked as stale. Its chunks may also follow an index with descending columns.
 pub const RESNAPSHOTS: u32 = 4;

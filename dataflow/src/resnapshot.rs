@@ -134,6 +134,11 @@ impl JobGraph {
         consumers
     }
 
+    /// The source tables that can be read again.
+    pub fn snapshot_tables(&self) -> impl Iterator<Item = &TableSpec> {
+        self.vertices.iter().filter_map(snapshot_table)
+    }
+
     /// The ids of the edges that carry [`SnapshotMarker`]s.
     #[must_use]
     pub fn marker_edges(&self) -> BTreeSet<u32> {

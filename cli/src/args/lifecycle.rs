@@ -139,6 +139,9 @@ pub struct StateFlags {
     /// Start this table where its options say, and keep the state downstream; may be repeated
     #[arg(long, value_name = "TABLE")]
     pub reset_source: Vec<String>,
+    /// Read this CDC table's rows again, as `holdfast resnapshot` does; may be repeated
+    #[arg(long, value_name = "TABLE")]
+    pub resnapshot: Vec<String>,
     /// Start event time over, as after a row with a time far in the future
     #[arg(long)]
     pub reset_watermarks: bool,
@@ -232,6 +235,26 @@ pub struct ApplyArgs {
     /// Which cluster
     #[command(flatten)]
     pub target: ClusterTarget,
+}
+
+/// The arguments of `resnapshot`.
+#[derive(Debug, Args)]
+pub struct ResnapshotArgs {
+    /// Which job
+    #[command(flatten)]
+    pub job: JobArgs,
+    /// The CDC tables, by their names in the job's script
+    #[arg(value_name = "TABLE", required_unless_present = "all")]
+    pub tables: Vec<String>,
+    /// Read all CDC tables of the job again
+    #[arg(long, conflicts_with = "tables")]
+    pub all: bool,
+    /// Only print what it would repair
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not wait until the job has accepted it; `holdfast job` shows the outcome
+    #[arg(long)]
+    pub detach: bool,
 }
 
 /// The arguments of `rescale`.

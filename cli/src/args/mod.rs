@@ -71,6 +71,8 @@ pub enum CliCommand {
     Apply(ApplyArgs),
     /// Change a running job's parallelism
     Rescale(RescaleArgs),
+    /// Read a CDC table's rows again while the job runs, and keep its state
+    Resnapshot(ResnapshotArgs),
     /// Take a savepoint of a job, or delete one
     Savepoint(SavepointArgs),
     /// Stop a job with a savepoint

@@ -10,8 +10,8 @@ use holdfast_common::config::{Resolution, canonical_name, options, resolve_for_j
 use holdfast_local::random::SystemRandom;
 use holdfast_rest::client::{RestClient, RestError, RestRequest, encode};
 use holdfast_rest::model::{
-    JobDetails, KEEP_PLAN_LEVEL_PARAMETER, RESET_SOURCE_PARAMETER, RESET_WATERMARKS_PARAMETER, SubmittedJob,
-    job_idempotency_key,
+    JobDetails, KEEP_PLAN_LEVEL_PARAMETER, RESET_SOURCE_PARAMETER, RESET_WATERMARKS_PARAMETER,
+    RESNAPSHOT_PARAMETER, SubmittedJob, job_idempotency_key,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -123,6 +123,9 @@ pub fn with_state_flags(mut query: String, flags: &StateFlags) -> String {
     for table in &flags.reset_source {
         query = with_parameter(&query, RESET_SOURCE_PARAMETER, table);
     }
+    for table in &flags.resnapshot {
+        query = with_parameter(&query, RESNAPSHOT_PARAMETER, table);
+    }
     if flags.reset_watermarks {
         query = with_parameter(&query, RESET_WATERMARKS_PARAMETER, "true");
     }
@@ -191,10 +194,12 @@ mod tests {
         assert_eq!(with_state_flags(String::new(), &StateFlags::default()), "");
         let flags = StateFlags {
             reset_source: vec!["a".to_owned(), "b c".to_owned()],
+            resnapshot: vec!["d".to_owned()],
             reset_watermarks: true,
             keep_plan_level: true,
         };
-        let parameters = "reset-source=a&reset-source=b%20c&reset-watermarks=true&keep-plan-level=true";
+        let parameters =
+            "reset-source=a&reset-source=b%20c&resnapshot=d&reset-watermarks=true&keep-plan-level=true";
         assert_eq!(with_state_flags(String::new(), &flags), format!("?{parameters}"));
         assert_eq!(
             with_state_flags("?k=v".to_owned(), &flags),

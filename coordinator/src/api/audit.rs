@@ -37,6 +37,7 @@ fn action(method: &Method, path: &str) -> Option<&'static str> {
         ["jobs", _, "savepoints"] => "savepoint",
         ["jobs", _, "checkpoints"] => "checkpoint",
         ["jobs", _, "updates"] => "update",
+        ["jobs", _, "resnapshots"] => "resnapshot",
         ["jobs", _, "rescales" | "resource-requirements"] => "rescale",
         ["backup"] => "backup",
         ["restore" | "recovery", ..] => "recover",

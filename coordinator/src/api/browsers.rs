@@ -118,7 +118,11 @@ impl BrowserPolicy {
                 "cross-origin request rejected; 'web.access-control-allow-origin' lists the allowed origins"
             }
             RequestOrigin::Known(_)
-                if (path == "/jobs" || path == "/catalog" || path.ends_with("/updates")) && !self.submit =>
+                if (path == "/jobs"
+                    || path == "/catalog"
+                    || path.ends_with("/updates")
+                    || path.ends_with("/resnapshots"))
+                    && !self.submit =>
             {
                 "web pages may not run scripts here: 'web.submit.enable' is false"
             }

@@ -6,7 +6,8 @@ use super::jobs::job_id;
 use holdfast_common::JobId;
 use holdfast_dataflow::compatibility::CompareOptions;
 use holdfast_rest::model::{
-    KEEP_PLAN_LEVEL_PARAMETER, RESET_SOURCE_PARAMETER, RESET_WATERMARKS_PARAMETER, RESUME_PARAMETER,
+    KEEP_PLAN_LEVEL_PARAMETER, RESET_SOURCE_PARAMETER, RESET_WATERMARKS_PARAMETER, RESNAPSHOT_PARAMETER,
+    RESUME_PARAMETER,
 };
 use std::collections::BTreeMap;
 
@@ -42,6 +43,9 @@ impl JobRequest {
                 RESET_SOURCE_PARAMETER => {
                     request.options.reset_sources.insert(value);
                 }
+                RESNAPSHOT_PARAMETER => {
+                    request.options.resnapshots.insert(value);
+                }
                 _ => {
                     request.settings.insert(key, value);
                 }
@@ -76,6 +80,7 @@ mod tests {
         assert_eq!(Vec::from_iter(request.settings.keys()), ["pipeline.name"]);
         assert_eq!(Vec::from_iter(&request.options.reset_sources), ["a,c", "b"]);
         assert!(request.options.resets_watermarks);
+        assert!(parsed("resnapshot=b").unwrap().options.resnapshots.contains("b"));
         assert!(parsed("reset-watermarks=yes").is_err() && parsed("resume=name").is_err());
     }
 

@@ -170,14 +170,14 @@ fn refusal(table: &TableSpec, repeating: &[&SourceConsumer<'_>]) -> String {
 }
 
 fn refuse_unknown(comparison: &mut Comparison, planned: &JobGraph, requested: &BTreeSet<String>) {
-    let known = || {
-        let tables = planned.vertices.iter().filter_map(snapshot_table);
-        tables.map(|table| table.name.as_str())
-    };
-    for name in requested.iter().filter(|name| known().all(|own| own != *name)) {
-        let others = match known().next() {
-            Some(_) => format!("it is possible for {}", quoted(known())),
-            None => "it needs a CDC table whose changes the job applies".to_owned(),
+    let known: Vec<&str> = planned
+        .snapshot_tables()
+        .map(|table| table.name.as_str())
+        .collect();
+    for name in requested.iter().filter(|name| !known.contains(&name.as_str())) {
+        let others = match known.is_empty() {
+            false => format!("it is possible for {}", quoted(known.iter().copied())),
+            true => "it needs a CDC table whose changes the job applies".to_owned(),
         };
         comparison.report.refusals.push(format!(
             "cannot resnapshot table '{name}': the job has no source of this name that can read a snapshot again; {others}"

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// The query parameter with a table whose source starts where its options say. It may be repeated.
 pub const RESET_SOURCE_PARAMETER: &str = "reset-source";
+/// The query parameter with a table whose source reads its snapshot again. It may be repeated.
+pub const RESNAPSHOT_PARAMETER: &str = "resnapshot";
 /// The query parameter with which event time starts over.
 pub const RESET_WATERMARKS_PARAMETER: &str = "reset-watermarks";
 /// The query parameter with which a script is planned at the feature level of its state.

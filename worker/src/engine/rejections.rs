@@ -198,8 +198,10 @@ impl TaskRejections {
         self.reported = held;
     }
 
-    /// Adds the origin of the row that the sink has failed on, if it has.
+    /// Adds the origin of the row that the sink has failed on, if it has, and whether a dead-letter table would help.
     pub(super) fn explain(&self, error: OperatorError) -> OperatorError {
+        let rejected = self.of_source.failed().or_else(|| self.of_sink.failed());
+        let error = error.skippable(rejected.is_some_and(|origin| origin != RecordOrigin::Table));
         match self.of_sink.failed() {
             Some(origin) => error.in_operator(&self.sink_label).caused_by(self.trace(&origin)),
             None => error,

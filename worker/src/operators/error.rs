@@ -3,6 +3,7 @@
 use crate::state::StateError;
 use arrow::error::ArrowError;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
+use holdfast_dataflow::dead_letter::DEAD_LETTER_TABLE;
 use holdfast_dataflow::expr::ExprError;
 use std::error::Error;
 use std::fmt;
@@ -105,6 +106,8 @@ pub struct OperatorError {
     operator: Option<String>,
     /// The input record at fault.
     origin: Option<String>,
+    /// A dead-letter table would have taken that record.
+    is_skippable: bool,
 }
 
 impl OperatorError {
@@ -159,6 +162,12 @@ impl OperatorError {
         self
     }
 
+    /// Advises a dead-letter table, which would have taken the record at fault.
+    #[must_use]
+    pub fn skippable(self, is_skippable: bool) -> Self {
+        Self { is_skippable, ..self }
+    }
+
     /// Names the input record at fault, if it is known.
     #[must_use]
     pub fn caused_by(mut self, origin: Option<String>) -> Self {
@@ -173,9 +182,15 @@ impl fmt::Display for OperatorError {
             write!(f, "{operator}: ")?;
         }
         write!(f, "{}", self.cause)?;
-        match &self.origin {
-            Some(origin) => write!(f, " (input: {origin})"),
-            None => Ok(()),
+        if let Some(origin) = &self.origin {
+            write!(f, " (input: {origin})")?;
+        }
+        match self.is_skippable {
+            true => write!(
+                f,
+                "; to skip such records, use the table option '{DEAD_LETTER_TABLE}'"
+            ),
+            false => Ok(()),
         }
     }
 }
@@ -194,6 +209,7 @@ impl From<OperatorFailure> for OperatorError {
             cause: Arc::new(cause),
             operator: None,
             origin: None,
+            is_skippable: false,
         }
     }
 }

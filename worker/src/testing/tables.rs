@@ -3,6 +3,8 @@
 //! Commas or line ends part the rows, and spaces the values. A row may begin with its kind; a table with any has retractions,
 //! as upserts if it has a primary key and lacks the option `'changelog' = 'retract'`. Timestamps are seconds since 1970, and
 //! a `ROW` is like `a=1|b=x`. A sink, `ROWS('')`, takes upserts if it has a primary key, and else all changes.
+//!
+//! A table of the connector `cdc` can read its snapshot again. Its rows `BEGIN`, `END` and `TRUNCATE` are markers.
 
 use crate::engine::{RestoreState, VertexRestore, remap};
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, StructArray};
@@ -15,6 +17,7 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_dataflow::resnapshot::{SnapshotMarker, SnapshotSupport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,6 +155,15 @@ fn parse_kind(row: &str) -> (Option<RowKind>, &str) {
             row
         },
     )
+}
+
+fn parse_marker(row: &str) -> Option<SnapshotMarker> {
+    match row {
+        "BEGIN" => Some(SnapshotMarker::Begin),
+        "END" => Some(SnapshotMarker::End),
+        "TRUNCATE" => Some(SnapshotMarker::Truncate),
+        _ => None,
+    }
 }
 
 fn parse(rows: &[String], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
@@ -297,6 +309,12 @@ impl ConnectorRegistry for TestConnectors {
                 sink: Some(SinkKind::Upsert),
                 ..ConnectorDescriptor::new("jdbc")
             },
+            ConnectorDescriptor {
+                is_source: true,
+                location_options: &[LocationOption::Name("table-name")],
+                option_roles: &[("table-name", OptionRole::Selection)],
+                ..ConnectorDescriptor::new("cdc")
+            },
         ];
         CONNECTORS.iter().collect()
     }
@@ -324,6 +342,13 @@ impl Source for TextTable {
             (false, _) => Changelog::Append,
             (true, Some("retract")) => Changelog::Retract,
             (true, _) => Sink::changelog(self),
+        }
+    }
+
+    fn snapshots(&self) -> SnapshotSupport {
+        match self.spec.connector.as_str() {
+            "cdc" => SnapshotSupport::Initial,
+            _ => SnapshotSupport::None,
         }
     }
 
@@ -400,13 +425,21 @@ impl SourceReader for TextTable {
         if left.is_empty() {
             return Ok(SourcePoll::Pending(Duration::from_secs(1)));
         }
+        if let Some(marker) = parse_marker(&left[0]) {
+            self.next += 1;
+            return Ok(SourcePoll::Marker(marker));
+        }
         // Short tables come in many batches, so that checkpoints fall between their rows.
         let most = if self.bounded() {
             1 + self.next % 3 + self.rows.len() / 16
         } else {
             usize::MAX
         };
-        let rows = &left[..left.len().min(most)];
+        let unmarked = left
+            .iter()
+            .take(most)
+            .take_while(|row| parse_marker(row).is_none());
+        let rows = &left[..unmarked.count()];
         self.next += rows.len();
         let kinds = rows
             .iter()

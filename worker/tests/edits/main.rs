@@ -8,6 +8,7 @@ mod harmless;
 mod losses;
 mod patterns;
 mod recomputed;
+mod resnapshots;
 mod restores;
 mod sequences;
 mod sources;

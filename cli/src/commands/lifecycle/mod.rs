@@ -5,10 +5,12 @@
 
 mod apply;
 mod rescale;
+mod resnapshot;
 mod savepoint;
 mod update;
 
 pub use apply::apply;
 pub use rescale::rescale;
+pub use resnapshot::resnapshot;
 pub use savepoint::{cancel, checkpoint, savepoint, stop};
 pub use update::update;

@@ -4,6 +4,7 @@
 mod later_output;
 pub(super) mod new_job;
 mod rescales;
+mod resnapshots;
 pub(super) mod restore;
 mod savepoints;
 mod throwable;
@@ -50,6 +51,7 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route("/savepoint-disposal/{request}", get(savepoints::disposal_status))
         .route("/jobs/{job}/updates", post(updates::update))
         .route("/jobs/{job}/updates/explain", post(updates::explain))
+        .route("/jobs/{job}/resnapshots", post(resnapshots::resnapshot))
         .route("/jobs/{job}/rescales", post(rescales::rescale))
         .route(
             "/jobs/{job}/resource-requirements",

@@ -83,7 +83,7 @@ pub(in crate::api) async fn plan_new_job(
     }
     if !request.options.is_empty() {
         return Err(ApiError::bad_request(
-            "--reset-source and --reset-watermarks apply to stored state, and the job starts without any",
+            "--resnapshot, --reset-source and --reset-watermarks apply to stored state, and the job starts without any",
         ));
     }
     require_effective_security(api, &draft.graph, None)?;

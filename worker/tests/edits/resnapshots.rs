@@ -1,0 +1,199 @@
+//! Resnapshots: what a source's markers do to stored rows, and which edits make a source read its snapshot again.
+
+use crate::{TABLES, feed, output, restart, started};
+use holdfast_dataflow::compatibility::{CompareOptions, Comparison, JobDescription, compare_with};
+use holdfast_worker::testing::TestHarness;
+use holdfast_worker::testing::tables::fold;
+use std::collections::BTreeMap;
+
+/// `c` reads snapshots. `p` and `q` take upserts, and `log` all changes.
+const CDC: &str = "
+CREATE TABLE c (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED)
+  WITH ('connector' = 'cdc', 'table-name' = 'c', 'fed' = 'retract', 'changelog' = 'retract');
+CREATE TABLE p (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('', 'path' = '/p');
+CREATE TABLE narrow_p (k INT, a INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('', 'path' = '/p');
+CREATE TABLE q (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('', 'path' = '/q');
+CREATE TABLE log (k INT, a INT, b INT) ROWS('', 'path' = '/log');
+";
+/// It puts a `ChangelogNormalize` after `c`.
+const NORMALIZE: &str = "SET 'table.exec.source.cdc-events-duplicate' = 'true';";
+const COPY: &str = "INSERT INTO p SELECT * FROM c";
+const COPY_OF_A: &str = "INSERT INTO narrow_p SELECT k, a FROM c";
+const SUMS: &str = "INSERT INTO narrow_p SELECT b, SUM(a) FROM c GROUP BY b";
+
+fn script(settings: &str, inserts: &str) -> String {
+    format!("{settings}{CDC}EXECUTE STATEMENT SET BEGIN {inserts}; END;")
+}
+
+fn compared(old: &str, new: &str, requested: &[&str]) -> Comparison {
+    let plan = |script: &str| {
+        TestHarness::new("", 0)
+            .plan(&format!("{TABLES}{script}"))
+            .unwrap()
+    };
+    let options = CompareOptions {
+        resnapshots: requested.iter().map(|name| (*name).to_owned()).collect(),
+        ..CompareOptions::default()
+    };
+    compare_with(&JobDescription::of(&plan(old)), &plan(new), false, &options)
+}
+
+fn resnapshots(comparison: &Comparison) -> bool {
+    let mut operators = comparison.mapping.operators.values();
+    operators.any(|own| own.source_edits.resnapshots)
+}
+
+fn notes(comparison: &Comparison) -> String {
+    let entries = comparison.report.entries.iter();
+    entries.filter_map(|entry| entry.note.clone()).collect()
+}
+
+#[test]
+fn only_the_differences_go_on() {
+    for seed in 0..6 {
+        let mut job = started(&script(NORMALIZE, "INSERT INTO log SELECT * FROM c"), seed);
+        output(&mut job, "c: 1 10 0, 2 20 0, 3 30 0, 4 40 0");
+        assert_eq!(
+            output(&mut job, "c: BEGIN, +U 1 10 0, +U 2 21 0"),
+            "+U 2 21 0, -U 2 20 0"
+        );
+        restart(&mut job);
+        assert_eq!(
+            output(&mut job, "c: +U 5 50 0, +U 4 40 0, END"),
+            "+I 5 50 0, -D 3 30 0"
+        );
+        assert_eq!(
+            output(&mut job, "c: TRUNCATE, +I 1 11 0"),
+            "+I 1 11 0, -D 1 10 0, -D 2 21 0, -D 4 40 0, -D 5 50 0"
+        );
+    }
+}
+
+/// The source may begin a snapshot again before it has ended one, and the job may fail anywhere.
+#[test]
+fn results_equal_the_table_after_random_markers_and_failures() {
+    for seed in 0..12 {
+        // Two consumers put an edge between the source and each of its `ChangelogNormalize`s.
+        let inserts = "INSERT INTO log SELECT * FROM c; INSERT INTO log SELECT -1 - k, a, a FROM c";
+        let mut job = started(&script(NORMALIZE, inserts), seed);
+        // Each key's value, and whether it is stale.
+        let mut table: BTreeMap<usize, (usize, bool)> = BTreeMap::new();
+        for _ in 0..60 {
+            let (key, value) = (job.below(8), job.below(3));
+            let row = match job.below(12) {
+                0 | 1 => {
+                    table.values_mut().for_each(|(_, is_stale)| *is_stale = true);
+                    "BEGIN".to_owned()
+                }
+                2 | 3 => {
+                    table.retain(|_, (_, is_stale)| !*is_stale);
+                    "END".to_owned()
+                }
+                4 if key < 3 => {
+                    table.clear();
+                    "TRUNCATE".to_owned()
+                }
+                5 => {
+                    table.remove(&key);
+                    format!("-D {key} null null")
+                }
+                _ => {
+                    table.insert(key, (value, false));
+                    format!("+U {key} {value} 0")
+                }
+            };
+            feed(&mut job, &format!("c: {row}"));
+            match job.below(10) {
+                0 => restart(&mut job),
+                1 | 2 => {
+                    job.checkpoint().unwrap();
+                }
+                _ => {}
+            }
+        }
+        output(&mut job, "");
+        let rows = table.iter().flat_map(|(key, (value, _))| {
+            [
+                format!("{key} {value} 0"),
+                format!("-{} {value} {value}", key + 1),
+            ]
+        });
+        let mut expected: Vec<String> = rows.collect();
+        expected.sort();
+        assert_eq!(fold(job.committed(), None), Ok(expected), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_resnapshot_says_what_it_repairs() {
+    for (inserts, note) in [
+        (SUMS, "only the differences"),
+        (
+            COPY,
+            "overwrites the rows of 'Sink: p'; no state has all the old rows",
+        ),
+    ] {
+        let comparison = compared(&script("", inserts), &script("", inserts), &["c"]);
+        assert_eq!(comparison.report.refusal(false), None);
+        assert!(resnapshots(&comparison) && !comparison.is_identical);
+        assert!(notes(&comparison).contains(note), "{}", notes(&comparison));
+    }
+}
+
+#[test]
+fn a_resnapshot_is_refused_if_rows_would_count_twice() {
+    let without_key = script("", SUMS).replacen(", PRIMARY KEY (k) NOT ENFORCED", "", 1);
+    let expiring = script("SET 'table.exec.state.ttl' = '1 h';", SUMS);
+    let changelog = script("", "INSERT INTO log SELECT * FROM c");
+    for (script, table, reason) in [
+        (without_key, "c", "a second time"),
+        (expiring, "c", "a second time"),
+        (changelog, "c", "'Sink: log' would get its rows a second time"),
+        (script("", COPY), "r", "it is possible for 'c'"),
+    ] {
+        let comparison = compared(&script, &script, &[table]);
+        let refusal = comparison.report.refusal(true).unwrap();
+        assert!(refusal.contains(reason) && !resnapshots(&comparison), "{refusal}");
+    }
+}
+
+#[test]
+fn an_added_column_table_or_sink_gets_the_old_rows() {
+    let wider = script("", COPY).replace("'table-name' = 'c'", "'table-name' = 'c.*'");
+    let second_copy = script("", &format!("{COPY}; INSERT INTO q SELECT * FROM c"));
+    let second_sums = script("", &format!("{}; {SUMS}", COPY.replace(" p ", " q ")));
+    for (old, new, is_read_again) in [
+        (script("", COPY), script("", COPY), false),
+        (script("", COPY_OF_A), script("", COPY), true),
+        (script(NORMALIZE, COPY_OF_A), script(NORMALIZE, COPY), true),
+        (script("", COPY), wider, true),
+        (script("", COPY), second_copy.clone(), true),
+        (script("", &COPY.replace(" p ", " q ")), second_sums, true),
+        // The state has the rows.
+        (
+            script(NORMALIZE, COPY),
+            format!("{NORMALIZE}{second_copy}"),
+            false,
+        ),
+    ] {
+        let comparison = compared(&old, &new, &[]);
+        assert_eq!(comparison.report.refusal(false), None, "{new}");
+        assert_eq!(resnapshots(&comparison), is_read_again, "{new}");
+    }
+}
+
+#[test]
+fn stored_rows_get_an_added_column_from_the_snapshot() {
+    for seed in 0..3 {
+        let mut job = started(&script(NORMALIZE, COPY_OF_A), seed);
+        output(&mut job, "c: 1 10 100, 2 20 200");
+        let new = format!("{TABLES}{}", script(NORMALIZE, COPY));
+        job.update_by(&new, |stored, planned| {
+            compare_with(stored, planned, false, &CompareOptions::default())
+        })
+        .unwrap();
+        restart(&mut job);
+        output(&mut job, "c: BEGIN, +U 1 10 100, END");
+        assert_eq!(fold(job.committed(), Some(1)), Ok(vec!["1 10 100".to_owned()]));
+    }
+}
