@@ -4,7 +4,7 @@
 //! Only the last two keep the rows' transaction ids, so one row from before the last check proves that nothing was changed.
 //! What is proven neither harmless nor harmful here is left to an audit (`audit.rs`).
 
-use super::{PostgresSource, literal, parse_lsn, parse_view};
+use super::{PostgresSource, literal, oid_array, parse_lsn, parse_view};
 use crate::audit::SuspectedEffect;
 use crate::database::SnapshotView;
 use crate::declared::{SourceColumnType, reformatted_column};
@@ -12,10 +12,14 @@ use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::feed::TableFeed;
 use crate::shape::SourceTableName;
 use crate::table::CdcTable;
+use holdfast_dataflow::connector::Changelog;
 use holdfast_sql_client::SqlDialect;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The links of a partition whose catalog `pg_upgrade` has written anew.
+const UNKNOWN_LINKS: &str = "?";
 
 /// A published table, as a position stores it. Its ids are the catalog's texts, which are only compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +32,9 @@ pub(crate) struct CapturedTable {
     publication_xid: String,
     /// Changes whenever any column is added or altered.
     definition: String,
+    /// Dropped columns count too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    column_count: Option<u32>,
     /// In a position, only those that the job reads.
     columns: BTreeMap<String, CapturedColumn>,
     /// Its partitions, or the table itself, by object id.
@@ -42,6 +49,9 @@ struct CapturedColumn {
     xid: String,
     /// Whether older rows take its value from the catalog. Any rewrite of the table ends that, and so alters the column.
     has_missing_value: bool,
+    /// A digest of what alters the column without touching its values: `NOT NULL`, the default, privileges and so on.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    properties: String,
     /// For each label of an enum, its id and the transaction that named it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     labels: Vec<String>,
@@ -100,6 +110,37 @@ pub(super) fn joined_with_rows(partition: Option<&String>) -> String {
     }
 }
 
+/// A partition is gone. If it was empty by then, the job and the table still have the same number of rows.
+pub(super) fn lose_partition(
+    feed: &mut TableFeed<'_>,
+    name: &SourceTableName,
+    oid: &str,
+    partition: &str,
+) -> CdcResult<()> {
+    feed.position.departed.insert(oid.to_owned());
+    let how = format!("had its partition {partition} dropped or detached");
+    let is_counted = feed
+        .oid_of(name)
+        .is_some_and(|table| feed.position.row_counts.contains_key(&table));
+    if !is_counted || feed.table.skipped_operations.contains(&b't') {
+        return feed.diverge(name, &how);
+    }
+    feed.suspect(name, SuspectedEffect::Removed, how);
+    Ok(())
+}
+
+/// A table is gone. Changes of it that the log still has stop the job when they come.
+fn lose_table(feed: &mut TableFeed<'_>, name: &SourceTableName, known: &CapturedTable) -> CdcResult<()> {
+    let rows = known
+        .numeric_oid()
+        .and_then(|oid| feed.position.row_counts.get(&oid));
+    if rows == Some(&0) && !feed.position.snapshot.tables.contains(name) {
+        return Ok(());
+    }
+    feed.position.departed.insert(known.oid.clone());
+    feed.lose_rows(name, "was dropped, renamed or removed from the publication")
+}
+
 fn compare_columns(
     feed: &TableFeed<'_>,
     name: &SourceTableName,
@@ -107,6 +148,8 @@ fn compare_columns(
     now: &CapturedTable,
     is_rewritten: bool,
 ) -> CdcResult<()> {
+    // One with a volatile default rewrites the table.
+    let has_new_column = known.column_count.is_some() && known.column_count < now.column_count;
     for (column, new) in &now.columns {
         let Some(old) = known.columns.get(column) else {
             continue;
@@ -123,7 +166,7 @@ fn compare_columns(
             )?;
         } else if is_rewritten && old.xid != new.xid {
             let is_explained = match from == to {
-                true => old.has_missing_value,
+                true => old.has_missing_value || (has_new_column && old.properties != new.properties),
                 false => from.is_kept_by(&to, SqlDialect::Postgres, false),
             };
             if !is_explained {
@@ -161,6 +204,16 @@ impl CapturedTable {
 
     pub(super) fn has_leaf(&self, oid: &str) -> bool {
         self.leaves.contains_key(oid)
+    }
+
+    /// `pg_upgrade` keeps the ids of tables, files and columns, but writes the catalog's rows anew.
+    pub(super) fn forget_transactions(&mut self) {
+        self.memberships.clear();
+        self.publication_xid.clear();
+        self.columns.values_mut().for_each(|column| column.labels.clear());
+        for leaf in self.leaves.values_mut().filter(|leaf| !leaf.links.is_empty()) {
+            UNKNOWN_LINKS.clone_into(&mut leaf.links);
+        }
     }
 }
 
@@ -226,8 +279,7 @@ impl PostgresSource {
 
     /// The tables by their object ids. It takes no lock on them, so it does not wait for a rewrite.
     async fn inspect(&mut self, tables: &[PublishedTable]) -> CdcResult<BTreeMap<String, CapturedTable>> {
-        let oids: Vec<_> = tables.iter().map(|table| table.oid.as_str()).collect();
-        let oids = format!("ANY ({}::oid[])", literal(&format!("{{{}}}", oids.join(","))));
+        let oids = oid_array(tables.iter().map(|table| table.oid.as_str()));
         let by_schema = match self.version >= 150_000 {
             true => {
                 // The table's dependency on its schema shows that it has been in another one.
@@ -238,19 +290,20 @@ impl PostgresSource {
             false => "",
         };
         let sql = format!(
-            "SELECT c.oid, p.xmin, array_to_string(ARRAY(SELECT p.oid::text WHERE puballtables {by_schema} \
+            "SELECT c.oid, relnatts, p.xmin, array_to_string(ARRAY(SELECT p.oid::text WHERE puballtables {by_schema} \
                UNION ALL SELECT oid::text FROM pg_publication_rel WHERE prpubid = p.oid AND prrelid = c.oid ORDER BY 1), ' '), \
                (SELECT md5(string_agg(a.xmin::text, ' ' ORDER BY attnum)) FROM pg_attribute a WHERE attrelid = c.oid) \
              FROM pg_class c, pg_publication p WHERE c.oid = {oids} AND pubname = {}",
             literal(&self.access.publication)
         );
         let mut found = BTreeMap::new();
-        for [oid, publication_xid, memberships, definition] in self.control.query(&sql).await? {
+        for [oid, column_count, publication_xid, memberships, definition] in self.control.query(&sql).await? {
             let table = CapturedTable {
                 oid: oid.clone(),
                 memberships: memberships.split_whitespace().map(str::to_owned).collect(),
                 publication_xid,
                 definition,
+                column_count: column_count.parse().ok(),
                 ..CapturedTable::default()
             };
             found.insert(oid, table);
@@ -258,7 +311,9 @@ impl PostgresSource {
         let sql = format!(
             "SELECT attrelid, attname, attnum, format_type(atttypid, atttypmod), xmin, {}, \
                (SELECT string_agg(concat(e.oid, '/', e.xmin), ' ' ORDER BY e.oid) FROM pg_type t, pg_enum e \
-                WHERE t.oid = atttypid AND enumtypid IN (t.oid, typelem, typbasetype)) \
+                WHERE t.oid = atttypid AND enumtypid IN (t.oid, typelem, typbasetype)), \
+               left(md5(concat_ws(' ', attnotnull, attidentity, attstattarget, attstorage, attacl, \
+                 (SELECT adbin FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum))), 8) \
              FROM pg_attribute WHERE attrelid = {oids} AND attnum > 0 AND NOT attisdropped",
             if self.version >= 110_000 {
                 "atthasmissing"
@@ -266,13 +321,23 @@ impl PostgresSource {
                 "false"
             }
         );
-        for [oid, name, number, type_name, xid, has_missing_value, labels] in self.control.query(&sql).await?
+        for [
+            oid,
+            name,
+            number,
+            type_name,
+            xid,
+            has_missing_value,
+            labels,
+            properties,
+        ] in self.control.query(&sql).await?
         {
             let column = CapturedColumn {
                 number,
                 type_name,
                 xid,
                 has_missing_value: has_missing_value == "t",
+                properties,
                 labels: labels.split_whitespace().map(str::to_owned).collect(),
             };
             found.entry(oid).or_default().columns.insert(name, column);
@@ -329,12 +394,13 @@ impl PostgresSource {
             let captured = feed.position.captured.clone();
             for (name, known) in captured.iter() {
                 match own.iter().find(|(own, now)| own == name && now.oid == known.oid) {
-                    None => feed.lose_rows(name, "was dropped, renamed or removed from the publication")?,
+                    None => lose_table(feed, name, known)?,
                     Some((_, now)) if now == known || feed.awaits_snapshot(name) => {}
                     Some((_, now)) => self.compare(feed, name, known, now).await?,
                 }
             }
-            if own.is_empty() {
+            // A resnapshot publishes the table that has taken the name.
+            if own.is_empty() && !feed.awaits_resnapshot() {
                 return Err(CdcError::permanent(format!(
                     "table '{}': the publication {} no longer has {}; {START_AGAIN}",
                     feed.table.name,
@@ -390,16 +456,57 @@ impl PostgresSource {
                 .row_counts
                 .extend(now.numeric_oid().map(|oid| (oid, 0)));
         }
-        if captured.is_empty() || feed.awaits_snapshot(name) {
+        if known.is_some() || captured.is_empty() {
             return Ok(());
         }
-        if known.is_none() && feed.table.startup.has_snapshot() {
-            for (oid, leaf) in &now.leaves {
+        let had_departed = feed.position.departed.remove(&now.oid);
+        self.note_published(name);
+        feed.note_shapes(Vec::from_iter(self.describe(name).await?));
+        if feed.awaits_resnapshot() || feed.position.snapshot.tables.contains(name) {
+            return Ok(());
+        }
+        if had_departed {
+            return feed.diverge(
+                name,
+                "was published again, and the job may still have its earlier rows",
+            );
+        }
+        self.add_table(feed, name, now).await
+    }
+
+    /// Takes in a table that has joined the publication, before any of its changes.
+    async fn add_table(
+        &mut self,
+        feed: &mut TableFeed<'_>,
+        name: &SourceTableName,
+        now: &CapturedTable,
+    ) -> CdcResult<()> {
+        let is_listed = self.is_listed(&now.oid).await?;
+        if feed.table.startup.has_snapshot() && (is_listed || feed.table.changelog != Changelog::Append) {
+            Arc::make_mut(&mut feed.position.snapshot.tables).push(name.clone());
+            if feed.cursor.is_none() {
+                feed.open_cursor(self).await?;
+            }
+            return Ok(());
+        }
+        for (oid, leaf) in &now.leaves {
+            if feed.table.startup.has_snapshot() {
+                // It may have been published since its creation. A job that keeps each change must not get only their result.
                 self.check_joined(feed, name, oid, leaf, joined_with_rows(None))
                     .await?;
                 if leaf.file != *oid {
                     feed.suspect(name, SuspectedEffect::Any, leaf.refilled());
                 }
+            } else if is_listed && self.has_row(name, oid, leaf, "true").await? {
+                feed.warn(
+                    "new matching tables whose earlier rows the job does not read",
+                    || {
+                        format!(
+                            "{name} is read from when it was published, because the job takes no snapshot"
+                        )
+                    },
+                );
+                break;
             }
         }
         Ok(())
@@ -458,10 +565,11 @@ impl PostgresSource {
         }
         let mut replaced = Vec::new();
         for (oid, leaf) in &known.leaves {
-            match now.leaves.get(oid).filter(|now| now.links == leaf.links) {
-                None => feed.diverge(
+            match now.leaves.get(oid) {
+                None => lose_partition(feed, name, oid, &leaf.name)?,
+                Some(now) if now.links != leaf.links && leaf.links != UNKNOWN_LINKS => feed.diverge(
                     name,
-                    &format!("had its partition {} dropped or detached", leaf.name),
+                    &format!("had its partition {} detached and attached again", leaf.name),
                 )?,
                 Some(now) if now.file == leaf.file => {}
                 Some(now) => {

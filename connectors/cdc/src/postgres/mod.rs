@@ -4,6 +4,7 @@ mod catalog;
 mod count;
 mod history;
 pub(super) mod pgoutput;
+mod publication;
 mod relation;
 mod slot;
 mod stream;
@@ -18,20 +19,27 @@ use super::database::{CdcDatabase, SnapshotView};
 use super::error::{CdcError, CdcResult, with_advice};
 use super::feed::{TableFeed, identity_advice};
 use super::hub::CdcSubscription;
-use super::position::{ChangeLogPosition, WalPosition};
+use super::position::{CdcPosition, ChangeLogPosition, WalPosition};
 use super::rows::RowProjection;
 use super::shape::{
     ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, SourceValueKind,
     TableShape,
 };
 use super::table::{CdcStartup, CdcTable, LogAccess};
+use history::WalCommit;
 use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{SqlDialect, WireConnection};
+use publication::EarlierWriters;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-use stream::WalStream;
+use stream::{ANY_STANDBY_COUNTS, WalStream};
 
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// The job warns when it has waited this long for a transaction.
+const WAIT_QUIET: Duration = Duration::from_secs(5);
 /// A transaction that runs for longer is not in the middle of its commit, unless it waits for a synchronous standby.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Only flushed records are streamed, and a query can see an asynchronous commit before that. The commit of an empty message
@@ -54,6 +62,20 @@ pub(super) struct PostgresSource {
     confirmed_lsn: u64,
     /// When the snapshot began to wait for commits, and a transaction id of that time.
     earlier_commits: Option<(Instant, String)>,
+    /// The positions that the log is known to continue.
+    verified: Vec<WalPosition>,
+    /// When the slot was last advanced by a query.
+    advanced_at: Option<Instant>,
+    reviewed_at: Option<Instant>,
+    /// The tables that have joined the publication during this session.
+    newly_published: BTreeSet<SourceTableName>,
+    earlier_writers: BTreeMap<SourceTableName, EarlierWriters>,
+    /// By the script's table and an object id: a digest of the keys and replica identities at the last review.
+    keys: BTreeMap<(String, String), String>,
+    /// Those of a subscription, for what concerns all of them.
+    warnings: Arc<Warnings>,
+    /// The examples of this session's warnings.
+    reported: BTreeSet<String>,
 }
 
 fn literal(text: &str) -> String {
@@ -62,6 +84,12 @@ fn literal(text: &str) -> String {
 
 fn quote(name: &str) -> String {
     SqlDialect::Postgres.quote(name)
+}
+
+/// SQL that follows `=` to compare with any of these object ids.
+fn oid_array<'a>(oids: impl Iterator<Item = &'a str>) -> String {
+    let oids: Vec<_> = oids.collect();
+    format!("ANY ({}::oid[])", literal(&format!("{{{}}}", oids.join(","))))
 }
 
 fn parse_lsn(text: &str) -> CdcResult<u64> {
@@ -125,13 +153,19 @@ impl PostgresSource {
         }))
     }
 
-    /// Waits until the transactions that have written something by now have ended.
-    async fn await_transactions(&mut self) -> CdcResult<()> {
-        let [own] = self.control.query_row("SELECT txid_current()").await?;
-        while !self.have_ended_up_to(&own).await? {
-            tokio::time::sleep(POLL_PAUSE).await;
+    fn warn_once(&mut self, subscription: &CdcSubscription, what: &str, example: String) {
+        let example = format!("table '{}': {example}", subscription.table.name);
+        if self.reported.insert(example.clone()) {
+            subscription.warnings.report(what, 1, || example);
         }
-        Ok(())
+    }
+
+    /// A transaction id after those of all transactions that have written something by now.
+    async fn new_xid(&mut self) -> CdcResult<String> {
+        // A query that happens to prune a page of the catalog would itself wait for a synchronous standby.
+        let sql = "SET LOCAL synchronous_commit = local; SELECT txid_current()";
+        let [xid] = self.control.query_row(sql).await?;
+        Ok(xid)
     }
 
     async fn have_ended_up_to(&mut self, xid: &str) -> CdcResult<bool> {
@@ -215,18 +249,55 @@ impl PostgresSource {
     }
 
     /// The partitions decide which old values are logged, and their root how the log labels them.
-    async fn check_partitions(&mut self, name: &SourceTableName) -> CdcResult<()> {
+    async fn narrow_partition(&mut self, name: &SourceTableName) -> CdcResult<Option<String>> {
+        if self.version < 120_000 {
+            return Ok(None);
+        }
         let sql = format!(
             "SELECT relid FROM pg_class root, pg_partition_tree(root.oid), pg_class part WHERE root.oid = {}::regclass \
-             AND root.relreplident = 'f' AND isleaf AND part.oid = relid AND part.relreplident <> 'f'",
+             AND root.relkind = 'p' AND root.relreplident = 'f' AND isleaf AND part.oid = relid AND part.relreplident <> 'f'",
             literal(&name.sql(SqlDialect::Postgres))
         );
-        match self.control.query(&sql).await?.pop() {
-            Some([partition]) => Err(CdcError::permanent(format!(
-                "a partition of {name} has another replica identity; run ALTER TABLE {partition} REPLICA IDENTITY FULL"
-            ))),
-            None => Ok(()),
+        Ok(self
+            .control
+            .query::<1>(&sql)
+            .await?
+            .pop()
+            .map(|[partition]| partition))
+    }
+
+    /// Checks that the log will have the keys and old values that the job needs. `is_new` if it has not read the table yet.
+    async fn check_shape(
+        &mut self,
+        subscription: &CdcSubscription,
+        shape: &TableShape,
+        is_new: bool,
+    ) -> CdcResult<()> {
+        let table = &subscription.table;
+        let projection = RowProjection::new(table, &shape.name, &shape.columns, Zone::UTC);
+        self.check_deferrable(table, shape, &projection.primary_key)
+            .await?;
+        let has_key = projection
+            .primary_key
+            .iter()
+            .all(|index| shape.columns[*index].is_identity);
+        if table.retracts_by_key && has_key {
+            return Ok(());
         }
+        let what = "tables whose first UPDATE or DELETE will stop the job";
+        if !shape.columns.iter().all(|column| column.is_identity) {
+            self.warn_once(subscription, what, identity_advice(&shape.name));
+        } else if let Some(partition) = self.narrow_partition(&shape.name).await? {
+            let text = format!(
+                "a partition of {} has another replica identity; run ALTER TABLE {partition} REPLICA IDENTITY FULL",
+                shape.name
+            );
+            if is_new {
+                return Err(CdcError::permanent(text));
+            }
+            self.warn_once(subscription, what, text);
+        }
+        Ok(())
     }
 }
 
@@ -247,6 +318,14 @@ impl CdcDatabase for PostgresSource {
             server: WalPosition::default(),
             confirmed_lsn: 0,
             earlier_commits: None,
+            verified: Vec::new(),
+            advanced_at: None,
+            reviewed_at: None,
+            newly_published: BTreeSet::new(),
+            earlier_writers: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            warnings: Arc::default(),
+            reported: BTreeSet::new(),
         })
     }
 
@@ -255,21 +334,9 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn tables(&mut self, table: &CdcTable) -> CdcResult<Vec<SourceTableName>> {
-        let sql = "SELECT nspname, relname, relkind, relispartition FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
-                   WHERE relkind IN ('r', 'p') AND relpersistence <> 't' ORDER BY 1, 2";
-        let rows = self.control.query(sql).await?.into_iter();
-        let all = rows.map(|[schema, table, kind, is_partition]| {
-            (SourceTableName { schema, table }, kind, is_partition == "t")
-        });
-        let matching: Vec<_> = all.filter(|(name, ..)| table.matches(name)).collect();
-        // A partitioned table has the rows of its partitions.
-        let has_root = matching
-            .iter()
-            .any(|(_, kind, is_partition)| kind == "p" && !is_partition);
-        let own = matching
-            .into_iter()
-            .filter(|(.., is_partition)| !(has_root && *is_partition));
-        Ok(own.map(|(name, ..)| name).collect())
+        let all = self.list_tables().await?;
+        let own = publication::matching(&all, table);
+        Ok(own.iter().map(|listed| listed.name.clone()).collect())
     }
 
     async fn describe(&mut self, name: &SourceTableName) -> CdcResult<Option<TableShape>> {
@@ -310,10 +377,8 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn capture(&mut self, subscription: &CdcSubscription, tables: &[TableShape]) -> CdcResult<()> {
-        let [level, is_standby] = self
-            .control
-            .query_row("SELECT current_setting('wal_level'), pg_is_in_recovery()")
-            .await?;
+        let sql = format!("SELECT current_setting('wal_level'), pg_is_in_recovery(), {ANY_STANDBY_COUNTS}");
+        let [level, is_standby, would_be_standby] = self.control.query_row(&sql).await?;
         if is_standby == "t" {
             return Err(CdcError::transient(
                 "the server is a standby; 'hostname' must name the primary".to_owned(),
@@ -324,54 +389,24 @@ impl CdcDatabase for PostgresSource {
                 "the server has wal_level = {level}; run ALTER SYSTEM SET wal_level = logical, and restart it"
             )));
         }
+        self.warnings = subscription.warnings.clone();
+        if would_be_standby == "t" {
+            let text = "synchronous_standby_names has *, so the job reports no flush_lsn and reconnects once a minute to advance \
+                        its slot; list the standbys by name";
+            let what = "servers that would take the job for a synchronous standby";
+            self.warn_once(subscription, what, text.to_owned());
+        }
         let table = &subscription.table;
-        let is_fresh = subscription.is_fresh();
-        let warn = |what, example: String| {
-            subscription
-                .warnings
-                .report(what, 1, || format!("table '{}': {example}", table.name))
-        };
+        let position = subscription.position.as_ref();
         for shape in tables {
-            let projection = RowProjection::new(table, &shape.name, &shape.columns, Zone::UTC);
-            self.check_deferrable(table, shape, &projection.primary_key)
-                .await?;
-            let has_key = projection
-                .primary_key
-                .iter()
-                .all(|index| shape.columns[*index].is_identity);
-            if !(table.retracts_by_key && has_key || shape.columns.iter().all(|column| column.is_identity)) {
-                warn(
-                    "tables whose first UPDATE or DELETE will stop the job",
-                    identity_advice(&shape.name),
-                );
-            }
-            if self.version >= 120_000 {
-                self.check_partitions(&shape.name).await?;
-            }
-            if is_fresh
-                && !shape.columns.iter().any(|column| column.is_identity)
-                && !self.publish(std::slice::from_ref(shape), false).await?.is_empty()
-            {
-                return Err(CdcError::permanent(format!(
-                    "table '{}': {} has no primary key and no replica identity, so PostgreSQL would refuse to update it once \
-                     it is published; run ALTER TABLE {} REPLICA IDENTITY FULL",
-                    table.name,
-                    shape.name,
-                    shape.name.sql(SqlDialect::Postgres)
-                )));
-            }
+            self.check_shape(subscription, shape, position.is_none()).await?;
         }
-        let publication = self.access.publication.clone();
-        for name in self.publish(tables, is_fresh).await? {
-            let text = format!("the publication {publication} does not have {name}");
-            if is_fresh {
-                return Err(CdcError::permanent(format!(
-                    "table '{}': {text}; add it with ALTER PUBLICATION; a partitioned table needs publish_via_partition_root",
-                    table.name
-                )));
-            }
-            warn("matching tables that are not captured", text);
+        // A review publishes the tables that have come since the job's start.
+        let mut unread: Vec<_> = tables.iter().map(|shape| shape.name.clone()).collect();
+        if let Some(position) = position.filter(|_| !subscription.is_fresh()) {
+            unread.retain(|name| position.snapshot.tables.contains(name));
         }
+        self.publish(&unread).await?;
         // Before there is a slot, which a refused job would leave behind.
         let published = self.published().await?;
         let mut own = published.iter().filter(|listed| table.matches(&listed.name));
@@ -379,13 +414,32 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn prepare_log(&mut self, has_position: bool) -> CdcResult<()> {
-        self.server = self.identify().await?;
-        self.confirmed_lsn = self.acquire_slot(has_position).await?;
+        let sql = "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
+        let [started_us] = self.control.query_row(sql).await?;
+        let history = WalHistory {
+            version: self.version / 10_000,
+            started_us: started_us
+                .parse()
+                .map_err(|_| CdcError::malformed("start time"))?,
+            last: WalCommit::default(),
+        };
+        self.server = WalPosition {
+            history: Some(history),
+            ..self.identify().await?
+        };
+        self.confirmed_lsn = match self.access.has_temporary_slot {
+            true => self.create_temporary_slot(has_position).await?,
+            false => self.acquire_slot(has_position).await?,
+        };
         Ok(())
     }
 
     async fn check_tables(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>> {
-        self.check_catalog(feeds).await.map(Some)
+        let view = self.check_catalog(feeds).await?;
+        match self.review(feeds).await? {
+            true => self.check_catalog(feeds).await.map(Some),
+            false => Ok(Some(view)),
+        }
     }
 
     async fn count_rows(&mut self, name: &SourceTableName) -> CdcResult<CountOutcome> {
@@ -397,7 +451,14 @@ impl CdcDatabase for PostgresSource {
             CdcStartup::Earliest => self.confirmed_lsn,
             _ => self.identify().await?.lsn.max(self.confirmed_lsn),
         };
-        Ok(ChangeLogPosition::Wal(WalPosition { lsn, ..self.server }))
+        Ok(ChangeLogPosition::Wal(
+            self.position(lsn, WalCommit::none_since(lsn)),
+        ))
+    }
+
+    fn adopt_position(&self, subscription: &CdcSubscription, mut position: CdcPosition) -> CdcPosition {
+        self.follow_upgrade(subscription, &mut position);
+        position
     }
 
     async fn check_position(&mut self, position: &ChangeLogPosition) -> CdcResult<()> {
@@ -414,19 +475,19 @@ impl CdcDatabase for PostgresSource {
         from: &ChangeLogPosition,
         subscriptions: &[CdcSubscription],
     ) -> CdcResult<WalStream> {
-        let lsn = if let ChangeLogPosition::Wal(from) = from {
-            from.lsn
-        } else {
-            0
+        let from = match from {
+            ChangeLogPosition::Wal(from) => *from,
+            ChangeLogPosition::Binlog(_) => WalPosition::default(),
         };
-        let connection = self.take_replication().await?;
-        WalStream::start(
-            connection,
-            &self.access,
-            WalPosition { lsn, ..self.server },
-            subscriptions,
-        )
-        .await
+        let readers = subscriptions
+            .iter()
+            .map(|subscription| (subscription.table.clone(), subscription.link.clone()))
+            .collect();
+        self.stream(from, readers).await
+    }
+
+    async fn rewind(&mut self, log: &mut WalStream) -> CdcResult<()> {
+        self.advance_slot(log).await
     }
 
     async fn high_watermark(&mut self) -> CdcResult<ChangeLogPosition> {
@@ -441,9 +502,7 @@ impl CdcDatabase for PostgresSource {
         let (since, xid) = match self.earlier_commits.clone() {
             Some(earlier) => earlier,
             None => {
-                // A query that happens to prune a page of the catalog would itself wait for the standby.
-                let sql = "SET LOCAL synchronous_commit = local; SELECT txid_current()";
-                let [xid] = self.control.query_row(sql).await?;
+                let xid = self.new_xid().await?;
                 self.earlier_commits.insert((Instant::now(), xid)).clone()
             }
         };
@@ -458,6 +517,10 @@ impl CdcDatabase for PostgresSource {
             literal(&xid)
         );
         Ok(self.control.rows(&may_wait_for_standby).await?.is_empty())
+    }
+
+    async fn may_snapshot(&mut self, feed: &TableFeed<'_>) -> CdcResult<bool> {
+        self.have_earlier_writers_ended(feed).await
     }
 
     async fn begin_snapshot(

@@ -3,6 +3,7 @@
 //! `pgoutput` is part of every server since version 10. It sends committed transactions whole and in commit order.
 
 use super::DescribedRelation;
+use super::history::WalCommit;
 use crate::bytes::LogBytes;
 use crate::database::{
     BeforeImage, ChangeLogEvent, LoggedChange, LoggedTable, LoggedTransaction, RowOperation, UnloggedEffect,
@@ -25,9 +26,11 @@ pub(crate) struct PgOutputDecoder {
     /// By root and partition: the columns of each replica identity that lacks some of its root's. The partition decides which
     /// old values a change has, but the change names only the root.
     narrow_identities: BTreeMap<u64, BTreeMap<u64, Vec<String>>>,
-    is_in_transaction: bool,
+    pub is_in_transaction: bool,
     /// That of the last boundary.
     pub lsn: u64,
+    /// Of the last transaction that has begun.
+    pub last_commit: WalCommit,
     pub change: LoggedChange,
     pub events: VecDeque<ChangeLogEvent>,
     /// Whether the server has asked for a status update.
@@ -51,7 +54,7 @@ fn tuple(message: &mut LogBytes<'_>, row: &mut RowImage) -> Option<()> {
 }
 
 impl PgOutputDecoder {
-    pub(crate) fn new(tables: Vec<Arc<CdcTable>>, lsn: u64) -> Self {
+    pub(crate) fn new(tables: Vec<Arc<CdcTable>>, lsn: u64, last_commit: WalCommit) -> Self {
         Self {
             tables,
             relations: BTreeMap::new(),
@@ -59,6 +62,7 @@ impl PgOutputDecoder {
             narrow_identities: BTreeMap::new(),
             is_in_transaction: false,
             lsn,
+            last_commit,
             change: LoggedChange::default(),
             events: VecDeque::new(),
             owes_reply: false,
@@ -80,8 +84,14 @@ impl PgOutputDecoder {
         message.take(24)?;
         match message.byte()? {
             b'B' => {
-                self.advance(message.big(8)?);
-                self.change.commit_ms = message.big(8)?.cast_signed().div_euclid(1000) + EPOCH_MS;
+                let lsn = message.big(8)?;
+                let time_us = message.big(8)?;
+                self.advance(lsn);
+                self.last_commit = WalCommit {
+                    lsn,
+                    time_us: Some(time_us),
+                };
+                self.change.commit_ms = time_us.cast_signed().div_euclid(1000) + EPOCH_MS;
                 self.change.transaction = LoggedTransaction::Postgres {
                     xid: message.big(4)?.try_into().ok()?,
                 };

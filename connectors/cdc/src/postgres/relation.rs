@@ -3,7 +3,7 @@
 //! The catalog shows only the present. The log shows the names, columns and partitions that a table had between two checks.
 
 use super::CapturedTable;
-use super::catalog::joined_with_rows;
+use super::catalog::{joined_with_rows, lose_partition};
 use crate::audit::SuspectedEffect;
 use crate::database::{LoggedTable, RowOperation};
 use crate::error::CdcResult;
@@ -58,9 +58,16 @@ impl DescribedRelation {
         let joined = || joined_with_rows((self.leaf_oid != self.oid).then_some(&leaf.to_string()));
         let how = if name != logged_name {
             format!("was changed while it was renamed to {logged_name}")
-        } else if self.is_unknown_to(feed) && self.leaf_oid == self.oid {
+        } else if self.is_unknown_to(feed) && self.captured(feed).is_none() {
             "was dropped, renamed or removed from the publication".to_owned()
         } else if self.is_unknown_to(feed) {
+            if feed.position.departed.contains(&self.leaf_oid) {
+                return Ok(());
+            }
+            // It came and went between two checks. With any other first change, it came with rows.
+            if self.operation == Some(RowOperation::Insert) {
+                return lose_partition(feed, logged_name, &self.leaf_oid, &leaf.to_string());
+            }
             format!("had its partition {leaf} dropped or detached")
         } else if is_first_change
             && matches!(self.operation, Some(RowOperation::Update | RowOperation::Delete))

@@ -1,18 +1,18 @@
-//! PostgreSQL's publication and replication slot: creates them, and checks that they still have what the job needs.
+//! PostgreSQL's replication slot: creates it, and takes it over from an earlier attempt.
 
-use super::stream::lsn_text;
-use super::{POLL_PAUSE, PostgresSource, literal, parse_lsn, quote};
+use super::{POLL_PAUSE, PostgresSource, WAIT_QUIET, literal, parse_lsn, quote};
 use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::position::WalPosition;
-use crate::shape::{SourceTableName, TableShape};
-use crate::table::{LogAccess, PublicationMode};
-use holdfast_sql_client::{SqlDialect, WireConnection};
-use std::time::Duration;
+use crate::table::LogAccess;
+use holdfast_sql_client::WireConnection;
+use std::time::{Duration, Instant};
 
 /// Pauses of [`POLL_PAUSE`] in which the connection of an earlier attempt must end.
 const RELEASE_POLLS_MAX: u32 = 250;
 /// A worker cannot tell a cancelled job from one that restarts. The next attempt has taken the slot by this time.
 const DROP_DELAY: Duration = Duration::from_secs(15);
+/// From this version on, standbys synchronize the slots that have `failover`.
+const FAILOVER_VERSION: u32 = 170_000;
+const CREATE_ADVICE: &str = "the user needs REPLICATION, and the slot a valid name";
 
 /// Drops the slot some time after it is itself dropped, unless the slot is in use then.
 pub(crate) struct SlotDropper(pub LogAccess);
@@ -40,65 +40,92 @@ impl Drop for SlotDropper {
 }
 
 impl PostgresSource {
-    /// Makes the publication have these tables. Returns those that it still lacks.
-    pub(super) async fn publish(
-        &mut self,
-        tables: &[TableShape],
-        may_add: bool,
-    ) -> CdcResult<Vec<SourceTableName>> {
-        let missing = self.unpublished(tables).await?;
-        if missing.is_empty() || !may_add || self.access.publication_mode == PublicationMode::Disabled {
-            return Ok(missing);
-        }
-        let name = quote(&self.access.publication);
-        let list: Vec<_> = missing
-            .iter()
-            .map(|table| format!("ONLY {}", table.sql(SqlDialect::Postgres)))
-            .collect();
-        let list = list.join(", ");
-        let exists = format!(
-            "SELECT 1 FROM pg_publication WHERE pubname = {}",
-            literal(&self.access.publication)
-        );
-        let via_root = if self.version >= 130_000 {
-            " WITH (publish_via_partition_root = true)"
-        } else {
-            ""
-        };
-        let sql = match (
-            self.control.rows(&exists).await?.is_empty(),
-            self.access.publication_mode,
-        ) {
-            (true, PublicationMode::AllTables) => {
-                format!("CREATE PUBLICATION {name} FOR ALL TABLES{via_root}")
-            }
-            (true, _) => format!("CREATE PUBLICATION {name} FOR TABLE {list}{via_root}"),
-            (false, _) => format!("ALTER PUBLICATION {name} ADD TABLE {list}"),
-        };
-        if let Err(error) = self.control.rows(&sql).await {
-            // Another job has created the publication at the same time.
-            return match error.server_code.as_deref() {
-                Some("42710" | "23505") if sql.starts_with("CREATE") => {
-                    Box::pin(self.publish(tables, may_add)).await
+    /// A new slot waits for the transactions of all databases. The server would wait without a word, and create the slot even
+    /// after the job is cancelled.
+    async fn await_transactions(&mut self) -> CdcResult<()> {
+        let own = self.new_xid().await?;
+        let mut quiet_since = Some(Instant::now());
+        while !self.have_ended_up_to(&own).await? {
+            if quiet_since
+                .take_if(|since| since.elapsed() >= WAIT_QUIET)
+                .is_some()
+            {
+                let sql = "SELECT concat('process ', pid, ' in the database ', datname), age(backend_xid) \
+                           FROM pg_stat_activity WHERE backend_xid IS NOT NULL \
+                           UNION ALL SELECT concat('the prepared transaction ', gid), age(p.transaction) \
+                           FROM pg_prepared_xacts p ORDER BY 2 DESC LIMIT 1";
+                for [oldest] in self.control.query::<1>(sql).await? {
+                    self.warnings.report(
+                        "new replication slots that wait for an open transaction",
+                        1,
+                        || format!("'{}' waits for {oldest}; end that transaction", self.access.slot),
+                    );
                 }
-                Some("42710" | "23505") => self.unpublished(tables).await,
-                _ => Err(with_advice(
-                    error,
-                    &format!("have the table's owner or a superuser run {sql}"),
-                )),
-            };
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
         }
-        // What a running transaction has written so far is not published, so the job must start after its commit.
-        self.await_transactions().await?;
-        self.unpublished(tables).await
+        // The writers of the tables are among them.
+        self.newly_published.clear();
+        Ok(())
     }
 
-    async fn unpublished(&mut self, tables: &[TableShape]) -> CdcResult<Vec<SourceTableName>> {
-        let published = self.published().await?;
-        let names = tables.iter().map(|table| table.name.clone());
-        Ok(names
-            .filter(|name| !published.iter().any(|known| known.name == *name))
-            .collect())
+    async fn create_slot(&mut self) -> CdcResult<()> {
+        self.await_transactions().await?;
+        let has_failover = self.version >= FAILOVER_VERSION && self.access.slot_failover != Some(false);
+        let sql = format!(
+            "SELECT pg_create_logical_replication_slot({}, 'pgoutput'{})",
+            literal(&self.access.slot),
+            if has_failover { ", failover => true" } else { "" }
+        );
+        let created = self.control.rows(&sql).await;
+        created
+            .map(drop)
+            .map_err(|error| with_advice(error, CREATE_ADVICE))
+    }
+
+    /// Creates a slot that the server drops with the replication connection, and returns its position.
+    pub(super) async fn create_temporary_slot(&mut self, has_position: bool) -> CdcResult<u64> {
+        if has_position {
+            return Err(CdcError::permanent(
+                "the query has lost its connection, and with it its temporary replication slot; run it again, or set \
+                 'restart-strategy.type' so that it uses the slot of 'slot.name'"
+                    .to_owned(),
+            ));
+        }
+        let [process] = self.control.query_row("SELECT pg_backend_pid()").await?;
+        self.access.slot = format!("holdfast_query_{process}");
+        self.await_transactions().await?;
+        let command = format!(
+            "CREATE_REPLICATION_SLOT {} TEMPORARY LOGICAL pgoutput NOEXPORT_SNAPSHOT",
+            quote(&self.access.slot)
+        );
+        let created = self.replication().await?.query_row::<2>(&command).await;
+        let [_, lsn] = created.map_err(|error| with_advice(error, CREATE_ADVICE))?;
+        parse_lsn(&lsn)
+    }
+
+    /// Applies `debezium.slot.failover` to an unused slot. `failover` is what the slot has.
+    async fn apply_failover(&mut self, failover: &str) -> CdcResult<()> {
+        match self.access.slot_failover {
+            Some(true) if self.version < FAILOVER_VERSION => {
+                self.warnings
+                    .report("replication slots that no standby synchronizes", 1, || {
+                        format!(
+                            "'{}': 'debezium.slot.failover' needs PostgreSQL 17",
+                            self.access.slot
+                        )
+                    });
+            }
+            Some(wanted) if wanted != (failover == "true") => {
+                let command = format!(
+                    "ALTER_REPLICATION_SLOT {} (FAILOVER {wanted})",
+                    quote(&self.access.slot)
+                );
+                self.replication().await?.rows(&command).await?;
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Makes sure that the slot exists and is free, and returns its confirmed position.
@@ -106,7 +133,8 @@ impl PostgresSource {
         let slot = self.access.slot.clone();
         let sql = format!(
             "SELECT plugin, database = current_database(), confirmed_flush_lsn, to_jsonb(s) ->> 'wal_status', active_pid, \
-             (SELECT application_name FROM pg_stat_activity WHERE pid = active_pid) \
+             (SELECT application_name FROM pg_stat_activity WHERE pid = active_pid), \
+             to_jsonb(s) ->> 'invalidation_reason', to_jsonb(s) ->> 'failover' \
              FROM pg_replication_slots s WHERE slot_name = {}",
             literal(&slot)
         );
@@ -117,8 +145,18 @@ impl PostgresSource {
         };
         let drop_it = format!("run SELECT pg_drop_replication_slot('{slot}')");
         for _ in 0..RELEASE_POLLS_MAX {
-            let Some([plugin, is_local, confirmed, status, pid, holder]) =
-                self.control.query(&sql).await?.pop()
+            let Some(
+                [
+                    plugin,
+                    is_local,
+                    confirmed,
+                    status,
+                    pid,
+                    holder,
+                    invalidation,
+                    failover,
+                ],
+            ) = self.control.query(&sql).await?.pop()
             else {
                 if has_position {
                     return refuse(format!(
@@ -126,14 +164,7 @@ impl PostgresSource {
                          is another one after a database failover; {START_AGAIN}"
                     ));
                 }
-                let create = format!(
-                    "SELECT pg_create_logical_replication_slot({}, 'pgoutput')",
-                    literal(&slot)
-                );
-                let created = self.control.rows(&create).await;
-                created.map_err(|error| {
-                    with_advice(error, "the user needs REPLICATION, and the slot a valid name")
-                })?;
+                self.create_slot().await?;
                 continue;
             };
             if plugin != "pgoutput" || is_local != "t" {
@@ -141,12 +172,22 @@ impl PostgresSource {
                     "is not a pgoutput slot of this database; set another 'slot.name', or {drop_it}"
                 ));
             }
-            if status == "lost" {
-                return refuse(format!(
-                    "is lost: the server removed its log because of max_slot_wal_keep_size; {drop_it}; {START_AGAIN}"
-                ));
+            if status == "lost" || !invalidation.is_empty() {
+                // Nothing can continue from it.
+                if !has_position {
+                    let dropping = format!("SELECT pg_drop_replication_slot({})", literal(&slot));
+                    self.control.rows(&dropping).await?;
+                    continue;
+                }
+                let cause = match invalidation.as_str() {
+                    "" | "wal_removed" => "removed its log because of max_slot_wal_keep_size".to_owned(),
+                    "idle_timeout" => "invalidated it because of idle_replication_slot_timeout".to_owned(),
+                    other => format!("invalidated it with the reason {other}"),
+                };
+                return refuse(format!("is lost: the server {cause}; {START_AGAIN}"));
             }
             if pid.is_empty() {
+                self.apply_failover(&failover).await?;
                 return parse_lsn(&confirmed);
             }
             // The connection of a worker that hangs or is cut off lasts until wal_sender_timeout.
@@ -165,34 +206,5 @@ impl PostgresSource {
         Err(CdcError::transient(format!(
             "the replication slot '{slot}' is in use; give each job its own 'slot.name'"
         )))
-    }
-
-    /// PostgreSQL silently starts a stream at the slot's position if an older one is asked for, so this must be checked before.
-    pub(super) async fn check_history(&mut self, position: &WalPosition) -> CdcResult<()> {
-        let now = self.identify().await?;
-        let mut end_lsn = now.lsn;
-        if position.system == now.system && position.timeline < now.timeline {
-            let command = format!("TIMELINE_HISTORY {}", now.timeline);
-            let [_, history] = self.replication().await?.query_row(&command).await?;
-            let switch = history
-                .lines()
-                .find_map(|line| line.strip_prefix(&format!("{}\t", position.timeline)));
-            end_lsn = parse_lsn(switch.and_then(|rest| rest.split('\t').next()).unwrap_or("0/0"))?;
-        }
-        let lsn = lsn_text(position.lsn);
-        if position.system != now.system || position.timeline > now.timeline || position.lsn > end_lsn {
-            return Err(CdcError::permanent(format!(
-                "the server's log does not contain the job's position {lsn}: it is another server, or a database failover \
-                 or a restored backup has lost transactions that the job has read; {START_AGAIN}"
-            )));
-        }
-        if position.lsn < self.confirmed_lsn {
-            return Err(CdcError::permanent(format!(
-                "the replication slot '{}' has advanced past the job's position {lsn}, so changes are lost: the slot was \
-                 created anew, or another job has used it, or the job was restored from an old savepoint; {START_AGAIN}",
-                self.access.slot
-            )));
-        }
-        Ok(())
     }
 }

@@ -237,4 +237,12 @@ impl WireWriter {
         ];
         self.write(&message(b'd', &parts)).await
     }
+
+    /// Tells PostgreSQL to end the connection.
+    ///
+    /// # Errors
+    /// If the connection is lost.
+    pub async fn terminate(&mut self) -> Result<(), Error> {
+        self.write(&message(b'X', &[])).await
+    }
 }
