@@ -369,6 +369,10 @@ impl Source for Deferred<Arc<dyn Source>> {
             .map(drop)
     }
 
+    fn leftover(&self) -> Option<String> {
+        self.planned.leftover()
+    }
+
     fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> ConnectorResult<()> {
         self.run(|table| self.connectors.source(table)?.check_replay(replay))
             .map(drop)

@@ -144,6 +144,11 @@ pub trait Source: Send + Sync {
         Ok(())
     }
 
+    /// What stays on the input's server after a job has ended and can fill its disk, and how to remove it.
+    fn leftover(&self) -> Option<String> {
+        None
+    }
+
     /// Checks that the rows which a job would read again are still there, and the same. Runs on the leader, and may block.
     ///
     /// # Errors

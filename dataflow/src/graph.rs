@@ -111,6 +111,8 @@ pub struct TableSpec {
     pub needs_order: bool,
     /// For a source: its job is a query that any failure ends, so its server need not keep anything for a later attempt.
     pub is_never_resumed: bool,
+    /// For a source: [`crate::connector::Source::leftover`].
+    pub leftover: Option<String>,
     /// For a sink: the plan sends it nothing but inserts.
     pub gets_only_inserts: bool,
     /// Columns of PARTITIONED BY in its order, by their indexes in the schema.
@@ -156,6 +158,7 @@ impl Default for TableSpec {
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),
             dead_letter: None,
+            leftover: None,
             zone: crate::zone::Zone::UTC,
             late_filters: String::new(),
         }

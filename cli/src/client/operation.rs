@@ -6,12 +6,12 @@ use super::{UNREACHABLE_TIMEOUT, connect};
 use crate::args::{JobArgs, OutputFormat};
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
-use crate::output::{TerminalTable, colours, or_dash, span, timestamp};
+use crate::output::{TerminalTable, colours, or_dash, row_warnings, span, timestamp};
 use holdfast_common::clock::Random;
 use holdfast_local::exit::Exit;
 use holdfast_local::random::SystemRandom;
 use holdfast_rest::client::{Idempotency, Method, RestClient, RestError, RestRequest, StatusCode, encode};
-use holdfast_rest::model::{JobDetails, OperationInfo, OperationList};
+use holdfast_rest::model::{JobDetails, LEFTOVERS, OperationInfo, OperationList};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ pub const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time the command reports what it is waiting for.
 const REPORT_WAIT_AFTER: Duration = Duration::from_secs(10);
+/// How long a command that has ended a job waits for the job's details.
+const LEFTOVERS_DEADLINE: Duration = Duration::from_secs(5);
 /// Operations that `holdfast job` shows.
 const OPERATIONS_SHOWN: usize = 5;
 
@@ -280,5 +282,19 @@ pub async fn cancel(args: &JobArgs) -> Result<Exit, CliError> {
         OutputFormat::Json => print(&format!("{{\"jobid\": \"{id}\"}}\n")),
         OutputFormat::Table => print(&format!("cancelling job {id}\n")),
     }
+    report_leftovers(&client, &id).await;
     Ok(Exit::Ok)
+}
+
+/// Names what a job that ends leaves on other servers. If that fails, `holdfast job` still shows it.
+pub async fn report_leftovers(client: &RestClient, job: &str) {
+    let call = RestRequest::get(format!("/v1/jobs/{job}")).deadline(LEFTOVERS_DEADLINE);
+    if let Ok(mut details) = client.read::<JobDetails>(&call).await {
+        details
+            .row_warnings
+            .retain(|warning| warning.message == LEFTOVERS);
+        if !details.row_warnings.is_empty() {
+            notify!("{}", row_warnings::lines(&details.row_warnings, 1).trim_end());
+        }
+    }
 }

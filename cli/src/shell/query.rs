@@ -3,6 +3,7 @@
 use super::screen::{self, Screen};
 use super::tableau::Tableau;
 use crate::args::OutputFormat;
+use crate::client::operation::report_leftovers;
 use crate::error::CliError;
 use crate::output::console::print;
 use crate::output::{plural, printable, row_warnings};
@@ -246,6 +247,9 @@ impl RunningQuery {
                 "{}",
                 row_warnings::lines(&details.row_warnings, row_warnings::KINDS_SHOWN).trim_end()
             );
+        }
+        if !has_ended {
+            report_leftovers(client, &self.job).await;
         }
     }
 }

@@ -95,6 +95,18 @@ impl Source for CdcSource {
         Ok(restored)
     }
 
+    fn leftover(&self) -> Option<String> {
+        let access = &self.0.access;
+        let has_slot = access.database.dialect == SqlDialect::Postgres && !self.bounded();
+        (has_slot && !access.drops_slot && !access.has_temporary_slot).then(|| {
+            format!(
+                "the replication slot '{0}' makes PostgreSQL keep its WAL; unless a job will continue from this one, run SELECT \
+                 pg_drop_replication_slot('{0}')",
+                access.slot
+            )
+        })
+    }
+
     fn reader(
         &self,
         context: SourceContext,

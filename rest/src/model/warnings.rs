@@ -14,6 +14,9 @@ pub struct JobWarning {
     pub advice: String,
 }
 
+/// The [`RowWarning::message`] of what an ended job has left on other servers.
+pub const LEFTOVERS: &str = "things that the job leaves on other servers";
+
 /// One kind of thing that happened to rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowWarning {

@@ -156,6 +156,9 @@ impl BoundJob {
         for operator in graph.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain) {
             if let OperatorSpec::Source(source) = &mut operator.spec {
                 source.table.is_never_resumed = is_query && never_restarts;
+                // Lowering has reported the table's errors.
+                let checked = registry.source(&source.table).ok();
+                source.table.leftover = checked.and_then(|checked| checked.leftover());
             }
         }
         Ok(graph)

@@ -81,9 +81,11 @@ pub async fn stop(args: &StopArgs) -> Result<Exit, CliError> {
     let request = request_stop(&client, &args.job.id, args.directory.as_deref(), args.drain).await?;
     let verb = if args.drain { "drained" } else { "stopped" };
     let text = |done: &OperationInfo| format!("job {} {verb} with savepoint {}", request.job, location(done));
-    request
+    let exit = request
         .finish(&client, args.flags.detach, args.job.target.output, text)
-        .await
+        .await?;
+    operation::report_leftovers(&client, &request.job).await;
+    Ok(exit)
 }
 
 /// `cancel`.
@@ -111,5 +113,7 @@ pub async fn cancel(args: &CancelArgs) -> Result<Exit, CliError> {
     let body = json!({ "target-directory": directory.map(absolute), "cancel-job": true });
     request.send(&client, "savepoints", body).await?;
     let text = |done: &OperationInfo| format!("cancelling job {job} with savepoint {}", location(done));
-    request.finish(&client, false, args.target.output, text).await
+    let exit = request.finish(&client, false, args.target.output, text).await?;
+    operation::report_leftovers(&client, &job).await;
+    Ok(exit)
 }

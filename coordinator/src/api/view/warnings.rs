@@ -5,12 +5,12 @@ use crate::live::{warnings_from_log, warnings_of};
 use holdfast_common::VertexId;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
-use holdfast_machine::state::Job;
+use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::snapshot::TaskWarning;
-use holdfast_rest::model::{RowWarning, VertexInfo};
+use holdfast_rest::model::{LEFTOVERS, RowWarning, VertexInfo};
 use std::collections::BTreeSet;
 
-/// All kinds, in the order of the job's vertices; rows that came too late are last.
+/// All kinds, in the order of the job's vertices; leftovers are first, and rows that came too late are last.
 #[must_use]
 pub fn warnings(
     cluster_snapshot: ClusterSnapshot<'_>,
@@ -32,7 +32,9 @@ pub fn warnings(
         first_example: note.example,
         advice: String::new(),
     });
-    reported
+    leftovers(job.status, graph)
+        .into_iter()
+        .chain(reported)
         .chain(untold)
         .chain((late > 0).then(|| RowWarning {
             message: "late rows, left out since their window had closed".to_owned(),
@@ -41,6 +43,21 @@ pub fn warnings(
             advice: delay_advice(graph, vertices),
         }))
         .collect()
+}
+
+/// What the sources of a job that has ended, or is ending, leave on their servers.
+fn leftovers(status: JobStatus, graph: &JobGraph) -> Option<RowWarning> {
+    let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
+    let left: BTreeSet<&str> = nodes
+        .filter_map(|node| node.table()?.leftover.as_deref())
+        .collect();
+    let is_over = status.is_terminal() || status == JobStatus::Cancelling;
+    (is_over && !left.is_empty()).then(|| RowWarning {
+        message: LEFTOVERS.to_owned(),
+        count: left.len() as u64,
+        first_example: String::new(),
+        advice: Vec::from_iter(left).join("; "),
+    })
 }
 
 /// Bad rows of a connector that counts them without reporting a warning.
@@ -143,6 +160,20 @@ mod tests {
             &graph,
             &tasks::vertices(cluster_snapshot, job, &graph),
         )
+    }
+
+    #[test]
+    fn leftovers_are_named_once_a_job_ends() {
+        let mut graph = fixture::graph();
+        assert_eq!(leftovers(JobStatus::Canceled, &graph), None);
+        let OperatorSpec::Sink(table) = &mut graph.vertices[1].chain[0].spec else {
+            panic!("the fixture ends with a sink");
+        };
+        table.leftover = Some("a slot".to_owned());
+        assert_eq!(leftovers(JobStatus::Restarting, &graph), None);
+        for status in [JobStatus::Cancelling, JobStatus::Finished, JobStatus::Failed] {
+            assert_eq!(leftovers(status, &graph).unwrap().advice, "a slot");
+        }
     }
 
     #[test]
