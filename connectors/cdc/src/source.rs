@@ -2,6 +2,7 @@
 
 use super::hub::{self, CdcDelivery, CdcHub, CdcReaderLink};
 use super::position::{CdcPosition, ChangeLogPosition};
+use super::resnapshot::ResnapshotPhase;
 use super::table::{CdcStartup, CdcTable};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
@@ -250,7 +251,10 @@ impl SourceReader for CdcReader {
             )));
         };
         self.saved_lsn = Some(match &position.log {
-            Some(ChangeLogPosition::Wal(wal)) => wal.lsn,
+            // A resnapshot may give this position up, and continue at a lower one of a restored server.
+            Some(ChangeLogPosition::Wal(wal)) if position.resnapshot != Some(ResnapshotPhase::Requested) => {
+                wal.lsn
+            }
             _ => 0,
         });
         Ok(vec![SplitState {
