@@ -6,7 +6,7 @@
 
 use super::{PostgresSource, literal, oid_array, parse_lsn, parse_view};
 use crate::audit::SuspectedEffect;
-use crate::database::SnapshotView;
+use crate::database::{CdcDatabase, SnapshotView};
 use crate::declared::{SourceColumnType, reformatted_column};
 use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::feed::TableFeed;

@@ -435,9 +435,10 @@ impl CdcDatabase for PostgresSource {
     }
 
     async fn check_tables(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>> {
-        let view = self.check_catalog(feeds).await?;
-        match self.review(feeds).await? {
-            true => self.check_catalog(feeds).await.map(Some),
+        // Boxed, since the futures that read the log would each have room for these.
+        let view = Box::pin(self.check_catalog(feeds)).await?;
+        match Box::pin(self.review(feeds)).await? {
+            true => Box::pin(self.check_catalog(feeds)).await.map(Some),
             false => Ok(Some(view)),
         }
     }

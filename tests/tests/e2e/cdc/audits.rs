@@ -30,8 +30,10 @@ enum AuditVerdict {
     Stops(&'static str),
     Warns(&'static str),
     Continues,
+    /// It continues, and has these rows beside those of `t`.
+    Adds(&'static [&'static str]),
 }
-use AuditVerdict::{Continues, Stops, Warns};
+use AuditVerdict::{Adds, Continues, Stops, Warns};
 
 /// Waits until a checkpoint has nothing left to decide, and returns the warnings.
 fn await_audits(capture: &mut Capture) -> Result<String> {
@@ -80,6 +82,9 @@ fn run(server: &Server, name: &str, startup: &str, statements: &[&str], verdict:
     capture.until("the last row", |capture| {
         capture.rows(0).iter().any(|row| row == "9\t9")
     })?;
+    if let Adds(rows) = verdict {
+        capture.expect_rows(0, &[&["1\t1", "2\t2", "3\t3"][..], rows, &["9\t9"][..]].concat())?;
+    }
     let warnings = await_audits(&mut capture)?;
     match verdict {
         Warns(cause) => ensure!(warnings.contains(cause), "expected '{cause}': {warnings}"),
@@ -110,14 +115,8 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
         (&[LOAD, ATTACH, INSERT, UPDATE], attached),
         (&[&at_once, INSERT, UPDATE], attached),
         (&[LOAD, ATTACH, INSERT, "DELETE FROM @.d", "VACUUM @.d"], attached),
-        (
-            &[LOAD, PUBLISH, joined],
-            Stops("so it had rows before it was published"),
-        ),
-        (
-            &[LOAD, PUBLISH, "DELETE FROM @.t2"],
-            Stops("had rows before it was published"),
-        ),
+        (&[LOAD, PUBLISH, joined], Adds(&["4\t0", "5\t0"])),
+        (&[LOAD, PUBLISH, "DELETE FROM @.t2"], Adds(&[])),
         (
             &[UNLOGGED, "DELETE FROM @.b", LOGGED, "ANALYZE @.t"],
             Stops("UNLOGGED for a time"),
@@ -141,7 +140,13 @@ pub fn hidden_changes(server: &mut Server) -> Result<()> {
         ),
         (&[UPDATE, "DELETE FROM @.a", "VACUUM FULL ANALYZE @.t"], Continues),
         (&[ATTACH, INSERT, UPDATE], Continues),
-        (&[PUBLISH, joined], Continues),
+        (&[PUBLISH, joined], Adds(&["5\t0"])),
+        (&["DELETE FROM @.a", "DROP TABLE @.a"], Continues),
+        (&[created, INSERT, "DELETE FROM @.e", "DROP TABLE @.e"], Adds(&[])),
+        (
+            &[LOAD, ATTACH, UPDATE, "DROP TABLE @.d"],
+            Stops("d dropped or detached"),
+        ),
         (&[created, INSERT, UPDATE, POLICY], Continues),
         (
             &[ATTACH, "VACUUM ANALYZE @.t", "VACUUM FULL @.b", POLICY],

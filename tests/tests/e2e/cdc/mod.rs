@@ -5,6 +5,7 @@ mod binlog;
 mod capture;
 mod jobs;
 mod lag;
+mod postgres;
 mod readers;
 mod undone;
 mod unlogged;

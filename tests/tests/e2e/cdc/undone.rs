@@ -124,11 +124,31 @@ pub fn tables_that_join_a_pattern(server: &mut Server) -> Result<()> {
          INSERT INTO joined_2 VALUES (3, 3)",
     )?;
     capture.expect_rows(0, &["1\t1", "2\t2", "3\t3"])?;
-    create(server, "joined_3")?;
+    let filled = "CREATE TABLE joined_3 (id int PRIMARY KEY, n int); INSERT INTO joined_3 VALUES (4, 4)";
+    let published = "ALTER PUBLICATION dbz_publication ADD TABLE joined_3";
     while_stopped(
         server,
         &mut capture,
-        &["ALTER PUBLICATION dbz_publication ADD TABLE joined_3"],
+        &[filled, published, "INSERT INTO joined_3 VALUES (5, 5)"],
     )?;
-    capture.expect_error("joined_3 has 2 rows where the job has 0, so it had rows before it was published")
+    capture.expect_rows(0, &["1\t1", "2\t2", "3\t3", "4\t4", "5\t5"])?;
+    // A job that keeps each change takes no snapshot of a table that a publication has by its schema.
+    server.sql("CREATE SCHEMA joining; CREATE TABLE joining.t1 (id int PRIMARY KEY, n int)")?;
+    server.as_root("GRANT root TO shop")?;
+    let created = server.sql("SET ROLE root; CREATE PUBLICATION joining FOR TABLES IN SCHEMA joining");
+    server.as_root("REVOKE root FROM shop")?;
+    created?;
+    capture.stop();
+    let options = [
+        ("schema-name", "joining"),
+        ("debezium.publication.name", "joining"),
+        ("scan.read-changelog-as-append-only.enabled", "true"),
+    ];
+    let mut capture = Capture::start(vec![table(server, "t.", ID_AND_N, &options)])?;
+    let statements = [
+        "CREATE TABLE t2 (id int PRIMARY KEY, n int); INSERT INTO t2 VALUES (1, 1)",
+        "ALTER TABLE t2 SET SCHEMA joining",
+    ];
+    while_stopped(server, &mut capture, &statements)?;
+    capture.expect_error("t2 has 1 rows where the job has 0, so it had rows before it was published")
 }

@@ -213,6 +213,8 @@ pub fn rewrites_of_postgres(server: &mut Server) -> Result<()> {
         &["ALTER TABLE scaled ALTER n TYPE bigint"],
         &["ALTER TABLE scaled ADD other float DEFAULT random()"],
         &["ALTER TABLE scaled ALTER other TYPE int USING 7"],
+        &["ALTER TABLE scaled ALTER n DROP NOT NULL"],
+        &["ALTER TABLE scaled ALTER n SET NOT NULL, ADD token float DEFAULT random()"],
     ] {
         while_stopped(server, &mut capture, statements)?;
         server.sql("UPDATE scaled SET n = n + 1 WHERE id = 2")?;
