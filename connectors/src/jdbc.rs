@@ -6,7 +6,10 @@ use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
 #[cfg(feature = "jdbc")]
-use holdfast_dataflow::{ineffective_options::IneffectiveOption, option_table::OptionTable};
+use holdfast_dataflow::{
+    ineffective_options::{IneffectiveOption, NoEffectCause},
+    option_table::OptionTable,
+};
 use std::sync::Arc;
 
 /// `'connector' = 'jdbc'`.
@@ -69,6 +72,25 @@ impl ConnectorFactory for JdbcFactory {
     }
 }
 
+/// The parameters of a URL that name certificates which its TLS mode does not use. Each has its name as its key.
+#[cfg(feature = "jdbc")]
+pub(crate) fn unused_certificates(url: &str) -> Vec<IneffectiveOption> {
+    let database = holdfast_jdbc::DatabaseUrl::parse(url, None, None);
+    let names = database
+        .map(|database| database.unused_certificates())
+        .unwrap_or_default();
+    let option = |name: &str| IneffectiveOption {
+        key: name.to_owned(),
+        parameter: None,
+        cause: NoEffectCause::Needs {
+            key: "sslmode".to_owned(),
+            values: &["verify-ca", "verify-full"],
+        },
+        is_refused: true,
+    };
+    names.into_iter().map(option).collect()
+}
+
 /// The parameters without effect in an option that is a JDBC URL.
 #[cfg(feature = "jdbc")]
 fn ineffective_parameters(table: &TableSpec, key: &str) -> Vec<IneffectiveOption> {
@@ -87,6 +109,7 @@ fn ineffective_parameters(table: &TableSpec, key: &str) -> Vec<IneffectiveOption
         .collect();
     let mut found =
         IneffectiveOption::among(&given, &[holdfast_jdbc::URL_LOGIN, holdfast_jdbc::URL_PARAMETERS]);
+    found.extend(unused_certificates(url));
     for option in &mut found {
         option.parameter = Some(std::mem::replace(&mut option.key, key.to_owned()));
     }

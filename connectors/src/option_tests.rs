@@ -201,6 +201,11 @@ fn an_option_for_encryption_or_authentication_takes_effect_or_is_refused() {
             "opensearch",
             "hosts=https://h allow-insecure=true ssl.keystore.location=/k",
         ),
+        (
+            "jdbc",
+            "url=jdbc:postgresql://h/db?sslmode=require&sslrootcert=/ca.pem",
+        ),
+        ("mysql-cdc", "jdbc.properties.sslrootcert=/ca.pem"),
         ("redis", "sentinels.password=x"),
         ("iceberg", "catalog-type=hadoop client.assume-role.arn=x"),
         ("iceberg", "catalog-type=rest rest.auth.type=google"),
@@ -230,7 +235,7 @@ fn an_option_for_encryption_or_authentication_takes_effect_or_is_refused() {
         ),
         (
             "postgres-cdc",
-            "password=x debezium.database.ssl.mode=require jdbc.properties.sslRootCert=/ca.pem",
+            "password=x debezium.database.ssl.mode=verify-ca jdbc.properties.sslRootCert=/ca.pem",
         ),
         (
             "opensearch",

@@ -18,6 +18,7 @@ pub mod table;
 mod tests;
 
 pub use catalog::respond;
+pub use holdfast_sql_client::DatabaseUrl;
 pub use option_tables::{OPTION_TABLES, URL_LOGIN, URL_PARAMETERS};
 
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};

@@ -64,7 +64,8 @@ pub const URL_PARAMETERS: OptionTable = option_table! { "jdbc-url":
     Used ["ssl", "useSSL", "requireSSL", "verifyServerCertificate", "trustServerCertificate", "sslfactory"],
         "These select a TLS mode, as in the JDBC drivers.";
     Used ["sslrootcert", "serverSslCert"],
-        "A PEM file on the workers with the trusted CA certificates. The default is the machine's CA certificates.";
+        "A PEM file on the workers with the trusted CA certificates, for a mode that verifies. The default is the machine's CA \
+        certificates.";
     Used ["sslcert", "sslkey"],
         "PEM files on the workers with the client's certificate and key. Java keystores are not supported.";
     Used ["currentSchema", "options", "ApplicationName", "targetServerType", "channelBinding"], "For PostgreSQL only";

@@ -280,6 +280,18 @@ impl DatabaseUrl {
         })
     }
 
+    /// The parameters that name certificates which its TLS mode does not use.
+    #[must_use]
+    pub fn unused_certificates(&self) -> Vec<&'static str> {
+        let mut names = match self.tls.mode {
+            Mode::Disable => vec!["sslrootcert", "serverSslCert", "sslcert", "sslkey"],
+            Mode::Prefer | Mode::Require => vec!["sslrootcert", "serverSslCert"],
+            Mode::VerifyCa | Mode::VerifyFull => Vec::new(),
+        };
+        names.retain(|name| self.parameters.text(name).is_some_and(|path| !path.is_empty()));
+        names
+    }
+
     /// Sets how long connecting and logging in may take.
     pub fn set_connect_timeout(&mut self, timeout: Duration) {
         self.connect_timeout = timeout;
