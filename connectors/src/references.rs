@@ -21,7 +21,7 @@ use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
-use holdfast_dataflow::resnapshot::SnapshotSupport;
+use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateSinks};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -437,6 +437,11 @@ impl Sink for Deferred<Arc<dyn Sink>> {
             .map(drop)
     }
 
+    fn truncate(&self, rows_max: u64) -> ConnectorResult<()> {
+        self.run(|table| self.connectors.sink(table)?.truncate(rows_max))
+            .map(drop)
+    }
+
     /// The planned one would name a placeholder.
     fn location(&self) -> Option<String> {
         None
@@ -471,6 +476,10 @@ impl SourceReader for Redacting<Box<dyn SourceReader>> {
     ) -> ConnectorResult<SourcePoll> {
         self.resolved
             .redact(self.inner.poll_by_event_time(max_rows, event_time_ms))
+    }
+
+    fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {
+        self.inner.truncate_sinks_with(truncate);
     }
 
     fn origins(&self) -> Option<RowOrigins> {

@@ -10,7 +10,7 @@ pub use crate::connector_error::{ConnectorError, ConnectorErrorKind};
 use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
 use crate::rejection::{Rejections, RowOrigins};
-use crate::resnapshot::{SnapshotMarker, SnapshotSupport};
+use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateSinks};
 pub use crate::rows::{Changelog, RowKind};
 use crate::warnings::Warnings;
 use arrow::array::ArrayRef;
@@ -361,6 +361,9 @@ pub trait SourceReader: Send {
         self.poll(max_rows)
     }
 
+    /// Before the first poll, if the sinks that no state precedes can apply a `TRUNCATE` of this table.
+    fn truncate_sinks_with(&mut self, _truncate: TruncateSinks) {}
+
     /// Where the rows of the batch came from that the last poll returned. Asked after every batch, so it must be cheap.
     fn origins(&self) -> Option<RowOrigins> {
         None
@@ -467,6 +470,16 @@ pub trait Sink: Send + Sync {
         attempt: AttemptId,
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError>;
+
+    /// Deletes all rows of the table, to which the job has written `rows_max` rows and is not writing now. May block.
+    ///
+    /// # Errors
+    /// If the table has more rows, since those are another writer's. [`ConnectorError::io`] is retried.
+    fn truncate(&self, _rows_max: u64) -> Result<(), ConnectorError> {
+        Err(ConnectorError::definition(
+            "this sink cannot be truncated".to_owned(),
+        ))
+    }
 
     /// Where the output is stored, for messages: a directory, or nothing.
     fn location(&self) -> Option<String> {

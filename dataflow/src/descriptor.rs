@@ -26,6 +26,8 @@ pub struct ConnectorDescriptor {
     pub needs_initial_checkpoint: bool,
     /// How it applies rows; `None` if its tables cannot be written.
     pub sink: Option<SinkKind>,
+    /// Whether its sinks have [`crate::connector::Sink::truncate`].
+    pub truncates: bool,
     /// What to do when an updating query writes to an append-only table of this connector.
     pub append_only_advice: Option<&'static str>,
     /// The options that name a table's data. Server addresses are not among them.
@@ -119,6 +121,7 @@ impl ConnectorDescriptor {
             is_lookup: false,
             needs_initial_checkpoint: false,
             sink: None,
+            truncates: false,
             append_only_advice: None,
             location_options: &[],
             database_option: None,

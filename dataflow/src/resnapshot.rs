@@ -4,12 +4,17 @@
 //! the rows that differ, and at the end deletes those that did not come. This file finds those operators in a job graph.
 
 use crate::compatibility::table::takes_upserts;
+use crate::connector::ConnectorError;
 use crate::descriptor::SinkKind;
 use crate::graph::{JobGraph, OperatorNode, Partitioning, TableSpec, Vertex};
 use crate::operator::OperatorSpec;
 use crate::retractions::{RepeatedRows, RetractionRule};
 use holdfast_common::VertexId;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Calls [`crate::connector::Sink::truncate`] of each of a source's [`JobGraph::truncated_sinks`]. It blocks.
+pub type TruncateSinks = Arc<dyn Fn(u64) -> Result<(), ConnectorError> + Send + Sync>;
 
 /// What a source says about its whole table, in order with its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,6 +156,42 @@ impl JobGraph {
             .filter(SourceConsumer::keeps_rows)
             .flat_map(|consumer| consumer.edges.unwrap_or_default())
             .collect()
+    }
+
+    /// The sinks that must be emptied when the table is truncated with whose source a vertex begins. Empty unless that and
+    /// the source's marker together remove all its rows from the job's results.
+    #[must_use]
+    pub fn truncated_sinks<'a>(&'a self, source: &'a Vertex) -> Vec<&'a TableSpec> {
+        let Some(table) = snapshot_table(source) else {
+            return Vec::new();
+        };
+        let mut sinks = Vec::new();
+        for consumer in self.consumers(source) {
+            match (&consumer.node.spec, consumer.effect(table)) {
+                (_, ResnapshotEffect::Differences) => {}
+                (OperatorSpec::Sink(sink), ResnapshotEffect::Overwrites)
+                    if sink.descriptor.truncates && self.gets_every_row(source, &consumer) =>
+                {
+                    sinks.push(sink);
+                }
+                _ => return Vec::new(),
+            }
+        }
+        sinks
+    }
+
+    /// Whether a sink gets one row for each of a source's and no others, so that their numbers can be compared.
+    fn gets_every_row(&self, source: &Vertex, sink: &SourceConsumer<'_>) -> bool {
+        let keeps_rows = |node: &OperatorNode| match &node.spec {
+            OperatorSpec::Source(_) | OperatorSpec::Sink(_) => true,
+            OperatorSpec::Calc(calc) => calc.filter.is_none(),
+            _ => false,
+        };
+        sink.edges.as_ref().is_some_and(|ids| {
+            let edges = self.edges.iter().filter(|edge| ids.contains(&edge.id));
+            let vertices = edges.filter_map(|edge| self.vertex(edge.to)).chain([source]);
+            vertices.flat_map(|vertex| &vertex.chain).all(keeps_rows)
+        })
     }
 
     /// Sets [`TableSpec::resnapshot`] of every source. The tables must have their descriptors.

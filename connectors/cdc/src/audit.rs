@@ -61,6 +61,7 @@ impl TableFeed<'_> {
 
     /// Counts rows of the table that the snapshot is reading.
     pub(super) fn count_snapshot_rows(&mut self, added: i64) {
+        self.add_to_row_count(added);
         let oid = self
             .position
             .snapshot

@@ -170,7 +170,7 @@ impl<'a> TableFeed<'a> {
         self.cursor.is_some()
             && (!self.forwards_retractions(true)
                 || subscription.is_restored
-                || subscription.link.has_checkpoint.load(Relaxed)
+                || subscription.link.completed_checkpoints.load(Relaxed) > 0
                 || subscription.created_at.elapsed() >= FIRST_CHECKPOINT_TIMEOUT)
     }
 
@@ -380,9 +380,12 @@ impl<'a> TableFeed<'a> {
             .tables
             .iter()
             .position(|name| *name == logged.name);
-        if let (None, Some(oid)) = (place_in_snapshot, route.oid) {
+        if place_in_snapshot.is_none() {
             let added = i64::from(after.is_some()) - i64::from(before.is_some());
-            self.count_logged_rows(oid, added, &change.transaction);
+            self.add_to_row_count(added);
+            if let Some(oid) = route.oid {
+                self.count_logged_rows(oid, added, &change.transaction);
+            }
         }
         for (image, kind, is_before) in halves {
             let Some(image) = image else { continue };
@@ -616,6 +619,7 @@ impl<'a> TableFeed<'a> {
             "a marker follows a flush"
         );
         self.position.has_rows |= rows.is_some();
+        self.subscription.has_delivered_rows |= rows.is_some();
         let position = is_resumable.then(|| self.position.clone());
         self.subscription.position.clone_from(&position);
         self.subscription.is_resumable = is_resumable;

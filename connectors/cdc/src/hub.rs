@@ -15,10 +15,10 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::JobId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{RowKind, SourceContext, Wake};
-use holdfast_dataflow::resnapshot::SnapshotMarker;
+use holdfast_dataflow::resnapshot::{SnapshotMarker, TruncateSinks};
 use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::SqlDialect;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -47,12 +47,14 @@ pub(super) struct CdcDelivery {
 pub(super) struct CdcReaderLink {
     /// The number of rows that the job wants in a batch.
     pub batch_rows: AtomicUsize,
-    /// Whether a completed checkpoint of this attempt has the table's position.
-    pub has_checkpoint: AtomicBool,
     /// How far PostgreSQL's slot may advance for this table; 0 if not at all.
     pub confirmed_lsn: AtomicU64,
     /// The time up to which the reader has emitted the table's changes; 0 if it is not known.
     pub emitted_to_ms: AtomicU64,
+    /// How many completed checkpoints of this attempt have the table's position.
+    pub completed_checkpoints: AtomicU64,
+    /// Set if the job's sinks can apply a `TRUNCATE`.
+    pub truncate_sinks: OnceLock<TruncateSinks>,
     pub failure: OnceLock<CdcError>,
 }
 
@@ -72,6 +74,8 @@ pub(super) struct CdcSubscription {
     pub is_restored: bool,
     /// Whether a resnapshot has given up the position, from which the log could not be read.
     pub has_skipped_log: bool,
+    /// In this attempt.
+    pub has_delivered_rows: bool,
     pub feature_level: u32,
     pub created_at: Instant,
 }
@@ -107,6 +111,7 @@ pub(super) fn subscribe(
         warnings: context.warnings.clone(),
         is_restored: position.is_some(),
         has_skipped_log: false,
+        has_delivered_rows: false,
         feature_level: context.feature_level,
         position,
         is_resumable: true,

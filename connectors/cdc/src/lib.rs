@@ -26,6 +26,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod toast;
+mod truncate;
 
 use holdfast_dataflow::connector::{ConnectorError, Source};
 use holdfast_dataflow::graph::TableSpec;

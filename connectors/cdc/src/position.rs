@@ -96,6 +96,9 @@ pub(super) struct CdcPosition {
     /// Present while the snapshot is taken again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resnapshot: Option<ResnapshotPhase>,
+    /// The number of rows that the job has, if it has counted from the first. A sink with more is not truncated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_count: Option<i64>,
     /// The database's tables from which the job may have rows. Empty unless it can take a resnapshot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tables: Arc<BTreeSet<SourceTableName>>,

@@ -44,6 +44,7 @@ impl CdcPosition {
         self.snapshot.tables = Arc::new(tables);
         self.tables = Arc::default();
         self.row_counts.values_mut().for_each(|rows| *rows = 0);
+        self.row_count = Some(0);
         self.suspected.clear();
         self.unwritten_partitions.clear();
     }
@@ -134,21 +135,6 @@ impl TableFeed<'_> {
         is_repaired
     }
 
-    /// Returns whether the job's state can apply a table's `TRUNCATE`, which the next flush then tells it.
-    pub(super) fn truncates(&mut self, name: &SourceTableName) -> bool {
-        // The state does not know from which of several tables a row is.
-        let is_applied = self.resnapshot_effect() == ResnapshotEffect::Differences
-            && self.position.tables.iter().all(|own| own == name)
-            && self.position.snapshot.tables.is_empty()
-            && self.resnapshot_phase().is_none()
-            && !self.table.skipped_operations.contains(&b't');
-        if is_applied {
-            self.marker = Some(SnapshotMarker::Truncate);
-            self.position.row_counts.values_mut().for_each(|rows| *rows = 0);
-        }
-        is_applied
-    }
-
     /// The snapshot's last key no longer tells which rows are read, so it starts over if the job can take rows twice.
     pub(super) fn restart_snapshot(&mut self, name: &SourceTableName) -> CdcResult<()> {
         let how = "had its key altered, or the key's collation, during its snapshot";
@@ -191,7 +177,7 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
                     feed.position.resnapshot = None;
                     feed.marker = Some(SnapshotMarker::End);
                     feed.deliver(true).await?;
-                    tracing::info!(table = %feed.table.name, "the resnapshot is complete");
+                    tracing::info!(reader = self.label, table = %feed.table.name, "the resnapshot is complete");
                 }
                 _ => {}
             }
@@ -217,7 +203,7 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
         feed.note_shapes(matching);
         feed.open_cursor(&mut self.database).await?;
         feed.marker = Some(SnapshotMarker::Begin);
-        tracing::info!(table = %table.name, "the resnapshot begins");
+        tracing::info!(reader = self.label, table = %table.name, "the resnapshot begins");
         feed.deliver(true).await
     }
 }

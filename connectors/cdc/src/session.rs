@@ -169,6 +169,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
             subscription.position = Some(position);
             let mut feed = TableFeed::new(subscription, start.as_ref(), database.zone());
             feed.note_shapes(shapes);
+            feed.begin_row_count();
             feed.open_cursor(&mut database).await?;
             feeds.push(feed);
         }
@@ -363,7 +364,7 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                     for feed in &mut self.feeds {
                         feed.on_unlogged(&name, &effect, &how, transaction)?;
                     }
-                    self.flush().await?;
+                    self.flush_truncations(&name).await?;
                 }
                 ChangeLogEvent::Described(relation) => {
                     self.is_at_boundary = false;

@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{
     SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport};
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport, TruncateSinks};
 use holdfast_sql_client::SqlDialect;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -223,6 +223,10 @@ impl SourceReader for CdcReader {
         vec![SPLIT.to_owned()]
     }
 
+    fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {
+        self.link.truncate_sinks.get_or_init(|| truncate);
+    }
+
     fn idle_time(&self, _split: usize) -> Option<Duration> {
         self.is_reading_snapshot().then_some(Duration::ZERO)
     }
@@ -268,7 +272,7 @@ impl SourceReader for CdcReader {
         let Some(lsn) = self.saved_lsn.take() else {
             return;
         };
-        self.link.has_checkpoint.store(true, Relaxed);
+        self.link.completed_checkpoints.fetch_add(1, Relaxed);
         self.completed_lsns.push_back(lsn);
         if self.completed_lsns.len() > self.table.checkpoints_delay {
             self.link

@@ -8,11 +8,14 @@ use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue}
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_runtime::io_pool;
 use holdfast_sql_client::ChangeBuffer;
 use std::time::Duration;
 
 /// A buffer of this size is flushed whatever the options say.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// A `DELETE` of all rows takes as long as the table is large.
+const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(crate) struct JdbcSink {
     table: JdbcTable,
@@ -107,6 +110,16 @@ impl AsyncTable for JdbcSink {
             buffer.deletes.push(is_delete);
         }
         Ok(())
+    }
+
+    fn truncate(&self, rows_max: u64) -> Result<(), ConnectorError> {
+        let remote = self.table.remote.clone();
+        let outcome = io_pool::block_on(TRUNCATE_TIMEOUT, move || async move {
+            remote.truncate(rows_max).await
+        });
+        outcome
+            .map_err(|error| ConnectorError::io(format!("{self}: {error}")).caused_by(error))?
+            .map_err(|error| self.table.failed(&error))
     }
 
     async fn run(

@@ -17,6 +17,7 @@ mod sql;
 mod stored;
 mod table;
 mod tls;
+mod truncate;
 mod url;
 mod wire;
 mod write;

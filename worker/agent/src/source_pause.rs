@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{
     SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::rejection::RowOrigins;
-use holdfast_dataflow::resnapshot::SnapshotSupport;
+use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateSinks};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -194,6 +194,10 @@ impl SourceReader for PausableReader {
             return Ok(reply);
         }
         self.reader.poll_by_event_time(max_rows, event_time_ms)
+    }
+
+    fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {
+        self.reader.truncate_sinks_with(truncate);
     }
 
     fn origins(&self) -> Option<RowOrigins> {

@@ -90,6 +90,11 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
         context: &SinkContext,
     ) -> Result<(), ConnectorError>;
 
+    /// See [`Sink::truncate`].
+    fn truncate(&self, _rows_max: u64) -> Result<(), ConnectorError> {
+        Err(ConnectorError::definition(format!("{self} cannot be truncated")))
+    }
+
     /// The task of one subtask: makes a [`Flusher`] and passes it to [`FlushQueue::serve`]. An error fails the attempt.
     fn run(
         &self,
@@ -116,6 +121,10 @@ impl<T: AsyncTable> Sink for AsyncSink<T> {
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(writer::AsyncWriter::start(self.0.clone(), context)))
+    }
+
+    fn truncate(&self, rows_max: u64) -> Result<(), ConnectorError> {
+        self.0.truncate(rows_max)
     }
 
     fn rejects_rows(&self) -> bool {

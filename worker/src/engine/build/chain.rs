@@ -115,7 +115,16 @@ impl TaskBuilder<'_> {
                     !mapping.source_edits.has_new_end && finished.contains(split.split_id.as_str());
             }
         }
-        let reader = source.reader(context, restored)?;
+        let mut reader = source.reader(context, restored)?;
+        let truncated = self.deployment.graph.truncated_sinks(vertex).into_iter();
+        let sinks = truncated
+            .map(|table| self.env.registry.sink(table))
+            .collect::<Result<Vec<_>, _>>()?;
+        if !sinks.is_empty() {
+            reader.truncate_sinks_with(Arc::new(move |rows_max: u64| {
+                sinks.iter().try_for_each(|sink| sink.truncate(rows_max))
+            }));
+        }
         counters.source_lag.get_or_init(|| reader.lag());
         if let Some((start, operator)) = reader
             .continued_from()
