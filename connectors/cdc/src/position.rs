@@ -30,13 +30,20 @@ pub(super) struct BinlogPosition {
     pub server: String,
     pub file: String,
     pub offset: u64,
+    /// When the file was created. A server that is restored or reset uses the same names, offsets and GTIDs again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_created_s: Option<u64>,
     /// The transactions that are done. Unlike the offset, they mean the same on a replica.
+    #[serde(flatten, with = "super::mysql::gtid::stored")]
     pub gtids: Option<GtidSet>,
     /// The columns that the captured tables had at this point.
     pub layouts: Arc<BinlogLayouts>,
     /// The XA transactions that are prepared at this point, by id, with the tables that they change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub prepared: BTreeMap<String, BTreeSet<SourceTableName>>,
+    /// By id, the position from which each of them can be read again.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub prepared_after: BTreeMap<String, BinlogPosition>,
 }
 
 /// The number of a binlog file like `binlog.000012`.

@@ -3,6 +3,7 @@
 //! The catalog's texts are in utf8mb3, so they have `?` for an emoji.
 
 use super::layout::BinlogColumn;
+use super::query_if_possible;
 use crate::error::CdcResult;
 use crate::shape::SourceTableName;
 use holdfast_sql_client::{SqlDialect, WireConnection};
@@ -47,11 +48,8 @@ pub(super) async fn restore(
         },
         numbers.join(" UNION ALL ")
     );
-    let mut answers = match connection.query(&sql).await {
-        // MySQL 5.7 has no such queries, and the column may be gone.
-        Err(error) if error.server_code.is_some() && error.kind.is_permanent() => Vec::new().into_iter(),
-        answers => answers?.into_iter(),
-    };
+    // MySQL 5.7 has no such queries, and the column may be gone.
+    let mut answers = query_if_possible::<1>(connection, &sql).await?.into_iter();
     for (label, _) in doubtful {
         *label = answers
             .next()

@@ -1,14 +1,20 @@
 //! The columns of a table at a point of the binlog. Pure.
 //!
 //! By default the binlog has neither the names of columns, nor their signs, character sets or `ENUM` labels. The catalog has
-//! them only for the present. So a position stores them, and each `ALTER TABLE` in the binlog is applied to them.
+//! them only for the present. So a position stores them, and each `ALTER TABLE` in the binlog is applied to them. That includes
+//! the shadow tables of online schema changes, which a `RENAME` puts in a captured table's place.
 
 use super::labels::{self, UNKNOWN_LABEL};
 use crate::declared::SourceColumnType;
 use crate::shape::{SourceTableName, SourceValueKind};
 use holdfast_sql_client::SqlDialect;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
+
+/// The character set of a text before the statement that may have converted it.
+pub(super) const UNKNOWN_CHARSET: &str = "unknown";
+/// Every checkpoint has their layouts. One that is forgotten is taken from the catalog when it is needed.
+const SHADOW_TABLES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BinlogColumn {
@@ -17,7 +23,7 @@ pub(crate) struct BinlogColumn {
     pub column_type: String,
     /// Empty for bytes and other types.
     pub charset: String,
-    /// By the last statement that defined it. The catalog may be several statements ahead.
+    /// By the last statement that defined it; `None` if that is not known. The catalog may be several statements ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared: Option<SourceColumnType>,
 }
@@ -42,7 +48,18 @@ impl BinlogColumn {
     }
 
     pub(super) fn base_type(&self) -> &str {
-        self.column_type.split(['(', ' ']).next().unwrap_or_default()
+        match &self.declared {
+            Some(declared) if !declared.base.is_empty() => &declared.base,
+            _ => self.column_type.split(['(', ' ']).next().unwrap_or_default(),
+        }
+    }
+
+    /// Whether `CONVERT TO CHARACTER SET` applies to it.
+    pub(super) fn is_text(&self) -> bool {
+        let base = self.base_type();
+        let has_text_type =
+            base.ends_with("text") || matches!(base, "char" | "character" | "varchar" | "enum" | "set");
+        self.charset != "binary" && (has_text_type || !self.charset.is_empty())
     }
 
     pub(super) fn kind(&self) -> SourceValueKind {
@@ -79,56 +96,137 @@ impl BinlogColumn {
     fn complete(&mut self, now: &Self) {
         self.name.clone_from(&now.name);
         self.column_type.clone_from(&now.column_type);
-        if matches!(self.charset.as_str(), "" | "default")
-            || self.charset == "utf8" && now.charset == "utf8mb3"
-        {
+        if self.charset.is_empty() || self.charset == "utf8" && now.charset == "utf8mb3" {
             self.charset.clone_from(&now.charset);
         }
-        match &mut self.declared {
-            Some(declared) if declared.base == now.base_type() => {
-                labels::reconcile(&mut declared.arguments, now.arguments())
-            }
-            Some(_) => {}
-            None => self.declared.clone_from(&now.declared),
+        if let Some(declared) = self.declared.as_mut().filter(|own| own.base == now.base_type()) {
+            labels::reconcile(&mut declared.arguments, now.arguments());
         }
+    }
+}
+
+/// What a layout has beside its columns. Release 0.3.0 reads only the name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BinlogLayoutHeader {
+    #[serde(flatten)]
+    pub name: SourceTableName,
+    /// That of a column whose definition names none; empty if it is not known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub charset: String,
+    /// Whether the table may have had other columns, or another order. They can then be used only by their names.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_guessed: bool,
+    /// For a table that is not captured. The one that was changed last has the highest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shadow_number: Option<u64>,
+}
+
+/// Stored as a pair.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(super) struct BinlogLayout {
+    pub header: BinlogLayoutHeader,
+    pub columns: Vec<BinlogColumn>,
+}
+
+impl Serialize for BinlogLayout {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (&self.header, &self.columns).serialize(serializer)
+    }
+}
+
+impl BinlogLayout {
+    pub(super) fn new(name: SourceTableName, charset: String, columns: Vec<BinlogColumn>) -> Self {
+        Self {
+            header: BinlogLayoutHeader {
+                name,
+                charset,
+                is_guessed: columns.is_empty(),
+                shadow_number: None,
+            },
+            columns,
+        }
+    }
+
+    pub(super) fn column(&self, name: &str) -> Option<&BinlogColumn> {
+        self.columns.iter().find(|column| column.is_named(name))
+    }
+
+    /// Fills in from the table's current layout what the statements have not told of their columns.
+    pub(super) fn complete(&mut self, current: &Self) {
+        let is_stated =
+            |column: &&mut BinlogColumn| column.column_type.is_empty() && column.declared.is_some();
+        for column in self.columns.iter_mut().filter(is_stated) {
+            if let Some(now) = current.column(&column.name) {
+                column.complete(now);
+            }
+        }
+    }
+
+    /// Applies one statement.
+    pub(super) fn alter(&mut self, alterations: &[ColumnAlteration]) {
+        for alteration in alterations {
+            if let ColumnAlteration::ConvertAll(charset) | ColumnAlteration::DefaultCharset(charset) =
+                alteration
+            {
+                self.header.charset.clone_from(charset);
+            }
+        }
+        self.columns = alter(&self.columns, alterations, &self.header.charset);
+    }
+
+    /// The alterations that give its columns the definitions of their namesakes in `new`.
+    pub(super) fn differences(&self, new: &Self) -> Vec<ColumnAlteration> {
+        let difference = |old: &BinlogColumn| match new.column(&old.name) {
+            None => ColumnAlteration::Drop(old.name.clone()),
+            Some(column) => ColumnAlteration::Change {
+                old: old.name.clone(),
+                name: column.name.clone(),
+                definition: BinlogColumnDefinition {
+                    declared: column.declared.clone(),
+                    ..BinlogColumnDefinition::default()
+                },
+                placement: ColumnPlacement::Default,
+            },
+        };
+        self.columns.iter().map(difference).collect()
     }
 }
 
 /// The layouts by their tables' qualified names.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BinlogLayouts(BTreeMap<String, (SourceTableName, Vec<BinlogColumn>)>);
+pub(crate) struct BinlogLayouts(BTreeMap<String, BinlogLayout>);
 
 impl BinlogLayouts {
-    pub(super) fn get(&self, name: &SourceTableName) -> Option<&Vec<BinlogColumn>> {
-        self.0
-            .get(&name.sql(SqlDialect::MySql))
-            .map(|(_, columns)| columns)
+    pub(super) fn get(&self, name: &SourceTableName) -> Option<&BinlogLayout> {
+        self.0.get(&name.sql(SqlDialect::MySql))
     }
 
-    pub(super) fn insert(&mut self, name: &SourceTableName, columns: Vec<BinlogColumn>) {
-        self.0
-            .insert(name.sql(SqlDialect::MySql), (name.clone(), columns));
+    pub(super) fn insert_captured(&mut self, mut layout: BinlogLayout) {
+        layout.header.shadow_number = None;
+        self.0.insert(layout.header.name.sql(SqlDialect::MySql), layout);
     }
 
-    pub(super) fn remove(&mut self, name: &SourceTableName) -> Option<Vec<BinlogColumn>> {
-        self.0
-            .remove(&name.sql(SqlDialect::MySql))
-            .map(|(_, columns)| columns)
+    pub(super) fn insert_shadow(&mut self, mut layout: BinlogLayout) {
+        let mut numbers: Vec<u64> = self
+            .0
+            .values()
+            .filter_map(|own| own.header.shadow_number)
+            .collect();
+        numbers.sort_unstable();
+        if numbers.len() >= SHADOW_TABLES_MAX {
+            self.0
+                .retain(|_, own| own.header.shadow_number != Some(numbers[0]));
+        }
+        layout.header.shadow_number = Some(numbers.last().map_or(0, |last| last + 1));
+        self.0.insert(layout.header.name.sql(SqlDialect::MySql), layout);
+    }
+
+    pub(super) fn remove(&mut self, name: &SourceTableName) -> Option<BinlogLayout> {
+        self.0.remove(&name.sql(SqlDialect::MySql))
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = &SourceTableName> {
-        self.0.values().map(|(name, _)| name)
-    }
-
-    /// Fills in what is unknown of a table from its current columns.
-    pub(super) fn complete(&mut self, name: &SourceTableName, current: &[BinlogColumn]) {
-        let mut columns = self.remove(name).unwrap_or_else(|| current.to_vec());
-        for column in columns.iter_mut().filter(|column| column.column_type.is_empty()) {
-            if let Some(now) = current.iter().find(|now| now.is_named(&column.name)) {
-                column.complete(now);
-            }
-        }
-        self.insert(name, columns);
+        self.0.values().map(|layout| &layout.header.name)
     }
 }
 
@@ -159,8 +257,9 @@ pub(super) enum ColumnAlteration {
         name: String,
     },
     Drop(String),
-    /// `CONVERT TO CHARACTER SET`.
+    /// `CONVERT TO CHARACTER SET`. The name is empty for the database's default, here and below.
     ConvertAll(String),
+    DefaultCharset(String),
 }
 
 /// What follows a column's name.
@@ -172,10 +271,12 @@ pub(super) struct BinlogColumnDefinition {
 }
 
 impl BinlogColumnDefinition {
-    pub(super) fn column(&self, name: &str) -> BinlogColumn {
+    pub(super) fn column(&self, name: &str, table_charset: &str) -> BinlogColumn {
+        let column = BinlogColumn::defined(name, self.declared.clone());
+        let inherited = if column.is_text() { table_charset } else { "" };
         BinlogColumn {
-            charset: self.charset.clone().unwrap_or_default(),
-            ..BinlogColumn::defined(name, self.declared.clone())
+            charset: self.charset.as_deref().unwrap_or(inherited).to_owned(),
+            ..column
         }
     }
 }
@@ -203,8 +304,9 @@ impl ColumnAlteration {
     /// Whether values of the column may have changed. A strict session fails where another replaces a value that does not fit.
     pub(super) fn rewrites(&self, column: &BinlogColumn, is_strict: bool, is_mariadb: bool) -> bool {
         let loses_characters = |charset: &str| {
-            let is_kept =
-                charset == "utf8mb4" || column.charset.is_empty() || column.charset.starts_with(charset);
+            let is_kept = charset == "utf8mb4"
+                || column.charset.is_empty()
+                || !charset.is_empty() && column.charset.starts_with(charset);
             !is_strict && !is_kept
         };
         // MariaDB's JSON is another name for LONGTEXT.
@@ -230,14 +332,18 @@ impl ColumnAlteration {
     }
 }
 
-/// Applies one statement. Its clauses name the columns from before it, so they can swap two names. A statement that the columns
-/// already reflect changes nothing.
-pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -> Vec<BinlogColumn> {
+/// A statement's clauses name the columns from before it, so they can swap two names. A statement that the columns already
+/// reflect changes nothing.
+pub(super) fn alter(
+    before: &[BinlogColumn],
+    alterations: &[ColumnAlteration],
+    table_charset: &str,
+) -> Vec<BinlogColumn> {
     use ColumnAlteration::{Add, Change, ConvertAll, Drop, Rename};
     let altered =
         |column: &BinlogColumn| match alterations.iter().find(|alteration| alteration.is_about(column)) {
             Some(Drop(_)) => None,
-            Some(Change { name, definition, .. }) => Some(definition.column(name)),
+            Some(Change { name, definition, .. }) => Some(definition.column(name, table_charset)),
             Some(Rename { name, .. }) => Some(BinlogColumn {
                 name: name.clone(),
                 ..column.clone()
@@ -253,7 +359,7 @@ pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -
             alteration,
             columns.iter().position(|column| column.is_named(name)),
         ) {
-            (Add { definition, .. }, None) => definition.column(name),
+            (Add { definition, .. }, None) => definition.column(name, table_charset),
             (Change { .. }, Some(index)) if *placement != ColumnPlacement::Default => columns.remove(index),
             _ => continue,
         };
@@ -269,10 +375,7 @@ pub(super) fn alter(before: &[BinlogColumn], alterations: &[ColumnAlteration]) -
     }
     for alteration in alterations {
         let ConvertAll(charset) = alteration else { continue };
-        for column in columns
-            .iter_mut()
-            .filter(|column| !matches!(column.charset.as_str(), "" | "binary"))
-        {
+        for column in columns.iter_mut().filter(|column| column.is_text()) {
             column.column_type.clear();
             column.charset.clone_from(charset);
         }

@@ -1,19 +1,26 @@
 //! MySQL and MariaDB as a source of changes: their catalog, their positions, and the snapshots of their transactions.
 
 mod binlog;
+mod checks;
 pub(super) mod gtid;
+mod history;
 mod json;
 mod labels;
 pub(super) mod layout;
+mod look_ahead;
+mod metadata;
+mod payload;
 mod query_event;
 mod rows_event;
 mod statement;
 mod stream;
+mod tokens;
 mod transaction;
 mod value;
 mod visibility;
+mod zone;
 
-use super::database::{CdcDatabase, ChangeLog, ChangeLogEvent, SnapshotView};
+use super::database::{CdcDatabase, SnapshotView};
 use super::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use super::feed::TableFeed;
 use super::hub::CdcSubscription;
@@ -26,17 +33,25 @@ use binlog::{BinlogDecoder, BinlogServer};
 use gtid::GtidSet;
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{SqlDialect, WireConnection};
-use layout::BinlogColumn;
+use layout::{BinlogColumn, BinlogLayout};
+use look_ahead::BinlogLookAhead;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
-use stream::{BinlogStream, FIRST_EVENT, GRANT_ADVICE, request_binlog};
+use stream::{BinlogReader, BinlogStream, BinlogSubscriber, FIRST_EVENT, GRANT_ADVICE, request_binlog, warn};
 use value::BinlogEncoding;
 use visibility::{EarlierCommits, VisibilityHorizon};
+use zone::ServerZone;
 
+/// The server ends the stream of a replica whose id another one takes. So further connections flip these bits of the job's id:
+/// that for a prepared XA transaction, and those that only search the binlog.
+const PREPARED_ID_BITS: u32 = 0b10 << 30;
+const SIDE_ID_BITS: u32 = 0b11 << 30;
+/// MariaDB 10.10 and later list all collations only in the first.
+const COLLATION_TABLES: [&str; 2] = ["COLLATION_CHARACTER_SET_APPLICABILITY", "COLLATIONS"];
 const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'server_id', 'server_uuid', 'log_bin', \
     'binlog_format', 'binlog_row_image', 'binlog_checksum', 'log_bin_compress', 'gtid_mode', 'lower_case_table_names', \
-    'time_zone', 'system_time_zone', 'read_only', 'log_slave_updates', 'log_replica_updates')";
+    'time_zone', 'system_time_zone', 'read_only', 'log_slave_updates', 'log_replica_updates', 'wsrep_on')";
 
 pub(super) struct MySqlSource {
     access: LogAccess,
@@ -44,7 +59,7 @@ pub(super) struct MySqlSource {
     control: WireConnection,
     variables: BTreeMap<String, String>,
     server: BinlogServer,
-    zone: Zone,
+    zone: ServerZone,
     /// The statement that shows the binlog's end, which MySQL 8.2 renamed.
     show_status: &'static str,
     /// The current columns of the tables that were described.
@@ -53,6 +68,24 @@ pub(super) struct MySqlSource {
     starts_at_gtids: bool,
     horizon: VisibilityHorizon,
     earlier_commits: Option<EarlierCommits>,
+    /// The last one that the server has shown.
+    end: (u64, u64),
+    /// By the names of the binlog's files.
+    files_created_s: BTreeMap<String, u64>,
+    look_ahead: Option<BinlogLookAhead>,
+    /// Describes a start time from before the server's first binlog file.
+    start_gap: Option<String>,
+}
+
+/// Has no rows if the server refuses the statement: it is too old, or the user lacks a privilege, or the table is gone.
+async fn query_if_possible<const N: usize>(
+    connection: &mut WireConnection,
+    sql: &str,
+) -> CdcResult<Vec<[String; N]>> {
+    match connection.query(sql).await {
+        Err(error) if error.server_code.is_some() && error.kind.is_permanent() => Ok(Vec::new()),
+        rows => Ok(rows?),
+    }
 }
 
 fn literal(text: &str) -> String {
@@ -118,58 +151,55 @@ impl MySqlSource {
     async fn binlog_end(&mut self) -> CdcResult<BinlogPosition> {
         let status = self.control.query_row(self.show_status).await;
         let [file, offset] = status.map_err(|error| with_advice(error, GRANT_ADVICE))?;
-        Ok(self.at(
-            file,
-            offset
-                .parse()
-                .map_err(|_| CdcError::malformed("binlog position"))?,
-        ))
+        let offset = offset
+            .parse()
+            .map_err(|_| CdcError::malformed("binlog position"))?;
+        let end = self.at(file, offset);
+        // The next session compares the positions with the new binlog.
+        if end.coordinates() < self.end {
+            return Err(CdcError::transient("the server's binlog was reset".to_owned()));
+        }
+        self.end = end.coordinates();
+        Ok(end)
     }
 
-    /// The starts of the binlog's files, oldest first.
-    async fn binlog_files(&mut self) -> CdcResult<Vec<BinlogPosition>> {
-        let files = self
-            .control
-            .query("SHOW BINARY LOGS")
-            .await
-            .map_err(|error| with_advice(error, GRANT_ADVICE))?;
-        Ok(files
-            .into_iter()
-            .map(|[file]| self.at(file, FIRST_EVENT))
-            .collect())
-    }
-
-    async fn stream(&self, from: BinlogPosition, tables: Vec<Arc<CdcTable>>) -> CdcResult<BinlogStream> {
-        Ok(BinlogStream {
-            connection: request_binlog(&self.access.database, &self.server, self.replica_id, &from).await?,
-            decoder: BinlogDecoder::new(self.server.clone(), tables, from),
+    async fn reader(&self, decoder: BinlogDecoder, replica_id: u32) -> CdcResult<BinlogReader> {
+        let connection =
+            request_binlog(&self.access.database, &self.server, replica_id, &decoder.position).await?;
+        Ok(BinlogReader {
+            replica_id,
+            connection,
+            decoder,
         })
     }
 
-    /// The position before the first transaction of this time or later. It reads only the file that was current then.
-    async fn position_at(&mut self, epoch_ms: i64) -> CdcResult<BinlogPosition> {
-        let end = self.binlog_end().await?;
-        let mut found = end.clone();
-        for file in self.binlog_files().await?.into_iter().rev() {
-            let mut stream = self.stream(file.clone(), Vec::new()).await?;
-            found = file;
-            let mut is_older = false;
-            while stream.decoder.reached < end.coordinates() {
-                match stream.next_event()? {
-                    ChangeLogEvent::NeedsInput => drop(stream.connection().fill().await?),
-                    ChangeLogEvent::Boundary if stream.decoder.event_ms >= epoch_ms => break,
-                    ChangeLogEvent::Boundary if stream.decoder.event_ms > 0 => {
-                        is_older = true;
-                        found = stream.decoder.position.clone();
-                    }
-                    _ => {}
-                }
-            }
-            if is_older {
-                break;
-            }
-        }
-        Ok(found)
+    /// A reader that captures no table. There is one at a time.
+    async fn side_reader(&self, from: BinlogPosition) -> CdcResult<BinlogReader> {
+        let decoder = BinlogDecoder::new(self.server.clone(), Vec::new(), from);
+        self.reader(decoder, self.replica_id ^ SIDE_ID_BITS).await
+    }
+
+    /// Each with its type.
+    async fn base_tables(&mut self) -> CdcResult<Vec<(SourceTableName, String)>> {
+        let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE FROM information_schema.TABLES \
+                   WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') ORDER BY 1, 2";
+        let rows = self.control.query::<3>(sql).await?.into_iter();
+        Ok(rows
+            .map(|[schema, table, kind]| (SourceTableName { schema, table }, kind))
+            .collect())
+    }
+
+    /// It has no columns if there is no such table.
+    async fn current_layout(&mut self, name: &SourceTableName) -> CdcResult<BinlogLayout> {
+        let sql = format!(
+            "SELECT TABLE_COLLATION FROM information_schema.TABLES WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}",
+            literal(&name.schema),
+            literal(&name.table)
+        );
+        let [collation] = self.control.query::<1>(&sql).await?.pop().unwrap_or_default();
+        let charset = statement::charset_of(&collation).unwrap_or_default().to_owned();
+        let columns = self.columns(name).await?.into_iter().map(|(column, _)| column);
+        Ok(BinlogLayout::new(name.clone(), charset, columns.collect()))
     }
 
     /// Each with its collation.
@@ -230,13 +260,13 @@ impl CdcDatabase for MySqlSource {
             .split('.')
             .map_while(|part| part.parse().ok())
             .collect();
-        let zone_name = variable(if variable("time_zone") == "SYSTEM" {
-            "system_time_zone"
-        } else {
-            "time_zone"
-        });
-        let sql = "SELECT TIMESTAMPDIFF(SECOND, NOW(), CONVERT_TZ(NOW(), '+00:00', @@global.time_zone))";
-        let [offset_s] = control.query_row(sql).await?;
+        let zone = ServerZone::ask(&mut control, variable("time_zone"), variable("system_time_zone")).await?;
+        let mut charsets = BTreeMap::new();
+        for table in COLLATION_TABLES {
+            let sql = format!("SELECT ID, CHARACTER_SET_NAME FROM information_schema.{table}");
+            let rows = query_if_possible::<2>(&mut control, &sql).await?.into_iter();
+            charsets.extend(rows.filter_map(|[id, charset]| Some((id.parse::<usize>().ok()?, charset))));
+        }
         // The server ends the stream of a replica whose id another one takes, so the id is far from those that people choose.
         let hash = xxhash_rust::xxh3::xxh3_64(format!("{label} {}", access.identity).as_bytes());
         Ok(Self {
@@ -248,8 +278,9 @@ impl CdcDatabase for MySqlSource {
                 is_mariadb,
                 has_checksums: variable("binlog_checksum") == "CRC32",
                 folds_case: variable("lower_case_table_names") == "1",
+                charsets: Arc::new(charsets),
             },
-            zone: Zone::parse(zone_name).unwrap_or(Zone::Fixed(offset_s.parse().unwrap_or_default())),
+            zone,
             show_status: if !is_mariadb && version >= vec![8, 2] {
                 "SHOW BINARY LOG STATUS"
             } else {
@@ -259,6 +290,10 @@ impl CdcDatabase for MySqlSource {
             starts_at_gtids: true,
             horizon: VisibilityHorizon::new(Instant::now()),
             earlier_commits: None,
+            end: (0, 0),
+            files_created_s: BTreeMap::new(),
+            look_ahead: None,
+            start_gap: None,
             variables,
         })
     }
@@ -268,14 +303,11 @@ impl CdcDatabase for MySqlSource {
     }
 
     fn zone(&self) -> Zone {
-        self.zone
+        self.zone.zone
     }
 
     async fn tables(&mut self, table: &CdcTable) -> CdcResult<Vec<SourceTableName>> {
-        let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE FROM information_schema.TABLES \
-                   WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') ORDER BY 1, 2";
-        let rows = self.control.query(sql).await?.into_iter();
-        let all = rows.map(|[schema, table, kind]| (SourceTableName { schema, table }, kind));
+        let all = self.base_tables().await?.into_iter();
         all.filter(|(name, _)| table.matches(name))
             .map(|(name, kind)| match kind.as_str() {
                 "BASE TABLE" => Ok(name),
@@ -338,67 +370,8 @@ impl CdcDatabase for MySqlSource {
     }
 
     async fn capture(&mut self, subscription: &CdcSubscription, tables: &[TableShape]) -> CdcResult<()> {
-        let table = &subscription.table;
-        let warn = |what, example: String| {
-            subscription
-                .warnings
-                .report(what, 1, || format!("table '{}': {example}", table.name))
-        };
-        let sql = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME FROM information_schema.REFERENTIAL_CONSTRAINTS \
-                   WHERE DELETE_RULE IN ('CASCADE', 'SET NULL') OR UPDATE_RULE IN ('CASCADE', 'SET NULL')";
-        let cascading = self.control.query::<2>(sql).await?;
-        let status = self.control.query(self.show_status).await;
-        let [_, _, logged, ignored] = status
-            .map_err(|error| with_advice(error, GRANT_ADVICE))?
-            .pop()
-            .unwrap_or_default();
-        for name in tables.iter().map(|shape| &shape.name) {
-            let is_in = |list: &str| {
-                list.split(',').any(|listed| {
-                    listed == name.schema || self.server.folds_case && listed.to_lowercase() == name.schema
-                })
-            };
-            let is_logged = if logged.is_empty() {
-                !is_in(&ignored)
-            } else {
-                is_in(&logged)
-            };
-            if !is_logged {
-                return Err(CdcError::permanent(format!(
-                    "table '{}': the server does not log the changes of {name}; change its binlog-do-db or binlog-ignore-db",
-                    table.name
-                )));
-            }
-            if cascading
-                .iter()
-                .any(|[schema, table]| *schema == name.schema && *table == name.table)
-            {
-                warn(
-                    "tables with cascading foreign keys, whose effects the binlog may lack",
-                    name.to_string(),
-                );
-            }
-            let mut columns = self.described.get(name).into_iter().flatten();
-            let is_read = |column: &BinlogColumn| table.stored_columns().any(|read| column.is_named(read));
-            if let Some(column) = columns
-                .find(|column| BinlogEncoding::of(column) == BinlogEncoding::Skipped && is_read(column))
-            {
-                return Err(CdcError::permanent(format!(
-                    "table '{}': column '{}' of {name} has the character set {}, which is not supported; convert it to utf8mb4",
-                    table.name, column.name, column.charset
-                )));
-            }
-        }
-        let logs_replicated = ["log_slave_updates", "log_replica_updates"]
-            .iter()
-            .any(|name| self.variable(name) == "ON");
-        if self.variable("read_only") == "ON" && !logs_replicated {
-            warn(
-                "read-only servers whose binlog lacks replicated changes",
-                "set log_slave_updates = ON".to_owned(),
-            );
-        }
-        Ok(())
+        let names: Vec<_> = tables.iter().map(|shape| &shape.name).collect();
+        self.check_subscription(subscription, &names).await
     }
 
     async fn prepare_log(&mut self, _has_position: bool) -> CdcResult<()> {
@@ -417,22 +390,28 @@ impl CdcDatabase for MySqlSource {
         Ok(())
     }
 
-    async fn check_tables(&mut self, _: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>> {
-        // It keeps the connection from being closed as idle.
-        self.control.rows("DO 0").await?;
+    async fn check_tables(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>> {
+        // It notices a reset that the stream does not show.
+        self.binlog_end().await?;
+        self.check_settings(feeds).await?;
         Ok(None)
     }
 
     async fn start_position(&mut self, startup: &CdcStartup) -> CdcResult<ChangeLogPosition> {
         Ok(ChangeLogPosition::Binlog(match startup {
-            CdcStartup::Earliest => self.binlog_files().await?.into_iter().next().unwrap_or_default(),
-            CdcStartup::Timestamp { epoch_ms } => self.position_at(*epoch_ms).await?,
-            CdcStartup::Offset {
-                file, offset, gtids, ..
-            } => BinlogPosition {
-                gtids: gtids.clone(),
-                ..self.at(file.clone(), FIRST_EVENT.max(*offset))
+            CdcStartup::Earliest => BinlogPosition {
+                offset: FIRST_EVENT,
+                ..self.binlog_files().await?.into_iter().next().unwrap_or_default()
             },
+            CdcStartup::Timestamp { epoch_ms } => self.position_at(*epoch_ms).await?,
+            // A file beside the GTIDs may be that of another server.
+            CdcStartup::Offset {
+                gtids: Some(gtids), ..
+            } => BinlogPosition {
+                gtids: Some(gtids.clone()),
+                ..self.at(String::new(), FIRST_EVENT)
+            },
+            CdcStartup::Offset { file, offset, .. } => self.at(file.clone(), FIRST_EVENT.max(*offset)),
             _ => BinlogPosition {
                 gtids: self.gtids().await?,
                 ..self.binlog_end().await?
@@ -446,6 +425,7 @@ impl CdcDatabase for MySqlSource {
                 "the job's position is one of PostgreSQL".to_owned(),
             ));
         };
+        self.check_history(position).await?;
         self.starts_at_gtids &= position.gtids.is_some();
         match &position.gtids {
             // A replica may still catch up.
@@ -457,7 +437,7 @@ impl CdcDatabase for MySqlSource {
             {
                 Err(CdcError::transient(format!(
                     "the server lacks transactions that the job has read ({own}): they wait for a semi-synchronous replica, \
-                     or it is a replica that lags, or a database failover or a reset of the binlog has lost them; {START_AGAIN}"
+                     or it is a replica that lags, or a database failover or a restored backup has lost them; {START_AGAIN}"
                 )))
             }
             None if position.server != self.server.id => Err(CdcError::permanent(format!(
@@ -479,51 +459,86 @@ impl CdcDatabase for MySqlSource {
         } else {
             BinlogPosition::default()
         };
+        // A table that starts at an earlier point gets its layout with its first change.
+        let starts_now = |subscription: &CdcSubscription| {
+            let is_current = matches!(
+                subscription.table.startup,
+                CdcStartup::Initial | CdcStartup::Latest
+            );
+            subscription.position.is_none() && (is_current || subscription.has_skipped_log)
+        };
         let is_fresh = |name: &&SourceTableName| {
             subscriptions
                 .iter()
-                .any(|subscription| subscription.position.is_none() && subscription.table.matches(name))
+                .any(|subscription| starts_now(subscription) && subscription.table.matches(name))
         };
-        // Asked again after the start position is known: an ALTER TABLE can be applied twice, but must not be missed.
-        for name in self
-            .described
-            .keys()
-            .filter(is_fresh)
-            .cloned()
-            .collect::<Vec<_>>()
-        {
-            let columns: Vec<_> = self
-                .columns(&name)
-                .await?
-                .into_iter()
-                .map(|(column, _)| column)
-                .collect();
-            Arc::make_mut(&mut from.layouts).complete(&name, &columns);
+        let mut fresh: Vec<_> = self.described.keys().filter(is_fresh).cloned().collect();
+        if subscriptions.iter().all(starts_now) {
+            // Asked again after the start position is known: an ALTER TABLE can be applied twice, but must not be missed.
+            for name in std::mem::take(&mut fresh) {
+                let layout = self.current_layout(&name).await?;
+                Arc::make_mut(&mut from.layouts).insert_captured(layout);
+            }
         }
-        self.stream(
-            from,
-            subscriptions
-                .iter()
-                .map(|subscription| subscription.table.clone())
-                .collect(),
-        )
-        .await
+        let tables = subscriptions
+            .iter()
+            .map(|subscription| subscription.table.clone());
+        let decoder = BinlogDecoder::new(self.server.clone(), tables.collect(), from);
+        let subscriber = |subscription: &CdcSubscription| BinlogSubscriber {
+            table: subscription.table.clone(),
+            warnings: subscription.warnings.clone(),
+        };
+        let mut log = BinlogStream {
+            main: self.reader(decoder, self.replica_id).await?,
+            prepared: None,
+            subscribers: subscriptions.iter().map(subscriber).collect(),
+        };
+        // The other tables make the log begin earlier.
+        for name in fresh {
+            self.explain(&mut log, &name).await?;
+        }
+        if let Some(gap) = self.start_gap.take() {
+            log.main
+                .decoder
+                .warnings
+                .insert("start times from before the server's first binlog file", gap);
+        }
+        Ok(log)
     }
 
     async fn explain(&mut self, log: &mut BinlogStream, name: &SourceTableName) -> CdcResult<()> {
-        let columns: Vec<_> = self
-            .columns(name)
-            .await?
-            .into_iter()
-            .map(|(column, _)| column)
-            .collect();
-        log.decoder.explain(name, &columns)
+        if self.has_cascade(name).await? {
+            for subscriber in log
+                .subscribers
+                .iter()
+                .filter(|subscriber| subscriber.table.matches(name))
+            {
+                warn(
+                    &subscriber.table,
+                    &subscriber.warnings,
+                    checks::CASCADES,
+                    &name.to_string(),
+                );
+            }
+        }
+        let mut layout = self.current_layout(name).await?;
+        let decoder = &mut log.active().decoder;
+        if decoder.lacks_layout(name) {
+            self.undo_later_statements(&mut layout, decoder).await?;
+        }
+        decoder.explain(layout)
     }
 
     async fn rewind(&mut self, log: &mut BinlogStream) -> CdcResult<()> {
-        let from = &log.decoder.position;
-        log.connection = request_binlog(&self.access.database, &self.server, self.replica_id, from).await?;
-        log.decoder.rewind();
+        if let Some(decoder) = log.main.decoder.take_prepared_decoder() {
+            log.prepared = Some(self.reader(decoder, self.replica_id ^ PREPARED_ID_BITS).await?);
+            return Ok(());
+        }
+        let reader = log.active();
+        let from = &reader.decoder.position;
+        reader.connection =
+            request_binlog(&self.access.database, &self.server, reader.replica_id, from).await?;
+        reader.decoder.rewind();
         Ok(())
     }
 

@@ -1,6 +1,8 @@
 //! The binlog's table maps, which give a table's column types, and the rows events that follow them. Pure.
 
-use super::layout::BinlogColumn;
+use super::binlog::BinlogServer;
+use super::layout::{BinlogColumn, BinlogLayout};
+use super::metadata::{ENUM, SET, TableMapMetadata};
 use super::value::BinlogType;
 use crate::bytes::LogBytes;
 use crate::database::{LoggedChange, LoggedTable, RowOperation};
@@ -11,15 +13,39 @@ use crate::table::CdcTable;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The field of a table map that `binlog_row_metadata = FULL` adds.
-const COLUMN_NAMES: u8 = 4;
+const BIGINT: u8 = 8;
 
 /// A table map after its table id and flags.
 pub(super) struct TableMapEvent<'a> {
     pub name: SourceTableName,
     codes: &'a [u8],
+    /// The lengths and precisions of the types.
     metadata: &'a [u8],
-    pub column_names: Option<Vec<String>>,
+    optional: TableMapMetadata<'a>,
+}
+
+/// Whether a table map can have this real type code for the column.
+fn fits(column: &BinlogColumn, code: u8) -> bool {
+    match column
+        .declared
+        .as_ref()
+        .map_or("", |declared| declared.base.as_str())
+    {
+        "tinyint" => code == 1,
+        "smallint" => code == 2,
+        "mediumint" => code == 9,
+        "int" | "integer" => code == 3,
+        "bigint" => code == BIGINT,
+        "decimal" => code == 246,
+        "date" => matches!(code, 10 | 14),
+        "time" => matches!(code, 11 | 19),
+        "datetime" => matches!(code, 12 | 18),
+        "timestamp" => matches!(code, 7 | 17),
+        "enum" => code == ENUM,
+        "set" => code == SET,
+        "char" | "varchar" | "text" => matches!(code, 15 | 140 | 141 | 252..=254),
+        _ => true,
+    }
 }
 
 impl<'a> TableMapEvent<'a> {
@@ -32,42 +58,67 @@ impl<'a> TableMapEvent<'a> {
         };
         let (codes, metadata) = (body.packed_bytes()?, body.packed_bytes()?);
         body.take(codes.len().div_ceil(8))?;
-        let mut column_names = None;
-        while let Some(field) = body.byte() {
-            let mut value = LogBytes(body.packed_bytes()?);
-            if field == COLUMN_NAMES {
-                let names = codes
-                    .iter()
-                    .map(|_| Some(String::from_utf8_lossy(value.packed_bytes()?).into_owned()));
-                column_names = Some(names.collect::<Option<_>>()?);
-            }
-        }
         Some(Self {
             name,
             codes,
             metadata,
-            column_names,
+            optional: TableMapMetadata::parse(body)?,
         })
     }
 
-    pub(super) fn resolve(self, layout: &[BinlogColumn], tables: &[Arc<CdcTable>]) -> CdcResult<BinlogTable> {
-        let name = self.name;
-        let by_name = |name: &String| {
-            let known = layout.iter().find(|column| column.is_named(name));
-            known.cloned().unwrap_or_else(|| BinlogColumn::named(name))
+    /// `ENUM` and `SET` are logged with the code of `CHAR`.
+    fn real_codes(&self) -> Vec<u8> {
+        let mut metadata = LogBytes(self.metadata);
+        let unknown = BinlogColumn::default();
+        let real = |code: &u8| match BinlogType::parse(*code, &mut metadata, &unknown, false) {
+            Some(BinlogType::Enum { .. }) => ENUM,
+            Some(BinlogType::Set { .. }) => SET,
+            _ => *code,
         };
-        let layout = self
-            .column_names
-            .map_or_else(|| layout.to_vec(), |names| names.iter().map(by_name).collect());
-        if layout.len() != self.codes.len() {
+        self.codes.iter().map(real).collect()
+    }
+
+    /// The columns of its rows; `None` if it does not name them and the layout cannot be theirs.
+    pub(super) fn columns(&self, layout: &BinlogLayout, server: &BinlogServer) -> Option<Vec<BinlogColumn>> {
+        let codes = self.real_codes();
+        let names = self.optional.names();
+        let mut columns: Vec<BinlogColumn> = if names.len() == codes.len() {
+            let by_name = |(name, code): (&String, &u8)| {
+                let known = layout.column(name).filter(|column| fits(column, *code));
+                known.cloned().unwrap_or_else(|| BinlogColumn::named(name))
+            };
+            names.iter().zip(&codes).map(by_name).collect()
+        } else {
+            // MariaDB keeps the hash of each long UNIQUE key in a hidden column at the end.
+            let hidden = codes.get(layout.columns.len()..)?;
+            let is_theirs = !layout.header.is_guessed
+                && hidden.iter().all(|code| server.is_mariadb && *code == BIGINT)
+                && layout
+                    .columns
+                    .iter()
+                    .zip(&codes)
+                    .all(|(column, code)| fits(column, *code));
+            is_theirs.then(|| layout.columns.clone())?
+        };
+        columns.resize_with(codes.len(), BinlogColumn::default);
+        self.optional.correct(&mut columns, &codes, &server.charsets);
+        Some(columns)
+    }
+
+    /// `layout` is the result of [`Self::columns`].
+    pub(super) fn resolve(
+        self,
+        layout: Option<Vec<BinlogColumn>>,
+        tables: &[Arc<CdcTable>],
+    ) -> CdcResult<BinlogTable> {
+        let name = self.name;
+        let Some(layout) = layout else {
             return Err(CdcError::permanent(format!(
-                "the binlog has rows of {name} with {} columns, but the job knows of {}: the table was altered after the \
-                 start position or outside the binlog, or has hidden columns; set binlog_row_metadata = FULL on the \
-                 server; {START_AGAIN}",
-                self.codes.len(),
-                layout.len()
+                "the binlog has rows of {name} whose columns are not known: the table was altered or replaced since, and its \
+                 earlier definition is not in the binlog that the job has read; to prevent this, set binlog_row_metadata = \
+                 FULL on the server; {START_AGAIN}"
             )));
-        }
+        };
         let readers: Vec<usize> = (0..tables.len())
             .filter(|index| tables[*index].matches(&name))
             .collect();
@@ -83,12 +134,13 @@ impl<'a> TableMapEvent<'a> {
                     column.name
                 ))
             };
-            types.push(BinlogType::parse(*code, &mut metadata, &column, is_read).ok_or_else(unknown)?);
+            let stored = BinlogType::parse(*code, &mut metadata, &column, is_read).ok_or_else(unknown)?;
             columns.push(SourceColumn {
-                kind: column.kind(),
+                kind: stored.kind(),
                 name: column.name,
                 is_identity: true,
             });
+            types.push(stored);
         }
         Ok(BinlogTable {
             logged: Rc::new(LoggedTable {

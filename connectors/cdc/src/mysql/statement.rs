@@ -5,6 +5,7 @@
 
 use super::labels::UNKNOWN_LABEL;
 use super::layout::{BinlogColumn, BinlogColumnDefinition, ColumnAlteration, ColumnPlacement};
+use super::tokens::{StatementToken, is_word, tokens};
 use crate::declared::SourceColumnType;
 use crate::shape::SourceTableName;
 
@@ -25,12 +26,21 @@ const NOT_COLUMNS: [&str; 9] = [
 const CONSTRAINING: [&str; 6] = ["CHECK", "COLLATE", "CONVERT", "PARTITION", "PRIMARY", "UNIQUE"];
 pub(super) const IGNORED_ROWS: &str = "may have lost rows by ALTER IGNORE TABLE";
 
+/// What `CREATE TABLE` tells of its columns.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum CreatedColumns {
+    /// With the table's character set, which is empty for the database's default.
+    Listed(Vec<BinlogColumn>, String),
+    Like(SourceTableName),
+    /// They are those of a query.
+    Selected,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BinlogStatement {
-    /// The columns are `None` if the statement does not list them.
     Create {
         table: SourceTableName,
-        columns: Option<Vec<BinlogColumn>>,
+        columns: CreatedColumns,
         if_not_exists: bool,
     },
     Alter {
@@ -52,81 +62,8 @@ pub(super) enum BinlogStatement {
     RollbackTo(String),
     /// It changes rows, and is logged in their place.
     Write(SourceTableName),
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum StatementToken {
-    Word(String),
-    QuotedName(String),
-    Text(String),
-    Mark(char),
-}
-
-fn tokens(sql: &str) -> Vec<StatementToken> {
-    let is_in_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii();
-    let after = |rest: &str, end: &str| rest.find(end).map_or(rest.len(), |at| at + end.len());
-    let mut tokens = Vec::new();
-    let mut rest = sql.trim_start();
-    while let Some(first) = rest.chars().next() {
-        let length = if let Some(versioned) = rest.strip_prefix("/*!").or(rest.strip_prefix("/*M!")) {
-            // The server runs what such a comment contains.
-            rest.len() - versioned.trim_start_matches(|c: char| c.is_ascii_digit()).len()
-        } else if rest.starts_with("*/") {
-            2
-        } else if let Some(comment) = rest.strip_prefix("/*") {
-            2 + after(comment, "*/")
-        } else if first == '#'
-            || rest
-                .strip_prefix("--")
-                .is_some_and(|rest| rest.starts_with(char::is_whitespace))
-        {
-            after(rest, "\n")
-        } else if matches!(first, '`' | '"' | '\'') {
-            let (text, length) = quoted(rest, first);
-            tokens.push(if first == '\'' {
-                StatementToken::Text(text)
-            } else {
-                StatementToken::QuotedName(text)
-            });
-            length
-        } else if is_in_word(first) {
-            let length = rest.find(|c| !is_in_word(c)).unwrap_or(rest.len());
-            tokens.push(StatementToken::Word(rest[..length].to_owned()));
-            length
-        } else {
-            tokens.push(StatementToken::Mark(first));
-            1
-        };
-        rest = rest[length..].trim_start();
-    }
-    tokens
-}
-
-/// The content of the quotation that `sql` begins with, and the quotation's length.
-fn quoted(sql: &str, mark: char) -> (String, usize) {
-    let mut text = String::new();
-    let mut characters = sql.char_indices().skip(1).peekable();
-    while let Some((at, character)) = characters.next() {
-        if character == '\\' && mark != '`' {
-            if matches!(characters.peek(), Some((_, '%' | '_'))) {
-                text.push(character);
-            }
-            text.extend(characters.next().map(|(_, escaped)| match escaped {
-                'n' => '\n',
-                'r' => '\r',
-                't' => '\t',
-                'b' => '\x08',
-                'Z' => '\x1a',
-                '0' => '\0',
-                other => other,
-            }));
-        } else if character != mark || characters.next_if(|(_, next)| *next == mark).is_some() {
-            text.push(character);
-        } else {
-            return (text, at + 1);
-        }
-    }
-    (text, sql.len())
+    /// It calls a stored function that changes rows, and is logged in their place.
+    Call,
 }
 
 /// From a column's definition without its name.
@@ -139,6 +76,24 @@ pub(super) fn declared_type(sql: &str) -> Option<SourceColumnType> {
     parser.definition().declared
 }
 
+/// The character set that a collation's name begins with. MariaDB's `uca1400_ai_ci` and the like fit several.
+pub(super) fn charset_of(collation: &str) -> Option<&str> {
+    collation
+        .split('_')
+        .next()
+        .filter(|name| !name.is_empty() && !name.starts_with("uca"))
+}
+
+/// Whether a table's definition has a foreign key with `CASCADE`, `SET NULL` or `SET DEFAULT`.
+pub(super) fn has_cascade(sql: &str) -> bool {
+    let is_either = |token: &StatementToken, one, other| is_word(token, one) || is_word(token, other);
+    tokens(sql).windows(3).any(|words| {
+        is_word(&words[0], "ON")
+            && is_either(&words[1], "DELETE", "UPDATE")
+            && is_either(&words[2], "CASCADE", "SET")
+    })
+}
+
 #[derive(Clone, Copy)]
 struct StatementParser<'a> {
     rest: &'a [StatementToken],
@@ -146,10 +101,6 @@ struct StatementParser<'a> {
     database: &'a str,
     /// `lower_case_table_names`.
     folds_case: bool,
-}
-
-fn is_word(token: &StatementToken, word: &str) -> bool {
-    matches!(token, StatementToken::Word(own) if own.eq_ignore_ascii_case(word))
 }
 
 impl<'a> StatementParser<'a> {
@@ -289,7 +240,12 @@ impl<'a> StatementParser<'a> {
         self.clauses().into_iter().map(label).collect()
     }
 
+    /// The name of a character set or a collation; empty for `DEFAULT`.
     fn charset(&mut self) -> Option<String> {
+        self.eat_mark('=');
+        if self.eat("DEFAULT") {
+            return Some(String::new());
+        }
         match self.rest.split_off_first()? {
             StatementToken::Word(name) | StatementToken::QuotedName(name) | StatementToken::Text(name) => {
                 Some(name.to_lowercase())
@@ -298,12 +254,38 @@ impl<'a> StatementParser<'a> {
         }
     }
 
+    /// Skips the next option of a column or a table, and notes the character set if it names one.
+    fn skip_option(&mut self, charset: &mut Option<String>) {
+        if self.eat_any(&["CHARACTER SET", "CHAR SET", "CHARSET"]) {
+            *charset = self.charset();
+        } else if self.eat("COLLATE") {
+            let collation = self.charset().unwrap_or_default();
+            *charset = charset.take().or(charset_of(&collation).map(str::to_owned));
+        } else if self.rest.first() == Some(&StatementToken::Mark('(')) {
+            self.arguments();
+        } else {
+            self.rest = self.rest.get(1..).unwrap_or_default();
+        }
+    }
+
+    /// From a table's options.
+    fn table_charset(mut self) -> Option<String> {
+        let mut charset = None;
+        while !self.rest.is_empty() {
+            self.skip_option(&mut charset);
+        }
+        charset
+    }
+
     fn definition(mut self) -> BinlogColumnDefinition {
         let mut definition = BinlogColumnDefinition::default();
-        self.eat("NATIONAL");
+        let is_national = self.eat("NATIONAL");
         let Some(base) = self.name().map(|name| name.to_lowercase()) else {
             return definition;
         };
+        if is_national || matches!(base.as_str(), "nchar" | "nvarchar") {
+            definition.charset = Some("utf8mb3".to_owned());
+        }
         let mut declared = SourceColumnType {
             is_unsigned: base == "serial",
             base: if self.eat("VARYING") {
@@ -318,19 +300,20 @@ impl<'a> StatementParser<'a> {
             "enum" | "set" => self.labels(),
             _ => self.arguments(),
         };
-        while !self.rest.is_empty() {
+        for (word, charset) in [("ASCII", "latin1"), ("UNICODE", "ucs2"), ("BYTE", "binary")] {
+            if self.eat(word) {
+                definition.charset = Some(charset.to_owned());
+            }
+        }
+        while !self.rest.is_empty() && !self.eat("AFTER") {
             if self.eat_any(&["UNSIGNED", "ZEROFILL"]) {
                 declared.is_unsigned = true;
             } else if self.eat_any(&["NOT NULL", "PRIMARY KEY"]) {
                 declared.is_not_null = true;
-            } else if self.eat_any(&["CHARACTER SET", "CHARSET"]) {
-                definition.charset = self.charset();
             } else if self.eat("AS") {
                 definition.is_generated = true;
-            } else if self.rest[0] == StatementToken::Mark('(') {
-                self.arguments();
             } else {
-                self.rest = &self.rest[1..];
+                self.skip_option(&mut definition.charset);
             }
         }
         definition.declared = Some(declared);
@@ -387,22 +370,40 @@ impl<'a> StatementParser<'a> {
             }
         } else if self.eat_any(&["CONVERT TO CHARACTER SET", "CONVERT TO CHARSET"]) {
             ColumnAlteration::ConvertAll(self.charset()?)
-        } else {
+        } else if self.eat_any(&["ALTER", "ORDER", "RENAME"]) {
             return None;
+        } else {
+            ColumnAlteration::DefaultCharset(self.table_charset()?)
         };
         Some(vec![alteration])
     }
 
-    fn create_table(mut self) -> Option<BinlogStatement> {
+    fn create_table(mut self) -> Option<Vec<BinlogStatement>> {
         let if_not_exists = self.eat("IF NOT EXISTS");
         let table = self.table()?;
-        let has_list = self.eat_mark('(') && !self.eat_any(&["LIKE", "SELECT"]);
-        let column = |(name, definition): (String, BinlogColumnDefinition)| definition.column(&name);
-        Some(BinlogStatement::Create {
+        let mut options = self;
+        options.arguments();
+        self.eat_mark('(');
+        // In row format the server logs a definition of its own instead of the query.
+        let has_query = self.rest.iter().any(|token| is_word(token, "SELECT"));
+        let columns = if has_query {
+            CreatedColumns::Selected
+        } else if self.eat("LIKE") {
+            CreatedColumns::Like(self.table()?)
+        } else {
+            let charset = options.table_charset().unwrap_or_default();
+            let column =
+                |(name, definition): (String, BinlogColumnDefinition)| definition.column(&name, &charset);
+            let columns = self.listed_columns().map(column).collect();
+            CreatedColumns::Listed(columns, charset)
+        };
+        let write = has_query.then(|| BinlogStatement::Write(table.clone()));
+        let create = BinlogStatement::Create {
             table,
-            columns: has_list.then(|| self.listed_columns().map(column).collect()),
+            columns,
             if_not_exists,
-        })
+        };
+        Some(std::iter::once(create).chain(write).collect())
     }
 
     /// The effects of a clause that moves whole partitions or tablespaces, on both tables.
@@ -529,10 +530,13 @@ impl<'a> StatementParser<'a> {
             };
             BinlogStatement::Rename(self.clauses().into_iter().map(pair).collect::<Option<_>>()?)
         } else if self.eat("CREATE OR REPLACE TABLE") {
-            let created = self.create_table()?;
-            return Some(vec![BinlogStatement::Drop(self.table()?), created]);
+            let mut statements = self.create_table()?;
+            statements.insert(0, BinlogStatement::Drop(self.table()?));
+            return Some(statements);
         } else if self.eat("CREATE TABLE") {
-            self.create_table()?
+            return self.create_table();
+        } else if self.eat_any(&["SELECT", "DO"]) {
+            BinlogStatement::Call
         } else if self.eat("ALTER") {
             self.eat("ONLINE");
             let has_ignore = self.eat("IGNORE");
@@ -564,7 +568,7 @@ pub(super) fn parse(sql: &str, database: &str, folds_case: bool) -> Vec<BinlogSt
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::alter;
+    use super::super::layout::{BinlogLayout, alter};
     use super::*;
 
     #[test]
@@ -599,7 +603,7 @@ mod tests {
             else {
                 panic!("{clauses}: {statements:?}");
             };
-            let names: Vec<_> = alter(&before, alterations)
+            let names: Vec<_> = alter(&before, alterations, "")
                 .into_iter()
                 .map(|column| column.name)
                 .collect();
@@ -647,6 +651,60 @@ mod tests {
     }
 
     #[test]
+    fn a_text_has_the_character_set_of_its_definition_or_else_of_its_table() {
+        let sql = "CREATE TABLE t (a TEXT, b BLOB, c CHAR(2) COLLATE utf16_bin, d NCHAR(2), e CHAR(2) ASCII, charset INT) \
+                   ENGINE=InnoDB DEFAULT CHARSET=ascii COMMENT 'CHARSET big5'";
+        let Some(BinlogStatement::Create {
+            table,
+            columns: CreatedColumns::Listed(columns, charset),
+            ..
+        }) = parse(sql, "shop", false).pop()
+        else {
+            panic!("{sql}");
+        };
+        let mut layout = BinlogLayout::new(table, charset, columns);
+        for (clauses, expected) in [
+            ("ALTER charset SET DEFAULT 1", "ascii,,utf16,utf8mb3,latin1,"),
+            (
+                "ADD f TEXT AFTER charset, COLLATE = ucs2_bin",
+                "ascii,,utf16,utf8mb3,latin1,,ucs2",
+            ),
+            ("MODIFY a TEXT, DROP f", "ucs2,,utf16,utf8mb3,latin1,"),
+            ("CONVERT TO CHARACTER SET utf32", "utf32,,utf32,utf32,utf32,"),
+        ] {
+            let statements = parse(&format!("ALTER TABLE t {clauses}"), "shop", false);
+            let [BinlogStatement::Alter { alterations, .. }] = &statements[..] else {
+                panic!("{clauses}: {statements:?}");
+            };
+            layout.alter(alterations);
+            let charsets: Vec<_> = layout
+                .columns
+                .iter()
+                .map(|column| column.charset.as_str())
+                .collect();
+            assert_eq!(charsets.join(","), expected, "{clauses}");
+        }
+    }
+
+    #[test]
+    fn only_the_actions_of_foreign_keys_cascade() {
+        for (definition, expected) in [
+            ("FOREIGN KEY (a) REFERENCES p (id) ON DELETE CASCADE", true),
+            (
+                "FOREIGN KEY (a) REFERENCES p (id) ON DELETE RESTRICT ON UPDATE SET NULL",
+                true,
+            ),
+            ("FOREIGN KEY (a) REFERENCES p (id) ON DELETE NO ACTION", false),
+            (
+                "a timestamp ON UPDATE current_timestamp() COMMENT 'ON DELETE CASCADE'",
+                false,
+            ),
+        ] {
+            assert_eq!(has_cascade(definition), expected, "{definition}");
+        }
+    }
+
+    #[test]
     fn statements_that_remove_or_write_rows_name_their_tables() {
         let name = |schema: &str, table: &str| SourceTableName {
             schema: schema.to_owned(),
@@ -659,10 +717,13 @@ mod tests {
         ];
         let created = BinlogStatement::Create {
             table: name("shop", "t"),
-            columns: Some(vec![
-                BinlogColumn::defined("a", declared_type("int")),
-                BinlogColumn::defined("b`", declared_type("text")),
-            ]),
+            columns: CreatedColumns::Listed(
+                vec![
+                    BinlogColumn::defined("a", declared_type("int")),
+                    BinlogColumn::defined("b`", declared_type("text")),
+                ],
+                String::new(),
+            ),
             if_not_exists: false,
         };
         for (sql, expected) in [
@@ -675,6 +736,7 @@ mod tests {
                 vec![BinlogStatement::Drop(name("shop", "t"))],
             ),
             ("DROP /*!40005 TEMPORARY */ TABLE t", vec![]),
+            ("SELECT `shop`.`sell`(1)", vec![BinlogStatement::Call]),
             (
                 "RENAME TABLE t TO old, new TO t",
                 vec![BinlogStatement::Rename(renamed)],

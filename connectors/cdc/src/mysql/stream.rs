@@ -4,11 +4,13 @@ use super::binlog::{BinlogDecoder, BinlogServer};
 use crate::database::{ChangeLog, ChangeLogEvent, LoggedChange};
 use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
 use crate::position::{BinlogPosition, ChangeLogPosition};
+use crate::table::CdcTable;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::{DatabaseUrl, SqlDialect, WireConnection};
+use std::sync::Arc;
 
 const COM_BINLOG_DUMP: u8 = 0x12;
 const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
-const BINLOG_THROUGH_GTID: u16 = 4;
 /// The offset of a file's first event.
 pub(super) const FIRST_EVENT: u64 = 4;
 pub(super) const GRANT_ADVICE: &str =
@@ -18,9 +20,60 @@ const REPLICA_SETTINGS: &str = "SET @master_binlog_checksum = @@global.binlog_ch
     @source_binlog_checksum = @@global.binlog_checksum, @master_heartbeat_period = 500000000, \
     @source_heartbeat_period = 500000000, @mariadb_slave_capability = 4";
 
+/// One connection with its decoder.
+pub(super) struct BinlogReader {
+    pub replica_id: u32,
+    pub connection: WireConnection,
+    pub decoder: BinlogDecoder,
+}
+
+impl BinlogReader {
+    fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
+        loop {
+            if let Some(event) = self.decoder.next_event()? {
+                return Ok(event);
+            }
+            match self.connection.poll_binlog().map_err(stream_error)? {
+                Some((packet, ends_event)) => self.decoder.decode(packet, ends_event)?,
+                None => return Ok(ChangeLogEvent::NeedsInput),
+            }
+        }
+    }
+
+    /// For a decoder without tables.
+    pub(super) async fn await_boundary(&mut self) -> CdcResult<()> {
+        loop {
+            match self.next_event()? {
+                ChangeLogEvent::Boundary => return Ok(()),
+                ChangeLogEvent::NeedsInput => _ = self.connection.fill().await?,
+                _ => {}
+            }
+        }
+    }
+}
+
+/// A table of the script, and where its warnings go.
+pub(super) struct BinlogSubscriber {
+    pub table: Arc<CdcTable>,
+    pub warnings: Arc<Warnings>,
+}
+
+pub(super) fn warn(table: &CdcTable, warnings: &Warnings, what: &str, example: &str) {
+    warnings.report(what, 1, || format!("table '{}': {example}", table.name));
+}
+
 pub(crate) struct BinlogStream {
-    pub(super) connection: WireConnection,
-    pub(super) decoder: BinlogDecoder,
+    pub(super) main: BinlogReader,
+    /// Reads the rows of a prepared XA transaction, while `main` stands at its commit.
+    pub(super) prepared: Option<BinlogReader>,
+    pub(super) subscribers: Vec<BinlogSubscriber>,
+}
+
+impl BinlogStream {
+    /// The reader that has returned the last event.
+    pub(super) fn active(&mut self) -> &mut BinlogReader {
+        self.prepared.as_mut().unwrap_or(&mut self.main)
+    }
 }
 
 fn stream_error(error: holdfast_sql_client::Error) -> CdcError {
@@ -68,10 +121,10 @@ pub(super) async fn request_binlog(
         Some(gtids) => {
             let gtids = gtids.encode();
             let length = u32::try_from(gtids.len()).unwrap_or(u32::MAX).to_le_bytes();
-            let (flags, no_file) = (BINLOG_THROUGH_GTID.to_le_bytes(), [0; 4]);
+            let (no_flags, no_file) = ([0; 2], [0; 4]);
             [
                 &[COM_BINLOG_DUMP_GTID][..],
-                &flags,
+                &no_flags,
                 &id,
                 &no_file,
                 &FIRST_EVENT.to_le_bytes(),
@@ -95,36 +148,44 @@ pub(super) async fn request_binlog(
 
 impl ChangeLog for BinlogStream {
     fn connection(&mut self) -> &mut WireConnection {
-        &mut self.connection
+        &mut self.active().connection
     }
 
     fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
-        loop {
-            if let Some(event) = self.decoder.next_event()? {
+        while let Some(reader) = &mut self.prepared {
+            let event = reader.next_event()?;
+            if !matches!(event, ChangeLogEvent::Boundary) {
                 return Ok(event);
             }
-            match self.connection.poll_log().map_err(stream_error)? {
-                Some(event) => self.decoder.decode(event)?,
-                None => return Ok(ChangeLogEvent::NeedsInput),
+            if reader.decoder.has_read_prepared() {
+                self.prepared = None;
             }
         }
+        let event = self.main.next_event();
+        while let Some((what, example)) = self.main.decoder.warnings.pop_first() {
+            for BinlogSubscriber { table, warnings } in &self.subscribers {
+                warn(table, warnings, what, &example);
+            }
+        }
+        event
     }
 
     fn change(&self) -> &LoggedChange {
-        &self.decoder.change
+        &self.prepared.as_ref().unwrap_or(&self.main).decoder.change
     }
 
     fn position(&self) -> ChangeLogPosition {
-        ChangeLogPosition::Binlog(self.decoder.position.clone())
+        ChangeLogPosition::Binlog(self.main.decoder.position.clone())
     }
 
     fn has_reached(&self, position: &ChangeLogPosition) -> bool {
         let ChangeLogPosition::Binlog(other) = position else {
             return false;
         };
-        match (&self.decoder.position.gtids, &other.gtids) {
+        let decoder = &self.main.decoder;
+        match (&decoder.position.gtids, &other.gtids) {
             (Some(own), Some(other)) => own.includes(other),
-            _ => self.decoder.reached >= other.coordinates(),
+            _ => decoder.reached >= other.coordinates(),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 /// Beside reading this much, a new connection costs little.
-const HELD_BYTES_MAX: usize = 64 << 20;
+pub(super) const HELD_BYTES_MAX: usize = 64 << 20;
 /// The room that stays allocated between transactions.
 const SPARE_BYTES: usize = 1 << 20;
 
@@ -73,14 +73,31 @@ impl HeldTransaction {
         self.bytes.shrink_to(SPARE_BYTES);
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes.len() + self.events.len() * size_of::<(HeldEvent, Range<usize>)>()
+    }
+
+    /// Whether it has all events so far.
+    pub(super) fn is_complete(&self) -> bool {
+        self.phase == HoldPhase::Holding
+    }
+
+    /// Gives all rows this time.
+    pub(super) fn set_time(&mut self, commit_ms: i64) {
+        for (event, _) in &mut self.events {
+            if let HeldEvent::Rows { event_ms, .. } = event {
+                *event_ms = commit_ms;
+            }
+        }
+    }
+
     pub(super) fn push(&mut self, event: HeldEvent, bytes: &[u8]) {
         self.count += 1;
         if self.events.is_empty() {
             self.bytes.clear();
         }
         let start = self.bytes.len();
-        let held_bytes = start + self.events.len() * size_of::<(HeldEvent, Range<usize>)>();
-        if self.phase == HoldPhase::Holding && held_bytes > HELD_BYTES_MAX {
+        if self.phase == HoldPhase::Holding && self.held_bytes() > HELD_BYTES_MAX {
             self.phase = HoldPhase::Overflowed;
             self.discard_events();
         }

@@ -1,9 +1,10 @@
 //! Turns the values of the binlog's rows into the text that a query returns for them. Pure.
 
 use super::json;
-use super::layout::BinlogColumn;
+use super::layout::{BinlogColumn, UNKNOWN_CHARSET};
 use crate::bytes::LogBytes;
 use crate::rows::{ImageCell, RowImage};
+use crate::shape::SourceValueKind;
 use holdfast_dataflow::text::time::civil_from_days;
 use std::io::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -28,6 +29,8 @@ const LATIN1_HIGH: [u16; 32] = [
 pub(super) enum BinlogEncoding {
     /// UTF-8 or plain bytes.
     Unchanged,
+    /// A text in an unknown character set. Only one that is valid as UTF-8 is read.
+    Checked,
     Latin1,
     Utf16,
     Utf32,
@@ -43,21 +46,27 @@ pub(super) enum BinlogEncoding {
 
 impl BinlogEncoding {
     pub(super) fn of(column: &BinlogColumn) -> Self {
-        match (column.base_type(), column.charset.as_str()) {
-            ("uuid", _) => Self::Uuid,
-            ("inet4", _) => Self::Inet4,
-            ("inet6", _) => Self::Inet6,
-            ("enum" | "set", _) | (_, "" | "binary" | "ascii" | "utf8" | "utf8mb3" | "utf8mb4") => {
-                Self::Unchanged
-            }
-            (_, "latin1") => Self::Latin1,
-            (_, "ucs2" | "utf16") => Self::Utf16,
-            (_, "utf32") => Self::Utf32,
+        match column.base_type() {
+            "uuid" => Self::Uuid,
+            "inet4" => Self::Inet4,
+            "inet6" => Self::Inet6,
+            "enum" | "set" => Self::Unchanged,
+            _ => Self::of_charset(&column.charset),
+        }
+    }
+
+    pub(super) fn of_charset(charset: &str) -> Self {
+        match charset {
+            "" | "binary" | "ascii" | "utf8" | "utf8mb3" | "utf8mb4" => Self::Unchanged,
+            UNKNOWN_CHARSET => Self::Checked,
+            "latin1" => Self::Latin1,
+            "ucs2" | "utf16" => Self::Utf16,
+            "utf32" => Self::Utf32,
             _ => Self::Skipped,
         }
     }
 
-    fn write(self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    pub(super) fn write(self, bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let mut put = |character: char| out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         let padded = || {
             u128::from_be_bytes(std::array::from_fn(|index| {
@@ -66,6 +75,7 @@ impl BinlogEncoding {
         };
         match self {
             Self::Unchanged => out.extend_from_slice(bytes),
+            Self::Checked => out.extend_from_slice(str::from_utf8(bytes).ok()?.as_bytes()),
             Self::Latin1 if bytes.is_ascii() => out.extend_from_slice(bytes),
             Self::Latin1 => {
                 for byte in bytes {
@@ -110,7 +120,8 @@ impl BinlogEncoding {
 pub(super) enum BinlogType {
     Integer {
         bytes: usize,
-        is_unsigned: bool,
+        /// `None` if it is not known.
+        is_unsigned: Option<bool>,
     },
     Float,
     Double,
@@ -160,10 +171,7 @@ impl BinlogType {
     ) -> Option<Self> {
         let integer = |bytes| Self::Integer {
             bytes,
-            is_unsigned: column
-                .declared
-                .as_ref()
-                .is_some_and(|declared| declared.is_unsigned),
+            is_unsigned: column.declared.as_ref().map(|declared| declared.is_unsigned),
         };
         let encoding = BinlogEncoding::of(column);
         let long = |encoding| {
@@ -177,6 +185,8 @@ impl BinlogType {
             width: if length > 255 { 2 } else { 1 },
             encoding,
         };
+        let is_binary = column.base_type() == "binary"
+            || column.charset == "binary" && encoding == BinlogEncoding::Unchanged;
         let mut next = || metadata.byte().map(usize::from);
         Some(match code {
             1 => integer(1),
@@ -230,11 +240,24 @@ impl BinlogType {
                     bytes,
                     labels: column.labels(),
                 },
-                (_, length) if column.base_type() == "binary" => text(length, BinlogEncoding::Padded(length)),
+                (_, length) if is_binary => text(length, BinlogEncoding::Padded(length)),
                 (real, length) => text(length | (((real & 0x30) ^ 0x30) << 4), encoding),
             },
             _ => return None,
         })
+    }
+
+    pub(super) fn kind(&self) -> SourceValueKind {
+        match self {
+            Self::Float => SourceValueKind::Float,
+            Self::Double => SourceValueKind::Double,
+            Self::Date => SourceValueKind::Date,
+            Self::DateTime(_) | Self::OldDateTime | Self::HiresDateTime(_) => SourceValueKind::DateTime,
+            Self::Timestamp(_) | Self::OldTimestamp | Self::HiresTimestamp(_) => SourceValueKind::Instant,
+            Self::Bits { .. } => SourceValueKind::Bits,
+            Self::Set { .. } => SourceValueKind::Set,
+            _ => SourceValueKind::Plain,
+        }
     }
 
     /// Appends the next value of a row to an image. `None` if the row is malformed.
@@ -253,11 +276,19 @@ impl BinlogType {
         match *self {
             Self::Integer {
                 bytes,
-                is_unsigned: true,
+                is_unsigned: Some(true),
             } => write_number(out, row.little(bytes)?, 1),
             Self::Integer {
                 bytes,
-                is_unsigned: false,
+                is_unsigned: None,
+            } => {
+                let number = row.little(bytes)?;
+                write_number(out, number, 1);
+                return Some(number >> (8 * bytes - 1) == 0);
+            }
+            Self::Integer {
+                bytes,
+                is_unsigned: Some(false),
             } => {
                 let unused_bits = 64 - 8 * bytes;
                 let number = (row.little(bytes)? << unused_bits).cast_signed() >> unused_bits;

@@ -1,6 +1,6 @@
 //! When queries see a commit that is in the binlog. With semi-synchronous replication, that is after a replica's answer.
 
-use super::MySqlSource;
+use super::{MySqlSource, query_if_possible};
 use crate::error::CdcResult;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ pub(super) struct EarlierCommits {
     time: Instant,
     binlog_end: (u64, u64),
     /// Rows of `XA RECOVER`.
-    prepared: Vec<Vec<String>>,
+    prepared: Vec<[String; 4]>,
 }
 
 impl MySqlSource {
@@ -81,16 +81,9 @@ impl MySqlSource {
         Ok(self.horizon.advance(now, waits))
     }
 
-    /// Empty if the user lacks MySQL's `XA_RECOVER_ADMIN`.
-    async fn prepared_transactions(&mut self) -> CdcResult<Vec<Vec<String>>> {
-        match self.control.rows("XA RECOVER").await {
-            Err(error) if error.server_code.is_some() && error.kind.is_permanent() => Ok(Vec::new()),
-            rows => Ok(rows?),
-        }
-    }
-
     pub(super) async fn poll_earlier_commits(&mut self) -> CdcResult<bool> {
-        let prepared = self.prepared_transactions().await?;
+        // MySQL shows them only with the privilege `XA_RECOVER_ADMIN`.
+        let prepared = query_if_possible::<4>(&mut self.control, "XA RECOVER").await?;
         let earlier = match self.earlier_commits.take() {
             Some(earlier) => earlier,
             None => EarlierCommits {

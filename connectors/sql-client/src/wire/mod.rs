@@ -61,6 +61,8 @@ pub struct WireConnection {
     /// MySQL: the number of the next packet, and the part of an answer that comes next.
     sequence: u8,
     answer: mysql::AnswerPart,
+    /// MySQL: whether the next packet continues a binlog event.
+    is_inside_event: bool,
     /// PostgreSQL: the error of the statement whose answer is being read.
     refusal: Option<Error>,
 }
@@ -133,6 +135,7 @@ impl WireConnection {
             start: 0,
             sequence: 0,
             answer: mysql::AnswerPart::Header,
+            is_inside_event: false,
             refusal: None,
         }
     }
@@ -254,16 +257,13 @@ impl WireConnection {
         self.query(sql).await?.pop().ok_or_else(no_row)
     }
 
-    /// The next message of the log, if the buffer has all of it: the content of PostgreSQL's `CopyData`, or a binlog event.
+    /// The next message of PostgreSQL's log, if the buffer has all of it: the content of a `CopyData`.
     ///
     /// # Errors
     /// If the server ends the stream.
     #[inline]
     pub fn poll_log(&mut self) -> Result<Option<&[u8]>, Error> {
-        let message = match self.dialect {
-            SqlDialect::Postgres => self.postgres_copy_data()?,
-            SqlDialect::MySql => self.mysql_event()?,
-        };
+        let message = self.postgres_copy_data()?;
         Ok(message.map(|message| &self.buffer[message]))
     }
 }

@@ -276,14 +276,28 @@ impl WireConnection {
         Ok(RowPoll::NeedsInput)
     }
 
+    /// The next packet of the binlog, if the buffer has all of it, and whether it ends its event. An event of 16 MiB or more
+    /// has several packets.
+    ///
+    /// # Errors
+    /// If the server ends the stream.
     #[inline]
-    pub(super) fn mysql_event(&mut self) -> Result<Option<Range<usize>>, Error> {
-        let Some(packet) = self.mysql_packet() else {
+    pub fn poll_binlog(&mut self) -> Result<Option<(&[u8], bool)>, Error> {
+        let Some(&[a, b, c, _]) = self.buffer[self.start..].first_chunk::<4>() else {
             return Ok(None);
         };
-        match &self.buffer[packet.clone()] {
-            [0, ..] => Ok(Some(packet.start + 1..packet.end)),
-            error @ [0xff, ..] => Err(refusal(error)),
+        let length = u32::from_le_bytes([a, b, c, 0]) as usize;
+        let end = self.start + 4 + length;
+        let Some(packet) = self.buffer.get(end - length..end) else {
+            return Ok(None);
+        };
+        self.start = end;
+        let is_last = length < PACKET_BYTES_MAX;
+        let is_continuation = std::mem::replace(&mut self.is_inside_event, !is_last);
+        match packet {
+            _ if is_continuation => Ok(Some((packet, is_last))),
+            [0, event @ ..] => Ok(Some((event, is_last))),
+            [0xff, ..] => Err(refusal(packet)),
             _ => Err(Error::new(
                 JdbcErrorKind::Transient,
                 "the server ended the binlog stream",
@@ -313,5 +327,21 @@ mod tests {
         assert!(long.ends_with(b"bc"));
         let short = connection.mysql_packet().unwrap_or_default();
         assert_eq!(&connection.buffer[short], b"d");
+    }
+
+    #[test]
+    fn a_long_binlog_event_comes_in_parts() {
+        let mut connection = WireConnection::over(SqlDialect::MySql, Box::new(tokio::io::duplex(1).0));
+        connection.buffer.extend([0xff, 0xff, 0xff, 1]);
+        connection.buffer.extend(vec![0; PACKET_BYTES_MAX]);
+        // A later part has no status byte, so this is no error.
+        connection
+            .buffer
+            .extend([1, 0, 0, 2, 0xff, 3, 0, 0, 3, 0, b'a', b'b', 2, 0, 0, 4, 0]);
+        let mut parts = Vec::new();
+        while let Ok(Some((part, is_last))) = connection.poll_binlog() {
+            parts.push((part.len(), is_last));
+        }
+        assert_eq!(parts, [(PACKET_BYTES_MAX - 1, false), (1, true), (2, true)]);
     }
 }

@@ -74,10 +74,19 @@ pub fn xa_transactions(server: &mut Server) -> Result<()> {
     server.sql("DELETE FROM branched WHERE id = 2")?;
     capture.expect_rows(0, &["1\t2"])?;
     server.sql(&format!("{}; XA COMMIT 'd'", prepare("d", "branched")))?;
-    capture.expect_error("in an XA transaction with two phases")?;
+    capture.expect_rows(0, &["1\t3"])?;
+    // The checkpoint is after its rows, which the next session must read again.
+    server.sql(&prepare("f", "branched").replace("n + 1", "n + 1 WHERE id = 1"))?;
+    server.sql("INSERT INTO branched VALUES (9, 9)")?;
+    capture.expect_rows(0, &["1\t3", "9\t9"])?;
+    while_stopped(server, &mut capture, &[])?;
+    end("XA COMMIT 'f'")?;
+    server.sql("DELETE FROM branched WHERE id = 9")?;
+    capture.expect_rows(0, &["1\t4"])?;
+    capture.stop();
     server.sql(&prepare("e", "branched"))?;
     let mut capture = Capture::start(capture.tables)?;
-    capture.expect_rows(0, &["1\t3"])?;
+    capture.expect_rows(0, &["1\t4"])?;
     end("XA COMMIT 'e'")?;
     capture.expect_error("prepared before the job began")
 }

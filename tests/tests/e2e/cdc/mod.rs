@@ -2,6 +2,7 @@
 
 mod audits;
 mod binlog;
+mod binlog_history;
 mod capture;
 mod jobs;
 mod lag;

@@ -2,7 +2,8 @@
 
 use super::capture::{Capture, table};
 use super::{
-    audits, binlog, create_random_tables, lag, start, start_writes, stop_writes, undone, unlogged, visibility,
+    audits, binlog, binlog_history, create_random_tables, lag, start, start_writes, stop_writes, undone,
+    unlogged, visibility,
 };
 use anyhow::{Context, Result};
 use arrow::datatypes::DataType::{
@@ -443,6 +444,11 @@ fn cdc_readers_of_mariadb() -> Result<()> {
         &[
             unlogged::rewrites_of_mysql,
             unlogged::mariadb_extensions,
+            binlog_history::online_migrations,
+            binlog_history::start_before_an_alter,
+            binlog_history::changes_that_the_binlog_lacks,
+            binlog_history::hidden_hash_columns,
+            binlog_history::reset_and_purged_binlog,
             binlog::rollbacks,
             binlog::transaction_too_large_to_hold,
             binlog::xa_transactions,
@@ -467,6 +473,11 @@ fn cdc_readers_of_mysql() -> Result<()> {
         Product::MySql,
         &[
             unlogged::rewrites_of_mysql,
+            binlog_history::online_migrations,
+            binlog_history::start_before_an_alter,
+            binlog_history::changes_that_the_binlog_lacks,
+            binlog_history::tagged_gtids_and_long_compressed_transactions,
+            binlog_history::reset_and_purged_binlog,
             binlog::transaction_too_large_to_hold,
             binlog::xa_transactions,
             binlog::exchanged_partitions,

@@ -1,22 +1,29 @@
 //! Follows the events of a binlog: its transactions, its position, and the statements that alter tables. Pure.
 
+mod ddl;
+#[cfg(test)]
+mod tests;
+mod xa;
+
 use super::gtid::Gtid;
-use super::layout::{self, BinlogColumn, BinlogLayouts, ColumnAlteration};
+use super::layout::{BinlogLayout, BinlogLayouts};
+use super::look_ahead::LaterStatement;
+use super::payload::TransactionPayload;
 use super::query_event::{self, QueryEvent};
 use super::rows_event::{BinlogTable, RowsEventCursor, TableMapEvent};
-use super::statement::{self, BinlogStatement, IGNORED_ROWS};
+use super::statement;
 use super::transaction::{HeldEvent, HeldTransaction};
 use crate::bytes::LogBytes;
 use crate::database::{ChangeLogEvent, LoggedChange, LoggedTransaction, RowOperation, UnloggedEffect};
-use crate::declared::reformatted_column;
 use crate::error::{CdcError, CdcResult, START_AGAIN};
 use crate::position::{BinlogPosition, file_number};
 use crate::shape::SourceTableName;
 use crate::table::CdcTable;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
+use xa::XaTransactions;
 
 const HEADER_BYTES: usize = 19;
 const CHECKSUM_BYTES: usize = 4;
@@ -59,10 +66,16 @@ enum BinlogTransactionState {
     UncommittedAlter,
 }
 
-/// What a transaction does to the position's prepared XA transactions.
-enum XaStep {
-    Prepared(String),
-    Ended(String),
+/// Why the binlog is read.
+pub(super) enum BinlogPurpose {
+    Follow,
+    /// For the rows of one prepared XA transaction, whose commit another decoder has come to.
+    Prepared {
+        id: String,
+        commit_ms: i64,
+    },
+    /// For the statements that have changed tables since.
+    LookAhead(Vec<LaterStatement>),
 }
 
 /// What a table id stands for.
@@ -80,11 +93,14 @@ pub(super) struct BinlogServer {
     pub is_mariadb: bool,
     pub has_checksums: bool,
     pub folds_case: bool,
+    /// By the ids of their collations.
+    pub charsets: Arc<BTreeMap<usize, String>>,
 }
 
 pub(super) struct BinlogDecoder {
     server: BinlogServer,
     tables: Vec<Arc<CdcTable>>,
+    pub purpose: BinlogPurpose,
     /// That of the last boundary.
     pub position: BinlogPosition,
     /// The file number and offset of the last boundary. With GTIDs the server skips ahead from the start of a file, so this may
@@ -92,6 +108,8 @@ pub(super) struct BinlogDecoder {
     pub reached: (u64, u64),
     file: String,
     file_number: u64,
+    /// Known from the file's first event on.
+    pub file_created_s: Option<u64>,
     /// After the last event.
     offset: u64,
     /// Of the last event that has one.
@@ -102,6 +120,8 @@ pub(super) struct BinlogDecoder {
     /// Whether a transaction has ended whose boundary is not returned yet.
     has_committed: bool,
     layouts: Arc<BinlogLayouts>,
+    /// The layouts of the tables that a `RENAME` has just replaced.
+    replaced: BTreeMap<SourceTableName, BinlogLayout>,
     /// By table id, each with the event that it was made from.
     mapped: BTreeMap<u64, (Vec<u8>, MappedTable)>,
     /// A table map that waits for the catalog.
@@ -110,11 +130,14 @@ pub(super) struct BinlogDecoder {
     held: HeldTransaction,
     /// Whether the server sends the held transaction once more.
     is_rewound: bool,
-    xa_step: Option<XaStep>,
-    /// The tables that the open XA transaction changes. A table that is not captured may be by the time of its commit.
-    xa_tables: BTreeSet<SourceTableName>,
-    /// The events of a compressed transaction, and where the next one begins.
-    payload: (Vec<u8>, usize),
+    xa: XaTransactions,
+    /// Whether the last packet has ended its event.
+    is_between_events: bool,
+    /// The packets so far of a long event, unless it is a compressed transaction.
+    joined: Vec<u8>,
+    payload: TransactionPayload,
+    /// For the job: what has happened, with an example.
+    pub warnings: BTreeMap<&'static str, String>,
     events: VecDeque<ChangeLogEvent>,
     pub change: LoggedChange,
 }
@@ -164,24 +187,29 @@ impl BinlogDecoder {
             checksum_bytes: if server.has_checksums { CHECKSUM_BYTES } else { 0 },
             server,
             tables,
+            purpose: BinlogPurpose::Follow,
             reached,
             file: position.file.clone(),
             file_number: reached.0,
+            file_created_s: None,
             offset: reached.1,
             event_ms: 0,
             state: BinlogTransactionState::Outside,
             gtid: None,
             has_committed: false,
             layouts: position.layouts.clone(),
+            replaced: BTreeMap::new(),
             position,
             mapped: BTreeMap::new(),
             unmapped: None,
             rows: RowsEventCursor::default(),
             held: HeldTransaction::default(),
             is_rewound: false,
-            xa_step: None,
-            xa_tables: BTreeSet::new(),
-            payload: (Vec::new(), 0),
+            xa: XaTransactions::default(),
+            is_between_events: true,
+            joined: Vec::new(),
+            payload: TransactionPayload::default(),
+            warnings: BTreeMap::new(),
             events: VecDeque::new(),
             change: LoggedChange::default(),
         }
@@ -193,8 +221,35 @@ impl BinlogDecoder {
             held: std::mem::take(&mut self.held),
             is_rewound: true,
             gtid: self.gtid,
+            purpose: std::mem::replace(&mut self.purpose, BinlogPurpose::Follow),
+            xa: std::mem::take(&mut self.xa),
+            change: std::mem::take(&mut self.change),
             ..Self::new(self.server.clone(), self.tables.clone(), self.position.clone())
         };
+    }
+
+    /// The file number and the offset after the last event.
+    pub(super) fn cursor(&self) -> (u64, u64) {
+        (self.file_number, self.offset)
+    }
+
+    /// The last boundary, by its offset where possible: for GTIDs the server searches a whole file.
+    pub(super) fn last_boundary(&self) -> BinlogPosition {
+        let has_offset = self.reached != (0, 0) && u32::try_from(self.reached.1).is_ok();
+        let (file, offset, gtids) = match has_offset {
+            true => (&self.file, self.reached.1, None),
+            false => (
+                &self.position.file,
+                self.position.offset,
+                self.position.gtids.clone(),
+            ),
+        };
+        BinlogPosition {
+            file: file.clone(),
+            offset,
+            gtids,
+            ..BinlogPosition::default()
+        }
     }
 
     /// The next event of what was decoded; `None` if [`Self::decode`] must be called.
@@ -231,61 +286,92 @@ impl BinlogDecoder {
                 }
                 return Ok(Some(event));
             }
-            if self.payload.0.is_empty() {
+            if !self.payload.has_input {
                 return Ok(None);
             }
-            let (payload, start) = std::mem::take(&mut self.payload);
-            let length = payload
-                .get(start + 9..)
-                .and_then(|rest| LogBytes(rest).little(4)?.try_into().ok());
-            let end = start
-                + length
-                    .filter(|length: &usize| *length >= HEADER_BYTES)
-                    .ok_or_else(malformed)?;
-            self.dispatch(payload.get(start..end).ok_or_else(malformed)?)?;
-            if end < payload.len() {
-                self.payload = (payload, end);
+            let mut payload = std::mem::take(&mut self.payload);
+            if let Some(event) = payload.next_event()? {
+                self.dispatch(event)?;
             }
+            self.payload = payload;
         }
     }
 
     fn pass_boundary(&mut self) {
         let has_committed = std::mem::take(&mut self.has_committed);
         if has_committed {
+            self.xa.pass_commit(&mut self.position);
             match (&mut self.position.gtids, self.gtid) {
                 (Some(gtids), Some(gtid)) => gtids.add(gtid),
-                _ => self.position.gtids = None,
-            }
-            let prepared = &mut self.position.prepared;
-            match self.xa_step.take() {
-                Some(XaStep::Prepared(id)) => drop(prepared.insert(id, std::mem::take(&mut self.xa_tables))),
-                Some(XaStep::Ended(id)) => drop(prepared.remove(&id)),
-                None => {}
+                (Some(_), None) => {
+                    self.position.gtids = None;
+                    let what =
+                        "transactions without a GTID, after which the job cannot follow a database failover";
+                    self.warnings
+                        .insert(what, format!("{}:{}", self.file, self.offset));
+                }
+                (None, _) => {}
             }
         }
         if has_committed || self.position.gtids.is_none() {
-            self.position.server.clone_from(&self.server.id);
-            self.position.file.clone_from(&self.file);
+            if self.position.file != self.file || self.position.server != self.server.id {
+                self.position.server.clone_from(&self.server.id);
+                self.position.file.clone_from(&self.file);
+                self.position.file_created_s = self.file_created_s;
+            }
             self.position.offset = self.offset;
         }
-        self.position.layouts = self.layouts.clone();
-        self.reached = (self.file_number, self.offset);
+        let position = &mut self.position;
+        if position.file_created_s.is_none()
+            && position.file == self.file
+            && position.server == self.server.id
+        {
+            position.file_created_s = self.file_created_s;
+        }
+        position.layouts = self.layouts.clone();
+        self.reached = self.cursor();
     }
 
     fn set_file(&mut self, name: &[u8], offset: u64) {
-        self.file = String::from_utf8_lossy(name).into_owned();
+        let name = String::from_utf8_lossy(name);
+        if name != self.file {
+            self.file = name.into_owned();
+            self.file_created_s = None;
+        }
         self.file_number = file_number(&self.file);
         self.offset = offset;
     }
 
-    /// Takes the server's next event.
-    pub(super) fn decode(&mut self, event: &[u8]) -> CdcResult<()> {
+    /// Takes the server's next packet.
+    pub(super) fn decode(&mut self, packet: &[u8], ends_event: bool) -> CdcResult<()> {
+        let begins_event = std::mem::replace(&mut self.is_between_events, ends_event);
+        if begins_event && (ends_event || packet.get(4) == Some(&code::TRANSACTION_PAYLOAD)) {
+            return self.decode_event(packet);
+        }
+        if !begins_event && self.joined.is_empty() {
+            self.payload.push(packet);
+            return Ok(());
+        }
+        self.joined.extend_from_slice(packet);
+        if !ends_event {
+            return Ok(());
+        }
+        let event = std::mem::take(&mut self.joined);
+        self.decode_event(&event)
+    }
+
+    /// Of a compressed transaction, `event` may be only the first packet.
+    fn decode_event(&mut self, event: &[u8]) -> CdcResult<()> {
         let kind = *event.get(4).ok_or_else(malformed)?;
         if kind == code::FORMAT_DESCRIPTION {
             let algorithm = event.iter().nth_back(CHECKSUM_BYTES);
             self.checksum_bytes = if algorithm == Some(&1) { CHECKSUM_BYTES } else { 0 };
+            self.file_created_s = LogBytes(event).little(4);
         }
-        let event = &event[..event.len() - self.checksum_bytes];
+        let event = match kind {
+            code::TRANSACTION_PAYLOAD => event,
+            _ => &event[..event.len() - self.checksum_bytes],
+        };
         let (header, body) = event.split_at_checked(HEADER_BYTES).ok_or_else(malformed)?;
         let mut end = LogBytes(&header[13..]).little(4).unwrap_or_default();
         let was_outside = self.state == BinlogTransactionState::Outside;
@@ -315,7 +401,7 @@ impl BinlogDecoder {
     }
 
     fn dispatch(&mut self, event: &[u8]) -> CdcResult<()> {
-        if event[4] == code::INCIDENT {
+        if event.get(4) == Some(&code::INCIDENT) {
             return Err(CdcError::permanent(format!(
                 "the binlog records an incident: the server failed to log some changes; {START_AGAIN}"
             )));
@@ -331,18 +417,12 @@ impl BinlogDecoder {
             self.event_ms = epoch_s.cast_signed() * 1000;
         }
         match kind {
-            code::GTID => {
-                body.byte()?;
-                let server = u128::from_be_bytes(body.take(16)?.try_into().ok()?);
-                self.begin(
-                    Some(Gtid::MySql {
-                        server,
-                        number: body.little(8)?,
-                    }),
-                    BinlogTransactionState::Announced,
-                );
-            }
-            code::ANONYMOUS_GTID | code::TAGGED_GTID => self.begin(None, BinlogTransactionState::Announced),
+            code::GTID => self.begin(Some(Gtid::of_event(body)?), BinlogTransactionState::Announced),
+            code::TAGGED_GTID => self.begin(
+                Some(Gtid::of_tagged_event(body)?),
+                BinlogTransactionState::Announced,
+            ),
+            code::ANONYMOUS_GTID => self.begin(None, BinlogTransactionState::Announced),
             code::MARIADB_GTID => {
                 let gtid = Gtid::MariaDb {
                     number: body.little(8)?,
@@ -355,14 +435,7 @@ impl BinlogDecoder {
                 self.query(&QueryEvent::parse(kind, body)?);
             }
             code::XID => self.commit(),
-            code::XA_PREPARE => {
-                let is_one_phase = body.byte()? != 0;
-                match is_one_phase {
-                    true => self.xa_step = None,
-                    false => self.held.roll_back(),
-                }
-                self.commit();
-            }
+            code::XA_PREPARE => self.prepare(body.byte()? != 0),
             code::TABLE_MAP => {
                 let id = body.little(8)? & 0xffff_ffff_ffff;
                 if self.mapped.get(&id).is_none_or(|(known, _)| known != body.0) {
@@ -377,22 +450,7 @@ impl BinlogDecoder {
             | code::COMPRESSED_ROWS_FIRST..=code::COMPRESSED_ROWS_LAST => {
                 self.rows(kind, RowOperation::Update, body)?
             }
-            code::TRANSACTION_PAYLOAD => {
-                // Fields of a type, a length and a value. Type 2 is the compression, in which 255 is none.
-                let mut is_compressed = true;
-                while let Some(field) = body.packed().filter(|field| *field != 0) {
-                    let value = LogBytes(body.packed_bytes()?).packed();
-                    is_compressed &= (field, value) != (2, Some(255));
-                }
-                self.payload = (
-                    if is_compressed {
-                        zstd::decode_all(body.0).ok()?
-                    } else {
-                        body.0.to_vec()
-                    },
-                    0,
-                );
-            }
+            code::TRANSACTION_PAYLOAD => self.payload.begin(body)?,
             _ => {}
         }
         Some(())
@@ -406,19 +464,23 @@ impl BinlogDecoder {
             true => self.held.begin_again(),
             false => self.held.begin(),
         }
-        self.xa_step = None;
-        self.xa_tables.clear();
+        self.xa.begin();
         self.gtid = gtid;
         self.state = state;
-        let start = (self.file_number, self.offset);
-        self.change.transaction = LoggedTransaction::Binlog {
-            start,
-            gtid,
-            read_at: Instant::now(),
-        };
+        // The rows of a prepared transaction belong to its commit.
+        if !matches!(self.purpose, BinlogPurpose::Prepared { .. }) {
+            self.change.transaction = LoggedTransaction::Binlog {
+                start: self.cursor(),
+                gtid,
+                read_at: Instant::now(),
+            };
+        }
     }
 
     fn commit(&mut self) {
+        if matches!(&self.purpose, BinlogPurpose::Prepared { id, .. } if !self.xa.prepares(id)) {
+            self.held.begin();
+        }
         self.state = BinlogTransactionState::Outside;
         self.has_committed = true;
         self.events.push_back(match self.held.end() {
@@ -434,32 +496,23 @@ impl BinlogDecoder {
     fn map_table(&mut self, id: u64, body: &[u8], may_ask: bool) -> Option<()> {
         let map = TableMapEvent::parse(body)?;
         let name = map.name.clone();
-        let layout = self.layouts.get(&name);
-        let mapped = if !self.is_captured(&name) {
-            MappedTable::Ignored(name)
-        } else if may_ask && layout.is_none() {
-            self.unmapped = Some((id, body.to_vec()));
-            self.events.push_back(ChangeLogEvent::NeedsColumns(name));
-            return Some(());
-        } else {
-            match map.resolve(layout.map(Vec::as_slice).unwrap_or_default(), &self.tables) {
+        let mapped = if self.is_captured(&name) {
+            let layout = self.layouts.get(&name);
+            let columns = layout.and_then(|layout| map.columns(layout, &self.server));
+            if may_ask && columns.is_none() {
+                self.unmapped = Some((id, body.to_vec()));
+                self.events.push_back(ChangeLogEvent::NeedsColumns(name));
+                return Some(());
+            }
+            match map.resolve(columns, &self.tables) {
                 Ok(table) => MappedTable::Read(Rc::new(table)),
                 Err(error) => MappedTable::Unreadable(name, error),
             }
+        } else {
+            MappedTable::Ignored(name)
         };
         self.mapped.insert(id, (body.to_vec(), mapped));
         Some(())
-    }
-
-    /// Answers [`ChangeLogEvent::NeedsColumns`].
-    pub(super) fn explain(&mut self, name: &SourceTableName, current: &[BinlogColumn]) -> CdcResult<()> {
-        if !current.is_empty() {
-            Arc::make_mut(&mut self.layouts).complete(name, current);
-        }
-        match self.unmapped.take() {
-            Some((id, body)) => self.map_table(id, &body, false).ok_or_else(malformed),
-            None => Ok(()),
-        }
     }
 
     fn rows(&mut self, kind: u8, operation: RowOperation, mut body: LogBytes<'_>) -> Option<()> {
@@ -471,7 +524,7 @@ impl BinlogDecoder {
             MappedTable::Ignored(name) | MappedTable::Unreadable(name, _) => name,
         };
         if self.state == BinlogTransactionState::OpenXa {
-            self.xa_tables.insert(name.clone());
+            self.xa.tables.insert(name.clone());
         }
         let refusal = match (mapped, kind) {
             (MappedTable::Ignored(_), _) => return Some(()),
@@ -489,7 +542,10 @@ impl BinlogDecoder {
                 let rows = HeldEvent::Rows {
                     table: table.clone(),
                     operation,
-                    event_ms: self.event_ms,
+                    event_ms: match self.purpose {
+                        BinlogPurpose::Prepared { commit_ms, .. } => commit_ms,
+                        _ => self.event_ms,
+                    },
                 };
                 self.held.push(rows, body.0);
                 return Some(());
@@ -522,169 +578,25 @@ impl BinlogDecoder {
             [b'X', b'A', b' ', rest @ ..] => self.follow_xa(&String::from_utf8_lossy(rest)),
             _ => {
                 let database = String::from_utf8_lossy(event.database);
-                for statement in statement::parse(&event.text(), &database, self.server.folds_case) {
-                    self.apply(statement, event.is_strict());
+                let statements = statement::parse(&event.text(), &database, self.server.folds_case);
+                let cursor = self.cursor();
+                match &mut self.purpose {
+                    BinlogPurpose::LookAhead(later) => {
+                        later.extend(
+                            statements
+                                .into_iter()
+                                .filter_map(|statement| LaterStatement::new(cursor, statement)),
+                        );
+                    }
+                    BinlogPurpose::Prepared { .. } if self.state != BinlogTransactionState::OpenXa => {}
+                    _ => {
+                        for statement in statements {
+                            self.apply(statement, event.is_strict());
+                        }
+                    }
                 }
                 if self.state == BinlogTransactionState::Announced {
                     self.commit();
-                }
-            }
-        }
-    }
-
-    /// The rows of an XA transaction are logged when it is prepared, and its outcome as a later transaction.
-    fn follow_xa(&mut self, statement: &str) {
-        let (verb, id) = statement.split_once(' ').unwrap_or_default();
-        match verb {
-            "START" => self.state = BinlogTransactionState::OpenXa,
-            "END" => self.xa_step = Some(XaStep::Prepared(id.to_owned())),
-            _ => {
-                match verb {
-                    "ROLLBACK" => self.held.roll_back(),
-                    _ if self.state == BinlogTransactionState::Announced => self.commit_prepared(id),
-                    _ => {}
-                }
-                self.xa_step = Some(XaStep::Ended(id.to_owned()));
-                self.commit();
-            }
-        }
-    }
-
-    fn commit_prepared(&mut self, id: &str) {
-        if let Some(tables) = self.position.prepared.get(id).cloned() {
-            for table in tables {
-                self.report(unsupported(&table, "in an XA transaction with two phases"));
-            }
-            return;
-        }
-        let how = format!(
-            "may have been changed by the XA transaction {id}, which was prepared before the job began"
-        );
-        for table in self.layouts.clone().tables() {
-            self.report_unlogged(table, UnloggedEffect::CommittedEarlierRows, &how);
-        }
-    }
-
-    fn set_layout(&mut self, name: SourceTableName, columns: Option<Vec<BinlogColumn>>) {
-        let layouts = Arc::make_mut(&mut self.layouts);
-        layouts.remove(&name);
-        if let Some(columns) = columns {
-            layouts.insert(&name, columns);
-        }
-        self.mapped.clear();
-        self.events.push_back(ChangeLogEvent::NeedsColumns(name));
-    }
-
-    fn drop_table(&mut self, name: SourceTableName, how: &'static str) {
-        if self.layouts.get(&name).is_some() {
-            Arc::make_mut(&mut self.layouts).remove(&name);
-            self.mapped.clear();
-            self.report_unlogged(&name, UnloggedEffect::RemovedRows, how);
-        }
-    }
-
-    fn alter_table(
-        &mut self,
-        table: SourceTableName,
-        alterations: &[ColumnAlteration],
-        has_ignore: bool,
-        is_strict: bool,
-    ) {
-        let Some(before) = self.layouts.get(&table).cloned() else {
-            return;
-        };
-        let (is_strict, is_mariadb) = (is_strict && !has_ignore, self.server.is_mariadb);
-        for column in &before {
-            let name = &column.name;
-            let is_rewritten = alterations
-                .iter()
-                .any(|alteration| alteration.rewrites(column, is_strict, is_mariadb));
-            if is_rewritten && has_ignore {
-                self.report_unlogged(&table, UnloggedEffect::RemovedRows, IGNORED_ROWS);
-            }
-            let how = if alterations.iter().any(|alteration| alteration.removes(column)) {
-                format!(
-                    "had its column '{name}' dropped or renamed (change the script in the same way with `holdfast update`)"
-                )
-            } else if is_rewritten {
-                format!("had the values of its column '{name}' rewritten by ALTER TABLE")
-            } else {
-                if alterations.iter().any(|alteration| alteration.reformats(column)) {
-                    self.report_unlogged(
-                        &table,
-                        UnloggedEffect::ChangedText(name.clone()),
-                        &reformatted_column(name),
-                    );
-                }
-                continue;
-            };
-            self.report_unlogged(&table, UnloggedEffect::ChangedValues(name.clone()), &how);
-        }
-        self.set_layout(table, Some(layout::alter(&before, alterations)));
-    }
-
-    fn apply(&mut self, statement: BinlogStatement, is_strict: bool) {
-        match statement {
-            BinlogStatement::Create {
-                table,
-                columns,
-                if_not_exists,
-            } => {
-                if self.is_captured(&table) && !(if_not_exists && self.layouts.get(&table).is_some()) {
-                    self.set_layout(table, columns);
-                }
-            }
-            BinlogStatement::Alter {
-                table,
-                alterations,
-                has_ignore,
-            } => self.alter_table(table, &alterations, has_ignore, is_strict),
-            // Online schema changes end by swapping the table with its altered copy.
-            BinlogStatement::Rename(pairs) => {
-                for (index, (old, new)) in pairs.iter().enumerate() {
-                    if !pairs[index..].iter().any(|(_, later)| later == old) {
-                        self.drop_table(old.clone(), "was renamed");
-                    }
-                    if self.is_captured(new) {
-                        self.report(ChangeLogEvent::Replaced(new.clone()));
-                        self.set_layout(new.clone(), None);
-                    }
-                }
-            }
-            BinlogStatement::Drop(table) => self.drop_table(table, "was dropped"),
-            BinlogStatement::DropDatabase(database) => {
-                let tables: Vec<_> = self
-                    .layouts
-                    .tables()
-                    .filter(|name| name.schema == database)
-                    .cloned()
-                    .collect();
-                for table in tables {
-                    self.drop_table(table, "was dropped");
-                }
-            }
-            BinlogStatement::Empty(table, how) => {
-                self.report_unlogged(&table, UnloggedEffect::RemovedRows, how)
-            }
-            BinlogStatement::Truncate(table) => {
-                self.report_unlogged(&table, UnloggedEffect::Truncated, "was emptied by TRUNCATE")
-            }
-            BinlogStatement::Fill(table, how) => self.report_unlogged(&table, UnloggedEffect::AddedRows, how),
-            BinlogStatement::Write(table) => {
-                if self.is_captured(&table) {
-                    self.report(unsupported(&table, "by a session whose binlog_format is not ROW"));
-                }
-            }
-            BinlogStatement::Savepoint(name) => self.held.set_savepoint(&name),
-            // The server also ignores accents when it compares the names.
-            BinlogStatement::RollbackTo(name) => {
-                if !self.held.roll_back_to(&name) {
-                    self.held.roll_back();
-                    let how =
-                        format!("may have been changed before a rollback to the unknown savepoint '{name}'");
-                    for table in self.layouts.clone().tables() {
-                        self.report_unlogged(table, UnloggedEffect::AddedRows, &how);
-                    }
                 }
             }
         }

@@ -1,0 +1,220 @@
+//! The layout that a table had at an earlier point of the binlog, if the job has not seen its definition.
+//!
+//! The catalog has only the present. So the binlog is read ahead to its end, and the statements in between are undone.
+
+use super::MySqlSource;
+use super::binlog::{BinlogDecoder, BinlogPurpose};
+use super::layout::{BinlogColumn, BinlogLayout, ColumnAlteration, ColumnPlacement, UNKNOWN_CHARSET};
+use super::statement::{BinlogStatement, CreatedColumns};
+use crate::error::CdcResult;
+use crate::position::BinlogPosition;
+use crate::shape::SourceTableName;
+
+/// A statement that changes which columns a table's name stands for.
+pub(super) struct LaterStatement {
+    /// The file number and offset at which it begins.
+    start: (u64, u64),
+    statement: BinlogStatement,
+}
+
+impl LaterStatement {
+    /// `None` for other statements.
+    pub(super) fn new(start: (u64, u64), statement: BinlogStatement) -> Option<Self> {
+        let statement = match statement {
+            // If it has created the table, an earlier statement has removed that of the same name.
+            BinlogStatement::Create {
+                if_not_exists: true, ..
+            } => return None,
+            // Neither tells anything about the table that had the name before.
+            BinlogStatement::Create {
+                table,
+                columns: CreatedColumns::Listed(..) | CreatedColumns::Selected,
+                ..
+            } => BinlogStatement::Drop(table),
+            kept @ (BinlogStatement::Create { .. }
+            | BinlogStatement::Alter { .. }
+            | BinlogStatement::Rename(_)
+            | BinlogStatement::Drop(_)
+            | BinlogStatement::DropDatabase(_)) => kept,
+            _ => return None,
+        };
+        Some(Self { start, statement })
+    }
+}
+
+/// A part of the binlog that was read ahead. It serves all tables.
+pub(super) struct BinlogLookAhead {
+    start: (u64, u64),
+    end: (u64, u64),
+    /// From where it continues.
+    next: BinlogPosition,
+    statements: Vec<LaterStatement>,
+}
+
+fn forget_charset(column: &mut BinlogColumn) {
+    if column.is_text() {
+        UNKNOWN_CHARSET.clone_into(&mut column.charset);
+    }
+}
+
+/// A statement tells neither the place of a column that it drops or moves, nor the old definition of one that it changes.
+fn undo_alter(layout: &mut BinlogLayout, alterations: &[ColumnAlteration]) {
+    use ColumnAlteration::{Add, Change, ConvertAll, DefaultCharset, Drop, Rename};
+    let undone = |mut column: BinlogColumn| {
+        let is_result = |alteration: &&ColumnAlteration| matches!(alteration, Add { name, .. } | Change { name, .. } | Rename { name, .. } if column.is_named(name));
+        match alterations.iter().find(is_result) {
+            Some(Add { .. }) => return None,
+            Some(Rename { old, .. }) => column.name.clone_from(old),
+            Some(Change { old, .. }) => {
+                forget_charset(&mut column);
+                column.name.clone_from(old);
+                column.declared = None;
+            }
+            _ => {}
+        }
+        Some(column)
+    };
+    layout.columns = std::mem::take(&mut layout.columns)
+        .into_iter()
+        .filter_map(undone)
+        .collect();
+    for alteration in alterations {
+        match alteration {
+            Drop(name) => {
+                layout.columns.push(BinlogColumn::named(name));
+                layout.header.is_guessed = true;
+            }
+            Change { placement, .. } => layout.header.is_guessed |= *placement != ColumnPlacement::Default,
+            ConvertAll(_) => {
+                layout.columns.iter_mut().for_each(forget_charset);
+                layout.header.charset.clear();
+            }
+            DefaultCharset(_) => layout.header.charset.clear(),
+            Add { .. } | Rename { .. } => {}
+        }
+    }
+}
+
+/// Turns a table's current layout into that at the cursor. It follows the table back through the tables that it was renamed
+/// or copied from, which must lead to its own name. Pure.
+pub(super) fn undo(layout: &mut BinlogLayout, statements: &[LaterStatement], cursor: (u64, u64)) {
+    let own_name = layout.header.name.clone();
+    let mut name: &SourceTableName = &own_name;
+    for later in statements.iter().rev().take_while(|later| later.start >= cursor) {
+        match &later.statement {
+            BinlogStatement::Alter {
+                table, alterations, ..
+            } if table == name => undo_alter(layout, alterations),
+            BinlogStatement::Create {
+                table,
+                columns: CreatedColumns::Like(original),
+                ..
+            } if table == name => name = original,
+            BinlogStatement::Rename(pairs) => {
+                for (old, new) in pairs.iter().rev() {
+                    layout.header.is_guessed |= old == name;
+                    if new == name {
+                        name = old;
+                    }
+                }
+            }
+            BinlogStatement::Drop(table) => layout.header.is_guessed |= table == name,
+            BinlogStatement::DropDatabase(database) => layout.header.is_guessed |= *database == name.schema,
+            _ => {}
+        }
+    }
+    layout.header.is_guessed |= *name != own_name;
+}
+
+impl MySqlSource {
+    /// Turns a layout that was just read from the catalog into that at the decoder's cursor.
+    pub(super) async fn undo_later_statements(
+        &mut self,
+        layout: &mut BinlogLayout,
+        decoder: &BinlogDecoder,
+    ) -> CdcResult<()> {
+        let cursor = decoder.cursor();
+        let end = self.binlog_end().await?.coordinates();
+        let covering = self
+            .look_ahead
+            .take()
+            .filter(|ahead| (ahead.start..=ahead.end).contains(&cursor));
+        let mut ahead = covering.unwrap_or_else(|| BinlogLookAhead {
+            start: cursor,
+            end: cursor,
+            next: decoder.last_boundary(),
+            statements: Vec::new(),
+        });
+        if ahead.end < end {
+            let mut reader = self.side_reader(ahead.next.clone()).await?;
+            reader.decoder.purpose = BinlogPurpose::LookAhead(Vec::new());
+            while reader.decoder.reached < end {
+                reader.await_boundary().await?;
+            }
+            ahead.end = reader.decoder.reached;
+            ahead.next = reader.decoder.last_boundary();
+            if let BinlogPurpose::LookAhead(statements) = &mut reader.decoder.purpose {
+                ahead.statements.append(statements);
+            }
+        }
+        undo(layout, &ahead.statements, cursor);
+        self.look_ahead = Some(ahead);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::statement::{declared_type, parse};
+    use super::*;
+
+    #[test]
+    fn later_statements_are_undone_as_far_as_they_tell() {
+        let swap = "CREATE TABLE new LIKE t; ALTER TABLE new ADD b INT AFTER a; RENAME TABLE t TO old, new TO t; DROP TABLE old";
+        // The current columns are a, b and c. A `?` marks an unknown definition.
+        for (statements, expected) in [
+            (
+                "ALTER TABLE t ADD INDEX (a); ALTER TABLE other DROP a",
+                Some("a b c"),
+            ),
+            ("CREATE TABLE IF NOT EXISTS t (z INT)", Some("a b c")),
+            (
+                "ALTER TABLE t ADD z INT FIRST; ALTER TABLE t RENAME COLUMN z TO a",
+                Some("b c"),
+            ),
+            ("ALTER TABLE t CHANGE a b INT, CHANGE b a INT", Some("b? a? c")),
+            (swap, Some("a c")),
+            ("ALTER TABLE t DROP z, ADD c INT", None),
+            ("ALTER TABLE t MODIFY a INT FIRST", None),
+            ("RENAME TABLE t TO old, new TO t", None),
+            ("DROP TABLE t; CREATE TABLE t (a INT, b INT, c INT)", None),
+        ] {
+            let name = SourceTableName {
+                schema: "shop".to_owned(),
+                table: "t".to_owned(),
+            };
+            let columns = ["a", "b", "c"].map(|name| BinlogColumn::defined(name, declared_type("int")));
+            let mut layout = BinlogLayout::new(name, String::new(), columns.to_vec());
+            let all = format!("ALTER TABLE t DROP before_the_cursor; {statements}");
+            let parsed = all.split(';').flat_map(|sql| parse(sql, "shop", false));
+            let later: Vec<_> = parsed
+                .zip(0..)
+                .filter_map(|(statement, offset)| LaterStatement::new((1, offset), statement))
+                .collect();
+            undo(&mut layout, &later, (1, 1));
+            let show = |column: &BinlogColumn| {
+                format!(
+                    "{}{}",
+                    column.name,
+                    if column.declared.is_some() { "" } else { "?" }
+                )
+            };
+            let shown = layout.columns.iter().map(show).collect::<Vec<_>>().join(" ");
+            assert_eq!(
+                (!layout.header.is_guessed).then_some(shown.as_str()),
+                expected,
+                "{statements}"
+            );
+        }
+    }
+}
