@@ -22,6 +22,8 @@ const TYPES: usize = 4;
 const SOURCE: usize = 5;
 /// The six above, and the six of Canal's metadata.
 const FIELDS_MAX: usize = 12;
+const FULL_IMAGES: &str =
+    "MySQL has not logged whole rows; set binlog_row_image = FULL, and send the table's rows again";
 
 /// Reads the envelopes of one table.
 pub(crate) struct EnvelopeReader {
@@ -177,8 +179,10 @@ impl EnvelopeReader {
         if action == ChangeAction::Nothing {
             return Ok(());
         }
-        if envelope.body != EnvelopeBody::DataArrays {
-            return self.change(action, parts[NEW], parts[OLD], parts, rows);
+        match envelope.body {
+            EnvelopeBody::BeforeAndAfter => return self.change(action, parts[NEW], parts[OLD], parts, rows),
+            EnvelopeBody::Data => return self.data_change(action, parts[NEW], parts[OLD], parts, rows),
+            EnvelopeBody::DataArrays => {}
         }
         let Some(JsonValue::Nested(new @ [b'[', ..])) = parts[NEW] else {
             return Err(ObjectError::Rejected(DecodeError::InvalidChange(
@@ -191,8 +195,49 @@ impl EnvelopeReader {
         });
         members(new).try_for_each(|(_, new)| {
             let old = old.next().map(|(_, old)| old);
-            self.change(action, Some(new), old, parts, rows)
+            self.data_change(action, Some(new), old, parts, rows)
         })
+    }
+
+    /// What happens to one row of Canal or Maxwell, which leave out the columns that the binlog lacks.
+    fn data_change(
+        &mut self,
+        action: ChangeAction,
+        new: Option<JsonValue<'_>>,
+        old: Option<JsonValue<'_>>,
+        parts: &EnvelopeParts<'_>,
+        rows: &mut JsonDecoder,
+    ) -> Result<(), ObjectError> {
+        let missing = rows.missing_fields;
+        let changed = self.change(action, new, old, parts, rows);
+        let Some(data) = object(new).filter(|_| rows.missing_fields > missing) else {
+            return changed;
+        };
+        // Flink's and Holdfast's own messages have no `mysqlType`, and may leave out NULLs.
+        let has_types = object(parts[TYPES]).is_some();
+        let is_canal = self.options.envelope.dialect == CdcDialect::Canal;
+        let key_fields = members(data).filter(|(name, _)| self.rules.is_key(name)).count();
+        let lacks_key = key_fields < self.rules.key.len();
+        let is_minimal = match action {
+            // The binlog has only updates that change a value, whose old one a full image has.
+            ChangeAction::Update => {
+                is_canal && (lacks_key || object(old).is_none_or(|old| inner(old).is_empty()))
+            }
+            ChangeAction::Delete if !lacks_key && !self.rules.needs_whole_before() => return changed,
+            ChangeAction::Delete => has_types && key_fields == members(data).count(),
+            _ if has_types => false,
+            _ => return changed,
+        };
+        if is_minimal {
+            return Err(ObjectError::Rejected(DecodeError::InvalidChange(format!(
+                "the message's 'data' lacks columns that the query reads; {FULL_IMAGES}"
+            ))));
+        }
+        rows.columns.warning(
+            "changes whose 'data' lacks columns, which were set to NULL",
+            || format!("unless the database's table lacks them too, {FULL_IMAGES}"),
+        );
+        changed
     }
 
     /// What happens to one row.

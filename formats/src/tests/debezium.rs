@@ -407,6 +407,29 @@ fn an_update_of_the_key_is_a_delete_and_an_insert() {
 }
 
 #[test]
+#[rustfmt::skip]
+fn minimal_row_images_of_canal_and_maxwell_fail_or_warn() {
+    const CAUSE: &str = "binlog_row_image = FULL";
+    // The format, whether the plan retracts by key, the message's fields, its outcome, and whether it warns.
+    for (format, retracts_by_key, fields, outcome, warns) in [
+        ("canal-json", true, r#""type":"UPDATE","data":[{"s":"b"}],"old":[{"s":"a"}]"#, CAUSE, false),
+        ("canal-json", true, r#""type":"UPDATE","data":[{"id":"1","s":"b"}],"old":null"#, CAUSE, false),
+        ("canal-json", true, r#""type":"UPDATE","data":[{"id":"1","s":"b"}],"old":[{"s":"a"}]"#, "+U[1, b, null]", true),
+        ("canal-json", false, r#""type":"DELETE","data":[{"id":"1"}],"mysqlType":{"id":"int"}"#, CAUSE, false),
+        ("canal-json", true, r#""type":"DELETE","data":[{"id":"1"}],"mysqlType":{"id":"int"}"#, "-D[1, null, null]", false),
+        ("canal-json", true, r#""type":"INSERT","data":[{"id":"1"}],"mysqlType":{"id":"int"}"#, "+I[1, null, null]", true),
+        ("canal-json", true, r#""type":"INSERT","data":[{"id":1}]"#, "+I[1, null, null]", false),
+        ("maxwell-json", true, r#""type":"update","data":{"id":1,"s":"b"}"#, "+U[1, b, null]", true),
+    ] {
+        let mut table = table(&[("s", D::Utf8), ("n", D::Int32)]);
+        table.retracts_by_key = retracts_by_key;
+        let read = written(format, &table, &[&format!("{{{fields}}}")]);
+        assert!(read.messages[0].contains(outcome), "{fields}: {read:?}");
+        assert_eq!(read.warnings.contains(CAUSE), warns, "{fields}: {read:?}");
+    }
+}
+
+#[test]
 fn canal_and_maxwell_write_mysqls_booleans_and_bytes() {
     let table = table(&[("flag", D::Boolean), ("data", D::Binary)]);
     for (format, message) in [
