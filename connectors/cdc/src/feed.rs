@@ -288,7 +288,8 @@ impl<'a> TableFeed<'a> {
             ),
             SqlDialect::MySql => {
                 "it was written without binlog_row_image = FULL, or its type or character set is not supported, \
-                 or the server does not tell its ENUM or SET label".to_owned()
+                 or its ENUM or SET label, sign or character set at that time is not known (binlog_row_metadata = FULL \
+                 logs them)".to_owned()
             }
         };
         Err(CdcError::permanent(format!(

@@ -61,7 +61,10 @@ fn forget_charset(column: &mut BinlogColumn) {
 fn undo_alter(layout: &mut BinlogLayout, alterations: &[ColumnAlteration]) {
     use ColumnAlteration::{Add, Change, ConvertAll, DefaultCharset, Drop, Rename};
     let undone = |mut column: BinlogColumn| {
-        let is_result = |alteration: &&ColumnAlteration| matches!(alteration, Add { name, .. } | Change { name, .. } | Rename { name, .. } if column.is_named(name));
+        let is_result = |alteration: &&ColumnAlteration| match alteration {
+            Add { name, .. } | Change { name, .. } | Rename { name, .. } => column.is_named(name),
+            _ => false,
+        };
         match alterations.iter().find(is_result) {
             Some(Add { .. }) => return None,
             Some(Rename { old, .. }) => column.name.clone_from(old),

@@ -61,8 +61,8 @@ impl<'a> TableMapMetadata<'a> {
 
     /// Corrects columns that have these real type codes. `charsets` are by the ids of their collations.
     ///
-    /// A field lists only the columns of its kind. Releases disagree on whether `YEAR` is a number, and whether geometries, vectors
-    /// and compressed columns are texts. So a field is used only up to such a column.
+    /// A field lists only the columns of its kind. Releases disagree on whether `YEAR` is a number, and whether geometries,
+    /// vectors and compressed columns are texts. So a field is used only up to such a column.
     pub(super) fn correct(
         &self,
         columns: &mut [BinlogColumn],

@@ -33,7 +33,7 @@ fn malformed() -> CdcError {
 }
 
 impl TransactionPayload {
-    /// `body` is what the event's first packet has after the common header. It begins with fields of a type, a length and a value.
+    /// `body` is the event's first packet after the common header. It begins with fields of a type, a length and a value.
     pub(super) fn begin(&mut self, mut body: LogBytes<'_>) -> Option<()> {
         let mut size = None;
         self.is_compressed = true;

@@ -1,4 +1,4 @@
-//! The server's time zone. Of its machine's zone it tells only an abbreviation like `EDT`, so the rules are found from its offsets.
+//! The server's time zone. Of its machine's zone it tells only a name like `EDT`, so the rules are found from its offsets.
 
 use crate::error::CdcResult;
 use holdfast_dataflow::zone::Zone;

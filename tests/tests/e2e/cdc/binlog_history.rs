@@ -1,4 +1,4 @@
-//! A job's place in the history of MySQL or MariaDB: the schemas of other times, and binlogs that are reset, purged or incomplete.
+//! The history of MySQL and MariaDB: the schemas of other times, and binlogs that are reset, purged or incomplete.
 
 use super::capture::{Capture, table};
 use super::readers::{ID_AND_N, create, follow};

@@ -117,6 +117,11 @@ impl BinlogDecoder {
             let how = format!(
                 "may have been changed by the XA transaction {id}, which was prepared before the job began"
             );
+            // Only a snapshot can have its rows.
+            if self.tables.iter().any(|table| !table.startup.has_snapshot()) {
+                let what = "XA transactions that were prepared before the start position, whose changes the job misses";
+                self.warnings.insert(what, id.to_owned());
+            }
             for table in self.captured_tables() {
                 self.report_unlogged(&table, UnloggedEffect::CommittedEarlierRows, &how);
             }
