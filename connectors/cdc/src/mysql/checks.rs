@@ -71,7 +71,7 @@ impl MySqlSource {
     }
 
     /// Whether the server applies the changes of another.
-    async fn is_replicating(&mut self) -> CdcResult<bool> {
+    pub(super) async fn is_replicating(&mut self) -> CdcResult<bool> {
         // MariaDB's SHOW REPLICA STATUS needs a privilege of its own.
         if self.server.is_mariadb {
             let status = self

@@ -428,16 +428,21 @@ impl CdcDatabase for MySqlSource {
         self.check_history(position).await?;
         self.starts_at_gtids &= position.gtids.is_some();
         match &position.gtids {
-            // A replica may still catch up.
             Some(own)
                 if self
                     .gtids()
                     .await?
                     .is_some_and(|executed| !executed.includes(own)) =>
             {
-                Err(CdcError::transient(format!(
-                    "the server lacks transactions that the job has read ({own}): they wait for a semi-synchronous replica, \
-                     or it is a replica that lags, or a database failover or a restored backup has lost them; {START_AGAIN}"
+                let lack = format!("the server lacks transactions that the job has read ({own})");
+                // The server of the position has them in its binlog, and a replica may still catch up.
+                if position.server == self.server.id || self.is_replicating().await? {
+                    return Err(CdcError::transient(format!(
+                        "{lack}: they wait for a semi-synchronous replica, or it is a replica that lags"
+                    )));
+                }
+                Err(CdcError::permanent(format!(
+                    "{lack}, and does not replicate: a database failover or a restored backup has lost them; {START_AGAIN}"
                 )))
             }
             None if position.server != self.server.id => Err(CdcError::permanent(format!(
