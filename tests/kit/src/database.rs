@@ -1,6 +1,8 @@
 //! PostgreSQL and MariaDB servers from Debian's packages `postgresql` and `mariadb-server`. Statements go through
 //! the servers' own clients, so that our connector is not its own judge.
 
+mod recovery;
+
 use crate::daemon::{Daemon, SharedServer};
 use crate::ports::free_port;
 use crate::wait::{self, LATER, SOON};
@@ -42,6 +44,7 @@ pub struct Server {
     /// The database of [`Self::url`] and [`Self::sql`].
     pub database: String,
     ip: IpAddr,
+    is_postgres_18: bool,
     log: PathBuf,
     /// `None` while it is killed, and for a shared server.
     daemon: Option<Daemon>,
@@ -55,7 +58,7 @@ pub struct Pooler {
     _daemon: Daemon,
 }
 
-fn postgres_program(name: &str) -> Result<PathBuf> {
+fn debian_postgres_program(name: &str) -> Result<PathBuf> {
     let versions = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
@@ -137,6 +140,22 @@ impl Server {
         Ok(server)
     }
 
+    /// As [`Self::start_logging`] on a free port, with PostgreSQL 18 from conda-forge's `postgresql` in the directory
+    /// `PG18_PREFIX`. It allows prepared transactions, and its replicas synchronise failover slots.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn start_postgres_18() -> Result<Self> {
+        let arguments = "--wal_level=logical --max_prepared_transactions=4 --hot_standby_feedback=on
+                         --sync_replication_slots=on --wal_retrieve_retry_interval=100ms";
+        let address = (Ipv4Addr::LOCALHOST, free_port()?).into();
+        let mut server = Self::without_files(Product::Postgres, address, arguments, None)?;
+        server.is_postgres_18 = true;
+        server.initialize()?;
+        server.as_root("ALTER ROLE shop REPLICATION")?;
+        Ok(server)
+    }
+
     /// A private server in the calling thread's network namespace. Without `log`, its log file ends with it.
     ///
     /// # Errors
@@ -147,32 +166,56 @@ impl Server {
         arguments: &str,
         log: Option<PathBuf>,
     ) -> Result<Self> {
+        let mut server = Self::without_files(product, address, arguments, log)?;
+        server.initialize()?;
+        Ok(server)
+    }
+
+    fn without_files(
+        product: Product,
+        address: SocketAddr,
+        arguments: &str,
+        log: Option<PathBuf>,
+    ) -> Result<Self> {
         let home = tempfile::Builder::new().prefix("holdfast-database-").tempdir()?;
         if nix::unistd::geteuid().is_root() {
             std::os::unix::fs::chown(home.path(), Some(NOBODY), Some(NOBODY))?;
         }
-        let mut server = Self {
+        Ok(Self {
             product,
             port: address.port(),
             arguments: arguments.to_owned(),
             database: SHOP.to_owned(),
             ip: address.ip(),
+            is_postgres_18: false,
             log: log.unwrap_or_else(|| home.path().join("log")),
             daemon: None,
             home: Arc::new(home),
-        };
-        run(match product {
-            Product::Postgres => server.command(postgres_program("initdb")?, "-D data -U root -E UTF8 --no-locale --no-sync --auth=trust"),
-            Product::MariaDb => server.command("mariadb-install-db", "--no-defaults --datadir=~/data --auth-root-authentication-method=normal --skip-test-db --skip-name-resolve --innodb-log-file-size=16M"),
-            Product::MySql => server.command(mysql_program("mysqld")?, "--no-defaults --datadir=~/data --initialize-insecure --innodb-redo-log-capacity=16M"),
+        })
+    }
+
+    /// Creates its files, starts it, and adds [`SHOP`].
+    fn initialize(&mut self) -> Result<()> {
+        run(match self.product {
+            Product::Postgres => self.command(self.postgres_program("initdb")?, "-D data -U root -E UTF8 --no-locale --no-sync --auth=trust"),
+            Product::MariaDb => self.command("mariadb-install-db", "--no-defaults --datadir=~/data --auth-root-authentication-method=normal --skip-test-db --skip-name-resolve --innodb-log-file-size=16M"),
+            Product::MySql => self.command(mysql_program("mysqld")?, "--no-defaults --datadir=~/data --initialize-insecure --innodb-redo-log-capacity=16M"),
         })?;
-        if product == Product::Postgres {
-            let rules = "local all all trust\nhost all all samenet scram-sha-256\n";
-            std::fs::write(server.file("data/pg_hba.conf"), rules)?;
+        if self.product == Product::Postgres {
+            let rules =
+                "local all all trust\nlocal replication all trust\nhost all all samenet scram-sha-256\n";
+            std::fs::write(self.file("data/pg_hba.conf"), rules)?;
         }
-        server.restart()?;
-        server.add_database(SHOP)?;
-        Ok(server)
+        self.restart()?;
+        self.add_database(SHOP)
+    }
+
+    fn postgres_program(&self, name: &str) -> Result<PathBuf> {
+        if !self.is_postgres_18 {
+            return debian_postgres_program(name);
+        }
+        let home = std::env::var_os("PG18_PREFIX").context("set PG18_PREFIX to PostgreSQL 18's directory")?;
+        Ok(Path::new(&home).join("bin").join(name))
     }
 
     /// A `~` in the arguments is the server's directory.
@@ -218,7 +261,7 @@ impl Server {
                 let arguments = format!(
                     "-D data -h {ip} -p {port} -k ~ --fsync=off --timezone=UTC-9 --dynamic_shared_memory_type=mmap {tls}"
                 );
-                self.command(postgres_program("postgres")?, &arguments)
+                self.command(self.postgres_program("postgres")?, &arguments)
             }
             Product::MariaDb => {
                 let tls = with_tls("--ssl-cert=~/server.pem --ssl-key=~/server.key --ssl-ca=~/authority.pem");
@@ -327,7 +370,7 @@ impl Server {
     /// If the server refuses.
     pub fn sql_through(&self, pooler: &Pooler, sql: &str) -> Result<String> {
         let arguments = format!("-XAtq -h 127.0.0.1 -p {} -U {SHOP} -d {SHOP}", pooler.port);
-        let mut command = self.command(postgres_program("psql")?, &arguments);
+        let mut command = self.command(self.postgres_program("psql")?, &arguments);
         command.env("PGPASSWORD", SHOP).args(["-c", sql]);
         run(command)
     }
@@ -423,7 +466,7 @@ impl Server {
         let mut command;
         if self.product == Product::Postgres {
             let arguments = format!("-XAtq -P null=NULL -h ~ -p {} -U {user} -d {database}", self.port);
-            command = self.command(postgres_program("psql")?, &arguments);
+            command = self.command(self.postgres_program("psql")?, &arguments);
             command.args(["-F", "\t", "--set=ON_ERROR_STOP=1"]);
         } else {
             let arguments = format!(
