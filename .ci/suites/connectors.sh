@@ -2,12 +2,13 @@
 # Holdfast with the real systems around it: Kafka, PostgreSQL, MariaDB, MySQL, Redis, OpenSearch, S3, Iceberg's catalogs,
 # Prometheus and Flink's SQL clients. Their own clients judge. They are one suite so that the tests share the servers.
 alone=true
+. .ci/faults.sh
 export RUST_TEST_THREADS=3
 export HOLDFAST_KAFKA_LIBS="$tools/kafka/libs" HOLDFAST_PYTHON="$tools/kafka/python/bin/python"
 export HOLDFAST_S3_SERVER="$tools/moto/bin/moto_server" ICEBERG_LIBS="$tools/iceberg/libs"
 export FLINK_SQL_CLASSPATH="$tools/sql-gateway/libs/*"
 # These run as another user, who may not be able to read $tools.
-export HOLDFAST_MYSQL=/tmp/holdfast-mysql OPENSEARCH_PREFIX=/tmp/holdfast-ci-opensearch
+export HOLDFAST_MYSQL=/tmp/holdfast-mysql PG18_PREFIX=/tmp/holdfast-pg18 OPENSEARCH_PREFIX=/tmp/holdfast-ci-opensearch
 
 iceberg_jars=(
     org.apache.iceberg:iceberg-{open-api:1.10.1:test-fixtures,core:1.10.1,core:1.10.1:tests}
@@ -21,6 +22,7 @@ prepare() {
     # OpenSearch's security manager needs a Java before 24.
     install_conda "$OPENSEARCH_PREFIX" opensearch=2.19.1 openjdk=21 &&
         install_conda "$HOLDFAST_MYSQL" mysql-server=9.6 mysql-client=9.6 &&
+        install_conda "$PG18_PREFIX" postgresql=18 &&
         install_packages postgresql pgbouncer mariadb-server openssl redis-server prometheus &&
         install_kafka &&
         install_python "$tools/kafka/python" 'confluent-kafka[avro,schemaregistry]==2.*' &&
@@ -39,7 +41,17 @@ on_servers() {
     step "connectors: end to end" ignored_e2e "$@"
 }
 
+# administer OPTION... : the fault harness's administrator on all four servers, two at a time.
+administer() {
+    results="$results/administer-1" faults administer --servers postgres,iceberg "$@" &
+    local first=$! code=0
+    results="$results/administer-2" faults administer --servers mysql,mariadb "$@" || code=$?
+    wait "$first" && return "$code"
+}
+
 slice() {
+    # The seed has a restored backup, a purged binlog, a failover and a renamed table.
+    step "connectors: an administrator" administer --seed 2295 --operations 20
     # Alone, because its snapshot advances only while the reader keeps up with the database's writes.
     step "connectors: a CDC job" ignored_e2e cdc_copy_equals_postgres
     on_servers cdc_readers_of iceberg_upserts jdbc_carries jdbc_connections jdbc_loses jdbc_writes \
@@ -47,5 +59,6 @@ slice() {
 }
 
 soak() {
+    step "connectors: an administrator" administer --seed "$turn" --operations 500
     on_servers cdc:: iceberg jdbc kafka opensearch:: prometheus:: redis:: s3_ sql_gateway::
 }

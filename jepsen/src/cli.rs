@@ -7,7 +7,7 @@ use crate::kafka::campaign::Campaign;
 use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
-use crate::{judge, mutants, objd, report, slow, stateful, sweep, workload};
+use crate::{administer, judge, mutants, objd, report, slow, stateful, sweep, workload};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -46,6 +46,13 @@ enum Command {
     Slow {
         #[command(flatten)]
         campaign: slow::Campaign,
+        #[command(flatten)]
+        location: RunLocation,
+    },
+    /// Runs the routine operations of PostgreSQL, MySQL, MariaDB and Iceberg beside a job that copies tables.
+    Administer {
+        #[command(flatten)]
+        campaign: administer::Campaign,
         #[command(flatten)]
         location: RunLocation,
     },
@@ -217,6 +224,10 @@ fn dispatch(command: Command) -> Result<Verdict> {
             finish(&runner, &campaign.run(&runner)?)
         }
         Command::Slow { campaign, location } => {
+            let runner = Runner::new(&location.dir)?;
+            finish(&runner, &campaign.run(&runner)?)
+        }
+        Command::Administer { campaign, location } => {
             let runner = Runner::new(&location.dir)?;
             finish(&runner, &campaign.run(&runner)?)
         }

@@ -1,6 +1,7 @@
 //! Proof on real processes: a cluster in network namespaces with disk images of its own, faults by seed, workloads whose
 //! histories are checked, and a harness that is itself proven to catch bugs.
 
+mod administer;
 pub mod check;
 pub mod cli;
 pub mod cluster;

@@ -28,6 +28,7 @@
 //! - `kafka`: see [`crate::check::kafka`]
 //! - the stateful workloads: see [`crate::check::results`] and [`crate::check::backend`]
 //! - `operations`: see [`crate::check::operations`]
+//! - `administrator`: see [`crate::check::administrator`]
 //! - `zookeeper`: see [`crate::check::zookeeper`]
 //! - `nemesis`: `nemesis`: the fault's name: `outcome` (`installed`, `skipped`, `indeterminate`), `targets`; `phase` =
 //!   `heal` when it ends; `fault`: its parameters, as the plan has them

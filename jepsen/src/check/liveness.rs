@@ -2,6 +2,7 @@
 //! every job makes progress: it completes a checkpoint, commits output, or finishes.
 
 use super::Case;
+use super::administrator::{ADMINISTRATOR, COMPARE};
 use super::catalogue::by_job;
 use super::events::{UNACCEPTED, UNENDED};
 use super::faults::healed_at;
@@ -177,6 +178,11 @@ impl Checker for Liveness {
         if !zookeeper.is_empty() {
             let first = first_ok(&zookeeper, healed, &["write"]);
             self.judge(&mut case, "a write of a ZooKeeper client", healed, last, first);
+        }
+        let administered = ops(history, ADMINISTRATOR);
+        if !administered.is_empty() {
+            let first = first_ok(&administered, healed, &[COMPARE]);
+            self.judge(&mut case, "an equal copy", healed, last, first);
         }
         for event in history.iter().filter(|e| e.f == zookeeper::UNFINISHED) {
             case.violation(format!(

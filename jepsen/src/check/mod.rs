@@ -3,6 +3,7 @@
 //! What each reads is in [`events`]; every one answers [`Verdict::Unknown`] when nothing happened that could have
 //! broken its promise, so that an empty run never counts as a proof.
 
+pub mod administrator;
 pub mod attempts;
 pub mod backend;
 pub mod bank;

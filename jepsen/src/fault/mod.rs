@@ -179,7 +179,7 @@ impl Nemesis {
     /// # Errors
     /// If a thread cannot be started.
     pub fn begin(&mut self, plan: &Plan) -> Result<()> {
-        if plan.steps.is_empty() {
+        if plan.steps.is_empty() && plan.administration.is_none() {
             let context = self.tools.cluster.context();
             context.record(note(context.now(), "nemesis", "nemesis", "control"));
         }

@@ -43,6 +43,12 @@ impl Multiset {
         self.0.iter().map(|(row, count)| (row.as_str(), *count))
     }
 
+    /// Whether it has no row, not even with a negative count.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The rows that are given as JSON objects.
     pub fn of_objects(rows: impl IntoIterator<Item = Value>) -> Self {
         let mut all = Self::default();

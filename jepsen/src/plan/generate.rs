@@ -102,6 +102,7 @@ pub fn draw_with_profile(seed: u64, plan_options: &PlanOptions, profile: Option<
         fault_phase_ms: plan_options.fault_phase_ms,
         steps,
         in_rounds: false,
+        administration: None,
         environment: BTreeMap::new(),
         first_start: BTreeMap::new(),
     }

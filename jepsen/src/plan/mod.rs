@@ -1,5 +1,6 @@
 //! Plans: everything that a run does, drawn from its seed and written down before it begins.
 
+pub mod administration;
 mod disks;
 pub mod generate;
 pub mod operations;
@@ -556,6 +557,9 @@ pub struct Plan {
     /// Whether the steps are carried out in [`rounds`], as those of a plan with brokers always are.
     #[serde(default)]
     pub in_rounds: bool,
+    /// What an administrator does to a server. The fault phase then lasts until that is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub administration: Option<administration::Administration>,
     /// Environment of every node (`HOLDFAST_BUG`, ...).
     #[serde(default)]
     pub environment: std::collections::BTreeMap<String, String>,

@@ -197,6 +197,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         fault_phase_ms: density.fault_phase_ms,
         steps,
         in_rounds: true,
+        administration: None,
         environment: BTreeMap::new(),
         first_start: BTreeMap::new(),
     }

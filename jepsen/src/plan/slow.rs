@@ -155,6 +155,7 @@ pub fn draw(seed: u64, options: &SlowOptions) -> Result<Plan> {
         fault_phase_ms: ends.max().unwrap_or(0) + 200,
         steps: schedule.steps,
         in_rounds: false,
+        administration: None,
         environment: BTreeMap::new(),
         first_start: BTreeMap::new(),
     })

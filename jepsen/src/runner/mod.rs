@@ -24,7 +24,7 @@ use crate::kafka::Brokers;
 use crate::plan::rounds::ROUND_MS;
 use crate::plan::{Plan, Storage};
 use crate::report;
-use crate::workload::{self, Workload};
+use crate::workload::{self, Administrator, Workload};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -334,12 +334,15 @@ impl Stage<'_> {
                 .with_context(|| format!("setup of workload {name}"))?;
         }
         self.start_workloads();
+        let mut administrator = Administrator::start(&self.cluster, self.plan, self.runner)?;
         phase(info, "setup", from, &self.context);
         let from = self.context.now();
         let _stalls = stalls::Probe::start(self.context.clone())?;
         nemesis.begin(self.plan)?;
+        administrator.as_mut().map_or(Ok(()), Administrator::run)?;
         self.wait_fault_phase()?;
         let failures = nemesis.heal_everything();
+        administrator.map_or(Ok(()), Administrator::finish)?;
         phase(info, "faults", from, &self.context);
         let from = self.context.now();
         let revived = final_phase::revive(&self.cluster, self.plan);

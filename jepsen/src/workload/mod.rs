@@ -3,6 +3,7 @@
 //! Requests are sent by client processes of their own, inside namespaces that faults can cut off; the harness itself only
 //! tells them what to do and reads the sinks' directories.
 
+mod administrator;
 pub mod client;
 mod endless;
 mod input;
@@ -21,7 +22,10 @@ mod storage;
 mod stream;
 mod zookeeper;
 
+pub(crate) use administrator::Administrator;
+
 use crate::check;
+use crate::check::administrator::ADMINISTRATOR;
 use crate::context::RunContext;
 use crate::history::Checker;
 use crate::model::queries::Query;
@@ -70,7 +74,8 @@ pub const STATEFUL: [&str; 11] = [
     "sort",
 ];
 
-/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow`, which needs a plan of slow faults.
+/// All workloads but `kafka` and `debezium`, whose plans need brokers, and `slow` and `administrator`, which need plans of
+/// their own.
 ///
 /// - `register` writes, compares and reads keys; `jobs` submits and cancels jobs, and repeats requests.
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at
@@ -115,7 +120,8 @@ pub fn by_name(name: &str, seed: u64) -> Option<Box<dyn Workload>> {
         "kafka" => Box::new(kafka::KafkaWorkload::default()),
         "zookeeper" => Box::new(zookeeper::ZooKeeperWorkload::default()),
         "control" => Box::new(ControlWorkload),
-        "slow" => Box::new(SlowWorkload),
+        "slow" => Box::new(PlannedWorkload("slow", check::slow::checkers)),
+        ADMINISTRATOR => Box::new(PlannedWorkload(ADMINISTRATOR, check::administrator::checkers)),
         "debezium" => Box::new(StatefulWorkload::new(DebeziumPipeline::new(seed))),
         query => Box::new(StatefulWorkload::new(FilePipeline::new(
             Query::by_name(query)?,
@@ -155,17 +161,18 @@ impl Workload for ControlWorkload {
     }
 }
 
-/// Does nothing: it brings the checkers of liveness under [slow faults](crate::plan::slow).
-struct SlowWorkload;
+/// Does nothing: it brings the checkers for what the plan does, which is [slow faults](crate::plan::slow) or an
+/// [administrator's operations](crate::plan::administration).
+struct PlannedWorkload(&'static str, fn() -> Vec<Box<dyn Checker>>);
 
 #[tonic::async_trait]
-impl Workload for SlowWorkload {
+impl Workload for PlannedWorkload {
     fn name(&self) -> &'static str {
-        "slow"
+        self.0
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        check::slow::checkers()
+        (self.1)()
     }
 
     async fn setup(&mut self, _context: &RunContext) -> Result<()> {

@@ -4,6 +4,7 @@ use crate::check::visible::is_visible;
 use crate::context::{ObjectServer, Sinks};
 use crate::env::netns;
 use crate::http::{HttpRequest, send_blocking};
+use crate::model::changelog::Multiset;
 use crate::objd::{EVERYTHING, UNMET};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
@@ -88,6 +89,37 @@ impl Output {
             Self::Directory { dir, .. } => Ok(std::fs::read_to_string(dir.join(file))?),
             Self::Objects(server, prefix) => ask(server, &format!("{prefix}{file}"), UNMET),
         }
+    }
+}
+
+/// The files of a changelog in Debezium's JSON. Each is read once, unless it changes.
+#[derive(Default)]
+pub(super) struct ChangelogFiles {
+    /// The text of each file that was read.
+    pub(super) files: BTreeMap<String, (Stamp, String)>,
+    /// The net effect of `files`.
+    pub(super) rows: Multiset,
+}
+
+impl ChangelogFiles {
+    /// Brings `rows` up to date with the files that have appeared, changed or vanished.
+    pub(super) fn refresh(&mut self, output: &Output) -> Result<()> {
+        let listed = output.list().context("the sink's directory cannot be listed")?;
+        self.files.retain(|name, (stamp, text)| {
+            let stays = listed.get(name) == Some(stamp);
+            if !stays {
+                self.rows.add_all(&Multiset::of_changelog(text), -1);
+            }
+            stays
+        });
+        for (name, stamp) in listed {
+            if !self.files.contains_key(&name) {
+                let text = output.read(&name)?;
+                self.rows.add_all(&Multiset::of_changelog(&text), 1);
+                self.files.insert(name, (stamp, text));
+            }
+        }
+        Ok(())
     }
 }
 

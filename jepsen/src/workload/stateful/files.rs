@@ -8,11 +8,10 @@ use crate::model::clicks::{Click, Clicks, DELAY_MS};
 use crate::model::queries::{Query, Tables, out_of_order};
 use crate::model::script::Edit;
 use crate::model::shop::{Change, Changes, Keyed, Shop};
-use crate::workload::output::{Output, Stamp};
+use crate::workload::output::{ChangelogFiles, Output};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
@@ -40,10 +39,7 @@ pub(in crate::workload) struct FilePipeline {
     /// Has a directory for each source table.
     input: PathBuf,
     output: Option<Output>,
-    /// The text of each output file that was read.
-    files: BTreeMap<String, (Stamp, String)>,
-    /// The net effect of `files`.
-    rows: Multiset,
+    changelog: ChangelogFiles,
 }
 
 fn message<R: Keyed + Serialize>(change: Change<R>) -> Value {
@@ -66,8 +62,7 @@ impl FilePipeline {
             clicks: Vec::new(),
             input: PathBuf::new(),
             output: None,
-            files: BTreeMap::new(),
-            rows: Multiset::default(),
+            changelog: ChangelogFiles::default(),
         }
     }
 
@@ -130,27 +125,6 @@ INSERT INTO results
             self.query.sql()
         )
     }
-
-    /// Brings `rows` up to date with the files that have appeared, changed or vanished.
-    fn read_files(&mut self) -> Result<()> {
-        let output = self.output.as_ref().context("not set up")?;
-        let listed = output.list().context("the sink's directory cannot be listed")?;
-        self.files.retain(|name, (stamp, text)| {
-            let stays = listed.get(name) == Some(stamp);
-            if !stays {
-                self.rows.add_all(&Multiset::of_changelog(text), -1);
-            }
-            stays
-        });
-        for (name, stamp) in listed {
-            if !self.files.contains_key(&name) {
-                let text = output.read(&name)?;
-                self.rows.add_all(&Multiset::of_changelog(&text), 1);
-                self.files.insert(name, (stamp, text));
-            }
-        }
-        Ok(())
-    }
 }
 
 #[tonic::async_trait]
@@ -202,10 +176,11 @@ impl Pipeline for FilePipeline {
     }
 
     async fn read(&mut self) -> Result<Multiset> {
-        tokio::task::block_in_place(|| self.read_files())?;
-        let mut rows = self.rows.clone();
+        let output = self.output.as_ref().context("not set up")?;
+        tokio::task::block_in_place(|| self.changelog.refresh(output))?;
+        let mut rows = self.changelog.rows.clone();
         if self.query == Query::Sort {
-            let mut files: Vec<_> = self.files.iter().collect();
+            let mut files: Vec<_> = self.changelog.files.iter().collect();
             files.sort_by_cached_key(|(name, _)| position(name));
             rows.add_all(
                 &out_of_order(files.iter().flat_map(|(_, (_, text))| text.lines())),
