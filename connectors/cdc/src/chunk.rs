@@ -101,6 +101,7 @@ impl TableFeed<'_> {
             } else if self.subscription.feature_level < RESNAPSHOTS || !shape.has_mixed_directions() {
                 shape.set_directions(&[]);
             }
+            self.note_table(&name);
             let mut indexes = Vec::new();
             for column in self
                 .table

@@ -354,6 +354,11 @@ impl<'a> TableFeed<'a> {
                 self.pending
                     .push(&route.projection, &change.before, before_kind, change.commit_ms);
             }
+            // A failed attempt may have written this row. If it is gone by now, only state that has it can delete it.
+            if after_kind == Some(RowKind::Insert) && self.table.resnapshot == ResnapshotEffect::Differences {
+                self.pending
+                    .push(&route.projection, &change.after, after_kind, change.commit_ms);
+            }
             return Ok(());
         }
         let after = (change.operation != RowOperation::Delete).then_some(&change.after);

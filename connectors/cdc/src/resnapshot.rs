@@ -1,6 +1,6 @@
 //! Reads a table's snapshot again while the job keeps its state, on request or after a statement that the log has no rows of.
 //!
-//! First the feed reads the log to its end. It emits only deletions, which no snapshot shows, and stops at no such statement.
+//! First the feed reads the log to its end. It emits the deletions, which no snapshot shows, and stops at no such statement.
 //! Then it reads the chunks between two markers. Everything after the source goes by key, so it emits every change meanwhile.
 
 use super::database::CdcDatabase;

@@ -307,6 +307,7 @@ impl ConnectorRegistry for TestConnectors {
             ConnectorDescriptor {
                 is_lookup: true,
                 sink: Some(SinkKind::Upsert),
+                truncates: true,
                 ..ConnectorDescriptor::new("jdbc")
             },
             ConnectorDescriptor {

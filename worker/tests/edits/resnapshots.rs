@@ -197,3 +197,24 @@ fn stored_rows_get_an_added_column_from_the_snapshot() {
         assert_eq!(fold(job.committed(), Some(1)), Ok(vec!["1 10 100".to_owned()]));
     }
 }
+
+#[test]
+fn only_a_sink_that_gets_every_row_is_truncated() {
+    let jdbc =
+        "CREATE TABLE j (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'jdbc');";
+    let to_j = "INSERT INTO j SELECT * FROM c";
+    for (inserts, expected) in [
+        (to_j.to_owned(), 1),
+        (format!("{to_j}; {SUMS}"), 1),
+        (format!("{to_j} WHERE k > 1"), 0),
+        // The other sink would keep its rows.
+        (format!("{to_j}; {COPY}"), 0),
+    ] {
+        let graph = TestHarness::new("", 0).plan(&script(jdbc, &inserts)).unwrap();
+        let sinks = graph
+            .vertices
+            .iter()
+            .flat_map(|vertex| graph.truncated_sinks(vertex));
+        assert_eq!(sinks.count(), expected, "{inserts}");
+    }
+}

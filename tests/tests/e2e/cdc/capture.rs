@@ -5,10 +5,12 @@ use arrow::datatypes::{DataType, Field, Schema};
 use holdfast_common::clock::{SharedClock, SystemClock};
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{CheckpointId, JobId};
+use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     ConnectorError, RowKind, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotMarker};
 use holdfast_dataflow::warnings::Warnings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,6 +45,10 @@ pub struct Capture {
     pub warnings: Arc<Warnings>,
     /// Replaces the machine's clock from the next restore on.
     pub clock: Option<SharedClock>,
+    /// What the next restore applies to the positions.
+    pub edits: SourceEdits,
+    /// Those of all tables so far.
+    pub markers: Vec<SnapshotMarker>,
 }
 
 impl Capture {
@@ -66,6 +72,7 @@ impl Capture {
         self.stop();
         self.saved.resize(self.tables.len(), Default::default());
         self.copies = self.saved.iter().map(|(_, rows)| rows.clone()).collect();
+        let edits = std::mem::take(&mut self.edits);
         for (table, (splits, _)) in self.tables.iter().zip(&self.saved) {
             let context = SourceContext {
                 job: JobId(table.options["port"].parse()?),
@@ -78,11 +85,9 @@ impl Capture {
                 feature_level: FEATURE_LEVEL,
                 rejections: Arc::default(),
             };
-            self.readers.push(
-                holdfast_connectors::registry()
-                    .source(table)?
-                    .reader(context, splits.clone())?,
-            );
+            let source = holdfast_connectors::registry().source(table)?;
+            let splits = source.adapt_splits(&context, splits.clone(), &edits)?;
+            self.readers.push(source.reader(context, splits)?);
         }
         Ok(())
     }
@@ -95,6 +100,14 @@ impl Capture {
                 SourcePoll::Changes(batch, kinds) => (batch.rows, kinds),
                 SourcePoll::Batch(batch) => {
                     (batch.rows.clone(), vec![RowKind::Insert; batch.rows.num_rows()])
+                }
+                SourcePoll::Marker(marker) => {
+                    self.markers.push(marker);
+                    // The rows that the snapshot has again replace all others.
+                    if table.resnapshot == ResnapshotEffect::Differences && marker != SnapshotMarker::End {
+                        copy.clear();
+                    }
+                    continue;
                 }
                 _ => continue,
             };

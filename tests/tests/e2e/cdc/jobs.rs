@@ -1,4 +1,5 @@
 //! A job copies tables under random writes, while workers and the database are killed and the job is rescaled and updated.
+//! One table is read again, and another is truncated.
 
 use super::{create_random_tables, options, sorted_rows, start, start_writes, stop_writes};
 use anyhow::{Result, ensure};
@@ -95,6 +96,7 @@ fn the_copy_equals_the_source(product: Product) -> Result<()> {
     source.restart()?;
     writer = start_writes(&source)?;
     kill_workers("words_copy")?;
+    cluster.operate(&job, "resnapshots", r#"{"tables": ["words"]}"#)?;
     cluster.operate(&job, "rescales", r#"{"parallelism": 3}"#)?;
     cluster.operate(&job, "savepoints", "")?;
     stop_writes(&source, writer)?;
@@ -115,6 +117,10 @@ fn the_copy_equals_the_source(product: Product) -> Result<()> {
             Ok(Some(()))
         })?;
     }
+    source.sql("TRUNCATE items; INSERT INTO items VALUES (1, 2)")?;
+    wait::until_true("items_copy to be truncated", LATER, || {
+        Ok(sorted_rows(&sink, "SELECT * FROM items_copy")? == ["1\t2"])
+    })?;
     let await_lag = |what: &str, holds: fn(u64) -> bool| {
         wait::until_true(what, LATER, || {
             let page = cluster.rest().call(&Call::get("/metrics"), LATER)?.text();

@@ -8,6 +8,7 @@ mod jobs;
 mod lag;
 mod postgres;
 mod readers;
+mod resnapshots;
 mod undone;
 mod unlogged;
 mod visibility;

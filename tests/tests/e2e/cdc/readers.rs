@@ -388,13 +388,18 @@ fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
         server.as_root("ALTER SYSTEM SET autovacuum = off")?;
         server.as_root("SELECT pg_reload_conf()")?;
     }
-    let common: [ReaderCase; 6] = [
+    let common: [ReaderCase; 11] = [
         snapshot_and_log_agree_on_all_types,
         altered_and_truncated_tables,
         patterns_metadata_and_startup_modes,
         restores_under_random_writes,
         lag::grows_until_the_backlog_is_emitted,
         unlogged::wider_types_read_as_text,
+        super::resnapshots::state_follows_statements_without_rows,
+        super::resnapshots::a_copy_follows_a_renamed_column,
+        super::resnapshots::a_resnapshot_leaves_an_unreadable_log,
+        super::resnapshots::chunks_follow_a_descending_index,
+        super::resnapshots::a_changed_collation_restarts_the_snapshot,
     ];
     let outcomes = common.iter().chain(own).map(|case| case(&mut server)).enumerate();
     let failures: Vec<_> = outcomes
@@ -411,6 +416,7 @@ fn cdc_readers_of_postgres() -> Result<()> {
         Product::Postgres,
         &[
             default_replica_identity_and_toast,
+            super::resnapshots::unchanged_toast_values_come_from_the_table,
             unlogged::deferrable_keys,
             unlogged::partitions,
             unlogged::publications,
