@@ -209,6 +209,8 @@ fn an_option_for_encryption_or_authentication_takes_effect_or_is_refused() {
         ("redis", "sentinels.password=x"),
         ("iceberg", "catalog-type=hadoop client.assume-role.arn=x"),
         ("iceberg", "catalog-type=rest rest.auth.type=google"),
+        ("iceberg", "warehouse=s3://lake s3.sse.type=custom"),
+        ("iceberg", "warehouse=/lake s3.sse.type=kms"),
     ] {
         assert_eq!(refusals(connector, options), 1, "{options}");
     }
@@ -245,6 +247,7 @@ fn an_option_for_encryption_or_authentication_takes_effect_or_is_refused() {
             "iceberg",
             "catalog-type=rest credential=a:b rest.sigv4-enabled=false",
         ),
+        ("iceberg", "warehouse=s3://lake s3.sse.type=kms s3.sse.key=k"),
     ] {
         assert_eq!(refusals(connector, options), 0, "{options}");
     }

@@ -1,10 +1,11 @@
 //! What a script asks of an Iceberg catalog: CREATE, ALTER, DROP, SHOW and the definitions of tables.
 
-use super::catalog::{self, IcebergCatalog, LoadedTable, NewIcebergTable};
+use super::catalog::{self, DELETE_OLD_VERSIONS, IcebergCatalog, LoadedTable, NewIcebergTable};
+use super::columns::ColumnMatcher;
 use super::commit::update_table;
 use super::error::{IcebergError, Result};
-use super::options::{FORMAT_VERSION, IcebergOptions, UPSERT};
-use super::schema::{file_fields, new_schema, sql_type};
+use super::options::{DELETION_VECTORS, FORMAT_VERSION, IcebergOptions, UPSERT};
+use super::schema::{new_schema, sql_type};
 use holdfast_common::secrets;
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse, ExternalColumn, ExternalTable};
 use iceberg::TableUpdate;
@@ -51,14 +52,18 @@ pub(super) fn respond(table: &IcebergOptions, action: &CatalogAction) -> Result<
         CatalogAction::CreateTable {
             if_not_exists,
             properties,
+            comment,
+            column_comments,
             ..
         } => {
-            let is_new = catalog.load()?.is_none() && create(&*catalog, table, properties)?;
+            let mut properties = properties.clone();
+            properties.extend(comment.clone().map(|comment| ("comment".to_owned(), comment)));
+            let is_new = catalog.load()?.is_none() && create(&*catalog, table, &properties, column_comments)?;
             require(
                 is_new || *if_not_exists,
                 "the table already exists: write CREATE TABLE IF NOT EXISTS",
             )?;
-            file_fields(
+            ColumnMatcher::default().columns(
                 table.spec.schema.fields(),
                 catalog.load_existing()?.metadata.current_schema().as_struct(),
                 "",
@@ -86,9 +91,10 @@ pub(super) fn create(
     catalog: &dyn IcebergCatalog,
     table: &IcebergOptions,
     own: &BTreeMap<String, String>,
+    column_comments: &BTreeMap<String, String>,
 ) -> Result<bool> {
     let spec = &table.spec;
-    let schema = new_schema(spec)?;
+    let schema = new_schema(spec, column_comments)?;
     let mut partitions = UnboundPartitionSpec::builder();
     for index in &spec.partitioned_by {
         let field = &schema.as_struct().fields()[*index];
@@ -104,6 +110,10 @@ pub(super) fn create(
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect();
     properties.retain(|key, value| is_public(key, value) && key != FORMAT_VERSION && key != "location");
+    // Every commit writes a whole metadata file.
+    properties
+        .entry(DELETE_OLD_VERSIONS.to_owned())
+        .or_insert_with(|| "true".to_owned());
     catalog.create_database()?;
     catalog.create_table(NewIcebergTable {
         schema,
@@ -190,6 +200,9 @@ fn describe(table: &LoadedTable) -> ExternalTable {
             .flag(UPSERT)
             .map(|upserts| (UPSERT.to_owned(), upserts.to_string())),
     );
+    if table.metadata.format_version() == FormatVersion::V3 && !primary_key.is_empty() {
+        options.insert(DELETION_VECTORS.to_owned(), "true".to_owned());
+    }
     ExternalTable {
         columns: columns.collect(),
         primary_key,

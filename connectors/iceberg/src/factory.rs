@@ -1,13 +1,14 @@
 //! The factory of `iceberg`, and its sink. Without the feature `iceberg` the sink can be planned, and says how to get it when it
 //! is to run.
 
-use super::options::IcebergOptions;
+use super::options::{FileAddress, IcebergOptions};
 use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::catalog::{CatalogAction, CatalogResponse};
 use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::ineffective_options::{IneffectiveOption, NoEffectCause};
 use holdfast_dataflow::option_table::OptionTable;
 use std::sync::Arc;
 
@@ -40,6 +41,27 @@ impl ConnectorFactory for IcebergFactory {
             &[crate::option_tables::OTHER.under("hadoop.")],
         ]
         .concat()
+    }
+
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        let mut found = IneffectiveOption::of_table(table, &self.option_tables());
+        let warehouse = table
+            .options
+            .get("warehouse")
+            .and_then(|warehouse| FileAddress::of(warehouse));
+        let is_encryption =
+            |key: &str| key.starts_with("s3.sse.") || (key.contains("fs.s3a.") && key.contains("encryption"));
+        for (key, value) in &table.options {
+            if matches!(warehouse, Some(FileAddress::Local(_))) && is_encryption(key) {
+                let cause = NoEffectCause::Needs {
+                    key: "warehouse".to_owned(),
+                    values: &["s3://…"],
+                };
+                found.retain(|option| option.key != *key);
+                found.push(IneffectiveOption::new(key, value, cause));
+            }
+        }
+        found
     }
 
     fn sink(&self, table: &TableSpec, context: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
@@ -105,9 +127,10 @@ impl Sink for IcebergSink {
         false
     }
 
-    fn commit(&self, _: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
+    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         #[cfg(feature = "iceberg")]
-        return super::commit::commit(&self.0, committables).map_err(|error| error.about(&self.0));
+        return super::commit::commit(&self.0, checkpoint, committables)
+            .map_err(|error| error.about_commit(&self.0));
         #[cfg(not(feature = "iceberg"))]
         Err(not_built(&self.0))
     }

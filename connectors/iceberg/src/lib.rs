@@ -6,6 +6,8 @@
 #[cfg(feature = "iceberg")]
 mod catalog;
 #[cfg(feature = "iceberg")]
+mod columns;
+#[cfg(feature = "iceberg")]
 mod commit;
 #[cfg(feature = "iceberg")]
 mod ddl;

@@ -4,7 +4,7 @@ use holdfast_dataflow::option_table;
 use holdfast_dataflow::option_table::OptionTable;
 
 /// All tables of this crate.
-pub const OPTION_TABLES: &[OptionTable] = &[CATALOG, OTHER, JDBC_CATALOG, WRITE];
+pub const OPTION_TABLES: &[OptionTable] = &[CATALOG, OTHER, JDBC_CATALOG, WRITE, MAINTENANCE];
 
 pub(crate) const CATALOG: OptionTable = option_table! { "iceberg-catalog":
     Used ["catalog-type"],
@@ -26,6 +26,11 @@ pub(crate) const CATALOG: OptionTable = option_table! { "iceberg-catalog":
         "client.region"],
         "The S3 store. Hadoop's `fs.s3a.*` names work too. What the REST catalog returns for a table overrides these, and \
         the defaults are the process's [`s3.*` settings](../configuration.md).";
+    Used ["s3.sse.type"],
+        "Server-side encryption of the files that are written to S3: `s3`, `kms`, `dsse-kms` or `none`. `custom` is not \
+        supported.",
+        needs ["s3.sse.type"] = ["s3", "kms", "none"];
+    Used ["s3.sse.key"], "The KMS key of that encryption", needs ["s3.sse.type"] = ["kms"];
 };
 
 pub(crate) const OTHER: OptionTable = option_table! { "iceberg-other":
@@ -36,8 +41,13 @@ pub(crate) const OTHER: OptionTable = option_table! { "iceberg-other":
         "fs.s3a.endpoint.region", "fs.s3a.connection.ssl.enabled", "fs.s3a.access.key", "fs.s3a.secret.key",
         "fs.s3a.session.token", "fs.s3a.path.style.access"],
         "Other names of the S3 options. They also work after `hadoop.`.";
-    Used ["compression-level", "write.parquet.compression-level", "write.metadata.metrics.default", "write.metadata.path",
-        "gc.enabled"], "As in Iceberg";
+    Used ["fs.s3a.encryption.algorithm", "fs.s3a.server-side-encryption-algorithm"],
+        "Hadoop's names of `s3.sse.type`: `AES256`, `SSE-KMS` or `DSSE-KMS`",
+        needs ["fs.s3a.encryption.algorithm", "fs.s3a.server-side-encryption-algorithm"] = ["AES256", "SSE-KMS"];
+    Used ["fs.s3a.encryption.key", "fs.s3a.server-side-encryption.key"], "Hadoop's names of `s3.sse.key`",
+        needs ["fs.s3a.encryption.algorithm", "fs.s3a.server-side-encryption-algorithm"] = ["SSE-KMS"];
+    Used ["compression-level", "write.parquet.compression-level", "write.data.path", "write.metadata.path", "gc.enabled"],
+        "As in Iceberg";
     Used ["overwrite-enabled"], "Only `false` is supported.";
     Ignored ["fs.s3a.aws.credentials.provider"], "Ignored, because the keys in the options are always used",
         needs ["fs.s3a.aws.credentials.provider"] = ["SimpleAWSCredentialsProvider", "TemporaryAWSCredentialsProvider"];
@@ -57,7 +67,10 @@ pub(crate) const JDBC_CATALOG: OptionTable = option_table! { "iceberg-jdbc":
 };
 
 pub(crate) const WRITE: OptionTable = option_table! { "iceberg-write":
-    Used ["format-version"] = "`2`", "`1` and `3` are append-only.";
+    Used ["format-version"] = "`2`", "`1` is append-only.";
+    Used ["sink.deletion-vectors"] = "`false`",
+        "Lets a script that declares format version 3 write updates and deletes without `write.upsert.enabled`. The \
+        definition that a catalog supplies has it.";
     Used ["write.upsert.enabled", "upsert-enabled"] = "`false`", "Every row replaces the row of its key.";
     Used ["write.format.default", "write-format"] = "`parquet`", "No other format is supported.";
     Used ["write.parquet.compression-codec", "compression-codec"] = "`zstd`",
@@ -66,8 +79,37 @@ pub(crate) const WRITE: OptionTable = option_table! { "iceberg-write":
         "A subtask also closes its largest files when its open files take 128 MiB of memory.";
     Used ["branch"] = "`main`", "The branch to write";
     Used ["commit.manifest-merge.enabled", "commit.manifest.min-count-to-merge"] = "`true`, `100`",
-        "Small manifests are merged, except in format version 3.";
-    Used ["write.metadata.delete-after-commit.enabled", "write.metadata.previous-versions-max"] = "`false`, `100`",
-        "Deletes old metadata files.";
+        "Small manifests are merged.";
+    Used ["write.metadata.delete-after-commit.enabled", "write.metadata.previous-versions-max"] = "`true`, `100`",
+        "Deletes old metadata files. Holdfast sets it in the tables that it creates; in others the default is `false`.";
+    Used ["write.metadata.compression-codec"] = "`none`", "`gzip` compresses the metadata files.";
+    Used ["write.metadata.metrics.default", "write.metadata.metrics.column.NAME",
+        "write.metadata.metrics.max-inferred-column-defaults"] = "`truncate(16)` for 100 columns",
+        "What manifests tell about a column: `none`, `counts`, `truncate(N)` or `full`. Nested fields have only their size.";
+    Used ["write.parquet.row-group-size-bytes", "write.parquet.page-size-bytes", "write.parquet.page-row-limit",
+        "write.parquet.dict-size-bytes"] = "128 MiB, 1 MiB, `20000`, 2 MiB", "The sizes within a Parquet file";
+    Used ["write.parquet.bloom-filter-enabled.column.NAME", "write.parquet.bloom-filter-fpp.column.NAME"] = "`false`, `0.01`",
+        "A column's Bloom filter, and its share of false positives";
+    Used ["write.object-storage.enabled", "write.object-storage.partitioned-paths"] = "`false`, `true`",
+        "Begins the paths of data files with a hash, and keeps the partition in them.";
+    Used ["sink.skip-lost-output-through"],
+        "The number of a checkpoint. Its [lost output](#changes-by-other-engines) and that of earlier ones is left out.";
     Ignored ["write.distribution-mode"], "Ignored. Each subtask writes a file for each partition that it has rows of.";
+};
+
+pub(crate) const MAINTENANCE: OptionTable = option_table! { "iceberg-maintenance":
+    Used ["flink-maintenance.expire-snapshots.enabled"] = "`false`",
+        "Expires snapshots after commits, and deletes the files that only they had.";
+    Used ["flink-maintenance.expire-snapshots.max-snapshot-age-seconds", "history.expire.max-snapshot-age-ms"] = "5 days",
+        "Older snapshots expire.";
+    Used ["flink-maintenance.expire-snapshots.retain-last", "history.expire.min-snapshots-to-keep"] = "`1`",
+        "So many snapshots of each branch stay, whatever their age.";
+    Used ["flink-maintenance.expire-snapshots.schedule.commit-count",
+        "flink-maintenance.expire-snapshots.schedule.interval-second"] = "`10`, `3600`",
+        "Expiry runs when so many snapshots can expire, or when one could have for so long.";
+    Ignored ["flink-maintenance.lock.NAME", "flink-maintenance.lock.jdbc.password"],
+        "Ignored, because expiry is part of the sink's commits and needs no lock";
+    Ignored ["flink-maintenance.NAME"],
+        "Ignored, because the sink only expires snapshots: compact files, and remove orphans and unused metadata, from \
+        another engine";
 };

@@ -13,6 +13,10 @@ pub(super) const UPSERT: &str = "write.upsert.enabled";
 /// The same as an option of one INSERT.
 const UPSERT_OPTION: &str = "upsert-enabled";
 pub(super) const FORMAT_VERSION: &str = "format-version";
+/// Lets a table of format version 3 take updates and deletes. Without it, such a table is planned as release 0.3.0 planned it.
+pub(super) const DELETION_VECTORS: &str = "sink.deletion-vectors";
+/// The newest checkpoint whose output may be left out if its files or its table are gone.
+pub(super) const SKIP_LOST: &str = "sink.skip-lost-output-through";
 pub(super) const JDBC_SCHEMA_VERSION: &str = "jdbc.schema-version";
 pub(super) const JDBC_INIT_TABLES: &str = "jdbc.init-catalog-tables";
 /// Parquet's codecs by Iceberg's names, the default first.
@@ -106,11 +110,13 @@ impl IcebergOptions {
                 "is not supported: the sink appends and upserts",
             ));
         }
+        options.value::<u64>(SKIP_LOST)?;
+        options.flag(DELETION_VECTORS)?;
         let version = options.choice(FORMAT_VERSION, &["2", "1", "3"])?;
         if self.upserts == Some(true) && spec.primary_key.is_empty() {
             return Err(self.invalid(&format!("'{UPSERT}' needs a PRIMARY KEY (...) NOT ENFORCED")));
         }
-        if self.upserts == Some(true) && version != "2" {
+        if self.upserts == Some(true) && version == "1" {
             return Err(options.invalid(FORMAT_VERSION, "is not supported with upserts: write '2'"));
         }
         for (index, field) in spec.schema.fields().iter().enumerate() {
@@ -132,10 +138,24 @@ impl IcebergOptions {
 
     /// Whether the script's definition allows updates and deletes.
     pub(super) fn takes_changes(&self) -> bool {
+        let has_vectors = matches!(
+            Options::with_prefix(&self.spec, "").flag(DELETION_VECTORS),
+            Ok(true)
+        );
         !self.spec.primary_key.is_empty()
-            && self
-                .text(FORMAT_VERSION)
-                .is_none_or(|version| version.trim() == "2")
+            && match self.text(FORMAT_VERSION).map(str::trim) {
+                None | Some("2") => true,
+                Some("3") => has_vectors || self.upserts == Some(true),
+                Some(_) => false,
+            }
+    }
+
+    /// Whether the user accepts that this checkpoint's output is left out if it is lost.
+    pub(super) fn skips_lost(&self, checkpoint: u64) -> bool {
+        let through = self
+            .text(SKIP_LOST)
+            .and_then(|text| text.trim().parse::<u64>().ok());
+        through.is_some_and(|through| checkpoint <= through)
     }
 
     fn invalid(&self, reason: &str) -> ConnectorError {

@@ -1,8 +1,6 @@
-//! Iceberg's types beside SQL's: the schema of a new table, the SQL types of an existing one, and rows in the form of its files.
+//! Iceberg's types beside SQL's and Arrow's: the schema of a new table, the SQL types of an existing one, and those of its files.
 
 use super::error::{IcebergError, Result};
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, new_null_array};
-use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, TimeUnit};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::nested::map_types;
@@ -10,11 +8,16 @@ use iceberg::spec::{
     ListType, MapType, NestedField, NestedFieldRef, PrimitiveType, Schema, StructType, Type,
 };
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The schema of a new table. Its columns have the ids 1, 2, … and what is nested follows.
-pub(super) fn new_schema(table: &TableSpec) -> Result<Schema> {
-    let fields = new_fields(table.schema.fields(), &mut 0)?;
+/// The schema of a new table. Its columns have the ids 1, 2, … and what is nested follows. `comments` are by column.
+pub(super) fn new_schema(table: &TableSpec, comments: &BTreeMap<String, String>) -> Result<Schema> {
+    let mut fields = new_fields(table.schema.fields(), &mut 0)?;
+    for field in &mut fields {
+        let comment = comments.get(&field.name).cloned();
+        Arc::make_mut(field).doc = comment;
+    }
     let key: Vec<i32> = table.primary_key.iter().map(|index| fields[*index].id).collect();
     Ok(Schema::builder()
         .with_fields(fields)
@@ -128,65 +131,55 @@ pub(super) fn file_field(id: i32, name: &str, ty: DataType, is_required: bool) -
     Arc::new(Field::new(name, ty, !is_required).with_metadata(metadata.into()))
 }
 
-/// The fields of the data files for the declared columns, in their order. Columns are matched by name, and readers take those
-/// that a file lacks for NULL. `parent` is the path of a nested type, for messages.
-pub(super) fn file_fields(declared: &Fields, stored: &StructType, parent: &str) -> Result<Fields> {
-    const ADVICE: &str = "make the script's CREATE TABLE agree with the table, or leave that statement out";
-    if let Some(missing) = stored
-        .fields()
-        .iter()
-        .find(|field| field.required && declared.find(&field.name).is_none())
-    {
-        let text = format!(
-            "the table has the required column '{parent}{}', which the script lacks; {ADVICE}",
-            missing.name
-        );
-        return Err(IcebergError::refused(text));
-    }
-    let field = |field: &FieldRef| {
-        let path = format!("{parent}{}", field.name());
-        let stored = stored.field_by_name(field.name());
-        let stored = stored
-            .ok_or_else(|| IcebergError::refused(format!("the table has no column '{path}'; {ADVICE}")))?;
-        matched(field.data_type(), stored, &path)
-    };
-    declared.iter().map(field).collect()
+/// The id of a field that [`file_field`] has made.
+pub(super) fn field_id(field: &Field) -> Option<i32> {
+    field.metadata().get(PARQUET_FIELD_ID_META_KEY)?.parse().ok()
 }
 
-fn matched(declared: &DataType, stored: &NestedField, path: &str) -> Result<FieldRef> {
-    let ty = match (declared, &*stored.field_type, map_types(declared)) {
-        (DataType::Struct(fields), Type::Struct(row), _) => {
-            Some(DataType::Struct(file_fields(fields, row, &format!("{path}."))?))
+/// The type of a map in a data file.
+pub(super) fn file_map(key: FieldRef, value: FieldRef) -> DataType {
+    let entry = Field::new("key_value", DataType::Struct(vec![key, value].into()), false);
+    DataType::Map(Arc::new(entry), false)
+}
+
+/// The field in a data file of a column that the script does not declare. `None` if it has a variant, which is not written.
+pub(super) fn undeclared_field(stored: &NestedField) -> Option<FieldRef> {
+    use {DataType as D, PrimitiveType as P};
+    let ty = match &*stored.field_type {
+        Type::Struct(row) => {
+            let fields = row.fields().iter().map(|field| undeclared_field(field));
+            D::Struct(fields.collect::<Option<Vec<_>>>()?.into())
         }
-        (DataType::List(element), Type::List(list), _) => Some(DataType::List(matched(
-            element.data_type(),
-            &list.element_field,
-            path,
-        )?)),
-        (_, Type::Map(map), Some((key, value))) => {
-            let entry = [
-                matched(key, &map.key_field, path)?,
-                matched(value, &map.value_field, path)?,
-            ];
-            Some(DataType::Map(
-                Arc::new(Field::new("key_value", DataType::Struct(entry.into()), false)),
-                false,
-            ))
+        Type::List(list) => D::List(undeclared_field(&list.element_field)?),
+        Type::Map(map) => file_map(
+            undeclared_field(&map.key_field)?,
+            undeclared_field(&map.value_field)?,
+        ),
+        Type::Variant(_) => return None,
+        Type::Primitive(primitive) => {
+            // The narrowest declared type that the column takes.
+            let declared = match primitive {
+                P::Boolean => D::Boolean,
+                P::Int | P::Long => D::Int32,
+                P::Float | P::Double => D::Float32,
+                P::Decimal { scale, .. } => D::Decimal128(1, i8::try_from(*scale).ok()?),
+                P::Date => D::Date32,
+                P::Time => D::Time32(TimeUnit::Millisecond),
+                P::Timestamp | P::TimestampNs => D::Timestamp(TimeUnit::Millisecond, None),
+                P::Timestamptz | P::TimestamptzNs => {
+                    D::Timestamp(TimeUnit::Millisecond, Some("+00:00".into()))
+                }
+                P::String => D::Utf8,
+                P::Uuid | P::Fixed(_) | P::Binary => D::Binary,
+            };
+            primitive_type(&declared, primitive)?
         }
-        (_, Type::Primitive(primitive), _) => primitive_type(declared, primitive),
-        _ => None,
     };
-    let ty = ty.ok_or_else(|| {
-        let stored = sql_type(&stored.field_type);
-        IcebergError::refused(format!(
-            "the column '{path}' is {stored} in the table: declare it with that type"
-        ))
-    })?;
-    Ok(file_field(stored.id, &stored.name, ty, stored.required))
+    Some(file_field(stored.id, &stored.name, ty, stored.required))
 }
 
 /// The type in a file, if a column of the table takes the declared type's values.
-fn primitive_type(declared: &DataType, stored: &PrimitiveType) -> Option<DataType> {
+pub(super) fn primitive_type(declared: &DataType, stored: &PrimitiveType) -> Option<DataType> {
     use {DataType as D, PrimitiveType as P};
     Some(match (declared, stored) {
         (D::Boolean, P::Boolean) | (D::Float32, P::Float) | (D::Date32, P::Date) => declared.clone(),
@@ -210,57 +203,5 @@ fn primitive_type(declared: &DataType, stored: &PrimitiveType) -> Option<DataTyp
             D::Timestamp(TimeUnit::Nanosecond, zone.clone())
         }
         _ => return None,
-    })
-}
-
-/// A declared column as the field of [`file_fields`].
-pub(super) fn file_column(values: &ArrayRef, field: &Field) -> Result<ArrayRef> {
-    let invalid =
-        |reason: &dyn std::fmt::Display| IcebergError::row(format!("column '{}': {reason}", field.name()));
-    if !field.is_nullable() && values.null_count() > 0 {
-        return Err(invalid(&"a row has NULL, but the table requires a value"));
-    }
-    converted(values, field.data_type()).map_err(|error| invalid(&error))
-}
-
-fn converted(values: &ArrayRef, ty: &DataType) -> std::result::Result<ArrayRef, arrow::error::ArrowError> {
-    let nulls = values.nulls().cloned();
-    Ok(match ty {
-        _ if values.data_type() == &DataType::Null => new_null_array(ty, values.len()),
-        DataType::Struct(fields) => {
-            let columns = values.as_struct().columns().iter().zip(fields);
-            let columns: std::result::Result<_, _> = columns
-                .map(|(inner, field)| converted(inner, field.data_type()))
-                .collect();
-            Arc::new(StructArray::try_new(fields.clone(), columns?, nulls)?)
-        }
-        DataType::List(element) => {
-            let lists = values.as_list::<i32>();
-            let elements = converted(lists.values(), element.data_type())?;
-            Arc::new(ListArray::try_new(
-                element.clone(),
-                lists.offsets().clone(),
-                elements,
-                nulls,
-            )?)
-        }
-        DataType::Map(entry, _) => {
-            let maps = values.as_map();
-            let entries = converted(&(Arc::new(maps.entries().clone()) as ArrayRef), entry.data_type())?;
-            Arc::new(MapArray::try_new(
-                entry.clone(),
-                maps.offsets().clone(),
-                entries.as_struct().clone(),
-                nulls,
-                false,
-            )?)
-        }
-        _ => {
-            let strict = CastOptions {
-                safe: false,
-                ..CastOptions::default()
-            };
-            cast_with_options(values, ty, &strict)?
-        }
     })
 }

@@ -15,11 +15,12 @@ use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub(super) const SSE_TYPE: &str = "s3.sse.type";
 /// The slowest upload that is waited for.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// For the metadata of a table with very many snapshots, and for deleting a directory.
 const LONG_DEADLINE: Duration = Duration::from_secs(50);
-const READS_AT_ONCE: usize = 8;
+const REQUESTS_AT_ONCE: usize = 16;
 /// Clients that a process keeps. A sink is made anew for each commit, and a client loads certificates and opens connections.
 const CLIENTS_KEPT: usize = 64;
 
@@ -92,6 +93,45 @@ fn override_s3(s3: &mut S3Settings, properties: &BTreeMap<String, String>) {
         "fs.s3a.endpoint.region",
     ])
     .or(s3.region.take());
+    if let Some(kind) = first(&[
+        SSE_TYPE,
+        "fs.s3a.encryption.algorithm",
+        "fs.s3a.server-side-encryption-algorithm",
+    ]) {
+        // The declarations of these options refuse other kinds for a new job.
+        s3.encryption = match kind.to_lowercase().as_str() {
+            "s3" | "aes256" => Some("AES256"),
+            "kms" | "sse-kms" => Some("aws:kms"),
+            "dsse-kms" => Some("aws:kms:dsse"),
+            _ => None,
+        };
+    }
+    s3.kms_key = first(&[
+        "s3.sse.key",
+        "fs.s3a.encryption.key",
+        "fs.s3a.server-side-encryption.key",
+    ])
+    .or(s3.kms_key.take());
+}
+
+/// Makes a request for each location, a few at a time. The results are in the order of the locations.
+fn for_each_location<L: AsRef<str> + Sync, T: Send>(
+    locations: &[L],
+    request: impl Fn(&str) -> T + Sync,
+) -> Vec<T> {
+    let run = |chunk: &[L]| -> Vec<T> { chunk.iter().map(|location| request(location.as_ref())).collect() };
+    if locations.len() <= 1 {
+        return run(locations);
+    }
+    let run = &run;
+    std::thread::scope(|scope| {
+        let chunks = locations.chunks(locations.len().div_ceil(REQUESTS_AT_ONCE));
+        let threads: Vec<_> = chunks.map(|chunk| scope.spawn(move || run(chunk))).collect();
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap_or_else(|e| std::panic::resume_unwind(e)))
+            .collect()
+    })
 }
 
 fn failed(
@@ -129,6 +169,8 @@ impl Warehouse {
         for properties in [defaults, &table.spec.options, overrides] {
             override_s3(&mut s3, properties);
         }
+        let uses_kms = s3.encryption.is_some_and(|kind| kind.starts_with("aws:kms"));
+        s3.kms_key = s3.kms_key.take().filter(|key| uses_kms && !key.is_empty());
         Self { s3 }
     }
 
@@ -182,22 +224,32 @@ impl Warehouse {
             .ok_or_else(|| failed("read", location, std::io::Error::other("it does not exist")))
     }
 
-    /// Several files that the table refers to, a few at a time.
+    /// Several files that the table refers to.
     pub(super) fn read_all(&self, locations: &[&str]) -> Result<Vec<Bytes>> {
-        let read = |chunk: &[&str]| {
-            chunk
-                .iter()
-                .map(|location| self.read_existing(location))
-                .collect::<Result<Vec<_>>>()
-        };
-        std::thread::scope(|scope| {
-            let chunks = locations.chunks(locations.len().div_ceil(READS_AT_ONCE).max(1));
-            let readers: Vec<_> = chunks.map(|chunk| scope.spawn(move || read(chunk))).collect();
-            let contents = readers
-                .into_iter()
-                .map(|reader| reader.join().unwrap_or_else(|e| std::panic::resume_unwind(e)));
-            Ok(contents.collect::<Result<Vec<_>>>()?.concat())
-        })
+        let contents = for_each_location(locations, |location| self.read_existing(location));
+        contents.into_iter().collect()
+    }
+
+    pub(super) fn exists(&self, location: &str) -> Result<bool> {
+        if let FileAddress::Local(path) = address(location)? {
+            let found = if_found(std::fs::metadata(path)).map_err(|e| failed("read", location, e))?;
+            return Ok(found.is_some());
+        }
+        self.request(
+            "read",
+            location,
+            STORAGE_DEADLINE,
+            async |store, path| match store.head(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(false),
+                found => found.map(|_| true),
+            },
+        )
+    }
+
+    /// Whether each of several files exists.
+    pub(super) fn exist(&self, locations: &[&str]) -> Result<Vec<bool>> {
+        let answers = for_each_location(locations, |location| self.exists(location));
+        answers.into_iter().collect()
     }
 
     fn put(&self, location: &str, content: Bytes, mode: PutMode) -> Result<bool> {
@@ -240,6 +292,11 @@ impl Warehouse {
         if let Err(error) = deleted {
             tracing::warn!(%error, "an unused file stays in an Iceberg table's directory");
         }
+    }
+
+    /// As [`Self::discard`], of several files.
+    pub(super) fn discard_all(&self, locations: &[String]) {
+        for_each_location(locations, |location| self.discard(location));
     }
 
     /// The names directly in a directory. Those of directories end with a slash.

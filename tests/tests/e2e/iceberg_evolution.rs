@@ -134,7 +134,12 @@ impl SharedLake<'_> {
     fn deletes_reach_the_rows_of_a_new_partition_spec(&mut self) -> Result<()> {
         let mut numbers = NumberFiles::new(self.cluster, 4)?;
         let job = self.cluster.submit(&format!(
-            "{} {} CREATE TABLE counts (id BIGINT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED) PARTITIONED BY (id);
+            "{} {} CREATE TABLE counts (id BIGINT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED) PARTITIONED BY (id)
+                 WITH ('write.upsert.enabled' = 'true', 'commit.manifest.min-count-to-merge' = '2',
+                     'flink-maintenance.expire-snapshots.enabled' = 'true',
+                     'flink-maintenance.expire-snapshots.schedule.commit-count' = '1',
+                     'flink-maintenance.expire-snapshots.max-snapshot-age-seconds' = '0',
+                     'flink-maintenance.expire-snapshots.retain-last' = '2');
              INSERT INTO counts SELECT id / 3, COUNT(*) FROM numbers GROUP BY id / 3;",
             self.preamble,
             numbers.sql()
@@ -147,6 +152,17 @@ impl SharedLake<'_> {
         numbers.add()?;
         self.peer
             .wait_rows(self.cluster, &job, "db.counts", &["0|2", "1|3", "2|3"])?;
+
+        // The job goes on after an upgrade. A row that is replaced within its checkpoint then needs a deletion vector.
+        self.run(
+            "ALTER TABLE counts SET ('format-version' = '3'); INSERT INTO counts VALUES (9, 1), (9, 1);",
+        )?;
+        numbers.add()?;
+        let rows = ["0|2", "1|3", "2|3", "3|3", "4|1", "9|1"];
+        self.peer.wait_rows(self.cluster, &job, "db.counts", &rows)?;
+        // The last commit may not have expired its share yet.
+        let snapshots = self.peer.ask("snapshots db.counts")?;
+        ensure!(snapshots.len() < 4, "the others have expired: {snapshots:?}");
         ensure!(self.cluster.job(&job)?.restarts == 0);
         self.cluster.cancel(&job)
     }

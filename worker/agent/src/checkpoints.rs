@@ -143,7 +143,8 @@ pub async fn make_durable(
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{count} committables of {bytes} bytes are waiting for a checkpoint to complete, more than the \
-     {COMMITTABLES_TASK_BYTES_MAX} bytes that one task may have: too many checkpoints have failed since the last complete one"
+     {COMMITTABLES_TASK_BYTES_MAX} bytes that one task may have: too many checkpoints have failed since the last complete one, \
+     or a sink has written too many files for one checkpoint"
 )]
 struct TooManyCommittables {
     count: usize,

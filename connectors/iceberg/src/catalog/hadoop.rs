@@ -1,8 +1,9 @@
 //! The Hadoop catalog: a database is a directory, and a table's versions are the files `metadata/vN.metadata.json`.
 //!
-//! A commit creates the next version's file if it does not exist. `version-hint.text` only says where to begin looking.
+//! A commit creates the next version's file if it does not exist. That excludes another writer only if both choose the same name,
+//! which the table's compression decides. `version-hint.text` only says where to begin looking.
 
-use super::metadata::MetadataDocument;
+use super::metadata::{GZIP_SUFFIX, MetadataDocument, PLAIN_SUFFIX};
 use super::{IcebergCatalog, LoadedTable, NewIcebergTable};
 use crate::error::{IcebergError, Result};
 use crate::options::{FileAddress, IcebergOptions};
@@ -69,8 +70,8 @@ impl<'a> HadoopCatalog<'a> {
     fn newest_from(&self, first: Option<u64>) -> Result<Option<(String, Bytes)>> {
         let mut newest = None;
         'versions: for version in first.into_iter().flat_map(|first| first..) {
-            for codec in ["", ".gz"] {
-                let location = self.metadata_file(&format!("v{version}{codec}.metadata.json"));
+            for suffix in [PLAIN_SUFFIX, GZIP_SUFFIX] {
+                let location = self.metadata_file(&format!("v{version}{suffix}"));
                 if let Some(content) = self.files.read(&location)? {
                     newest = Some((location, content));
                     continue 'versions;
@@ -82,14 +83,29 @@ impl<'a> HadoopCatalog<'a> {
     }
 
     /// `expiring_base` is the previous version's file, if the table deletes its old versions.
-    fn write_version(&self, version: u64, content: Vec<u8>, expiring_base: Option<&str>) -> Result<bool> {
-        let location = self.metadata_file(&format!("v{version}.metadata.json"));
-        if !self.files.create(&location, content.into())? {
+    fn write_version(
+        &self,
+        version: u64,
+        document: &MetadataDocument,
+        expiring_base: Option<&str>,
+    ) -> Result<bool> {
+        let location = self.metadata_file(&format!("v{version}{}", document.suffix()));
+        let other_suffix = if document.suffix() == PLAIN_SUFFIX {
+            GZIP_SUFFIX
+        } else {
+            PLAIN_SUFFIX
+        };
+        // A writer that changes the table's compression takes the version under the other name.
+        if self
+            .files
+            .exists(&self.metadata_file(&format!("v{version}{other_suffix}")))?
+            || !self.files.create(&location, document.to_bytes().into())?
+        {
             return Ok(false);
         }
         // The name may have been free only because the table is far ahead. The hint would then hide all newer versions.
         if let Some(base) = expiring_base
-            && self.files.read(base)?.is_none()
+            && !self.files.exists(base)?
         {
             self.files.discard(&location);
             return Ok(false);
@@ -172,7 +188,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         if self.load()?.is_some() {
             return Ok(false);
         }
-        self.write_version(1, table.first_version(location)?, None)
+        self.write_version(1, &table.first_version(location)?, None)
     }
 
     fn drop_table(&self) -> Result<bool> {
@@ -200,6 +216,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
             document,
             metadata_location: Some(location),
             files: self.files.clone(),
+            login: BTreeMap::new(),
         }))
     }
 
@@ -210,11 +227,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let expired = document.begin_version(location, base.next_timestamp_ms());
         updates.iter().try_for_each(|update| document.apply(update))?;
         let deletes_versions = base.deletes_old_versions();
-        if !self.write_version(
-            version + 1,
-            document.to_bytes(),
-            deletes_versions.then_some(location),
-        )? {
+        if !self.write_version(version + 1, &document, deletes_versions.then_some(location))? {
             return Ok(false);
         }
         if deletes_versions {

@@ -20,7 +20,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const MESSAGE_CHARS_MAX: usize = 500;
 
 /// One part of a path, or one value of a query or a form.
-pub(super) fn encoded(text: &str) -> String {
+pub(crate) fn encoded(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
     utf8_percent_encode(text, RESERVED).to_string()
 }
@@ -55,9 +55,7 @@ impl CatalogReply {
         let text = format!("the REST catalog answers {}: {message}", self.status);
         Err(match self.status.as_u16() {
             400 | 405 | 406 | 409 | 422 => IcebergError::refused(text),
-            401 | 403 => {
-                IcebergError::unavailable(format!("{text}; check the catalog's 'credential' or 'token'"))
-            }
+            401 | 403 => IcebergError::denied(format!("{text}; check the catalog's 'credential' or 'token'")),
             _ => IcebergError::unavailable(text),
         })
     }
@@ -126,6 +124,14 @@ impl CatalogHttp {
             // The machine need not have any certificates then.
             false => builder.tls_certs_only([]),
         };
+        Ok(Self::with_client(
+            builder.build().map_err(|e| failed(&e))?,
+            uri,
+            options,
+        ))
+    }
+
+    fn with_client(client: Client, uri: &str, options: BTreeMap<String, String>) -> Self {
         let basic = options
             .get("rest.auth.basic.username")
             .zip(options.get("rest.auth.basic.password"));
@@ -133,12 +139,27 @@ impl CatalogHttp {
             base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"))
         });
         let bearer = options.get("token").map(|token| format!("Bearer {token}"));
-        Ok(Self {
-            client: builder.build().map_err(|e| failed(&e))?,
+        Self {
+            client,
             uri: uri.to_owned(),
             authorization: Mutex::new(bearer.or(basic.map(|login| format!("Basic {login}")))),
             options,
-        })
+        }
+    }
+
+    /// A client on the same connections with a table's own login or headers; `None` if it has none.
+    pub(super) fn for_table(&self, login: &BTreeMap<String, String>) -> Option<Self> {
+        let mut own = login.clone();
+        own.retain(|key, value| self.options.get(key) != Some(&*value));
+        if own.is_empty() {
+            return None;
+        }
+        let mut options = self.options.clone();
+        if own.contains_key("token") || own.contains_key("credential") {
+            options.retain(|key, _| key != "token" && key != "credential");
+        }
+        options.extend(own);
+        Some(Self::with_client(self.client.clone(), &self.uri, options))
     }
 
     /// Sends a request to a path below `/v1/`. It logs in first, and again if its token has expired.

@@ -8,9 +8,15 @@ use iceberg::TableUpdate;
 use iceberg::spec::{FormatVersion, MAIN_BRANCH, SnapshotReference, SnapshotRetention, TableMetadata};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashSet};
+use std::io::Write;
 
 /// Iceberg's default of `write.metadata.previous-versions-max`.
 const PREVIOUS_VERSIONS_DEFAULT: usize = 100;
+
+/// How the names of metadata files end. Readers tell by it whether a file is compressed.
+pub(super) const PLAIN_SUFFIX: &str = ".metadata.json";
+pub(super) const GZIP_SUFFIX: &str = ".gz.metadata.json";
 
 /// The content of a metadata file.
 #[derive(Clone, Deserialize)]
@@ -32,7 +38,7 @@ impl MetadataDocument {
     /// Decodes a file, whose name says whether it is compressed.
     pub(super) fn decode(location: &str, content: &[u8]) -> Result<Self> {
         Ok(
-            match location.ends_with(".gz.metadata.json") || location.ends_with(".metadata.json.gz") {
+            match location.ends_with(GZIP_SUFFIX) || location.ends_with(".metadata.json.gz") {
                 true => {
                     serde_json::from_reader(std::io::BufReader::new(flate2::read::GzDecoder::new(content)))?
                 }
@@ -94,6 +100,22 @@ impl MetadataDocument {
         Ok(current.map(|id| SnapshotReference::new(id, SnapshotRetention::branch(None, None, None))))
     }
 
+    /// All branches and tags, by their names.
+    pub(crate) fn references(&self) -> Result<BTreeMap<String, SnapshotReference>> {
+        let stored = self.0["refs"]
+            .as_object()
+            .into_iter()
+            .flat_map(|refs| refs.keys());
+        let mut references = BTreeMap::new();
+        for name in stored.map(String::as_str).chain([MAIN_BRANCH]) {
+            references.extend(
+                self.reference(name)?
+                    .map(|reference| (name.to_owned(), reference)),
+            );
+        }
+        Ok(references)
+    }
+
     fn push(&mut self, list: &str, item: Value) {
         match &mut self.0[list] {
             Value::Array(items) => items.push(item),
@@ -150,6 +172,9 @@ impl MetadataDocument {
                     self.push("snapshot-log", entry);
                 }
             }
+            TableUpdate::RemoveSnapshots { snapshot_ids } => {
+                self.remove_snapshots(&snapshot_ids.iter().copied().collect());
+            }
             TableUpdate::SetProperties { updates } => {
                 for (key, value) in updates {
                     self.0["properties"][key] = value.as_str().into();
@@ -171,6 +196,21 @@ impl MetadataDocument {
             }
         }
         Ok(())
+    }
+
+    fn remove_snapshots(&mut self, ids: &HashSet<i64>) {
+        let is_removed = |item: &Value| item["snapshot-id"].as_i64().is_some_and(|id| ids.contains(&id));
+        for list in ["snapshots", "statistics", "partition-statistics"] {
+            if let Some(Value::Array(items)) = self.0.get_mut(list) {
+                items.retain(|item| !is_removed(item));
+            }
+        }
+        // With a gap in the log, time travel would answer with the snapshot before the gap.
+        if let Some(Value::Array(log)) = self.0.get_mut("snapshot-log")
+            && let Some(last) = log.iter().rposition(is_removed)
+        {
+            log.drain(..=last);
+        }
     }
 
     /// Adds the fields that were optional before this version.
@@ -207,7 +247,24 @@ impl MetadataDocument {
         Ok(())
     }
 
+    /// How the name of its file must end.
+    pub(super) fn suffix(&self) -> &'static str {
+        match self.0["properties"]["write.metadata.compression-codec"].as_str() {
+            Some(codec) if codec.trim().eq_ignore_ascii_case("gzip") => GZIP_SUFFIX,
+            _ => PLAIN_SUFFIX,
+        }
+    }
+
+    /// The content of its file.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
-        self.0.to_string().into_bytes()
+        let json = self.0.to_string().into_bytes();
+        if self.suffix() == PLAIN_SUFFIX {
+            return json;
+        }
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        let written = encoder.write_all(&json);
+        written
+            .and_then(|()| encoder.finish())
+            .expect("writing into memory cannot fail")
     }
 }

@@ -10,6 +10,8 @@ mod metadata;
 mod purge;
 mod rest;
 
+pub(super) use http::encoded;
+
 use super::error::{IcebergError, Result};
 use super::options::{CatalogAddress, IcebergOptions};
 use super::warehouse::Warehouse;
@@ -20,7 +22,10 @@ use iceberg::spec::{
     UnboundPartitionSpec,
 };
 use metadata::MetadataDocument;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+
+/// The table property by which a commit deletes the metadata files that leave the log of previous versions.
+pub(super) const DELETE_OLD_VERSIONS: &str = "write.metadata.delete-after-commit.enabled";
 
 /// One version of a table.
 pub(super) struct LoadedTable {
@@ -30,6 +35,8 @@ pub(super) struct LoadedTable {
     /// The file that has this version.
     pub metadata_location: Option<String>,
     pub files: Warehouse,
+    /// What a REST catalog wants in the requests about this table, such as a `token`.
+    login: BTreeMap<String, String>,
 }
 
 /// What a new table is made of.
@@ -42,8 +49,7 @@ pub(super) struct NewIcebergTable {
 }
 
 impl NewIcebergTable {
-    /// The content of its first metadata file.
-    fn first_version(self, location: String) -> Result<Vec<u8>> {
+    fn first_version(self, location: String) -> Result<MetadataDocument> {
         let order = SortOrder::unsorted_order();
         let builder = TableMetadataBuilder::new(
             self.schema,
@@ -53,7 +59,8 @@ impl NewIcebergTable {
             self.format_version,
             self.properties,
         );
-        Ok(serde_json::to_vec(&builder?.build()?.metadata)?)
+        let json = serde_json::to_value(builder?.build()?.metadata)?;
+        Ok(serde_json::from_value(json)?)
     }
 }
 
@@ -85,8 +92,8 @@ pub(super) trait IcebergCatalog {
 
     /// As [`Self::load`], of a table that must exist.
     fn load_existing(&self) -> Result<LoadedTable> {
-        self.load()?
-            .ok_or_else(|| IcebergError::refused("the table does not exist in its catalog".to_owned()))
+        let text = "the table does not exist in its catalog; if it was renamed or dropped, rename it back or restore it";
+        self.load()?.ok_or_else(|| IcebergError::denied(text.to_owned()))
     }
 }
 
@@ -125,12 +132,17 @@ impl LoadedTable {
         self.metadata.properties().get(key).map(|value| value.trim())
     }
 
+    /// An option of the script's table, or else the table's property.
+    pub(super) fn setting<'a>(&'a self, options: &'a IcebergOptions, key: &str) -> Option<&'a str> {
+        options.text(key).map(str::trim).or(self.property(key))
+    }
+
     pub(super) fn flag(&self, key: &str) -> Option<bool> {
         self.property(key).map(|value| value.eq_ignore_ascii_case("true"))
     }
 
     fn deletes_old_versions(&self) -> bool {
-        self.flag("write.metadata.delete-after-commit.enabled") == Some(true)
+        self.flag(DELETE_OLD_VERSIONS) == Some(true)
     }
 
     /// The table's `data` or `metadata` directory.

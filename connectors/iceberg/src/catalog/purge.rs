@@ -5,8 +5,6 @@ use crate::error::Result;
 use iceberg::spec::{Manifest, ManifestList};
 use std::collections::BTreeSet;
 
-const DELETES_AT_ONCE: usize = 16;
-
 /// The files that some files name. The table is gone already, so one that cannot be read is skipped.
 fn named_in(
     table: &LoadedTable,
@@ -72,9 +70,5 @@ pub(super) fn delete_files(table: &LoadedTable) {
             .map(|entry| entry.metadata_file.clone()),
     );
     files.extend(table.metadata_location.clone());
-    std::thread::scope(|scope| {
-        for chunk in files.chunks(files.len().div_ceil(DELETES_AT_ONCE).max(1)) {
-            scope.spawn(move || chunk.iter().for_each(|file| table.files.discard(file)));
-        }
-    });
+    table.files.discard_all(&files);
 }

@@ -3,14 +3,14 @@
 use super::http::{CatalogHttp, encoded};
 use super::metadata::MetadataDocument;
 use super::{IcebergCatalog, LoadedTable, NewIcebergTable, branch};
-use crate::error::Result;
+use crate::error::{IcebergError, Result};
 use crate::options::{FORMAT_VERSION, IcebergOptions};
-use crate::warehouse::{ClientCache, Warehouse};
+use crate::warehouse::{ClientCache, SSE_TYPE, Warehouse};
 use iceberg::TableUpdate;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 type CatalogProperties = BTreeMap<String, String>;
@@ -22,6 +22,33 @@ struct RestCatalogConfig {
     defaults: CatalogProperties,
     #[serde(default)]
     overrides: CatalogProperties,
+}
+
+impl RestCatalogConfig {
+    /// The client that the server's defaults and overrides ask for, if it is not the one that has fetched them from `path`.
+    fn client(&self, uri: &str, login: &CatalogProperties, path: &str) -> Result<Option<CatalogHttp>> {
+        let mut merged = self.defaults.clone();
+        merged.extend(login.clone());
+        merged.extend(self.overrides.clone());
+        merged.retain(|key, _| CatalogHttp::uses(key));
+        // A server behind a proxy may name an address without TLS, or one that only its own network reaches.
+        let named = self.overrides.get("uri").map(|named| named.trim_end_matches('/'));
+        let is_usable =
+            |named: &&str| *named != uri && (named.starts_with("https://") || uri.starts_with("http://"));
+        if let Some(named) = named.filter(is_usable) {
+            let http = CatalogHttp::new(named, merged.clone())?;
+            match http
+                .call(&Method::GET, path, None)
+                .and_then(|reply| reply.check())
+            {
+                Ok(()) => return Ok(Some(http)),
+                Err(error) => tracing::warn!(%error, "the 'uri' that a REST catalog names is not used"),
+            }
+        }
+        (merged != *login)
+            .then(|| CatalogHttp::new(uri, merged))
+            .transpose()
+    }
 }
 
 #[derive(Deserialize)]
@@ -61,8 +88,9 @@ impl<'a> RestCatalog<'a> {
             None => "config".to_owned(),
         };
         let (http, config) = SESSIONS.get((uri.to_owned(), path.clone(), login.clone()), || {
-            let http = CatalogHttp::new(uri, login)?;
-            let config = http.call(&Method::GET, &path, None)?.json()?;
+            let first = CatalogHttp::new(uri, login.clone())?;
+            let config: RestCatalogConfig = first.call(&Method::GET, &path, None)?.json()?;
+            let http = config.client(uri, &login, &path)?.unwrap_or(first);
             Ok((Arc::new(http), Arc::new(config)))
         })?;
         Ok(Self {
@@ -194,8 +222,10 @@ impl IcebergCatalog for RestCatalog<'_> {
             return Ok(None);
         }
         let table: LoadTableResult = reply.json()?;
+        let mut login = table.config.unwrap_or_default();
         let mut overrides = self.config.overrides.clone();
-        overrides.extend(table.config.unwrap_or_default());
+        overrides.extend(login.clone());
+        login.retain(|key, _| CatalogHttp::uses(key));
         let metadata = table.metadata.parse()?;
         let location = format!("{}/", metadata.location());
         let credentials = table.storage_credentials.into_iter().flatten();
@@ -206,7 +236,14 @@ impl IcebergCatalog for RestCatalog<'_> {
                 .into_iter()
                 .flat_map(|c| c.config),
         );
+        let encryption = overrides.get(SSE_TYPE).or(self.config.defaults.get(SSE_TYPE));
+        if encryption.is_some_and(|kind| kind.eq_ignore_ascii_case("custom")) {
+            return Err(IcebergError::refused(format!(
+                "the REST catalog asks for '{SSE_TYPE}' = 'custom', which is not supported: use 's3', 'kms' or 'dsse-kms'"
+            )));
+        }
         Ok(Some(LoadedTable {
+            login,
             files: Warehouse::new(self.options, &self.config.defaults, &overrides),
             document: table.metadata,
             metadata,
@@ -215,23 +252,43 @@ impl IcebergCatalog for RestCatalog<'_> {
     }
 
     fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool> {
-        let branch = branch(self.options);
-        let head = base.document.reference(branch)?.map(|head| head.snapshot_id);
+        let references = base.document.references()?;
+        let mut unchanged = BTreeSet::from([branch(self.options)]);
+        let mut sent = Vec::new();
+        for update in updates {
+            match update {
+                // A branch may just have been set back to one of them. Older servers take one snapshot in each update.
+                TableUpdate::RemoveSnapshots { snapshot_ids } => {
+                    unchanged.extend(references.keys().map(String::as_str));
+                    let each = snapshot_ids.iter();
+                    sent.extend(each.map(|id| json!({ "action": "remove-snapshots", "snapshot-ids": [id] })));
+                }
+                other => sent.push(serde_json::to_value(other)?),
+            }
+        }
+        let mut requirements =
+            vec![json!({ "type": "assert-table-uuid", "uuid": base.metadata.uuid().to_string() })];
+        for name in unchanged {
+            let head = references.get(name).map(|head| head.snapshot_id);
+            requirements.push(json!({ "type": "assert-ref-snapshot-id", "ref": name, "snapshot-id": head }));
+        }
         let body = json!({
             "identifier": { "namespace": self.options.namespace(), "name": self.options.table },
-            "requirements": [
-                { "type": "assert-table-uuid", "uuid": base.metadata.uuid().to_string() },
-                { "type": "assert-ref-snapshot-id", "ref": branch, "snapshot-id": head },
-            ],
-            "updates": updates,
+            "requirements": requirements,
+            "updates": sent,
         });
-        let reply = self.http.call(&Method::POST, &self.table_path(), Some(&body))?;
+        let own = self.http.for_table(&base.login);
+        let http = own.as_ref().unwrap_or(&*self.http);
+        let reply = http.call(&Method::POST, &self.table_path(), Some(&body))?;
         // A commit to another branch takes the sequence number, which servers report as a bad request.
-        if reply.status == StatusCode::BAD_REQUEST
-            && self.load_existing()?.metadata_location != base.metadata_location
-        {
-            return Ok(false);
+        if reply.status == StatusCode::BAD_REQUEST {
+            let current = self.load_existing();
+            let current = current.map_err(|error| IcebergError::unavailable(error.to_string()))?;
+            if current.metadata_location != base.metadata_location {
+                return Ok(false);
+            }
         }
-        reply.is_done(StatusCode::CONFLICT)
+        // The next load tells that the table is gone.
+        Ok(!reply.is_about_missing_object() && reply.is_done(StatusCode::CONFLICT)?)
     }
 }

@@ -1,16 +1,30 @@
 //! The stored form of what one subtask has written for one checkpoint.
 
+use crate::catalog::LoadedTable;
+use crate::columns::ColumnIds;
 use crate::error::{IcebergError, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use holdfast_common::JobId;
 use iceberg::spec::{
-    DataFile, FormatVersion, PartitionSpecRef, SchemaRef, TableMetadata, Transform,
-    read_data_files_from_avro, write_data_files_to_avro,
+    DataFile, FormatVersion, PartitionField, PartitionSpec, PartitionSpecRef, SchemaRef, TableMetadata,
+    Transform, read_data_files_from_avro, write_data_files_to_avro,
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) const COMMITTABLE_VERSION: u32 = 1;
+/// Release 0.3.0 commits this version.
+pub(crate) const FIRST_VERSION: u32 = 1;
+/// It may have staged groups, a binding, and no files at all.
+pub(crate) const COMMITTABLE_VERSION: u32 = 2;
+
+/// The [`description_weight`] of the files that a writer or a commit holds in memory at once: some megabytes.
+pub(crate) const DESCRIPTIONS_WEIGHT_MAX: usize = 20_000;
+
+/// Is proportional to the memory that a file's description takes, which has metrics for each column.
+pub(crate) fn description_weight(file: &DataFile) -> usize {
+    8 + file.column_sizes().len()
+}
 
 /// A committable. It names its writer itself, since a job that starts from a savepoint inherits those of another job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +37,17 @@ pub(crate) struct PreparedIcebergFiles {
     pub checkpoint: u64,
     pub table_uuid: String,
     pub groups: Vec<DataFileGroup>,
+    /// The first subtask puts it into every checkpoint, for the attempt that restores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binding: Option<TableBinding>,
+}
+
+/// How a job has matched its script with the table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TableBinding {
+    /// Of the table's address, which may have secrets.
+    pub address_crc: u32,
+    pub columns: ColumnIds,
 }
 
 /// Files of one schema and one partition spec.
@@ -30,8 +55,14 @@ pub(crate) struct PreparedIcebergFiles {
 pub(crate) struct DataFileGroup {
     schema_id: i32,
     spec_id: i32,
-    /// An Avro file of Iceberg's `data_file` records of format version 2, in Base64.
+    /// An Avro file of Iceberg's `data_file` records of format version 2, in Base64. Empty if it is staged.
     files: String,
+    /// Those of the spec, whose id a table can give to another one after expiry. Release 0.3.0 does not write them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partition_fields: Option<Vec<PartitionField>>,
+    /// The location of that Avro file among the table's metadata. The commit deletes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<String>,
 }
 
 fn unreadable(reason: impl std::fmt::Display) -> IcebergError {
@@ -39,7 +70,7 @@ fn unreadable(reason: impl std::fmt::Display) -> IcebergError {
 }
 
 /// A spec whose fields have names that Avro takes, escaped as Iceberg's Java library does. Readers go by the fields' ids.
-fn with_avro_names(spec: &PartitionSpecRef) -> Result<PartitionSpecRef> {
+pub(super) fn with_avro_names(spec: &PartitionSpec) -> Result<PartitionSpecRef> {
     let escaped = |(index, c): (usize, char)| match c {
         '0'..='9' if index == 0 => format!("_{c}"),
         _ if c.is_ascii_alphanumeric() || c == '_' => c.to_string(),
@@ -63,7 +94,7 @@ impl PreparedIcebergFiles {
     pub(crate) fn read(data: &[u8]) -> Result<Self> {
         let prepared: Self = serde_json::from_slice(data).map_err(unreadable)?;
         match prepared.v {
-            COMMITTABLE_VERSION => Ok(prepared),
+            FIRST_VERSION | COMMITTABLE_VERSION => Ok(prepared),
             other => Err(unreadable(format!(
                 "it has version {other}, this build supports {COMMITTABLE_VERSION}"
             ))),
@@ -72,7 +103,13 @@ impl PreparedIcebergFiles {
 }
 
 impl DataFileGroup {
-    pub(crate) fn new(schema: &SchemaRef, spec: &PartitionSpecRef, files: Vec<DataFile>) -> Result<Self> {
+    /// `stage` is given the Avro file, and returns its location if it has stored it.
+    pub(crate) fn new(
+        schema: &SchemaRef,
+        spec: &PartitionSpec,
+        files: Vec<DataFile>,
+        stage: impl FnOnce(&Bytes) -> Result<Option<String>>,
+    ) -> Result<Self> {
         let mut avro = Vec::new();
         write_data_files_to_avro(
             &mut avro,
@@ -80,34 +117,58 @@ impl DataFileGroup {
             &with_avro_names(spec)?.partition_type(schema)?,
             FormatVersion::V2,
         )?;
+        let avro = Bytes::from(avro);
+        let staged = stage(&avro)?;
         Ok(Self {
             schema_id: schema.schema_id(),
             spec_id: spec.spec_id(),
-            files: STANDARD.encode(avro),
+            files: match staged {
+                Some(_) => String::new(),
+                None => STANDARD.encode(&avro),
+            },
+            partition_fields: Some(spec.fields().to_vec()),
+            staged,
         })
     }
 
-    pub(super) fn read(&self, table: &TableMetadata) -> Result<(SchemaRef, PartitionSpecRef, Vec<DataFile>)> {
-        let schema = table
+    /// Expiry may have removed the one that the files were written with.
+    pub(super) fn schema<'a>(&self, table: &'a TableMetadata) -> &'a SchemaRef {
+        table
             .schema_by_id(self.schema_id)
-            .unwrap_or(table.current_schema());
-        let spec = table.partition_spec_by_id(self.spec_id);
-        let spec = spec.ok_or_else(|| {
-            unreadable(format!(
-                "the table no longer has the partition spec {}",
-                self.spec_id
-            ))
-        })?;
-        let spec = with_avro_names(spec)?;
-        let avro = STANDARD.decode(&self.files).map_err(unreadable)?;
-        let partition_type = spec.partition_type(schema)?;
+            .unwrap_or(table.current_schema())
+    }
+
+    /// The table's spec that the files were written with; `None` if it is gone, or a column of it.
+    pub(super) fn spec<'a>(&self, table: &'a TableMetadata) -> Option<&'a PartitionSpecRef> {
+        let is_own = |spec: &PartitionSpec| match &self.partition_fields {
+            Some(fields) => spec.fields() == fields.as_slice(),
+            None => spec.spec_id() == self.spec_id,
+        };
+        let same_id = table.partition_spec_by_id(self.spec_id).into_iter();
+        let spec = same_id
+            .chain(table.partition_specs_iter())
+            .find(|spec| is_own(spec))?;
+        spec.partition_type(self.schema(table)).is_ok().then_some(spec)
+    }
+
+    /// The files, with the partition values of their own spec or of the one without fields. `None` if the staged file is gone.
+    pub(super) fn read(&self, table: &LoadedTable, spec: &PartitionSpec) -> Result<Option<Vec<DataFile>>> {
+        let avro = match &self.staged {
+            Some(location) => table.files.read(location)?,
+            None => Some(Bytes::from(STANDARD.decode(&self.files).map_err(unreadable)?)),
+        };
+        let Some(avro) = avro else {
+            return Ok(None);
+        };
+        let schema = self.schema(&table.metadata);
+        let partition_type = with_avro_names(spec)?.partition_type(schema)?;
         let files = read_data_files_from_avro(
             &mut &avro[..],
             schema,
-            self.spec_id,
+            spec.spec_id(),
             &partition_type,
             FormatVersion::V2,
         )?;
-        Ok((schema.clone(), spec, files))
+        Ok(Some(files))
     }
 }

@@ -1,28 +1,40 @@
-//! Adds prepared files to a table, one snapshot for each checkpoint, and readies the table before an attempt.
+//! Adds prepared files to a table, one snapshot for each checkpoint.
 //!
 //! A commit is optimistic: it builds on the version that it has loaded, and begins again if another writer was quicker. That
 //! writer may be another worker with the same committables, so every try first reads what is committed ([`progress`]).
 
 mod added;
 mod committable;
+mod deletion_vector;
+mod expiry;
+mod manifests;
+mod merge;
 mod progress;
+mod retention;
 mod snapshot;
 
-pub(super) use committable::{COMMITTABLE_VERSION, DataFileGroup, PreparedIcebergFiles};
+pub(super) use committable::{
+    COMMITTABLE_VERSION, DESCRIPTIONS_WEIGHT_MAX, DataFileGroup, FIRST_VERSION, PreparedIcebergFiles,
+    TableBinding, description_weight,
+};
+pub(super) use expiry::report_history;
+pub(super) use manifests::live_manifests;
 
 use super::catalog::{self, IcebergCatalog, LoadedTable, branch};
-use super::error::{IcebergError, Result};
+use super::error::{IcebergError, IcebergErrorKind, Result};
 use super::options::IcebergOptions;
 use super::warehouse::unique_bits;
-use super::write::{check_upserts, needs_global_deletes};
-use added::AddedFiles;
+use added::{AddedFiles, LostFiles};
 use holdfast_common::backoff::{Backoff, jittered};
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::Committable;
 use iceberg::TableUpdate;
-use iceberg::spec::{SnapshotReference, SnapshotRetention, UnboundPartitionSpec};
+use iceberg::spec::{
+    FormatVersion, PartitionSpecRef, Snapshot, SnapshotReference, SnapshotRetention, UnboundPartitionSpec,
+};
+use manifests::SnapshotFiles;
 use progress::{CommitProgress, outdated_keys, progress_key};
-use snapshot::SnapshotDraft;
+use snapshot::{SnapshotHeader, write_snapshot};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -30,16 +42,15 @@ use std::time::Duration;
 const TRIES_MAX: u32 = 12;
 const CONFLICT_BACKOFF: Backoff = Backoff::from_millis(10, 1000);
 
-/// Commits what `change` makes of the table's current version, unless that is nothing.
-pub(super) fn update_table(
+/// Calls `attempt` with the table's current version until it is done. Returns the version of the last call.
+fn until_done(
     catalog: &dyn IcebergCatalog,
-    mut change: impl FnMut(&LoadedTable) -> Result<Vec<TableUpdate>>,
-) -> Result<()> {
+    mut attempt: impl FnMut(&LoadedTable) -> Result<bool>,
+) -> Result<LoadedTable> {
     for tries in 0..TRIES_MAX {
         let table = catalog.load_existing()?;
-        let updates = change(&table)?;
-        if updates.is_empty() || catalog.commit(&table, &updates)? {
-            return Ok(());
+        if attempt(&table)? {
+            return Ok(table);
         }
         std::thread::sleep(Duration::from_millis(jittered(
             CONFLICT_BACKOFF.delay_ms(tries),
@@ -52,102 +63,233 @@ pub(super) fn update_table(
     )))
 }
 
-pub(super) fn commit(options: &IcebergOptions, committables: &[Committable]) -> Result<()> {
+/// Commits what `change` makes of the table's current version, unless that is nothing.
+pub(super) fn update_table(
+    catalog: &dyn IcebergCatalog,
+    mut change: impl FnMut(&LoadedTable) -> Result<Vec<TableUpdate>>,
+) -> Result<()> {
+    let done = until_done(catalog, |table| {
+        let updates = change(table)?;
+        Ok(updates.is_empty() || catalog.commit(table, &updates)?)
+    });
+    done.map(drop)
+}
+
+pub(super) fn commit(
+    options: &IcebergOptions,
+    completed: CheckpointId,
+    committables: &[Committable],
+) -> Result<()> {
     // Those of aborted checkpoints come along. Each needs a snapshot of its own, since an equality delete applies only to the
     // rows of earlier snapshots.
     let mut by_checkpoint: BTreeMap<(u64, String), Vec<PreparedIcebergFiles>> = BTreeMap::new();
     for committable in committables {
         let prepared = PreparedIcebergFiles::read(&committable.data)?;
-        let key = progress_key(prepared.job, &prepared.sink);
-        by_checkpoint
-            .entry((prepared.checkpoint, key))
-            .or_default()
-            .push(prepared);
-    }
-    for ((checkpoint, key), prepared) in &by_checkpoint {
-        let catalog = catalog::open(options)?;
-        while !commit_checkpoint(&*catalog, options, *checkpoint, key, prepared)? {
-            add_global_spec(&*catalog)?;
+        if !prepared.groups.is_empty() {
+            let key = progress_key(prepared.job, &prepared.sink);
+            by_checkpoint
+                .entry((prepared.checkpoint, key))
+                .or_default()
+                .push(prepared);
         }
+    }
+    if by_checkpoint.is_empty() {
+        return Ok(());
+    }
+    let catalog = catalog::open(options)?;
+    let mut base = None;
+    for ((checkpoint, key), prepared) in &by_checkpoint {
+        let commit = CheckpointCommit {
+            catalog: &*catalog,
+            options,
+            checkpoint: *checkpoint,
+            key,
+            prepared,
+            lost: match options.skips_lost(*checkpoint) {
+                true => LostFiles::Skip,
+                false => LostFiles::Fail(completed.0),
+            },
+        };
+        base = Some(commit.run()?);
+    }
+    // The rows are committed, and the next commit tries again.
+    if let Some(Err(error)) = base.map(|base| expiry::expire_snapshots(&*catalog, options, &base)) {
+        tracing::warn!(table = options.spec.name, %error, "the snapshots of an Iceberg table were not expired");
     }
     Ok(())
 }
 
-/// Returns `false` if the table first needs [`add_global_spec`], because its partitioning has evolved under the job.
-fn commit_checkpoint(
-    catalog: &dyn IcebergCatalog,
-    options: &IcebergOptions,
+/// The commit of what one sink has written for one checkpoint.
+struct CheckpointCommit<'a> {
+    catalog: &'a dyn IcebergCatalog,
+    options: &'a IcebergOptions,
     checkpoint: u64,
-    key: &str,
-    prepared: &[PreparedIcebergFiles],
-) -> Result<bool> {
-    let mut refused: Option<SnapshotDraft> = None;
-    let mut lacks_spec = false;
-    update_table(catalog, |table| {
-        if let Some(draft) = refused.take() {
-            draft.discard_unless_committed(table);
+    /// Of the sink's [`CommitProgress`].
+    key: &'a str,
+    prepared: &'a [PreparedIcebergFiles],
+    lost: LostFiles,
+}
+
+/// What the manifests of the added files depend on.
+#[derive(PartialEq)]
+struct DraftBasis {
+    format_version: FormatVersion,
+    specs: BTreeMap<i32, PartitionSpecRef>,
+    subtasks: Vec<u32>,
+}
+
+/// A snapshot that the catalog has not taken yet. The next try keeps the manifests of its added files, or else a backfill would
+/// lose against a frequent writer every time.
+struct SnapshotDraft {
+    basis: DraftBasis,
+    files: SnapshotFiles,
+    added: AddedFiles,
+    /// How many of the files belong to `added`.
+    added_count: usize,
+}
+
+impl CheckpointCommit<'_> {
+    /// Returns the version that it has built on, or that had the files already.
+    fn run(&self) -> Result<LoadedTable> {
+        let mut draft = None;
+        let mut has_missed_file = false;
+        let table = until_done(self.catalog, |table| match self.try_once(table, &mut draft) {
+            // Another worker may have committed the files just now, and deleted the staged ones.
+            Err(error) if error.kind == IcebergErrorKind::Lost && !has_missed_file => {
+                has_missed_file = true;
+                Ok(false)
+            }
+            other => other,
+        })?;
+        let groups = self.prepared.iter().flat_map(|files| &files.groups);
+        let staged: Vec<String> = groups.filter_map(|group| group.staged.clone()).collect();
+        table.files.discard_all(&staged);
+        Ok(table)
+    }
+
+    /// Returns whether the table has the files now. `refused` is what the previous try has left.
+    fn try_once(&self, table: &LoadedTable, refused: &mut Option<SnapshotDraft>) -> Result<bool> {
+        let uuid = table.metadata.uuid().to_string();
+        if self.prepared.iter().any(|files| files.table_uuid != uuid) {
+            let LostFiles::Fail(completed) = self.lost else {
+                tracing::warn!(
+                    checkpoint = self.checkpoint,
+                    "the output for a former Iceberg table is left out, as the job's options ask"
+                );
+                return Ok(true);
+            };
+            return Err(IcebergError::replaced(completed));
         }
-        if prepared
+        let mut progress = CommitProgress::of(&table.metadata, self.key)?;
+        let missing: Vec<_> = self
+            .prepared
             .iter()
-            .any(|files| files.table_uuid != table.metadata.uuid().to_string())
-        {
-            return Err(IcebergError::refused(format!(
-                "the table was dropped and created again after checkpoint {checkpoint} wrote to it: submit the job again"
-            )));
-        }
-        let mut progress = CommitProgress::of(&table.metadata, key)?;
-        let missing: Vec<_> = prepared
-            .iter()
-            .filter(|files| !progress.has(files.subtask, checkpoint))
+            .filter(|files| !progress.has(files.subtask, self.checkpoint))
             .collect();
         let Some(first) = missing.first() else {
-            return Ok(Vec::new());
+            // The refused snapshot may be the one that has them, even if it has expired since. So its files stay.
+            return Ok(true);
         };
-        let groups = missing.iter().flat_map(|files| &files.groups);
-        let Some(added) = AddedFiles::read(table, groups)? else {
-            lacks_spec = true;
-            return Ok(Vec::new());
+        let Some(mut draft) = self.draft(table, &missing, refused.take())? else {
+            add_global_spec(self.catalog)?;
+            return Ok(false);
         };
-        let head = branch_head(options, table)?;
         missing
             .iter()
-            .for_each(|files| progress.add(files.subtask, checkpoint));
-        let draft = refused.insert(SnapshotDraft::new(table));
-        let record = (key.to_owned(), progress.text(draft.timestamp_ms));
+            .for_each(|files| progress.add(files.subtask, self.checkpoint));
+        let updates = self.updates(table, &mut draft, first.job, &progress);
+        let updates = updates.inspect_err(|_| draft.files.discard(table, 0))?;
+        let outcome = self.catalog.commit(table, &updates);
+        match &outcome {
+            Ok(true) => table.files.discard_all(&draft.added.replaced),
+            Ok(false) => *refused = Some(draft),
+            // Without an answer, the catalog may have the snapshot.
+            Err(error) if error.kind == IcebergErrorKind::Unavailable => {}
+            Err(_) => draft.files.discard(table, 0),
+        }
+        outcome
+    }
+
+    /// `None` if the table first needs [`add_global_spec`]. The table does not have the `refused` snapshot.
+    fn draft(
+        &self,
+        table: &LoadedTable,
+        missing: &[&PreparedIcebergFiles],
+        refused: Option<SnapshotDraft>,
+    ) -> Result<Option<SnapshotDraft>> {
+        let specs = table.metadata.partition_specs_iter();
+        let basis = DraftBasis {
+            format_version: table.metadata.format_version(),
+            specs: specs.map(|spec| (spec.spec_id(), spec.clone())).collect(),
+            subtasks: missing.iter().map(|files| files.subtask).collect(),
+        };
+        if let Some(mut draft) = refused {
+            if draft.basis == basis {
+                draft.files.discard(table, draft.added_count);
+                return Ok(Some(draft));
+            }
+            draft.files.discard(table, 0);
+        }
+        let mut files = SnapshotFiles::new();
+        let groups = missing.iter().flat_map(|prepared| &prepared.groups);
+        let added = AddedFiles::write(table, &mut files, groups, self.lost);
+        if !matches!(added, Ok(Some(_))) {
+            files.discard(table, 0);
+        }
+        Ok(added?.map(|added| SnapshotDraft {
+            basis,
+            added_count: files.written.len(),
+            files,
+            added,
+        }))
+    }
+
+    fn updates(
+        &self,
+        table: &LoadedTable,
+        draft: &mut SnapshotDraft,
+        job: JobId,
+        progress: &CommitProgress,
+    ) -> Result<Vec<TableUpdate>> {
+        let timestamp_ms = table.next_timestamp_ms();
+        let record = (self.key.to_owned(), progress.text(timestamp_ms));
         let summary = [
             record.clone(),
-            ("holdfast.job-id".to_owned(), first.job.to_string()),
-            ("holdfast.checkpoint-id".to_owned(), checkpoint.to_string()),
+            ("holdfast.job-id".to_owned(), job.to_string()),
+            ("holdfast.checkpoint-id".to_owned(), self.checkpoint.to_string()),
         ];
-        let snapshot = draft.write(
-            table,
-            head.as_ref().map(|head| head.snapshot_id),
-            added,
-            summary.into(),
-        )?;
+        let header = SnapshotHeader {
+            parent: parent_snapshot(self.options, table)?,
+            timestamp_ms,
+            summary: summary.into(),
+        };
+        let snapshot = write_snapshot(table, &mut draft.files, &draft.added, header)?;
+        let head = branch_head(self.options, table)?;
         let retention = head.map_or(SnapshotRetention::branch(None, None, None), |head| head.retention);
         let reference = SnapshotReference::new(snapshot.snapshot_id(), retention);
         let mut updates = vec![
             TableUpdate::AddSnapshot { snapshot },
             TableUpdate::SetSnapshotRef {
-                ref_name: branch(options).to_owned(),
+                ref_name: branch(self.options).to_owned(),
                 reference,
             },
             TableUpdate::SetProperties {
                 updates: [record].into(),
             },
         ];
-        let removals = outdated_keys(&table.metadata, key);
+        let removals = outdated_keys(&table.metadata, self.key);
         if !removals.is_empty() {
             updates.push(TableUpdate::RemoveProperties { removals });
         }
         Ok(updates)
-    })?;
-    Ok(!lacks_spec)
+    }
 }
 
 /// The branch that the sink writes, if it exists.
-fn branch_head(options: &IcebergOptions, table: &LoadedTable) -> Result<Option<SnapshotReference>> {
+pub(super) fn branch_head(
+    options: &IcebergOptions,
+    table: &LoadedTable,
+) -> Result<Option<SnapshotReference>> {
     let name = branch(options);
     match table.document.reference(name)? {
         Some(tag) if !tag.is_branch() => Err(IcebergError::refused(format!(
@@ -157,8 +299,25 @@ fn branch_head(options: &IcebergOptions, table: &LoadedTable) -> Result<Option<S
     }
 }
 
+/// The snapshot that the sink's next one builds on. A new branch begins at the table's current snapshot.
+pub(super) fn parent_snapshot<'a>(
+    options: &IcebergOptions,
+    table: &'a LoadedTable,
+) -> Result<Option<&'a Snapshot>> {
+    let Some(head) = branch_head(options, table)? else {
+        return Ok(table.metadata.current_snapshot().map(|snapshot| &**snapshot));
+    };
+    let id = head.snapshot_id;
+    match table.metadata.snapshot_by_id(id) {
+        Some(snapshot) => Ok(Some(&**snapshot)),
+        None => Err(IcebergError::refused(format!(
+            "invalid metadata: the branch's snapshot {id} is missing"
+        ))),
+    }
+}
+
 /// Adds [`LoadedTable::global_spec`]. This is a commit of its own, because a REST catalog chooses the id.
-fn add_global_spec(catalog: &dyn IcebergCatalog) -> Result<LoadedTable> {
+pub(super) fn add_global_spec(catalog: &dyn IcebergCatalog) -> Result<()> {
     update_table(catalog, |table| {
         if table.global_spec().is_some() {
             return Ok(Vec::new());
@@ -168,31 +327,10 @@ fn add_global_spec(catalog: &dyn IcebergCatalog) -> Result<LoadedTable> {
             .build()
             .with_spec_id(ids.max().unwrap_or(0) + 1);
         Ok(vec![TableUpdate::AddSpec { spec }])
-    })?;
-    let table = catalog.load_existing()?;
-    let missing =
-        || IcebergError::unavailable("the catalog has not kept the partition spec for deletes".to_owned());
-    table.global_spec().ok_or_else(missing)?;
-    Ok(table)
+    })
 }
 
-/// Loads the table for a writer, after creating it and the partition spec of its deletes if they are missing.
-pub(super) fn ready_table(options: &IcebergOptions) -> Result<LoadedTable> {
-    let catalog = catalog::open(options)?;
-    if catalog.load()?.is_none() {
-        super::ddl::create(&*catalog, options, &BTreeMap::new())?;
-    }
-    let table = catalog.load_existing()?;
-    // A table that the job cannot write stays as it is.
-    branch_head(options, &table)?;
-    check_upserts(options, &table)?;
-    match table.global_spec().is_none() && needs_global_deletes(options, &table) {
-        true => add_global_spec(&*catalog),
-        false => Ok(table),
-    }
-}
-
-/// Checks that the job can write the table from the restored checkpoint on.
+/// Checks that the job can write the table from the restored checkpoint on. The writers wait for a table that is missing.
 pub(super) fn recover(options: &IcebergOptions, job: JobId, restored: Option<CheckpointId>) -> Result<()> {
     let Some(table) = catalog::open(options)?.load()? else {
         return Ok(());

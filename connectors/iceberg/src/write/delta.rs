@@ -5,14 +5,15 @@
 //! the checkpoint.
 
 use super::file::{FILE_PATH_ID, OpenIcebergFile, POSITION_ID};
+use super::known_keys::KnownKeys;
 use super::layout::TableLayout;
-use super::partition::PartitionSplitter;
-use crate::commit::DataFileGroup;
+use super::partition::{PartitionSplitter, partition_path};
+use crate::commit::{DESCRIPTIONS_WEIGHT_MAX, DataFileGroup, description_weight};
 use crate::error::Result;
-use crate::schema::{file_column, file_field};
-use arrow::array::{ArrayRef, BooleanArray, Int64Array, StringArray, UInt32Array};
+use crate::schema::file_field;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, UInt32Array};
 use arrow::compute::{filter_record_batch, take_record_batch};
-use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Int32Type, Int64Type, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, SortField};
 use bytes::Bytes;
@@ -23,8 +24,8 @@ use std::sync::Arc;
 
 /// The open files of a subtask are in memory. Beyond this size the largest ones are closed.
 const OPEN_BYTES_MAX: usize = 128 << 20;
-/// File systems take names of 255 bytes. A directory's name has no meaning for readers.
-const DIRECTORY_NAME_BYTES_MAX: usize = 200;
+/// A longer list of files is staged in the table's store, because a task's committables must fit into one message.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Stores a file durably.
 pub(super) type UploadFile = Box<dyn FnMut(&str, Bytes) -> Result<()> + Send>;
@@ -32,17 +33,15 @@ pub(super) type UploadFile = Box<dyn FnMut(&str, Bytes) -> Result<()> + Send>;
 /// Where a row of this checkpoint is.
 #[derive(Debug, Clone, Copy)]
 struct DataFilePosition {
-    /// Index in [`DeltaWriter::files`].
+    /// Index in [`DeltaWriter::upsert_files`].
     file: usize,
     row: i64,
 }
 
-/// A file of this checkpoint.
+/// A data file of this checkpoint whose rows may be replaced.
 struct DeltaFile {
     location: String,
     partition: Struct,
-    /// `None` once it is stored.
-    open: Option<OpenIcebergFile>,
     deleted_rows: Vec<i64>,
 }
 
@@ -52,7 +51,7 @@ struct UpsertIndex {
     columns: SchemaRef,
     converter: RowConverter,
     splitter: PartitionSplitter,
-    /// The keys that have an equality delete in this checkpoint, each with its row if it has one.
+    /// The keys that have no row in earlier snapshots once this checkpoint is committed, each with its own row if it has one.
     rows: HashMap<Box<[u8]>, Option<DataFilePosition>>,
 }
 
@@ -60,71 +59,115 @@ pub(super) struct DeltaWriter {
     pub layout: TableLayout,
     splitter: PartitionSplitter,
     index: Option<UpsertIndex>,
+    /// `None` if every insert needs an equality delete.
+    known_keys: Option<KnownKeys>,
     /// What the names of its files begin with.
     name: String,
     file_count: u64,
     upload: UploadFile,
-    files: Vec<DeltaFile>,
-    /// The open file of each partition, for data and for equality deletes.
-    open: HashMap<(i32, Struct), usize>,
+    /// Whether groups may be staged.
+    may_stage: bool,
+    upsert_files: Vec<DeltaFile>,
+    /// The open file of each partition, for data and for equality deletes, with its [`DataFilePosition::file`].
+    open: HashMap<(i32, Struct), (usize, OpenIcebergFile)>,
     open_bytes: usize,
-    /// By the ids of their partition specs.
+    /// The files that are in no group yet, by the ids of their partition specs.
     stored: BTreeMap<i32, Vec<DataFile>>,
+    stored_weight: usize,
+    groups: Vec<DataFileGroup>,
 }
 
-fn in_file_form(columns: &[ArrayRef], schema: &SchemaRef) -> Result<RecordBatch> {
-    let columns = columns
-        .iter()
-        .zip(schema.fields())
-        .map(|(values, field)| file_column(values, field));
-    Ok(RecordBatch::try_new(
-        schema.clone(),
-        columns.collect::<Result<_>>()?,
-    )?)
+/// The first column of a key, if it is an integer.
+fn first_integer(keys: &RecordBatch, row: usize) -> Option<i64> {
+    let column = keys.columns().first().filter(|column| column.is_valid(row))?;
+    match column.data_type() {
+        DataType::Int32 => Some(column.as_primitive::<Int32Type>().value(row).into()),
+        DataType::Int64 => Some(column.as_primitive::<Int64Type>().value(row)),
+        _ => None,
+    }
+}
+
+fn data_splitter(layout: &TableLayout) -> Result<PartitionSplitter> {
+    let ids: Vec<i32> = layout.columns.iter().map(|column| column.id).collect();
+    PartitionSplitter::new(layout, &layout.spec, &ids)
+}
+
+impl UpsertIndex {
+    fn of(layout: &TableLayout) -> Result<Option<Self>> {
+        let Some(upserts) = &layout.upserts else {
+            return Ok(None);
+        };
+        let columns = Arc::new(layout.file_schema.project(&upserts.key)?);
+        let types = columns.fields().iter().map(|field| field.data_type().clone());
+        let converter = RowConverter::new(types.map(SortField::new).collect())?;
+        Ok(Some(Self {
+            key: upserts.key.clone(),
+            converter,
+            splitter: PartitionSplitter::new(layout, &upserts.spec, &layout.ids(&upserts.key))?,
+            columns,
+            rows: HashMap::new(),
+        }))
+    }
+
+    fn key_types(&self) -> Vec<&DataType> {
+        self.columns
+            .fields()
+            .iter()
+            .map(|field| field.data_type())
+            .collect()
+    }
 }
 
 impl DeltaWriter {
-    pub(super) fn new(layout: TableLayout, name: String, upload: UploadFile) -> Result<Self> {
-        let index = layout.upserts.as_ref().map(|upserts| -> Result<_> {
-            let columns = Arc::new(layout.columns.project(&upserts.key)?);
-            let ids: Vec<i32> = upserts
-                .key
-                .iter()
-                .map(|index| layout.column_ids[*index])
-                .collect();
-            Ok(UpsertIndex {
-                key: upserts.key.clone(),
-                converter: RowConverter::new(
-                    columns
-                        .fields()
-                        .iter()
-                        .map(|f| SortField::new(f.data_type().clone()))
-                        .collect(),
-                )?,
-                splitter: PartitionSplitter::new(&layout, &upserts.spec, &ids)?,
-                columns,
-                rows: HashMap::new(),
-            })
-        });
+    pub(super) fn new(
+        layout: TableLayout,
+        known_keys: Option<KnownKeys>,
+        name: String,
+        may_stage: bool,
+        upload: UploadFile,
+    ) -> Result<Self> {
         Ok(Self {
-            index: index.transpose()?,
-            splitter: PartitionSplitter::new(&layout, &layout.spec, &layout.column_ids)?,
+            index: UpsertIndex::of(&layout)?,
+            splitter: data_splitter(&layout)?,
             layout,
+            known_keys,
             name,
             file_count: 0,
             upload,
-            files: Vec::new(),
+            may_stage,
+            upsert_files: Vec::new(),
             open: HashMap::new(),
             open_bytes: 0,
             stored: BTreeMap::new(),
+            stored_weight: 0,
+            groups: Vec::new(),
         })
+    }
+
+    /// Continues with a later version of the table, directly after [`Self::finish`].
+    pub(super) fn set_layout(&mut self, layout: TableLayout) -> Result<()> {
+        let index = UpsertIndex::of(&layout)?;
+        // A key of a wider type has other bytes.
+        let has_same_keys =
+            index.as_ref().map(UpsertIndex::key_types) == self.index.as_ref().map(UpsertIndex::key_types);
+        if !has_same_keys
+            || layout
+                .upserts
+                .as_ref()
+                .is_none_or(|upserts| upserts.replaces_foreign_rows)
+        {
+            self.known_keys = None;
+        }
+        self.splitter = data_splitter(&layout)?;
+        self.index = index;
+        self.layout = layout;
+        Ok(())
     }
 
     /// Takes rows in the sink's schema. Without kinds all are inserts.
     pub(super) fn write(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
-        let is_added = |row: usize| {
-            kinds.is_none_or(|kinds| matches!(kinds[row], RowKind::Insert | RowKind::UpdateAfter))
-        };
+        let kind = |row: usize| kinds.map_or(RowKind::Insert, |kinds| kinds[row]);
+        let is_added = |row: usize| matches!(kind(row), RowKind::Insert | RowKind::UpdateAfter);
         // A deletion may have NULL in required columns.
         let added = match kinds {
             Some(_) => filter_record_batch(
@@ -133,7 +176,12 @@ impl DeltaWriter {
             )?,
             None => rows.clone(),
         };
-        let added = in_file_form(added.columns(), &self.layout.columns)?;
+        let columns = self
+            .layout
+            .columns
+            .iter()
+            .map(|column| column.values(added.columns(), added.num_rows()));
+        let added = RecordBatch::try_new(self.layout.file_schema.clone(), columns.collect::<Result<_>>()?)?;
         let partitions = self.splitter.split(added.columns())?;
         let mut positions = self
             .append(&added, partitions, DataContentType::Data)?
@@ -141,8 +189,12 @@ impl DeltaWriter {
         let Some(index) = &mut self.index else {
             return Ok(());
         };
-        let keys = in_file_form(rows.project(&index.key)?.columns(), &index.columns)?;
-        let mut is_new = Vec::with_capacity(rows.num_rows());
+        let keys = index
+            .key
+            .iter()
+            .map(|column| self.layout.columns[*column].values(rows.columns(), rows.num_rows()));
+        let keys = RecordBatch::try_new(index.columns.clone(), keys.collect::<Result<_>>()?)?;
+        let mut needs_delete = vec![false; rows.num_rows()];
         for (row, key) in index
             .converter
             .convert_columns(keys.columns())?
@@ -151,14 +203,19 @@ impl DeltaWriter {
         {
             let position = if is_added(row) { positions.next() } else { None };
             let known = index.rows.get_mut(key.as_ref());
-            is_new.push(known.is_none());
             match known.map(|known| std::mem::replace(known, position)) {
-                None => _ = index.rows.insert(key.as_ref().into(), position),
-                Some(Some(replaced)) => self.files[replaced.file].deleted_rows.push(replaced.row),
+                None => {
+                    index.rows.insert(key.as_ref().into(), position);
+                    let known_keys = self.known_keys.as_mut();
+                    let is_new =
+                        known_keys.is_some_and(|known| known.add(key.as_ref(), first_integer(&keys, row)));
+                    needs_delete[row] = !(is_new && kind(row) == RowKind::Insert);
+                }
+                Some(Some(replaced)) => self.upsert_files[replaced.file].deleted_rows.push(replaced.row),
                 Some(None) => {}
             }
         }
-        let keys = filter_record_batch(&keys, &BooleanArray::from(is_new))?;
+        let keys = filter_record_batch(&keys, &BooleanArray::from(needs_delete))?;
         let partitions = index.splitter.split(keys.columns())?;
         self.append(&keys, partitions, DataContentType::EqualityDeletes)
             .map(drop)
@@ -175,11 +232,20 @@ impl DeltaWriter {
         let mut positions =
             vec![DataFilePosition { file: 0, row: 0 }; if has_positions { rows.num_rows() } else { 0 }];
         for (partition, indexes) in partitions.into_iter().filter(|(_, indexes)| !indexes.is_empty()) {
-            let file = self.file_of(partition, content, rows.schema_ref());
-            let open = self.files[file]
-                .open
-                .as_mut()
-                .expect("the file of a partition is open");
+            let key = (content as i32, partition);
+            let (file, mut open) = match self.open.remove(&key) {
+                Some(known) => known,
+                None => {
+                    let open = self.new_file(key.1.clone(), content, rows.schema())?;
+                    let file = self.upsert_files.len();
+                    self.upsert_files.extend(has_positions.then(|| DeltaFile {
+                        location: open.location.clone(),
+                        partition: open.partition.clone(),
+                        deleted_rows: Vec::new(),
+                    }));
+                    (file, open)
+                }
+            };
             for (index, row) in indexes.iter().zip(open.rows..).filter(|_| has_positions) {
                 positions[*index as usize] = DataFilePosition { file, row };
             }
@@ -189,35 +255,17 @@ impl DeltaWriter {
                 false => take_record_batch(rows, &UInt32Array::from(indexes))?,
             };
             open.write(own_rows, &self.layout)?;
-            self.open_bytes += open.memory_bytes();
-            if open.encoded_bytes() >= self.layout.target_file_bytes.max(1) {
-                self.close(file)?;
+            if open.encoded_bytes() >= self.layout.settings.target_file_bytes.max(1) {
+                self.store(open)?;
+                continue;
             }
-        }
-        if self.open_bytes > OPEN_BYTES_MAX {
-            let mut largest: Vec<usize> = self.open.values().copied().collect();
-            largest.sort_by_key(|file| self.files[*file].open.as_ref().map(OpenIcebergFile::memory_bytes));
-            while let Some(file) = largest.pop().filter(|_| self.open_bytes > OPEN_BYTES_MAX / 4 * 3) {
-                self.close(file)?;
+            self.open_bytes += open.memory_bytes();
+            self.open.insert(key, (file, open));
+            if self.open_bytes > OPEN_BYTES_MAX {
+                self.close_largest(OPEN_BYTES_MAX / 4 * 3)?;
             }
         }
         Ok(positions)
-    }
-
-    fn file_of(&mut self, partition: Struct, content: DataContentType, columns: &SchemaRef) -> usize {
-        let key = (content as i32, partition);
-        if let Some(file) = self.open.get(&key) {
-            return *file;
-        }
-        let open = self.new_file(key.1.clone(), content, columns.clone());
-        self.files.push(DeltaFile {
-            location: open.location.clone(),
-            partition: key.1.clone(),
-            open: Some(open),
-            deleted_rows: Vec::new(),
-        });
-        self.open.insert(key, self.files.len() - 1);
-        self.files.len() - 1
     }
 
     fn new_file(
@@ -225,37 +273,34 @@ impl DeltaWriter {
         partition: Struct,
         content: DataContentType,
         columns: SchemaRef,
-    ) -> OpenIcebergFile {
-        let mut location = self.layout.data_directory.clone();
-        if !partition.fields().is_empty() {
-            // The path is URL-encoded, and so has one byte for each character.
-            for name in self
-                .layout
-                .spec
-                .partition_to_path(&partition, self.layout.schema.clone())
-                .split('/')
-            {
-                location.push('/');
-                location.extend(name.chars().take(DIRECTORY_NAME_BYTES_MAX));
-            }
-        }
+    ) -> Result<OpenIcebergFile> {
+        let path = match partition.fields().is_empty() {
+            true => String::new(),
+            false => partition_path(&self.layout.spec, &self.layout.schema, &partition)?,
+        };
         self.file_count += 1;
         let suffix = if content == DataContentType::Data {
             ""
         } else {
             "-deletes"
         };
-        location += &format!("/{}-{:05}{suffix}.parquet", self.name, self.file_count);
-        OpenIcebergFile::new(location, partition, content, columns)
+        let name = format!("{}-{:05}{suffix}.parquet", self.name, self.file_count);
+        let location = self.layout.settings.location(&path, &name);
+        Ok(OpenIcebergFile::new(location, partition, content, columns))
     }
 
-    fn close(&mut self, file: usize) -> Result<()> {
-        let Some(open) = self.files[file].open.take() else {
-            return Ok(());
-        };
-        self.open.remove(&(open.content as i32, open.partition.clone()));
-        self.open_bytes -= open.memory_bytes();
-        self.store(open)
+    /// Stores open files until the others take less than so many bytes.
+    fn close_largest(&mut self, kept_bytes: usize) -> Result<()> {
+        let mut by_size: Vec<_> = std::mem::take(&mut self.open).into_iter().collect();
+        by_size.sort_by_cached_key(|(_, (_, open))| open.memory_bytes());
+        while self.open_bytes >= kept_bytes
+            && let Some((_, (_, open))) = by_size.pop()
+        {
+            self.open_bytes -= open.memory_bytes();
+            self.store(open)?;
+        }
+        self.open.extend(by_size);
+        Ok(())
     }
 
     fn store(&mut self, open: OpenIcebergFile) -> Result<()> {
@@ -269,24 +314,52 @@ impl DeltaWriter {
             .spec_id();
         let (content, file) = open.finish(&self.layout)?;
         (self.upload)(file.file_path(), content)?;
+        self.stored_weight += description_weight(&file);
         self.stored.entry(spec_id).or_default().push(file);
+        if self.may_stage && self.stored_weight >= DESCRIPTIONS_WEIGHT_MAX {
+            self.group_stored(0)?;
+        }
+        Ok(())
+    }
+
+    /// Turns the descriptions of the stored files into groups, and stages those that are longer than `inline_bytes`.
+    fn group_stored(&mut self, inline_bytes: usize) -> Result<()> {
+        self.stored_weight = 0;
+        let layout = &self.layout;
+        for (spec_id, files) in std::mem::take(&mut self.stored) {
+            let deletes_spec = layout.upserts.as_ref().map(|upserts| &upserts.spec);
+            let spec = deletes_spec
+                .filter(|spec| spec.spec_id() == spec_id)
+                .unwrap_or(&layout.spec);
+            self.file_count += 1;
+            let directory = &layout.settings.metadata_directory;
+            let location = format!("{directory}/{}-{:05}-staged.avro", self.name, self.file_count);
+            let group = DataFileGroup::new(&layout.schema, spec, files, |avro| {
+                if !self.may_stage || avro.len() <= inline_bytes {
+                    return Ok(None);
+                }
+                (self.upload)(&location, avro.clone())?;
+                Ok(Some(location))
+            })?;
+            self.groups.push(group);
+        }
         Ok(())
     }
 
     /// Stores all files, and begins the next checkpoint.
     pub(super) fn finish(&mut self) -> Result<Vec<DataFileGroup>> {
-        (0..self.files.len()).try_for_each(|file| self.close(file))?;
+        self.close_largest(0)?;
         let columns = Arc::new(Schema::new([
             file_field(FILE_PATH_ID, "file_path", DataType::Utf8, true),
             file_field(POSITION_ID, "pos", DataType::Int64, true),
         ]));
-        for mut file in std::mem::take(&mut self.files)
+        for mut file in std::mem::take(&mut self.upsert_files)
             .into_iter()
             .filter(|file| !file.deleted_rows.is_empty())
         {
             file.deleted_rows.sort_unstable();
             let mut deletes =
-                self.new_file(file.partition, DataContentType::PositionDeletes, columns.clone());
+                self.new_file(file.partition, DataContentType::PositionDeletes, columns.clone())?;
             // The path is repeated for each row.
             for rows in file.deleted_rows.chunks(8192) {
                 let paths = StringArray::from_iter_values(rows.iter().map(|_| &file.location));
@@ -298,15 +371,7 @@ impl DeltaWriter {
         if let Some(index) = &mut self.index {
             index.rows = HashMap::new();
         }
-        let layout = &self.layout;
-        let group = |(spec_id, files)| {
-            let other = layout
-                .upserts
-                .as_ref()
-                .map(|upserts| &upserts.spec)
-                .filter(|spec| spec.spec_id() == spec_id);
-            DataFileGroup::new(&layout.schema, other.unwrap_or(&layout.spec), files)
-        };
-        std::mem::take(&mut self.stored).into_iter().map(group).collect()
+        self.group_stored(INLINE_BYTES_MAX)?;
+        Ok(std::mem::take(&mut self.groups))
     }
 }

@@ -1,18 +1,20 @@
 //! One Parquet file of a table, from its first row to its entry in a manifest.
 
 use super::layout::TableLayout;
+use super::metrics::{add_metrics, count_nans};
 use crate::error::{IcebergError, Result};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use iceberg::spec::{
-    DataContentType, DataFile, DataFileBuilder, DataFileFormat, Datum, PrimitiveType, Struct,
+    DataContentType, DataFile, DataFileBuilder, DataFileFormat, PrimitiveType, Schema, Struct,
 };
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
-use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
-use parquet::file::statistics::Statistics;
+use parquet::arrow::{ArrowSchemaConverter, ArrowWriter};
+use parquet::basic::LogicalType;
+use parquet::schema::types::{SchemaDescriptor, Type as ParquetType, TypePtr};
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// The reserved ids of the two columns of a position delete file.
 pub(super) const FILE_PATH_ID: i32 = 2_147_483_546;
@@ -20,6 +22,8 @@ pub(super) const POSITION_ID: i32 = 2_147_483_545;
 
 /// Rows stay as they are up to this size. An encoder is large, and a table may have thousands of small partitions open.
 const UNENCODED_BYTES_MAX: usize = 2 << 20;
+/// What Arrow does not count of an array's allocations. It matters for batches of one row.
+const ARRAY_OVERHEAD_BYTES: usize = 256;
 
 pub(super) struct OpenIcebergFile {
     pub location: String,
@@ -27,6 +31,8 @@ pub(super) struct OpenIcebergFile {
     pub content: DataContentType,
     pub rows: i64,
     columns: SchemaRef,
+    /// By the ids of the columns of floats. Parquet's statistics do not have them.
+    nan_counts: HashMap<i32, u64>,
     unencoded: Vec<RecordBatch>,
     unencoded_bytes: usize,
     encoder: Option<ArrowWriter<Vec<u8>>>,
@@ -45,6 +51,7 @@ impl OpenIcebergFile {
             content,
             rows: 0,
             columns,
+            nan_counts: HashMap::new(),
             unencoded: Vec::new(),
             unencoded_bytes: 0,
             encoder: None,
@@ -53,9 +60,10 @@ impl OpenIcebergFile {
 
     pub(super) fn write(&mut self, rows: RecordBatch, layout: &TableLayout) -> Result<()> {
         self.rows += rows.num_rows() as i64;
-        self.unencoded_bytes += rows.get_array_memory_size();
+        count_nans(&rows, &mut self.nan_counts);
+        self.unencoded_bytes += rows.get_array_memory_size() + rows.num_columns() * ARRAY_OVERHEAD_BYTES;
         self.unencoded.push(rows);
-        if self.unencoded_bytes >= UNENCODED_BYTES_MAX.min(layout.target_file_bytes) {
+        if self.unencoded_bytes >= UNENCODED_BYTES_MAX.min(layout.settings.target_file_bytes) {
             self.encode(layout)?;
         }
         Ok(())
@@ -65,7 +73,7 @@ impl OpenIcebergFile {
         let encoder = match self.encoder.take() {
             Some(encoder) => encoder,
             None => {
-                let mut properties = layout.properties.clone();
+                let mut properties = layout.settings.properties.clone();
                 // Readers find the data file of a position delete by the bounds of its path.
                 if self.content == DataContentType::PositionDeletes {
                     properties = properties
@@ -73,7 +81,10 @@ impl OpenIcebergFile {
                         .set_statistics_truncate_length(None)
                         .build();
                 }
+                let plain = ArrowSchemaConverter::new().convert(&self.columns)?;
+                let annotated = with_uuids(&plain.root_schema_ptr(), &layout.schema)?;
                 let options = ArrowWriterOptions::new()
+                    .with_parquet_schema(SchemaDescriptor::new(annotated))
                     .with_properties(properties)
                     .with_skip_arrow_metadata(true);
                 ArrowWriter::try_new_with_options(Vec::new(), self.columns.clone(), options)?
@@ -124,14 +135,8 @@ impl OpenIcebergFile {
             .record_count(self.rows.cast_unsigned())
             .file_size_in_bytes(content.len() as u64)
             .split_offsets(Some(starts.collect()))
-            .equality_ids(upserts.map(|upserts| {
-                upserts
-                    .key
-                    .iter()
-                    .map(|index| layout.column_ids[*index])
-                    .collect()
-            }));
-        add_metrics(&mut file, &footer, layout);
+            .equality_ids(upserts.map(|upserts| layout.ids(&upserts.key)));
+        add_metrics(&mut file, &footer, self.nan_counts, layout);
         let file = file
             .build()
             .map_err(|error| IcebergError::refused(error.to_string()).caused_by(error))?;
@@ -139,74 +144,24 @@ impl OpenIcebergFile {
     }
 }
 
-/// Sizes, counts and bounds, by which readers skip files. Only the size is kept of a nested column.
-fn add_metrics(file: &mut DataFileBuilder, footer: &ParquetMetaData, layout: &TableLayout) {
-    let mut sizes = HashMap::new();
-    let mut values = HashMap::new();
-    let mut nulls = HashMap::new();
-    let mut lower = HashMap::new();
-    let mut upper = HashMap::new();
-    for (index, column) in footer.file_metadata().schema_descr().columns().iter().enumerate() {
-        let id = column.self_type().get_basic_info().id();
-        let chunks = || footer.row_groups().iter().map(|group| group.column(index));
-        sizes.insert(
-            id,
-            chunks()
-                .map(|chunk| chunk.compressed_size().cast_unsigned())
-                .sum(),
-        );
-        let ty = match id {
-            FILE_PATH_ID => Some(&PrimitiveType::String),
-            POSITION_ID => Some(&PrimitiveType::Long),
-            _ => layout
-                .schema
-                .as_struct()
-                .field_by_id(id)
-                .and_then(|field| field.field_type.as_primitive_type()),
-        };
-        let Some(ty) = ty else { continue };
-        values.insert(id, chunks().map(|chunk| chunk.num_values().cast_unsigned()).sum());
-        let null_count = |chunk: &ColumnChunkMetaData| chunk.statistics()?.null_count_opt();
-        nulls.extend(
-            chunks()
-                .map(null_count)
-                .sum::<Option<u64>>()
-                .map(|count| (id, count)),
-        );
-        let with_values =
-            chunks().filter(|chunk| null_count(chunk) != Some(chunk.num_values().cast_unsigned()));
-        let bounds: Option<Vec<_>> = with_values.map(|chunk| bounds(chunk.statistics()?, ty)).collect();
-        let widest = |a: (Datum, Datum), b: (Datum, Datum)| {
-            (
-                if b.0 < a.0 { b.0 } else { a.0 },
-                if b.1 > a.1 { b.1 } else { a.1 },
-            )
-        };
-        let bounds = bounds.filter(|_| layout.has_bounds || id == FILE_PATH_ID);
-        if let Some((least, greatest)) = bounds.into_iter().flatten().reduce(widest) {
-            lower.insert(id, least);
-            upper.insert(id, greatest);
-        }
+/// Annotates the columns that are uuids in the table. Arrow has them as 16 bytes, which engines do not read as a uuid.
+fn with_uuids(ty: &TypePtr, table: &Schema) -> Result<TypePtr> {
+    let info = ty.get_basic_info();
+    if ty.is_group() {
+        let fields = ty.get_fields().iter().map(|field| with_uuids(field, table));
+        return Ok(Arc::new(ParquetType::GroupType {
+            basic_info: info.clone(),
+            fields: fields.collect::<Result<_>>()?,
+        }));
     }
-    file.column_sizes(sizes)
-        .value_counts(values)
-        .null_value_counts(nulls)
-        .lower_bounds(lower)
-        .upper_bounds(upper);
-}
-
-fn bounds(statistics: &Statistics, ty: &PrimitiveType) -> Option<(Datum, Datum)> {
-    let datum = |bytes: &[u8]| {
-        let mut bytes = bytes.to_vec();
-        // Iceberg has a decimal in big-endian order, also where Parquet has an integer.
-        if matches!(ty, PrimitiveType::Decimal { .. })
-            && matches!(statistics, Statistics::Int32(_) | Statistics::Int64(_))
-        {
-            bytes.reverse();
-        }
-        Datum::try_from_bytes(&bytes, ty.clone())
-            .ok()
-            .filter(|datum| !datum.is_nan())
-    };
-    datum(statistics.min_bytes_opt()?).zip(datum(statistics.max_bytes_opt()?))
+    let stored = info.has_id().then(|| table.field_by_id(info.id())).flatten();
+    if stored.and_then(|field| field.field_type.as_primitive_type()) != Some(&PrimitiveType::Uuid) {
+        return Ok(ty.clone());
+    }
+    let uuid = ParquetType::primitive_type_builder(info.name(), ty.get_physical_type())
+        .with_repetition(info.repetition())
+        .with_id(Some(info.id()))
+        .with_length(16)
+        .with_logical_type(Some(LogicalType::Uuid));
+    Ok(Arc::new(uuid.build()?))
 }

@@ -1,206 +1,164 @@
-//! How a sink's rows become files of one version of a table: columns, partitions, keys and the settings of Parquet.
+//! How a sink's rows become files of one version of a table: columns, partitions and keys.
 
+use super::settings::IcebergFileSettings;
 use crate::catalog::LoadedTable;
+use crate::columns::{FileColumn, fields_of};
 use crate::error::{IcebergError, Result};
-use crate::options::{CODECS, FORMAT_VERSION, IcebergOptions, UPSERT};
-use crate::schema::file_fields;
+use crate::options::{DELETION_VECTORS, FORMAT_VERSION, IcebergOptions, UPSERT};
 use arrow::datatypes::Schema;
 use iceberg::spec::{FormatVersion, PartitionSpecRef, PrimitiveType, SchemaRef, Transform};
-use parquet::basic::{Compression, GzipLevel, ZstdLevel};
-use parquet::file::properties::WriterProperties;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Iceberg's default of `write.target-file-size-bytes`.
-const TARGET_FILE_BYTES_DEFAULT: usize = 512 << 20;
-
-pub(crate) struct TableLayout {
+pub(super) struct TableLayout {
     pub table_uuid: String,
     pub schema: SchemaRef,
     pub spec: PartitionSpecRef,
-    /// The sink's columns as the data files have them.
-    pub columns: arrow::datatypes::SchemaRef,
-    /// The id of each of those columns.
-    pub column_ids: Vec<i32>,
+    /// Those of the data files.
+    pub columns: Vec<FileColumn>,
+    pub file_schema: arrow::datatypes::SchemaRef,
     /// `None` if rows are only appended.
     pub upserts: Option<UpsertLayout>,
-    pub data_directory: String,
-    pub properties: WriterProperties,
-    pub target_file_bytes: usize,
-    /// Whether manifests have the least and the greatest value of each column.
-    pub has_bounds: bool,
+    pub settings: IcebergFileSettings,
 }
 
-pub(crate) struct UpsertLayout {
-    /// Indexes of the sink's columns.
+pub(super) struct UpsertLayout {
+    /// Indexes in [`TableLayout::columns`].
     pub key: Vec<usize>,
     /// The partition spec of equality deletes. One without fields applies to the rows of all partitions.
     pub spec: PartitionSpecRef,
-}
-
-/// Whether a row replaces the row of its key. As in Flink, an input of inserts is appended unless the table asks for upserts.
-fn writes_deletes(options: &IcebergOptions, table: &LoadedTable) -> bool {
-    let upserts = options.upserts.or(table.flag(UPSERT)).unwrap_or(false);
-    !options.spec.primary_key.is_empty() && (upserts || !options.spec.gets_only_inserts)
+    /// Whether an insert also replaces the row that another writer may have added for its key.
+    pub replaces_foreign_rows: bool,
 }
 
 /// Checks that a table which the job or its own property upserts agrees with the script. The plan distributes rows by the
 /// script's definition, and CREATE TABLE IF NOT EXISTS may have found another one.
-pub(crate) fn check_upserts(options: &IcebergOptions, table: &LoadedTable) -> Result<()> {
+fn check_upserts(options: &IcebergOptions, table: &LoadedTable, key: &BTreeSet<i32>) -> Result<()> {
     let schema = table.metadata.current_schema();
-    let stored_key: BTreeSet<&str> = schema
-        .identifier_field_ids()
-        .filter_map(|id| schema.name_by_field_id(id))
-        .collect();
-    let expects_upserts = options.upserts.or(table.flag(UPSERT)) == Some(true) && !stored_key.is_empty();
-    if !expects_upserts && !writes_deletes(options, table) {
-        return Ok(());
-    }
-    let key = options.spec.primary_key.iter();
-    let key: BTreeSet<&str> = key
-        .map(|index| options.spec.schema.field(*index).name().as_str())
-        .collect();
-    let needs_version = format!("updates and deletes need a table of '{FORMAT_VERSION}' 2");
-    Err(IcebergError::refused(match table.metadata.format_version() {
-        FormatVersion::V1 => {
-            format!("{needs_version}, and this one has 1: run ALTER TABLE … SET ('{FORMAT_VERSION}' = '2')")
-        }
-        FormatVersion::V3 => format!("{needs_version}, and this one has 3"),
-        FormatVersion::V2 if !stored_key.is_empty() && key != stored_key => format!(
+    let stored_key: BTreeSet<i32> = schema.identifier_field_ids().collect();
+    let text = if table.metadata.format_version() == FormatVersion::V1 {
+        format!(
+            "updates and deletes need a table of '{FORMAT_VERSION}' 2, and this one has 1: run ALTER TABLE … SET \
+             ('{FORMAT_VERSION}' = '2')"
+        )
+    } else if !stored_key.is_empty() && *key != stored_key {
+        let names: Vec<&str> = stored_key
+            .iter()
+            .filter_map(|id| schema.name_by_field_id(*id))
+            .collect();
+        format!(
             "the table's rows are replaced by PRIMARY KEY ({}): declare that key in the script",
-            Vec::from_iter(stored_key).join(", ")
-        ),
-        FormatVersion::V2 if !options.takes_changes() => {
-            format!("{needs_version}: declare that version in the script")
-        }
-        FormatVersion::V2 => return Ok(()),
-    }))
+            names.join(", ")
+        )
+    } else if key.len() < options.spec.primary_key.len() {
+        "a column of the PRIMARY KEY was dropped from the table: declare another key, and submit the job again".to_owned()
+    } else if !options.takes_changes() {
+        format!(
+            "updates and deletes need a table of '{FORMAT_VERSION}' 2, or 3 with '{DELETION_VECTORS}' = 'true': declare that in \
+             the script"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(IcebergError::refused(text))
 }
 
 /// Whether the row that a key replaces may be in another partition than the key says: a partition column is not part of the
 /// key, or older rows have another partition spec.
-pub(crate) fn needs_global_deletes(options: &IcebergOptions, table: &LoadedTable) -> bool {
-    let schema = table.metadata.current_schema();
-    let is_key = |id: i32| {
-        let mut key = options
-            .spec
-            .primary_key
-            .iter()
-            .map(|index| options.spec.schema.field(*index).name());
-        schema
-            .as_struct()
-            .field_by_id(id)
-            .is_some_and(|field| key.any(|name| *name == field.name))
-    };
+fn needs_global_deletes(table: &LoadedTable, key: &BTreeSet<i32>) -> bool {
     let mut partitions = table.metadata.default_partition_spec().fields().iter();
-    writes_deletes(options, table)
-        && (table.metadata.partition_specs_iter().len() > 1
-            || !partitions.all(|partition| is_key(partition.source_id)))
+    table.metadata.partition_specs_iter().len() > 1
+        || !partitions.all(|partition| key.contains(&partition.source_id))
+}
+
+fn check_supported(table: &LoadedTable) -> Result<()> {
+    let schema = table.metadata.current_schema();
+    let spec = table.metadata.default_partition_spec();
+    for partition in spec
+        .fields()
+        .iter()
+        .filter(|partition| partition.transform != Transform::Void)
+    {
+        // The library would write the value into manifests as a string, where readers expect 16 bytes.
+        if partition.transform == Transform::Identity
+            && schema
+                .field_by_id(partition.source_id)
+                .is_some_and(|field| field.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid))
+        {
+            return Err(IcebergError::refused(format!(
+                "the identity partition '{}' of a uuid column is not supported: partition by its bucket",
+                partition.name
+            )));
+        }
+        if partition.transform == Transform::Unknown
+            || schema.as_struct().field_by_id(partition.source_id).is_none()
+        {
+            let text = format!(
+                "the partition '{}' is not supported: its transform is unknown or its column is nested",
+                partition.name
+            );
+            return Err(IcebergError::refused(text));
+        }
+    }
+    if table.property("encryption.key-id").is_some() {
+        return Err(IcebergError::refused(
+            "encrypted tables are not supported".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 impl TableLayout {
-    pub(crate) fn new(options: &IcebergOptions, table: &LoadedTable) -> Result<Self> {
+    /// `None` if the job can write the table once that has [`LoadedTable::global_spec`].
+    pub(super) fn new(
+        options: &IcebergOptions,
+        table: &LoadedTable,
+        columns: Vec<FileColumn>,
+    ) -> Result<Option<Self>> {
+        check_supported(table)?;
         let metadata = &table.metadata;
         let schema = metadata.current_schema();
-        let spec = metadata.default_partition_spec();
-        let fields = file_fields(options.spec.schema.fields(), schema.as_struct(), "")?;
-        let column_ids = fields
-            .iter()
-            .filter_map(|field| Some(schema.as_struct().field_by_name(field.name())?.id));
-        for partition in spec
-            .fields()
-            .iter()
-            .filter(|partition| partition.transform != Transform::Void)
-        {
-            // The library would write the value into manifests as a string, where readers expect 16 bytes.
-            if partition.transform == Transform::Identity
-                && schema
-                    .field_by_id(partition.source_id)
-                    .is_some_and(|field| field.field_type.as_primitive_type() == Some(&PrimitiveType::Uuid))
-            {
-                return Err(IcebergError::refused(format!(
-                    "the identity partition '{}' of a uuid column is not supported: partition by its bucket",
-                    partition.name
-                )));
-            }
-            if partition.transform == Transform::Unknown
-                || schema.as_struct().field_by_id(partition.source_id).is_none()
-            {
-                let text = format!(
-                    "the partition '{}' is not supported: its transform is unknown or its column is nested",
-                    partition.name
-                );
-                return Err(IcebergError::refused(text));
-            }
+        let settings = IcebergFileSettings::new(options, table)?;
+        let declared_key = options.spec.primary_key.iter();
+        let key: Vec<usize> = declared_key
+            .filter_map(|declared| columns.iter().position(|column| column.is_declared_at(*declared)))
+            .collect();
+        let key_ids: BTreeSet<i32> = key.iter().map(|index| columns[*index].id).collect();
+        let asks_upserts = options.upserts.or(table.flag(UPSERT)) == Some(true);
+        // As in Flink, an input of inserts is appended unless the table asks for upserts.
+        let writes_deletes =
+            !options.spec.primary_key.is_empty() && (asks_upserts || !options.spec.gets_only_inserts);
+        if writes_deletes || (asks_upserts && schema.identifier_field_ids().next().is_some()) {
+            check_upserts(options, table, &key_ids)?;
         }
-        if table.property("encryption.key-id").is_some() {
-            return Err(IcebergError::refused(
-                "encrypted tables are not supported".to_owned(),
-            ));
+        let mut upserts = None;
+        if writes_deletes {
+            let spec = match needs_global_deletes(table, &key_ids) {
+                true => table.global_spec(),
+                false => Some(metadata.default_partition_spec()),
+            };
+            let Some(spec) = spec else {
+                return Ok(None);
+            };
+            upserts = Some(UpsertLayout {
+                key,
+                spec: spec.clone(),
+                replaces_foreign_rows: asks_upserts,
+            });
         }
-        // An option of the INSERT, then one of the script's table, then the table's property.
-        let setting = |option: &str, property: &str| {
-            options
-                .text(option)
-                .or(options.text(property))
-                .or(table.property(property))
-        };
-        let target_file_bytes = setting("target-file-size-bytes", "write.target-file-size-bytes");
-        let metrics = table.property("write.metadata.metrics.default");
-        Ok(Self {
+        Ok(Some(Self {
             table_uuid: metadata.uuid().to_string(),
             schema: schema.clone(),
-            spec: spec.clone(),
-            column_ids: column_ids.collect(),
-            columns: Arc::new(Schema::new(fields)),
-            upserts: writes_deletes(options, table)
-                .then(|| upsert_layout(options, table))
-                .transpose()?,
-            data_directory: table.directory("data"),
-            properties: WriterProperties::builder()
-                .set_compression(compression(
-                    setting("compression-codec", "write.parquet.compression-codec").unwrap_or(CODECS[0]),
-                    setting("compression-level", "write.parquet.compression-level"),
-                )?)
-                .build(),
-            target_file_bytes: target_file_bytes
-                .and_then(|text| text.trim().parse().ok())
-                .unwrap_or(TARGET_FILE_BYTES_DEFAULT),
-            has_bounds: !matches!(metrics, Some("none" | "counts")),
-        })
+            spec: metadata.default_partition_spec().clone(),
+            file_schema: Arc::new(Schema::new(fields_of(&columns))),
+            columns,
+            upserts,
+            settings,
+        }))
     }
-}
 
-fn upsert_layout(options: &IcebergOptions, table: &LoadedTable) -> Result<UpsertLayout> {
-    let spec = match needs_global_deletes(options, table) {
-        true => table.global_spec(),
-        false => Some(table.metadata.default_partition_spec()),
-    };
-    // The next attempt adds the spec.
-    let changed = || {
-        IcebergError::unavailable(
-            "the table's partitioning has changed while the job was starting".to_owned(),
-        )
-    };
-    Ok(UpsertLayout {
-        key: options.spec.primary_key.clone(),
-        spec: spec.ok_or_else(changed)?.clone(),
-    })
-}
-
-fn compression(codec: &str, level: Option<&str>) -> Result<Compression> {
-    let level = level.and_then(|level| level.trim().parse::<u8>().ok());
-    Ok(match codec.trim().to_lowercase().as_str() {
-        "zstd" => Compression::ZSTD(ZstdLevel::try_new(level.unwrap_or(3).into())?),
-        "gzip" => Compression::GZIP(GzipLevel::try_new(level.unwrap_or(6).into())?),
-        "snappy" => Compression::SNAPPY,
-        "lz4" | "lz4_raw" => Compression::LZ4_RAW,
-        "uncompressed" | "none" => Compression::UNCOMPRESSED,
-        other => {
-            return Err(IcebergError::refused(format!(
-                "the compression codec '{other}' is not supported: set the option 'compression-codec' to one of {}",
-                CODECS.join(", ")
-            )));
-        }
-    })
+    /// The ids of the columns with these indexes.
+    pub(super) fn ids(&self, indexes: &[usize]) -> Vec<i32> {
+        indexes.iter().map(|index| self.columns[*index].id).collect()
+    }
 }

@@ -2,13 +2,15 @@
 
 mod delta;
 mod file;
+mod known_keys;
 mod layout;
+mod metrics;
+mod open;
 mod partition;
-
-pub(super) use layout::{check_upserts, needs_global_deletes};
+mod settings;
 
 use super::catalog;
-use super::commit::{COMMITTABLE_VERSION, PreparedIcebergFiles, ready_table};
+use super::commit::{COMMITTABLE_VERSION, FIRST_VERSION, PreparedIcebergFiles};
 use super::error::{IcebergError, Result};
 use super::options::IcebergOptions;
 use super::warehouse::{Warehouse, unique_bits};
@@ -17,11 +19,13 @@ use bytes::Bytes;
 use delta::DeltaWriter;
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
+use holdfast_common::features::ICEBERG_IDENTITY;
 use holdfast_dataflow::connector::{
     Committable, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
 };
 use holdfast_runtime::io_pool;
-use layout::TableLayout;
+use known_keys::KnownKeys;
+use open::TableOpener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -31,6 +35,8 @@ const QUEUED_BYTES_MAX: usize = 8 << 20;
 /// With these a catalog or a store may be away for about a minute before the attempt fails.
 const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 5000);
 const RETRIES_MAX: u32 = 16;
+/// A writer follows changes of the table's columns, partitions and properties after a checkpoint, at most this often.
+const RELOAD_INTERVAL_MS: u64 = 30_000;
 
 enum IcebergWork {
     Rows {
@@ -50,6 +56,13 @@ struct IcebergSubtask {
     failure: OnceLock<ConnectorError>,
     /// The writer is gone, so the task finishes what is queued without waiting for servers.
     is_closed: AtomicBool,
+}
+
+/// What only the task has.
+struct OpenIcebergTable {
+    opener: TableOpener,
+    writer: DeltaWriter,
+    loaded_ms: u64,
 }
 
 pub(super) struct IcebergWriter {
@@ -138,14 +151,14 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
 
 async fn run(subtask: &Arc<IcebergSubtask>, queue: &mut UnboundedReceiver<IcebergWork>) -> Result<()> {
     let shared = subtask.clone();
-    let mut writer = blocking(move || shared.open()).await?;
+    let mut table = blocking(move || shared.open()).await?;
     while let Some(work) = queue.recv().await {
         let shared = subtask.clone();
-        writer = blocking(move || {
+        table = blocking(move || {
             // The sender of a checkpoint is dropped only after the failure is known.
-            let done = shared.execute(&mut writer, &work);
+            let done = shared.execute(&mut table, &work);
             done.inspect_err(|error| _ = shared.failure.set(error.clone().about(&shared.options)))?;
-            Ok(writer)
+            Ok(table)
         })
         .await?;
     }
@@ -159,13 +172,13 @@ impl IcebergSubtask {
         self.failure.get().cloned().unwrap_or_else(ended)
     }
 
-    /// Repeats a call while its server is away. The call is told whether it has failed before.
+    /// Repeats a call while its server or the table is away. The call is told whether it has failed before.
     fn retry<T>(&self, mut call: impl FnMut(bool) -> Result<T>) -> Result<T> {
         let mut retries = 0;
         loop {
             match call(retries > 0) {
                 Err(error)
-                    if error.is_unavailable()
+                    if error.is_transient()
                         && retries < RETRIES_MAX
                         && !self.is_closed.load(Ordering::SeqCst) =>
                 {
@@ -182,9 +195,12 @@ impl IcebergSubtask {
         }
     }
 
-    fn open(self: Arc<Self>) -> Result<DeltaWriter> {
-        let table = self.retry(|_| ready_table(&self.options))?;
-        let layout = TableLayout::new(&self.options, &table)?;
+    fn open(self: Arc<Self>) -> Result<OpenIcebergTable> {
+        let mut opener = TableOpener::new(self.options.clone(), self.context.restored.as_ref())?;
+        let (table, layout) = self.retry(|_| opener.open(&self.context))?;
+        let known_keys = KnownKeys::of_table(&self.options, &table, &layout);
+        let may_stage = self.has_current_version();
+        let loaded_ms = self.context.clock.now_ms();
         let SinkContext {
             job,
             attempt,
@@ -205,39 +221,75 @@ impl IcebergSubtask {
                 files.write(location, content.clone())
             })
         };
-        DeltaWriter::new(layout, name, Box::new(upload))
+        Ok(OpenIcebergTable {
+            opener,
+            writer: DeltaWriter::new(layout, known_keys, name, may_stage, Box::new(upload))?,
+            loaded_ms,
+        })
     }
 
-    fn execute(&self, writer: &mut DeltaWriter, work: &IcebergWork) -> Result<()> {
+    /// Whether every worker can commit [`COMMITTABLE_VERSION`].
+    fn has_current_version(&self) -> bool {
+        self.context.feature_level >= ICEBERG_IDENTITY
+    }
+
+    /// Files of the former layout stay valid, so a table that cannot be loaded or written now does not stop the writer.
+    fn reload(&self, table: &mut OpenIcebergTable) -> Result<()> {
+        if self.context.clock.now_ms() < table.loaded_ms + RELOAD_INTERVAL_MS {
+            return Ok(());
+        }
+        match table.opener.open(&self.context) {
+            Ok((_, layout)) => table.writer.set_layout(layout)?,
+            Err(error) => {
+                let what =
+                    "reloads of an Iceberg table that failed, so that the writer keeps its former definition";
+                self.context
+                    .warnings
+                    .report(what, 1, || error.about(&self.options).message);
+            }
+        }
+        table.loaded_ms = self.context.clock.now_ms();
+        Ok(())
+    }
+
+    fn execute(&self, table: &mut OpenIcebergTable, work: &IcebergWork) -> Result<()> {
         match work {
             IcebergWork::Rows { rows, kinds, bytes } => {
-                writer.write(rows, kinds.as_deref())?;
+                table.writer.write(rows, kinds.as_deref())?;
                 if self.queued_bytes.fetch_sub(*bytes, Ordering::SeqCst) >= QUEUED_BYTES_MAX {
                     self.context.wake.wake();
                 }
             }
             IcebergWork::Prepare(checkpoint, sender) => {
+                let is_first = self.context.subtask == 0;
+                let is_current = self.has_current_version();
                 let prepared = PreparedIcebergFiles {
-                    v: COMMITTABLE_VERSION,
+                    v: if is_current {
+                        COMMITTABLE_VERSION
+                    } else {
+                        FIRST_VERSION
+                    },
                     job: self.context.job,
                     sink: self.context.uid.clone(),
                     subtask: self.context.subtask,
                     checkpoint: checkpoint.0,
-                    table_uuid: writer.layout.table_uuid.clone(),
-                    groups: writer.finish()?,
+                    table_uuid: table.writer.layout.table_uuid.clone(),
+                    groups: table.writer.finish()?,
+                    binding: (is_first && is_current).then(|| table.opener.binding()),
                 };
                 let committable = Committable {
                     checkpoint: *checkpoint,
                     subtask: prepared.subtask,
                     data: serde_json::to_vec(&prepared)?,
                 };
+                let has_files = !prepared.groups.is_empty();
+                let is_needed = has_files || prepared.binding.is_some();
                 // The receiver is gone if the attempt is.
-                let _ = sender.send(
-                    (!prepared.groups.is_empty())
-                        .then_some(committable)
-                        .into_iter()
-                        .collect(),
-                );
+                let _ = sender.send(is_needed.then_some(committable).into_iter().collect());
+                // The first subtask reports on the table's history, also while it has no rows.
+                if has_files || is_first {
+                    self.reload(table)?;
+                }
             }
         }
         Ok(())

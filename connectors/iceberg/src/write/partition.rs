@@ -1,17 +1,24 @@
 //! Splits rows by the partitions of an Iceberg spec. A transform is applied once for each distinct value of a batch.
 
 use super::layout::TableLayout;
+use crate::catalog::encoded;
 use crate::error::{IcebergError, Result};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, TimeUnit};
 use arrow::row::{RowConverter, SortField};
-use iceberg::spec::{Datum, Literal, PartitionSpec, PrimitiveLiteral, PrimitiveType, Struct, Transform};
+use iceberg::spec::{
+    Datum, Literal, PartitionSpec, PrimitiveLiteral, PrimitiveType, Schema, Struct, Transform, Type,
+};
 use iceberg::transform::{BoxedTransformFunction, create_transform_function};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 const MICROS_PER_HOUR: i64 = 3_600_000_000;
+/// The library panics when it formats a date that is some hundred thousand years away.
+const FORMATTED_DAYS_MAX: u64 = 50_000_000;
+/// File systems take names of 255 bytes. A directory's name has no meaning for readers.
+const DIRECTORY_NAME_BYTES_MAX: usize = 200;
 
 struct PartitionSource {
     /// Index among the columns that are split.
@@ -139,6 +146,49 @@ impl PartitionSource {
     }
 }
 
+/// The directories of a partition, each followed by a slash.
+pub(super) fn partition_path(spec: &PartitionSpec, schema: &Schema, partition: &Struct) -> Result<String> {
+    let types = spec.partition_type(schema)?;
+    let mut path = String::new();
+    for ((field, stored), value) in spec.fields().iter().zip(types.fields()).zip(partition.iter()) {
+        let text = value_text(field.transform, &stored.field_type, value);
+        // The name is URL-encoded, and so has one byte for each character.
+        let name = format!("{}={}", encoded(&field.name), encoded(&text)).replace("%20", "+");
+        path.extend(name.chars().take(DIRECTORY_NAME_BYTES_MAX));
+        path.push('/');
+    }
+    Ok(path)
+}
+
+fn value_text(transform: Transform, ty: &Type, value: Option<&Literal>) -> String {
+    use PrimitiveType as P;
+    let in_utc = |local: P| {
+        format!(
+            "{} UTC",
+            transform.to_human_string(&Type::Primitive(local), value)
+        )
+    };
+    match (
+        ty.as_primitive_type(),
+        value.and_then(Literal::as_primitive_literal),
+    ) {
+        (Some(P::Date), Some(PrimitiveLiteral::Int(days)))
+            if u64::from(days.unsigned_abs()) > FORMATTED_DAYS_MAX =>
+        {
+            days.to_string()
+        }
+        (Some(P::Timestamp | P::Timestamptz), Some(PrimitiveLiteral::Long(micros)))
+            if (micros / MICROS_PER_HOUR / 24).unsigned_abs() > FORMATTED_DAYS_MAX =>
+        {
+            micros.to_string()
+        }
+        // It also panics at a fraction of a second before 1970, but only in these types.
+        (Some(P::Timestamptz), Some(_)) => in_utc(P::Timestamp),
+        (Some(P::TimestamptzNs), Some(_)) => in_utc(P::TimestampNs),
+        _ => transform.to_human_string(ty, value),
+    }
+}
+
 /// A value of a data file's column, by way of Iceberg's binary form.
 fn datum(array: &ArrayRef, row: usize, ty: &PrimitiveType) -> iceberg::Result<Datum> {
     let of = |bytes: &[u8]| Datum::try_from_bytes(bytes, ty.clone());
@@ -155,6 +205,39 @@ fn datum(array: &ArrayRef, row: usize, ty: &PrimitiveType) -> iceberg::Result<Da
                 .expect("the other types of a data file have a fixed width");
             let data = array.to_data();
             of(&data.buffers()[0][(data.offset() + row) * width..][..width])
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_time_has_a_text() {
+        for (ty, value, expected) in [
+            (
+                PrimitiveType::Timestamptz,
+                Literal::long(-1_500_000),
+                "1969-12-31 23:59:58.500 UTC",
+            ),
+            (
+                PrimitiveType::TimestamptzNs,
+                Literal::long(-1),
+                "1969-12-31 23:59:59.999999999 UTC",
+            ),
+            (
+                PrimitiveType::Timestamp,
+                Literal::long(i64::MIN),
+                "-9223372036854775808",
+            ),
+            (PrimitiveType::Date, Literal::int(i32::MAX), "2147483647"),
+            (PrimitiveType::Date, Literal::int(-1), "1969-12-31"),
+        ] {
+            assert_eq!(
+                value_text(Transform::Identity, &Type::Primitive(ty), Some(&value)),
+                expected
+            );
         }
     }
 }

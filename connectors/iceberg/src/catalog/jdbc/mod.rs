@@ -25,12 +25,12 @@ pub(super) struct IcebergJdbcCatalog<'a> {
 }
 
 /// A new location `VERSION-UUID.metadata.json`. Other clients parse both parts.
-fn metadata_file(directory: &str, version: u64) -> String {
+fn metadata_file(directory: &str, version: u64, document: &MetadataDocument) -> String {
     let mut uuid = format!("{:016x}{:016x}", unique_bits(), unique_bits());
     for index in [8, 13, 18, 23] {
         uuid.insert(index, '-');
     }
-    format!("{directory}/{version:05}-{uuid}.metadata.json")
+    format!("{directory}/{version:05}-{uuid}{}", document.suffix())
 }
 
 /// A table that was registered from a Hadoop catalog has none.
@@ -119,6 +119,7 @@ impl<'a> IcebergJdbcCatalog<'a> {
             document,
             metadata_location: Some(location),
             files: self.files.clone(),
+            login: BTreeMap::new(),
         })
     }
 }
@@ -172,10 +173,12 @@ impl IcebergCatalog for IcebergJdbcCatalog<'_> {
                 self.options.table
             ),
         };
-        let file = match table.properties.get("write.metadata.path") {
-            Some(directory) => metadata_file(directory.trim().trim_end_matches('/'), 0),
-            None => metadata_file(&format!("{location}/metadata"), 0),
+        let directory = match table.properties.get("write.metadata.path") {
+            Some(directory) => directory.trim().trim_end_matches('/').to_owned(),
+            None => format!("{location}/metadata"),
         };
+        let document = table.first_version(location)?;
+        let file = metadata_file(&directory, 0, &document);
         let mut row = vec![
             ("catalog_name", self.name),
             ("table_namespace", self.namespace.as_str()),
@@ -185,7 +188,7 @@ impl IcebergCatalog for IcebergJdbcCatalog<'_> {
         if self.database.has_column(TABLES, TYPE_COLUMN)? {
             row.push((TYPE_COLUMN, "TABLE"));
         }
-        self.files.write(&file, table.first_version(location)?.into())?;
+        self.files.write(&file, document.to_bytes().into())?;
         if self.database.insert(TABLES, &row)? {
             return Ok(true);
         }
@@ -227,7 +230,7 @@ impl IcebergCatalog for IcebergJdbcCatalog<'_> {
         let expired = document.begin_version(previous, base.next_timestamp_ms());
         updates.iter().try_for_each(|update| document.apply(update))?;
         let version = version_of(previous).map_or(0, |version| u64::from(version) + 1);
-        let file = metadata_file(&base.directory("metadata"), version);
+        let file = metadata_file(&base.directory("metadata"), version, &document);
         self.files.write(&file, document.to_bytes().into())?;
         let previous = self.database.literal(previous);
         // After an error the row may name the new file, now or later, so the file stays.

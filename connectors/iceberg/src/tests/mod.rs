@@ -1,18 +1,22 @@
 //! Commits that are repeated, sliced or concurrent, on a Hadoop catalog in a directory. The end-to-end tests judge the rows.
 #![allow(clippy::unwrap_used)]
 
-use super::catalog;
-use super::commit::PreparedIcebergFiles;
+mod expiry;
+mod files;
+mod routine;
+
+use super::catalog::{self, LoadedTable};
+use super::commit::{PreparedIcebergFiles, live_manifests};
 use super::options::IcebergOptions;
-use arrow::array::Int64Array;
-use arrow::datatypes::DataType;
+use arrow::array::{ArrayRef, Int64Array};
+use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::factory::ConnectorFactory as _;
-use holdfast_base::testing::test_table;
+use holdfast_base::testing::{sink_context, test_table};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, Sink, SinkContext};
+use holdfast_dataflow::connector::{Committable, ConnectorErrorKind, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
-use iceberg::spec::TableMetadata;
+use iceberg::spec::{DataFile, Manifest, TableMetadata};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -24,16 +28,56 @@ struct TestLake {
     sink: Arc<dyn Sink>,
 }
 
+fn longs(values: impl IntoIterator<Item = i64>) -> ArrayRef {
+    Arc::new(Int64Array::from_iter_values(values))
+}
+
+fn prepare(writer: &mut dyn SinkWriter, checkpoint: u64) -> Vec<Committable> {
+    writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+}
+
+/// Gives a table the key `id`, and the partition column `part`.
+fn keyed(spec: &mut TableSpec) {
+    let fields = [("id", false), ("part", true)]
+        .map(|(name, is_nullable)| Field::new(name, DataType::Int64, is_nullable));
+    spec.schema = Arc::new(Schema::new(fields.to_vec()));
+    spec.primary_key = vec![0];
+    spec.partitioned_by = vec![1];
+}
+
 impl TestLake {
     fn new() -> Self {
+        Self::with(&[], |_| {})
+    }
+
+    /// Unless `define` changes it, the table has the column `id BIGINT`.
+    fn with(options: &[(&str, &str)], define: impl FnOnce(&mut TableSpec)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let options = [
+        let mut all = vec![
             ("catalog-type", "hadoop"),
             ("warehouse", dir.path().to_str().unwrap()),
         ];
-        let spec = test_table("iceberg", &options, &[("id", DataType::Int64)]);
+        all.extend(options.iter().copied());
+        let mut spec = test_table("iceberg", &all, &[("id", DataType::Int64)]);
+        define(&mut spec);
         let sink = crate::IcebergFactory.sink(&spec, &Default::default()).unwrap();
         Self { dir, spec, sink }
+    }
+
+    /// As an update of the job does.
+    fn set_option(&mut self, key: &str, value: &str) {
+        self.spec.options.insert(key.to_owned(), value.to_owned());
+        self.sink = crate::IcebergFactory
+            .sink(&self.spec, &Default::default())
+            .unwrap();
+    }
+
+    fn writer(&self) -> Box<dyn SinkWriter> {
+        self.sink.writer(sink_context()).unwrap()
+    }
+
+    fn rows(&self, columns: &[ArrayRef]) -> RecordBatch {
+        RecordBatch::try_new(self.spec.schema.clone(), columns.to_vec()).unwrap()
     }
 
     /// The committable of one row.
@@ -43,44 +87,83 @@ impl TestLake {
             subtask,
             parallelism: 2,
             tmp_dir: self.dir.path().join("tmp"),
-            ..holdfast_base::testing::sink_context()
+            ..sink_context()
         };
         let mut writer = self.sink.writer(context).unwrap();
-        let rows = RecordBatch::try_new(
-            self.spec.schema.clone(),
-            vec![Arc::new(Int64Array::from(vec![1]))],
-        );
-        writer.write(&rows.unwrap()).unwrap();
-        let committable = writer.prepare(CheckpointId(checkpoint)).unwrap()()
-            .unwrap()
-            .remove(0);
+        writer.write(&self.rows(&[longs([1])])).unwrap();
+        let committable = prepare(&mut *writer, checkpoint).remove(0);
+        // Without rows, only the first subtask has one.
         assert_eq!(
-            writer.prepare(CheckpointId(checkpoint + 1)).unwrap()().unwrap(),
-            []
+            prepare(&mut *writer, checkpoint + 1).len(),
+            usize::from(subtask == 0)
         );
         committable
+    }
+
+    /// Writes and commits one checkpoint.
+    fn append(&self, writer: &mut dyn SinkWriter, checkpoint: u64, columns: &[ArrayRef]) {
+        writer.write(&self.rows(columns)).unwrap();
+        self.commit(&prepare(writer, checkpoint));
     }
 
     fn commit(&self, committables: &[Committable]) {
         self.sink.commit(CheckpointId(9), committables).unwrap();
     }
 
-    fn metadata(&self) -> TableMetadata {
-        let options = IcebergOptions::new(&self.spec, &Default::default()).unwrap();
-        catalog::open(&options).unwrap().load_existing().unwrap().metadata
+    fn options(&self) -> IcebergOptions {
+        IcebergOptions::new(&self.spec, &Default::default()).unwrap()
     }
 
-    fn snapshots_and_rows(&self) -> (usize, u64) {
+    fn table(&self) -> LoadedTable {
+        let options = self.options();
+        catalog::open(&options).unwrap().load_existing().unwrap()
+    }
+
+    fn metadata(&self) -> TableMetadata {
+        self.table().metadata
+    }
+
+    /// Changes the table as another engine would.
+    fn edit(&self, change: impl FnOnce(&mut Value)) {
+        let location = self.table().metadata_location.unwrap();
+        let mut document: Value = serde_json::from_slice(&std::fs::read(&location).unwrap()).unwrap();
+        change(&mut document);
+        std::fs::write(location, document.to_string()).unwrap();
+    }
+
+    /// Those of the current snapshot, each with the id of its partition spec.
+    fn files(&self) -> Vec<(i32, DataFile)> {
+        let table = self.table();
+        let mut files = Vec::new();
+        for manifest in live_manifests(&table, table.metadata.current_snapshot().unwrap()).unwrap() {
+            let parsed = Manifest::parse_avro(&std::fs::read(&manifest.manifest_path).unwrap()).unwrap();
+            let entries = parsed.entries().iter().filter(|entry| entry.is_alive());
+            files.extend(entries.map(|entry| (manifest.partition_spec_id, entry.data_file.clone())));
+        }
+        files
+    }
+
+    /// The names in the table's directory `metadata` that contain this text.
+    fn metadata_files(&self, part: &str) -> Vec<String> {
+        let entries = std::fs::read_dir(format!("{}/metadata", self.options().location())).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.contains(part)).collect()
+    }
+
+    /// A number of the current snapshot's summary.
+    fn count(&self, key: &str) -> u64 {
         let metadata = self.metadata();
         let summary = &metadata
             .current_snapshot()
             .unwrap()
             .summary()
             .additional_properties;
-        (
-            metadata.snapshots().len(),
-            summary["total-records"].parse().unwrap(),
-        )
+        summary.get(key).map_or(0, |text| text.parse().unwrap())
+    }
+
+    fn snapshots_and_rows(&self) -> (usize, u64) {
+        let snapshots = self.metadata().snapshots().len();
+        (snapshots, self.count("total-records"))
     }
 }
 
@@ -182,5 +265,5 @@ fn the_stored_form_of_a_committable_stays_readable() {
         + r#""groups":[{"schema_id":0,"spec_id":0,"files":""}]}"#;
     let prepared = PreparedIcebergFiles::read(stored.as_bytes()).unwrap();
     assert_eq!(serde_json::to_string(&prepared).unwrap(), stored);
-    assert!(PreparedIcebergFiles::read(stored.replace(r#""v":1"#, r#""v":2"#).as_bytes()).is_err());
+    assert!(PreparedIcebergFiles::read(stored.replace(r#""v":1"#, r#""v":3"#).as_bytes()).is_err());
 }

@@ -1,0 +1,178 @@
+//! Snapshot expiry, and what a table's history costs.
+
+use super::*;
+use futures::executor::block_on;
+use holdfast_dataflow::warnings::LONG_HISTORY;
+use iceberg::io::FileIO;
+use iceberg::spec::{ManifestListWriter, ManifestWriterBuilder};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const ENABLED: &str = "flink-maintenance.expire-snapshots.enabled";
+const AGE: &str = "flink-maintenance.expire-snapshots.max-snapshot-age-seconds";
+const RETAIN_LAST: &str = "flink-maintenance.expire-snapshots.retain-last";
+const COMMIT_COUNT: &str = "flink-maintenance.expire-snapshots.schedule.commit-count";
+
+fn append_rows(lake: &TestLake, checkpoints: std::ops::RangeInclusive<u64>) {
+    let mut writer = lake.writer();
+    checkpoints.for_each(|checkpoint| lake.append(&mut *writer, checkpoint, &[longs([1])]));
+}
+
+/// Commits another engine's snapshot that deletes the only file.
+fn delete_file(lake: &TestLake, file: DataFile) {
+    const ID: i64 = 99;
+    let table = lake.table();
+    let metadata = &table.metadata;
+    let io = FileIO::new_with_fs();
+    let path = |name: &str| format!("{}/{name}.avro", table.directory("metadata"));
+    let spec = (**metadata.default_partition_spec()).clone();
+    let output = io.new_output(path("deleting-m0")).unwrap();
+    let mut manifest =
+        ManifestWriterBuilder::new(output, Some(ID), metadata.current_schema().clone(), spec).build_v2_data();
+    manifest.add_delete_file(file, 1, Some(1)).unwrap();
+    let manifest = block_on(manifest.write_manifest_file()).unwrap();
+    let parent = metadata.current_snapshot_id();
+    let output = block_on(io.new_output(path("deleting-list")).unwrap().writer()).unwrap();
+    let mut list = ManifestListWriter::v2(output, ID, parent, 2);
+    list.add_manifests(std::iter::once(manifest)).unwrap();
+    block_on(list.close()).unwrap();
+    let snapshot = json!({"snapshot-id": ID, "parent-snapshot-id": parent, "sequence-number": 2,
+        "timestamp-ms": metadata.last_updated_ms(), "manifest-list": path("deleting-list"), "summary": {"operation": "delete"}});
+    lake.edit(|document| {
+        document["snapshots"].as_array_mut().unwrap().push(snapshot);
+        document["last-sequence-number"] = json!(2);
+        document["current-snapshot-id"] = json!(ID);
+        document["refs"]["main"]["snapshot-id"] = json!(ID);
+    });
+}
+
+#[test]
+fn with_expiry_the_metadata_stays_small_and_no_row_is_lost() {
+    let options = [
+        (ENABLED, "true"),
+        (AGE, "0"),
+        (RETAIN_LAST, "3"),
+        (COMMIT_COUNT, "2"),
+        ("write.metadata.previous-versions-max", "2"),
+        ("commit.manifest.min-count-to-merge", "4"),
+    ];
+    let lake = TestLake::with(&options, |_| {});
+    append_rows(&lake, 1..=30);
+    let table = lake.table();
+    let snapshots = table.metadata.snapshots().len();
+    assert!((3..10).contains(&snapshots), "{snapshots}");
+    assert_eq!(table.metadata.history().len(), snapshots);
+    assert_eq!(lake.metadata_files(".metadata.json").len(), 3);
+    assert_eq!(lake.metadata_files("snap-").len(), snapshots);
+
+    let all = table
+        .metadata
+        .snapshots()
+        .flat_map(|snapshot| live_manifests(&table, snapshot).unwrap());
+    let mut needed: Vec<String> = all
+        .map(|manifest| manifest.manifest_path.rsplit('/').next().unwrap().to_owned())
+        .collect();
+    needed.sort();
+    needed.dedup();
+    let mut stored = lake.metadata_files("-m");
+    stored.sort();
+    assert_eq!(stored, needed);
+    let files = lake.files();
+    assert!(files.len() == 30 && files.iter().all(|(_, file)| Path::new(file.file_path()).exists()));
+}
+
+#[test]
+fn a_deleted_file_is_removed_unless_a_tag_has_it() {
+    for has_tag in [false, true] {
+        let lake = TestLake::with(&[(ENABLED, "true"), (AGE, "0"), (COMMIT_COUNT, "1")], |_| {});
+        append_rows(&lake, 1..=1);
+        let (_, file) = lake.files().remove(0);
+        let first = lake.metadata().current_snapshot().unwrap().clone();
+        if has_tag {
+            lake.edit(|table| {
+                table["refs"]["kept"] = json!({"snapshot-id": first.snapshot_id(), "type": "tag"})
+            });
+        }
+        delete_file(&lake, file.clone());
+        append_rows(&lake, 2..=5);
+        assert!(lake.metadata_files("deleting").is_empty());
+        assert_eq!(Path::new(file.file_path()).exists(), has_tag);
+        let manifests = live_manifests(&lake.table(), &first).unwrap_or_default();
+        assert_eq!(
+            manifests
+                .iter()
+                .any(|manifest| Path::new(&manifest.manifest_path).exists()),
+            has_tag
+        );
+        assert_eq!(lake.files().len(), 4);
+    }
+}
+
+#[test]
+fn history_never_expires_unasked_or_by_a_setting_that_is_not_understood() {
+    for (options, expected) in [
+        (&[(ENABLED, "false"), (RETAIN_LAST, "1")], ""),
+        (&[(ENABLED, "true"), (RETAIN_LAST, "many")], "not a number"),
+        (&[(ENABLED, "true"), ("gc.enabled", "false")], "share its files"),
+    ] {
+        let lake = TestLake::with(
+            &[&options[..], &[(AGE, "0"), (COMMIT_COUNT, "1")][..]].concat(),
+            |_| {},
+        );
+        append_rows(&lake, 1..=4);
+        assert_eq!(lake.snapshots_and_rows(), (4, 4));
+        let context = sink_context();
+        prepare(&mut *lake.sink.writer(context.clone()).unwrap(), 5);
+        let warnings = context.warnings.list();
+        assert_eq!(warnings.len(), usize::from(!expected.is_empty()));
+        assert!(
+            warnings.iter().all(|warning| warning.example.contains(expected)),
+            "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn a_long_history_is_reported_until_it_has_expired() {
+    let lake = TestLake::new();
+    append_rows(&lake, 1..=1);
+    let context = sink_context();
+    for (snapshots, reported) in [(499, None), (500, Some(500)), (3, Some(0))] {
+        lake.edit(|table| {
+            let all = table["snapshots"].as_array_mut().unwrap();
+            all.truncate(1);
+            for id in 1..snapshots {
+                let mut copy = all[0].clone();
+                copy["snapshot-id"] = json!(id);
+                all.push(copy);
+            }
+        });
+        prepare(&mut *lake.sink.writer(context.clone()).unwrap(), 2);
+        let warnings = context.warnings.list();
+        let warning = warnings.iter().find(|warning| warning.what == LONG_HISTORY);
+        assert_eq!(warning.map(|warning| warning.count), reported);
+    }
+}
+
+/// Prints what the commits around the 100th and before the last one take on average, merges and expiry included.
+#[test]
+#[ignore = "a measurement of 10,000 commits, or of ICEBERG_COMMITS; run it with --release and --nocapture"]
+fn the_cost_of_a_commit_stays_flat() {
+    let commits: u64 = std::env::var("ICEBERG_COMMITS").map_or(10_000, |text| text.parse().unwrap());
+    let lake = TestLake::with(&[(ENABLED, "true"), (AGE, "0"), (RETAIN_LAST, "20")], |_| {});
+    let mut writer = lake.writer();
+    let mut times = Vec::new();
+    for checkpoint in 1..=commits {
+        writer.write(&lake.rows(&[longs([1])])).unwrap();
+        let pending = prepare(&mut *writer, checkpoint);
+        let begun = Instant::now();
+        lake.commit(&pending);
+        times.push(begun.elapsed());
+    }
+    let mean = |window: &[Duration]| window.iter().sum::<Duration>() / window.len() as u32;
+    let early = mean(&times[50..150]);
+    let late = mean(&times[times.len() - 100..]);
+    println!("commits 51 to 150: {early:?} each; the last 100 of {commits}: {late:?} each");
+    assert_eq!(lake.count("total-records"), commits);
+    assert!(late <= early * 2);
+}

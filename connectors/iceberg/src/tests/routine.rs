@@ -1,0 +1,244 @@
+//! What other engines do to a table under a job: they rename, upgrade, expire and remove orphans.
+
+use super::*;
+use holdfast_dataflow::connector::{ConnectorError, RestoredSink};
+use iceberg::spec::{DataContentType, DataFileFormat, Datum, Literal, Struct};
+use std::collections::HashMap;
+use std::sync::atomic::Ordering;
+
+fn restoring(committables: &[Committable]) -> SinkContext {
+    SinkContext {
+        restored: Some(RestoredSink {
+            committables: committables.into(),
+            is_updated: false,
+        }),
+        ..sink_context()
+    }
+}
+
+/// The first checkpoint of an attempt that does not wait for its table.
+fn restart(lake: &TestLake, committables: &[Committable]) -> Result<Vec<Committable>, ConnectorError> {
+    let mut writer = lake.sink.writer(restoring(committables))?;
+    let prepared = writer.prepare(CheckpointId(20))?;
+    drop(writer);
+    prepared()
+}
+
+#[test]
+fn a_failover_keeps_to_the_columns_ids() {
+    let lake = TestLake::new();
+    let idle = prepare(&mut *lake.writer(), 1);
+    lake.commit(&idle);
+    assert_eq!(lake.metadata().snapshots().len(), 0);
+    lake.edit(|table| {
+        table["schemas"][0]["fields"] = json!([
+            {"id": 2, "name": "id", "required": false, "type": "long"},
+            {"id": 1, "name": "renamed", "required": false, "type": "long"},
+        ]);
+    });
+    lake.append(
+        &mut *lake.sink.writer(restoring(&idle)).unwrap(),
+        2,
+        &[longs([5])],
+    );
+    let (_, file) = lake.files().remove(0);
+    assert_eq!(*file.upper_bounds(), HashMap::from([(1, Datum::long(5))]));
+    assert_eq!(file.null_value_counts()[&2], 1);
+}
+
+#[test]
+fn a_missing_table_is_awaited_and_another_one_is_refused() {
+    let mut lake = TestLake::new();
+    let pending = [lake.prepared(JOB, 0, 3)];
+    let directory = lake.options().location();
+    let renamed = lake.dir.path().join("renamed");
+    std::fs::rename(&directory, &renamed).unwrap();
+    // A checkpoint of release 0.3.0 may have no committable.
+    for error in [
+        restart(&lake, &pending).unwrap_err(),
+        restart(&lake, &[]).unwrap_err(),
+        lake.sink.commit(CheckpointId(3), &pending).unwrap_err(),
+    ] {
+        assert!(
+            error.kind == ConnectorErrorKind::Io && error.message.contains("does not exist"),
+            "{error}"
+        );
+    }
+    std::fs::rename(&renamed, &directory).unwrap();
+    lake.commit(&pending);
+    assert_eq!(lake.snapshots_and_rows(), (1, 1));
+
+    lake.edit(|table| table["table-uuid"] = json!("00000000-0000-0000-0000-000000000001"));
+    let refusal = restart(&lake, &pending).unwrap_err();
+    assert!(
+        refusal.message.contains("'sink.skip-lost-output-through' = '3'"),
+        "{refusal}"
+    );
+    lake.set_option("sink.skip-lost-output-through", "3");
+    lake.commit(&pending);
+    let continued = PreparedIcebergFiles::read(&restart(&lake, &pending).unwrap()[0].data).unwrap();
+    assert!(continued.table_uuid.ends_with("0001"));
+}
+
+#[test]
+fn a_refused_commit_is_retried_against_the_table_as_it_is_then() {
+    let lake = TestLake::with(&[("branch", "audit")], |_| {});
+    let mut writer = lake.writer();
+    lake.append(&mut *writer, 1, &[longs([1])]);
+    writer.write(&lake.rows(&[longs([2])])).unwrap();
+    let pending = prepare(&mut *writer, 2);
+    lake.edit(|table| table["refs"]["audit"]["type"] = json!("tag"));
+    let manifests = lake.metadata_files(".avro").len();
+    let refusal = lake.sink.commit(CheckpointId(2), &pending).unwrap_err();
+    assert!(
+        refusal.kind == ConnectorErrorKind::Io && refusal.message.contains("is a tag"),
+        "{refusal}"
+    );
+    assert_eq!(lake.metadata_files(".avro").len(), manifests);
+    lake.edit(|table| table["refs"]["audit"]["type"] = json!("branch"));
+    lake.commit(&pending);
+    assert_eq!(lake.metadata().snapshots().len(), 2);
+}
+
+#[test]
+fn files_of_a_removed_partition_spec_do_not_go_into_the_one_with_its_id() {
+    let lake = TestLake::with(&[("write.upsert.enabled", "true")], keyed);
+    let mut writer = lake.writer();
+    writer.write(&lake.rows(&[longs([1, 1]), longs([7, 8])])).unwrap();
+    let pending = prepare(&mut *writer, 1);
+    lake.edit(|table| {
+        let bucket = json!({"name": "id_bucket", "transform": "bucket[2]", "source-id": 1, "field-id": 1001});
+        table["partition-specs"] = json!([{"spec-id": 1, "fields": [bucket]}]);
+        table["default-spec-id"] = json!(1);
+        table["last-partition-id"] = json!(1001);
+    });
+    lake.commit(&pending);
+    let files = lake.files();
+    // Two data files, the position delete of the first, and an equality delete.
+    assert_eq!(files.len(), 4);
+    assert!(
+        files
+            .iter()
+            .all(|(spec_id, file)| *spec_id == 2 && *file.partition() == Struct::empty())
+    );
+    assert!(
+        lake.metadata()
+            .partition_spec_by_id(2)
+            .unwrap()
+            .fields()
+            .is_empty()
+    );
+}
+
+#[test]
+fn a_file_that_was_removed_as_an_orphan_is_not_committed() {
+    let mut lake = TestLake::new();
+    let pending = [lake.prepared(JOB, 0, 4), lake.prepared(JOB, 1, 4)];
+    let mut files = std::fs::read_dir(lake.table().directory("data")).unwrap();
+    let orphan = files.next().unwrap().unwrap().path();
+    std::fs::remove_file(&orphan).unwrap();
+    let refusal = lake.sink.commit(CheckpointId(4), &pending).unwrap_err();
+    assert_eq!(refusal.kind, ConnectorErrorKind::Conflict);
+    assert!(refusal.message.contains(orphan.to_str().unwrap()), "{refusal}");
+    lake.set_option("sink.skip-lost-output-through", "3");
+    assert!(lake.sink.commit(CheckpointId(4), &pending).is_err());
+    assert_eq!(lake.metadata().snapshots().len(), 0);
+    lake.set_option("sink.skip-lost-output-through", "4");
+    lake.commit(&pending);
+    assert_eq!(lake.snapshots_and_rows(), (1, 1));
+}
+
+#[test]
+fn after_an_upgrade_position_deletes_become_vectors_and_merges_keep_row_ids() {
+    let options = [
+        ("write.upsert.enabled", "true"),
+        ("commit.manifest.min-count-to-merge", "2"),
+    ];
+    let lake = TestLake::with(&options, keyed);
+    let mut writer = lake.writer();
+    writer
+        .write(&lake.rows(&[longs([1, 1, 1]), longs([7, 7, 7])]))
+        .unwrap();
+    let pending = prepare(&mut *writer, 1);
+    lake.edit(|table| {
+        table["format-version"] = json!(3);
+        table["next-row-id"] = json!(0);
+    });
+    lake.commit(&pending);
+    assert_eq!(
+        (lake.count("added-position-delete-files"), lake.count("added-dvs")),
+        (0, 1)
+    );
+    let files = lake.files();
+    let of = |content| {
+        &files
+            .iter()
+            .find(|(_, file)| file.content_type() == content)
+            .unwrap()
+            .1
+    };
+    let vector = of(DataContentType::PositionDeletes);
+    assert_eq!(
+        (vector.file_format(), vector.record_count()),
+        (DataFileFormat::Puffin, 2)
+    );
+    assert_eq!(
+        vector.referenced_data_file().unwrap(),
+        of(DataContentType::Data).file_path()
+    );
+    assert!(std::fs::read(vector.file_path()).unwrap().ends_with(b"PFA1"));
+
+    for checkpoint in [2, 3] {
+        lake.append(&mut *writer, checkpoint, &[longs([2]), longs([7])]);
+    }
+    let mut merged: Vec<_> = lake
+        .files()
+        .iter()
+        .filter_map(|(_, file)| file.first_row_id())
+        .collect();
+    merged.sort_unstable();
+    assert_eq!(merged, [0, 3]);
+}
+
+#[test]
+fn a_writer_follows_a_new_default_and_a_new_partition() {
+    let lake = TestLake::new();
+    let clock = holdfast_base::testing::clock();
+    let context = SinkContext {
+        clock: clock.clone(),
+        ..sink_context()
+    };
+    let mut writer = lake.sink.writer(context).unwrap();
+    prepare(&mut *writer, 1);
+    lake.edit(|table| {
+        let region =
+            json!({"id": 2, "name": "region", "required": true, "type": "string", "write-default": "eu"});
+        table["schemas"][0]["fields"].as_array_mut().unwrap().push(region);
+        table["partition-specs"][0]["fields"] =
+            json!([{"name": "region", "transform": "identity", "source-id": 2, "field-id": 1000}]);
+    });
+    clock.0.fetch_add(30_000, Ordering::SeqCst);
+    prepare(&mut *writer, 3);
+    lake.append(&mut *writer, 4, &[longs([1])]);
+    let (_, file) = lake.files().remove(0);
+    assert_eq!(file.partition().fields(), [Some(Literal::string("eu"))]);
+    assert!(file.file_path().contains("/data/region=eu/"));
+}
+
+#[test]
+fn a_version_has_the_name_that_other_writers_give_it() {
+    let lake = TestLake::with(&[("write.metadata.compression-codec", "gzip")], |_| {});
+    lake.commit(&[lake.prepared(JOB, 0, 1)]);
+    let mut names = lake.metadata_files(".metadata.json");
+    names.sort();
+    assert_eq!(names, ["v1.gz.metadata.json", "v2.gz.metadata.json"]);
+
+    let outdated = lake.table();
+    std::fs::write(
+        format!("{}/v3.metadata.json", outdated.directory("metadata")),
+        "{}",
+    )
+    .unwrap();
+    let options = lake.options();
+    assert!(!catalog::open(&options).unwrap().commit(&outdated, &[]).unwrap());
+}
