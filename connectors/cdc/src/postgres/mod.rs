@@ -182,7 +182,8 @@ impl PostgresSource {
         let sql = format!(
             "WITH best AS (SELECT (indkey::int2[])[0:coalesce((to_jsonb(i) ->> 'indnkeyatts')::int, indnatts) - 1] AS columns, \
                indoption::int2[] AS sortings, NOT EXISTS (SELECT FROM pg_attribute a, pg_opclass o, \
-                 unnest(indkey::int2[], indcollation::oid[], indclass::oid[], indoption::int2[]) AS p (n, sorter, class_id, flags) \
+                 unnest(indkey::int2[], indcollation::oid[], indclass::oid[], indoption::int2[]) \
+                   AS p (n, sorter, class_id, flags) \
                  WHERE a.attrelid = indrelid AND a.attnum = p.n AND o.oid = p.class_id \
                  AND (a.attcollation <> p.sorter OR NOT o.opcdefault OR p.flags NOT IN (0, 3))) AS is_ordered \
                FROM pg_index i WHERE indrelid = {oid} AND indisunique AND indisvalid AND indimmediate AND indpred IS NULL \
