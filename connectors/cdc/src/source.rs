@@ -133,12 +133,6 @@ impl Source for CdcSource {
                 self.conflict("'scan.startup.mode' cannot change to or from 'snapshot' in a job with state")
             );
         }
-        let ignored = &table.ignored_options;
-        context
-            .warnings
-            .report("Debezium options without effect", ignored.len() as u64, || {
-                format!("table '{}': {}", table.name, ignored.join(", "))
-            });
         let (hub, link, deliveries) = hub::subscribe(table, &context, position.clone());
         Ok(Box::new(CdcReader {
             table: table.clone(),

@@ -2,7 +2,7 @@
 
 use super::mysql::gtid::GtidSet;
 use super::shape::SourceTableName;
-use crate::option_tables::{COMMON, MYSQL, OPTION_TABLES, POSTGRES};
+use crate::option_tables::{COMMON, MYSQL, POSTGRES};
 use arrow::datatypes::{DataType, SchemaRef};
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
@@ -326,7 +326,6 @@ pub(super) struct CdcTable {
     pub skipped_operations: Vec<u8>,
     /// The number of completed checkpoints that the slot stays behind.
     pub checkpoints_delay: usize,
-    pub ignored_options: Vec<String>,
 }
 
 fn number<T: std::str::FromStr>(options: &Options<'_>, key: &str) -> Result<Option<T>, ConnectorError> {
@@ -353,18 +352,8 @@ impl CdcTable {
         let is_postgres = dialect == SqlDialect::Postgres;
         let given = spec.options.keys().map(String::as_str);
         let mut known = keys_of(&[COMMON, if is_postgres { POSTGRES } else { MYSQL }]);
-        known.extend(
-            given
-                .clone()
-                .filter(|key| key.starts_with("debezium.") || key.starts_with("jdbc.properties.")),
-        );
+        known.extend(given.filter(|key| key.starts_with("debezium.") || key.starts_with("jdbc.properties.")));
         let options = Options::new(spec, &known)?;
-        let declared = keys_of(OPTION_TABLES);
-        let is_ignored = |key: &&str| {
-            key.starts_with("debezium.")
-                && !key.starts_with("debezium.database.ssl")
-                && !declared.contains(key)
-        };
         let startup = CdcStartup::of(&options, dialect)?;
         let is_upsert = options.choice("changelog-mode", &["all", "upsert"])? == "upsert";
         let changelog = if options.flag("scan.read-changelog-as-append-only.enabled")?
@@ -412,7 +401,6 @@ impl CdcTable {
             checkpoints_delay: number(&options, "scan.lsn-commit.checkpoints-num-delay")?
                 .unwrap_or(1)
                 .max(1),
-            ignored_options: given.filter(is_ignored).map(str::to_owned).collect(),
         })
     }
 
