@@ -112,6 +112,10 @@ struct PausableSource {
 }
 
 impl Source for PausableSource {
+    fn leftover(&self) -> Option<String> {
+        self.source.leftover()
+    }
+
     fn bounded(&self) -> bool {
         self.source.bounded()
     }
