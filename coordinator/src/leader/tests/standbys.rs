@@ -128,9 +128,10 @@ fn a_restarted_job_with_large_state_catches_up_before_it_gets_a_new_standby() {
     harness.advance(2_000);
     harness.kill(1);
     wait_for_attempt(&mut harness, 2);
-    harness.advance(8_000);
+    let gigabytes = harness.job().latest_restorable().unwrap().state_bytes / 1_000_000_000;
+    harness.advance(gigabytes * 9_000);
     assert_eq!(copies(&harness)[4], "");
-    harness.advance(5_000);
+    harness.advance(gigabytes * 3_000);
     assert_eq!(copies(&harness)[4], "1");
 }
 
