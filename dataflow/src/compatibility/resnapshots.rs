@@ -4,7 +4,8 @@
 use super::source_edits::{namesake, sources};
 use super::steps::operators;
 use super::{
-    Comparison, JobDescription, StateMapping, StateOutcome, TableIdentity, plan_level_of, sinks, table,
+    ColumnType, Comparison, JobDescription, StateMapping, StateOutcome, TableIdentity, plan_level_of, sinks,
+    table,
 };
 use crate::descriptor::OptionRole;
 use crate::graph::{JobGraph, OperatorNode, TableSpec};
@@ -54,6 +55,40 @@ pub(super) fn with_new_selections(
         names.insert(source.table.name.clone());
     }
     (continued, names)
+}
+
+/// Gives the stored columns their new names, and returns the names of their tables. A column counts as renamed if it keeps its
+/// position and type. Its stored values then cancel what was emitted of them, and the snapshot replaces those that differ.
+pub(super) fn rename_columns(stored: &mut JobDescription, planned: &JobGraph) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (_, source) in sources(planned) {
+        let table = &source.table;
+        if !resnapshots_for_edits(planned, table) || table.resnapshot != ResnapshotEffect::Differences {
+            continue;
+        }
+        let fields = table.schema.fields();
+        let labels: Vec<String> = (0..fields.len())
+            .map(|at| table::column_label(table, at))
+            .collect();
+        let formers = stored
+            .operators
+            .iter_mut()
+            .filter(|former| former.kind() == "source");
+        let formers = formers
+            .filter_map(|former| former.details.as_mut())
+            .filter(|former| former.table.as_ref().is_some_and(|own| own.name == table.name));
+        for input in formers.flat_map(|former| &mut former.inputs) {
+            let former_labels: Vec<String> = input.parts.iter().map(|part| part.label.clone()).collect();
+            for ((part, label), field) in input.parts.iter_mut().zip(&labels).zip(fields) {
+                let is_new_name = !labels.contains(&part.label) && !former_labels.contains(label);
+                if is_new_name && part.ty == ColumnType::of(field.data_type()) {
+                    part.label.clone_from(label);
+                    names.insert(table.name.clone());
+                }
+            }
+        }
+    }
+    names
 }
 
 fn is_restored(mapping: &StateMapping, node: &OperatorNode) -> bool {

@@ -66,7 +66,9 @@ pub fn compare_with(
     is_drained: bool,
     options: &CompareOptions,
 ) -> Comparison {
-    let (stored, reselected) = &resnapshots::with_new_selections(stored, planned);
+    let (mut stored, mut read_again) = resnapshots::with_new_selections(stored, planned);
+    read_again.extend(resnapshots::rename_columns(&mut stored, planned));
+    let stored = &stored;
     let moved = &options.reset_sources | &source_edits::repositioned_tables(stored, planned);
     let continued = with_planned_sources(stored, planned, &moved);
     let mut comparison = compare(&continued, planned, is_drained);
@@ -82,7 +84,7 @@ pub fn compare_with(
         mark_ordered_partitions(&mut comparison, planned);
     }
     source_edits::mark(&mut comparison, stored, planned);
-    resnapshots::mark(&mut comparison, planned, &(&options.resnapshots | reselected));
+    resnapshots::mark(&mut comparison, planned, &(&options.resnapshots | &read_again));
     replanning::mark(&mut comparison, stored, planned);
     comparison
 }

@@ -199,6 +199,30 @@ fn stored_rows_get_an_added_column_from_the_snapshot() {
 }
 
 #[test]
+fn a_renamed_column_keeps_its_values_until_the_snapshot_replaces_them() {
+    for seed in 0..3 {
+        let old = script(NORMALIZE, "INSERT INTO log SELECT k, a + 1, b FROM c");
+        let new = old
+            .replace("c (k INT, a INT", "c (k INT, z INT")
+            .replace("a + 1", "z + 1");
+        let comparison = compared(&old, &new, &[]);
+        assert_eq!(comparison.report.refusal(false), None);
+        assert!(resnapshots(&comparison));
+        let mut job = started(&old, seed);
+        output(&mut job, "c: 1 10 100, 2 20 200");
+        job.update_by(&format!("{TABLES}{new}"), |stored, planned| {
+            compare_with(stored, planned, false, &CompareOptions::default())
+        })
+        .unwrap();
+        restart(&mut job);
+        assert_eq!(
+            output(&mut job, "c: BEGIN, +U 1 10 100, +U 2 30 200, END"),
+            "+U 2 31 200, -U 2 21 200"
+        );
+    }
+}
+
+#[test]
 fn only_a_sink_that_gets_every_row_is_truncated() {
     let jdbc =
         "CREATE TABLE j (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'jdbc');";
