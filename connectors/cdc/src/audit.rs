@@ -4,7 +4,7 @@
 //! log leave a difference that no later change, `VACUUM` or `ANALYZE` removes.
 
 use super::database::{CdcDatabase, LoggedTransaction, SnapshotView};
-use super::error::CdcResult;
+use super::error::{CdcResult, START_AGAIN};
 use super::feed::TableFeed;
 use super::session::CaptureSession;
 use super::shape::SourceTableName;
@@ -95,7 +95,7 @@ impl TableFeed<'_> {
 
     fn warn_of_doubt(&self, name: &SourceTableName, how: &str, reason: &str) {
         self.warn("tables whose rows may differ from the job's", || {
-            format!("cannot rule out that {name} {how}: {reason}; if that happened, take a new snapshot")
+            format!("cannot rule out that {name} {how}: {reason}; if that happened, then {START_AGAIN}")
         });
     }
 
@@ -109,6 +109,10 @@ impl TableFeed<'_> {
         let may_keep_count = |change: &SuspectedChange| {
             change.effect == SuspectedEffect::Any || change.effect != suspected[0].effect
         };
+        // Unlike the traces of `VACUUM FULL`, these are likely enough to read the table again unasked.
+        let is_exchanged = [SuspectedEffect::Added, SuspectedEffect::Removed]
+            .iter()
+            .all(|effect| suspected.iter().any(|change| change.effect == *effect));
         if let Some(own) = self
             .position
             .row_counts
@@ -119,7 +123,7 @@ impl TableFeed<'_> {
                 name,
                 &format!("has {rows} rows where the job has {own}, so it {how}"),
             )?;
-        } else if suspected.iter().any(may_keep_count) {
+        } else if suspected.iter().any(may_keep_count) && !(is_exchanged && self.repairs(name, &how)) {
             self.warn_of_doubt(
                 name,
                 &how,
