@@ -474,7 +474,7 @@ pub trait Sink: Send + Sync {
     /// Deletes all rows of the table, to which the job has written `rows_max` rows and is not writing now. May block.
     ///
     /// # Errors
-    /// If the table has more rows, since those are another writer's. [`ConnectorError::io`] is retried.
+    /// If the table has another number of rows, since some may be another writer's. [`ConnectorError::io`] is retried.
     fn truncate(&self, _rows_max: u64) -> Result<(), ConnectorError> {
         Err(ConnectorError::definition(
             "this sink cannot be truncated".to_owned(),

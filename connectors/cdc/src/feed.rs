@@ -456,7 +456,14 @@ impl<'a> TableFeed<'a> {
             return Ok(());
         }
         match effect {
-            Truncated if self.truncates(name) => Ok(()),
+            Truncated if self.truncates(name) => {
+                if let Some((_, counted)) = &mut self.audit
+                    && counted.view.sees(&transaction) == Some(false)
+                {
+                    counted.rows = 0;
+                }
+                Ok(())
+            }
             Truncated | RemovedRows => self.lose_rows(name, how),
             ChangedValues(_) | ChangedText(_) if !self.position.has_rows => Ok(()),
             _ => self.diverge(name, how),

@@ -32,17 +32,20 @@ impl TableFeed<'_> {
         }
     }
 
+    pub(super) fn may_truncate_sinks(&self) -> bool {
+        self.resnapshot_effect() == ResnapshotEffect::Overwrites
+            && self.table.skipped_operations.is_empty()
+            && self.position.row_count.is_some_and(|rows| rows >= 0)
+            && self.table.startup.has_snapshot()
+            && self.subscription.link.truncate_sinks.get().is_some()
+    }
+
     /// Returns whether the job can apply a table's `TRUNCATE`. [`CaptureSession::flush_truncations`] then does.
     pub(super) fn truncates(&mut self, name: &SourceTableName) -> bool {
         let skipped = &self.table.skipped_operations;
         let is_possible = match self.resnapshot_effect() {
             ResnapshotEffect::Differences => !skipped.contains(&b't'),
-            ResnapshotEffect::Overwrites => {
-                skipped.is_empty()
-                    && self.position.row_count.is_some_and(|rows| rows >= 0)
-                    && self.table.startup.has_snapshot()
-                    && self.subscription.link.truncate_sinks.get().is_some()
-            }
+            ResnapshotEffect::Overwrites => self.may_truncate_sinks(),
             ResnapshotEffect::Duplicates => false,
         };
         // Neither state nor a sink knows from which of several tables a row is.
@@ -60,17 +63,21 @@ impl TableFeed<'_> {
     /// Waits until a completed checkpoint has all that was delivered.
     async fn await_checkpoint(&self, name: &SourceTableName) -> CdcResult<()> {
         let (deliveries, link) = (&self.subscription.deliveries, &self.subscription.link);
-        let wait = async {
+        let next_checkpoint = || async move {
             while deliveries.capacity() < deliveries.max_capacity() {
                 sleep(POLL_PAUSE).await;
             }
-            // The next one to complete may have been taken before.
-            let needed = link.completed_checkpoints.load(Relaxed) + 2;
-            while link.completed_checkpoints.load(Relaxed) < needed {
+            let completed = link.completed_checkpoints.load(Relaxed);
+            while link.completed_checkpoints.load(Relaxed) == completed {
                 sleep(POLL_PAUSE).await;
             }
         };
-        timeout(CHECKPOINT_WAIT_MAX, wait).await.map_err(|_| {
+        // The first one to complete may have been taken before.
+        let wait = async {
+            timeout(CHECKPOINT_WAIT_MAX, next_checkpoint()).await?;
+            timeout(CHECKPOINT_WAIT_MAX, next_checkpoint()).await
+        };
+        wait.await.map_err(|_| {
             CdcError::permanent(format!(
                 "table '{}': {name} was emptied by TRUNCATE, which the sink applies between checkpoints, and none has \
                  completed for {} min; check 'execution.checkpointing.interval' and `holdfast checkpoints`",

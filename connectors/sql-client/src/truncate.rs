@@ -12,19 +12,23 @@ async fn texts(connection: &mut SqlConnection, sql: &str) -> Result<Vec<Vec<Stri
 }
 
 impl TableDefinition {
-    /// Deletes all rows of the table, which the job has filled with `rows_max` rows.
+    /// Deletes all rows of the table, which the job has filled with `written_rows` rows.
     ///
     /// # Errors
-    /// If the table has more rows, which another writer must have added, or if the server is away or refuses.
-    pub async fn truncate(&self, rows_max: u64) -> Result<(), Error> {
+    /// If the table has another number of rows, so that it has another writer, or if the server is away or refuses.
+    pub async fn truncate(&self, written_rows: u64) -> Result<(), Error> {
         let mut connection = SqlConnection::open(self, "truncate").await?;
         let table = self.sql_name();
         let counted = texts(&mut connection, &format!("SELECT CONCAT(COUNT(*)) FROM {table}")).await?;
         let rows = counted.concat().concat();
-        if !rows.parse::<u64>().is_ok_and(|rows| rows <= rows_max) {
+        // An earlier attempt has emptied it.
+        if rows == "0" {
+            return Ok(());
+        }
+        if !rows.parse::<u64>().is_ok_and(|rows| rows == written_rows) {
             return Err(Error::new(
                 JdbcErrorKind::Refused,
-                format!("it has {rows} rows, but only {rows_max} are the job's, so it is not emptied"),
+                format!("it has {rows} rows, but the job has written {written_rows}, so it is not emptied"),
             ));
         }
         texts(&mut connection, &format!("DELETE FROM {table}")).await?;

@@ -604,13 +604,15 @@ impl PostgresSource {
                     .filter(|oid| now.leaves.contains_key(*oid))
                     .count();
         compare_columns(feed, name, known, now, is_rewritten)?;
+        // The log may yet bring a TRUNCATE of the whole table, which the sinks apply. Otherwise the audit finds the difference.
+        let may_be_logged = replaced.len() == known.leaves.len() && feed.may_truncate_sinks();
         for (oid, leaf) in replaced.into_iter().chain(added_with_new_file) {
             let is_partition = !leaf.links.is_empty();
             // The log has a table's own TRUNCATE, and a table that a publication lists cannot become UNLOGGED.
             if !is_partition && self.is_listed(oid).await? {
                 continue;
             }
-            if is_rewritten || !self.was_refilled(name, oid, leaf).await? {
+            if is_rewritten || may_be_logged || !self.was_refilled(name, oid, leaf).await? {
                 let has_same_toast = |old: &CapturedLeaf| !old.toast.is_empty() && old.toast == leaf.toast;
                 if !known.leaves.get(oid).is_some_and(has_same_toast) {
                     feed.suspect(name, SuspectedEffect::Any, leaf.refilled());
