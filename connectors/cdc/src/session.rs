@@ -10,6 +10,7 @@ use super::postgres::DescribedRelation;
 use super::resnapshot::ResnapshotPhase;
 use super::shape::{TableShape, find_column};
 use super::table::{CdcStartup, CdcTable, LogAccess};
+use holdfast_dataflow::resnapshot::ResnapshotEffect;
 use holdfast_sql_client::WireConnection;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -377,8 +378,14 @@ impl<'a, D: CdcDatabase> CaptureSession<'a, D> {
                         .iter()
                         .filter(|feed| !feed.is_ahead && feed.table.matches(&name))
                     {
+                        let has_old_rows = feed.resnapshot_effect() == ResnapshotEffect::Differences;
+                        if has_old_rows && feed.repairs(&name, "was replaced by RENAME") {
+                            continue;
+                        }
                         let what = "tables that a RENAME put in place; their rows are taken to be those already read";
-                        feed.warn(what, || name.to_string());
+                        feed.warn(what, || {
+                            format!("{name}; if they differ, run `holdfast resnapshot`")
+                        });
                     }
                 }
                 ChangeLogEvent::Unreadable(name, error) => {

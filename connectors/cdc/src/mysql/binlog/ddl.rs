@@ -118,7 +118,11 @@ impl BinlogDecoder {
                 }
             }
             if self.is_captured(new) {
-                self.report(ChangeLogEvent::Replaced(new.clone()));
+                if pairs[..index].iter().any(|(earlier, _)| earlier == new) {
+                    self.report(ChangeLogEvent::Replaced(new.clone()));
+                } else {
+                    self.report_unlogged(new, UnloggedEffect::AddedRows, "got its name by RENAME");
+                }
             }
             self.set_layout(new.clone(), layout);
         }
