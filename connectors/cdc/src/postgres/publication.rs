@@ -209,6 +209,24 @@ impl PostgresSource {
             )));
         }
         let publication = quote(&self.access.publication);
+        if existing.is_some() && self.version >= 130_000 {
+            // With its root in the publication, a partition's changes come under the root's name, for every reader.
+            let sql = format!(
+                "SELECT relid FROM (SELECT oid AS root FROM pg_class WHERE {affected}) r, pg_partition_tree(root), \
+                   pg_publication_rel, pg_publication p \
+                 WHERE level > 0 AND prrelid = relid AND prpubid = p.oid AND pubviaroot AND pubname = {} \
+                 AND EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND slot_name <> {})",
+                literal(&self.access.publication),
+                literal(&self.access.slot)
+            );
+            if let Some([partition]) = self.control.query::<1>(&sql).await?.pop() {
+                return Err(CdcError::permanent(format!(
+                    "publishing the job's tables would hide their partition {partition} from other readers of the publication \
+                     {publication}; set another 'debezium.publication.name', or if nothing reads that partition, run ALTER \
+                     PUBLICATION {publication} DROP TABLE {partition}"
+                )));
+            }
+        }
         let list = format!("TABLE ONLY {}", names.join(", ONLY "));
         let options = match self.version {
             180_000.. => " WITH (publish_via_partition_root = true, publish_generated_columns = stored)",
@@ -260,7 +278,7 @@ impl PostgresSource {
         match missing.first() {
             Some(name) => Err(CdcError::permanent(format!(
                 "the publication {} does not have {name}; add it with ALTER PUBLICATION; a partitioned table needs \
-                 publish_via_partition_root",
+                 publish_via_partition_root, and a partition needs a 'debezium.publication.name' without its root",
                 self.access.publication
             ))),
             None => Ok(()),
