@@ -400,7 +400,11 @@ impl PostgresSource {
                 }
             }
             // A resnapshot publishes the table that has taken the name.
-            if own.is_empty() && !feed.awaits_resnapshot() {
+            let how = "was dropped, renamed or removed from the publication";
+            if own.is_empty()
+                && !feed.awaits_resnapshot()
+                && !captured.first().is_some_and(|(name, _)| feed.repairs(name, how))
+            {
                 return Err(CdcError::permanent(format!(
                     "table '{}': the publication {} no longer has {}; {START_AGAIN}",
                     feed.table.name,
