@@ -123,7 +123,11 @@ impl BulkFlusher<'_> {
                 .layout
                 .write(&mut body, &actions[step.action], step, self.add_action);
         }
-        let items = self.client.send(body.into(), steps.len()).await?;
+        let sent = self.client.send(body.into(), steps.len()).await;
+        if self.table.layout.has_key() && matches!(sent, Err(BulkError::Unavailable(_))) {
+            self.rollovers.miss_answer(actions, &steps);
+        }
+        let items = sent?;
         if self.table.layout.has_key()
             && self
                 .rollovers

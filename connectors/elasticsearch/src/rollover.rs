@@ -8,7 +8,7 @@ use super::document::{BulkAction, BulkStep};
 use super::options::ElasticsearchTable;
 use holdfast_dataflow::connector::SinkContext;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Each costs one lookup for each row.
@@ -42,6 +42,15 @@ pub(super) struct Rollovers<'a> {
     aliases: HashMap<String, KnownAlias>,
     /// By their targets, the documents that this flush has created in an index before it knew of that index.
     strays: HashMap<Arc<str>, String>,
+    /// The targets that this flush has sent to their aliases without an answer. They may be strays in the write index.
+    unanswered: HashSet<Arc<str>>,
+}
+
+/// Whether a rollover has named this index. A reindex also changes an alias's write index, but then removes the older one.
+fn is_numbered(index: &str) -> bool {
+    index
+        .rsplit_once('-')
+        .is_some_and(|(_, number)| number.len() == 6 && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 impl<'a> Rollovers<'a> {
@@ -51,18 +60,32 @@ impl<'a> Rollovers<'a> {
             context,
             aliases: HashMap::new(),
             strays: HashMap::new(),
+            unanswered: HashSet::new(),
         }
     }
 
     pub(super) fn begin_flush(&mut self) {
         self.strays.clear();
+        self.unanswered.clear();
+    }
+
+    /// Notes a request that the server may have applied.
+    pub(super) fn miss_answer(&mut self, actions: &[BulkAction], steps: &[BulkStep]) {
+        let as_named = steps.iter().filter(|step| step.index.is_none());
+        self.unanswered
+            .extend(as_named.map(|step| actions[step.action].target.clone()));
     }
 
     /// Whether the action's document in this index is a second copy that the sink has just made.
     pub(super) fn is_stray(&self, action: &BulkAction, index: &str) -> bool {
+        let write_index = self
+            .aliases
+            .get(&action.index)
+            .and_then(|alias| alias.write_index.as_deref());
         self.strays
             .get(&action.target)
             .is_some_and(|stray| stray == index)
+            || (self.unanswered.contains(&action.target) && write_index == Some(index))
     }
 
     /// For each action, all indexes that have its document; none unless an older index of an alias has it.
@@ -71,18 +94,38 @@ impl<'a> Rollovers<'a> {
         client: &mut BulkClient<'_>,
         actions: &[BulkAction],
     ) -> Result<Vec<Vec<String>>, BulkError> {
-        let mut holders: Vec<Vec<String>> = vec![Vec::new(); actions.len()];
         if self.aliases.is_empty() {
-            return Ok(holders);
+            return Ok(vec![Vec::new(); actions.len()]);
         }
         let now_ms = self.context.clock.now_ms();
         let names: BTreeSet<&str> = actions.iter().map(|action| action.index.as_str()).collect();
-        for name in names {
+        for &name in &names {
             let listed_ms = self.aliases.get(name).map(|alias| alias.listed_ms);
             if listed_ms.is_some_and(|listed_ms| now_ms.abs_diff(listed_ms) >= LISTING_VALID_MS) {
                 self.list(client, name).await?;
             }
         }
+        let (holders, is_outdated) = self.look_up(client, actions).await?;
+        if !is_outdated {
+            return Ok(holders);
+        }
+        // A shrunk index may have taken the place of the missing one.
+        for name in names {
+            if self.aliases.contains_key(name) {
+                self.list(client, name).await?;
+            }
+        }
+        Ok(self.look_up(client, actions).await?.0)
+    }
+
+    /// As [`Self::locate`], with the indexes that were listed last. Also tells whether one of them is gone.
+    async fn look_up(
+        &self,
+        client: &mut BulkClient<'_>,
+        actions: &[BulkAction],
+    ) -> Result<(Vec<Vec<String>>, bool), BulkError> {
+        let mut holders: Vec<Vec<String>> = vec![Vec::new(); actions.len()];
+        let mut is_outdated = false;
         // The write index is the last of each action.
         let mut lookups: Vec<(usize, &String, bool)> = Vec::new();
         for (position, action) in actions.iter().enumerate() {
@@ -103,12 +146,13 @@ impl<'a> Rollovers<'a> {
             let response = self.read(client, &["_mget"], Some(&body)).await?;
             let documents = response["docs"].as_array().into_iter().flatten();
             for (&(position, index, is_older), document) in chunk.iter().zip(documents) {
+                is_outdated |= document["error"]["type"] == "index_not_found_exception";
                 if self.is_found(index, document)? && (is_older || !holders[position].is_empty()) {
                     holders[position].push(index.clone());
                 }
             }
         }
-        Ok(holders)
+        Ok((holders, is_outdated))
     }
 
     fn is_found(&self, index: &str, document: &Value) -> Result<bool, BulkError> {
@@ -180,6 +224,12 @@ impl<'a> Rollovers<'a> {
         let is_partial = |alias: &Value| alias.get("filter").or(alias.get("index_routing")).is_some();
         if !older.is_empty() && members.iter().any(|&(_, alias)| is_partial(alias)) {
             self.warn(&format!("the alias '{name}' has a filter or a routing"));
+            older.clear();
+        }
+        if !older.is_empty() && !write_index.as_deref().is_some_and(is_numbered) {
+            self.warn(&format!(
+                "the write index of the alias '{name}' has no rollover's number, such as -000002"
+            ));
             older.clear();
         }
         if older.len() > OLDER_INDEXES_MAX {

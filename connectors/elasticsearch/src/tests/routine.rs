@@ -162,11 +162,13 @@ fn after_a_rollover_a_change_finds_its_document_in_the_older_index() {
     let found = [true, true, true, false, false, true].map(|found| json!({"found": found}));
     let replies = [
         items(&[
-            answered("i-2", 201, "created"),
-            answered("i-2", 404, "not_found"),
-            answered("i-2", 201, "created"),
+            answered("i-000002", 201, "created"),
+            answered("i-000002", 404, "not_found"),
+            answered("i-000002", 201, "created"),
         ]),
-        reply(json!({"i-1": {"aliases": {"i": {}}}, "i-2": {"aliases": {"i": {"is_write_index": true}}}})),
+        reply(
+            json!({"i-000001": {"aliases": {"i": {}}}, "i-000002": {"aliases": {"i": {"is_write_index": true}}}}),
+        ),
         reply(json!({"docs": found})),
     ];
     let server = MockSearchServer::start(replies, None);
@@ -177,7 +179,7 @@ fn after_a_rollover_a_change_finds_its_document_in_the_older_index() {
         [
             "GET /_alias/i",
             "POST /_mget",
-            "update i-1/1=b, delete i-2/1=, delete i-1/2=, update i/3=a"
+            "update i-000001/1=b, delete i-000002/1=, delete i-000001/2=, update i/3=a"
         ]
     );
     assert_eq!(sink.warnings(), [0; 0]);
@@ -186,7 +188,7 @@ fn after_a_rollover_a_change_finds_its_document_in_the_older_index() {
 #[test]
 fn an_alias_that_cannot_be_listed_gets_a_warning() {
     let replies = [
-        items(&[answered("i-2", 201, "created")]),
+        items(&[answered("i-000002", 201, "created")]),
         MockReply::Whole(403, ""),
     ];
     let server = MockSearchServer::start(replies, None);
