@@ -53,7 +53,8 @@ impl IneffectiveOption {
     /// An option that is refused if its key and value ask for encryption or authentication.
     #[must_use]
     pub fn new(key: &str, value: &str, cause: NoEffectCause) -> Self {
-        let is_off = ["", "false", "none"].contains(&value.trim().to_lowercase().as_str());
+        let is_off = ["", "false", "none", "no", "disable", "disabled", "simple"]
+            .contains(&value.trim().to_lowercase().as_str());
         Self {
             key: key.to_owned(),
             parameter: None,

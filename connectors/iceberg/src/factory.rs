@@ -12,6 +12,19 @@ use holdfast_dataflow::ineffective_options::{IneffectiveOption, NoEffectCause};
 use holdfast_dataflow::option_table::OptionTable;
 use std::sync::Arc;
 
+/// The values of `s3.sse.type` that the warehouse knows.
+const SSE_KINDS: &[&str] = &[
+    "none",
+    "s3",
+    "sse-s3",
+    "aes256",
+    "kms",
+    "sse-kms",
+    "aws:kms",
+    "dsse-kms",
+    "aws:kms:dsse",
+];
+
 /// `'connector' = 'iceberg'`, and the tables of an Iceberg catalog.
 pub struct IcebergFactory;
 
@@ -56,6 +69,17 @@ impl ConnectorFactory for IcebergFactory {
                 let cause = NoEffectCause::Needs {
                     key: "warehouse".to_owned(),
                     values: &["s3://…"],
+                };
+                found.retain(|option| option.key != *key);
+                found.push(IneffectiveOption::new(key, value, cause));
+            } else if key == "s3.sse.type"
+                && !value.contains("${")
+                && !SSE_KINDS.contains(&value.to_lowercase().as_str())
+            {
+                // The declaration is content with a part of the value.
+                let cause = NoEffectCause::Needs {
+                    key: key.clone(),
+                    values: &["s3", "kms", "dsse-kms", "none"],
                 };
                 found.retain(|option| option.key != *key);
                 found.push(IneffectiveOption::new(key, value, cause));

@@ -49,8 +49,9 @@ pub(crate) const OTHER: OptionTable = option_table! { "iceberg-other":
     Used ["compression-level", "write.parquet.compression-level", "write.data.path", "write.metadata.path", "gc.enabled"],
         "As in Iceberg";
     Used ["overwrite-enabled"], "Only `false` is supported.";
-    Ignored ["fs.s3a.aws.credentials.provider"], "Ignored, because the keys in the options are always used",
-        needs ["fs.s3a.aws.credentials.provider"] = ["SimpleAWSCredentialsProvider", "TemporaryAWSCredentialsProvider"];
+    Ignored ["fs.s3a.aws.credentials.provider"], "Ignored, because the keys in the options or the environment are always used",
+        needs ["fs.s3a.aws.credentials.provider"] = ["SimpleAWSCredentialsProvider", "TemporaryAWSCredentialsProvider",
+            "EnvironmentVariableCredentialsProvider", "DefaultAWSCredentialsProviderChain"];
     Ignored ["NAME"], "Ignored. As a property of a table, it can matter to other engines.";
 };
 

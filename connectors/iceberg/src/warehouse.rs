@@ -100,9 +100,9 @@ fn override_s3(s3: &mut S3Settings, properties: &BTreeMap<String, String>) {
     ]) {
         // The declarations of these options refuse other kinds for a new job.
         s3.encryption = match kind.to_lowercase().as_str() {
-            "s3" | "aes256" => Some("AES256"),
-            "kms" | "sse-kms" => Some("aws:kms"),
-            "dsse-kms" => Some("aws:kms:dsse"),
+            "s3" | "sse-s3" | "aes256" => Some("AES256"),
+            "kms" | "sse-kms" | "aws:kms" => Some("aws:kms"),
+            "dsse-kms" | "aws:kms:dsse" => Some("aws:kms:dsse"),
             _ => None,
         };
     }

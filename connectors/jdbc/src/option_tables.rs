@@ -74,6 +74,9 @@ pub const URL_PARAMETERS: OptionTable = option_table! { "jdbc-url":
     Ignored ["useUnicode", "characterEncoding"], "Ignored, because text is always UTF-8";
     Ignored ["stringtype"], "Ignored, because strings always behave as with `unspecified`";
     Ignored ["sslNegotiation"], "Ignored, because the client always asks the server before it starts TLS";
-    Ignored ["NAME"], "Ignored";
+    Ignored ["enabledTLSProtocols"], "Ignored, because the client offers TLS 1.2 and 1.3",
+        needs ["enabledTLSProtocols"] = ["TLSv1.2"];
+    Ignored ["tlsVersions"], "Ignored, because the client offers TLS 1.2 and 1.3", needs ["tlsVersions"] = ["TLSv1.2"];
+    Ignored ["passwordCharacterEncoding", "disconnectOnExpiredPasswords", "NAME"], "Ignored";
 }
 .in_any_case();
