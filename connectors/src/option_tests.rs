@@ -210,6 +210,7 @@ fn an_option_for_encryption_or_authentication_takes_effect_or_is_refused() {
         ("iceberg", "catalog-type=hadoop client.assume-role.arn=x"),
         ("iceberg", "catalog-type=rest rest.auth.type=google"),
         ("iceberg", "warehouse=s3://lake s3.sse.type=custom"),
+        ("iceberg", "warehouse=s3://lake s3.sse.type=my-kms"),
         ("iceberg", "warehouse=/lake s3.sse.type=kms"),
     ] {
         assert_eq!(refusals(connector, options), 1, "{options}");
@@ -219,6 +220,16 @@ fn an_option_for_encryption_or_authentication_takes_effect_or_is_refused() {
             "kafka",
             "properties.security.protocol=sasl_ssl properties.sasl.mechanism=PLAIN properties.ssl.keystore.key=k",
         ),
+        (
+            "kafka",
+            "properties.sasl.mechanism=GSSAPI properties.ssl.keymanager.algorithm=SunX509",
+        ),
+        (
+            "jdbc",
+            "url=jdbc:mysql://h/db?useSSL=true&enabledTLSProtocols=TLSv1.2",
+        ),
+        ("jdbc", "url=jdbc:postgresql://h/db?gssEncMode=disable"),
+        ("iceberg", "warehouse=s3://lake s3.sse.type=aws:kms"),
         (
             "kafka",
             "properties.security.protocol=${env:P} properties.ssl.truststore.location=/ca.pem",

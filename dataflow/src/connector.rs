@@ -471,11 +471,11 @@ pub trait Sink: Send + Sync {
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError>;
 
-    /// Deletes all rows of the table, to which the job has written `rows_max` rows and is not writing now. May block.
+    /// Deletes all rows of the table, to which the job has written `written_rows` rows and is not writing now. May block.
     ///
     /// # Errors
     /// If the table has another number of rows, since some may be another writer's. [`ConnectorError::io`] is retried.
-    fn truncate(&self, _rows_max: u64) -> Result<(), ConnectorError> {
+    fn truncate(&self, _written_rows: u64) -> Result<(), ConnectorError> {
         Err(ConnectorError::definition(
             "this sink cannot be truncated".to_owned(),
         ))

@@ -3,6 +3,7 @@
 //! The planner attaches a descriptor to every table of a job graph ([`JobGraph::attach_descriptors`]). What depends on a table's
 //! options, such as its changelog mode, is asked of the table's `Source` or `Sink` instead.
 
+use crate::compatibility::TableIdentity;
 use crate::connector::{ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA};
 use crate::graph::{JobGraph, TableSpec};
 use crate::operator::OperatorSpec;
@@ -239,6 +240,20 @@ impl JobGraph {
             if let Some(dead_letter) = table.dead_letter.as_mut().map(Arc::make_mut) {
                 dead_letter.descriptor = descriptor_of(registry, dead_letter);
             }
+        }
+    }
+
+    /// Sets [`TableSpec::has_other_writer`] of every sink. The tables must have their descriptors.
+    pub fn attach_other_writers(&mut self) {
+        let operators = self.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain);
+        let sinks = operators.filter_map(|operator| match &mut operator.spec {
+            OperatorSpec::Sink(table) => Some(table),
+            _ => None,
+        });
+        let sinks: Vec<&mut TableSpec> = sinks.collect();
+        let tables: Vec<TableIdentity> = sinks.iter().map(|sink| TableIdentity::of(sink)).collect();
+        for (sink, own) in sinks.into_iter().zip(&tables) {
+            sink.has_other_writer = tables.iter().filter(|other| own.continues(other)).count() > 1;
         }
     }
 }

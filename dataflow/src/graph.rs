@@ -115,6 +115,8 @@ pub struct TableSpec {
     pub leftover: Option<String>,
     /// For a sink: the plan sends it nothing but inserts.
     pub gets_only_inserts: bool,
+    /// For a sink: another sink of the job writes its table too.
+    pub has_other_writer: bool,
     /// Columns of PARTITIONED BY in its order, by their indexes in the schema.
     pub partitioned_by: Vec<usize>,
     /// METADATA columns: from the index in the schema to Flink's metadata key, like `timestamp` or `value.source.table`. A
@@ -151,6 +153,7 @@ impl Default for TableSpec {
             needs_order: false,
             is_never_resumed: false,
             gets_only_inserts: false,
+            has_other_writer: false,
             repeated_rows: RepeatedRows::Harmless,
             snapshots: SnapshotSupport::None,
             resnapshot: ResnapshotEffect::Duplicates,

@@ -144,6 +144,22 @@ impl JobGraph {
         self.vertices.iter().filter_map(snapshot_table)
     }
 
+    /// The source tables that cannot be read again, although another one of their connector can.
+    pub fn unrepaired_tables(&self) -> impl Iterator<Item = &TableSpec> {
+        let others = self
+            .vertices
+            .iter()
+            .filter(|vertex| snapshot_table(vertex).is_none());
+        let tables = others.filter_map(|vertex| match &vertex.chain.first()?.spec {
+            OperatorSpec::Source(source) => Some(&source.table),
+            _ => None,
+        });
+        tables.filter(|table| {
+            self.snapshot_tables()
+                .any(|other| other.connector == table.connector)
+        })
+    }
+
     /// The ids of the edges that carry [`SnapshotMarker`]s.
     #[must_use]
     pub fn marker_edges(&self) -> BTreeSet<u32> {

@@ -112,10 +112,10 @@ impl AsyncTable for JdbcSink {
         Ok(())
     }
 
-    fn truncate(&self, rows_max: u64) -> Result<(), ConnectorError> {
+    fn truncate(&self, written_rows: u64) -> Result<(), ConnectorError> {
         let remote = self.table.remote.clone();
         let outcome = io_pool::block_on(TRUNCATE_TIMEOUT, move || async move {
-            remote.truncate(rows_max).await
+            remote.truncate(written_rows).await
         });
         outcome
             .map_err(|error| ConnectorError::io(format!("{self}: {error}")).caused_by(error))?

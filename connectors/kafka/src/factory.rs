@@ -5,8 +5,28 @@ use holdfast_base::factory::{ConnectorFactory, FactoryContext};
 use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, OptionRole, SinkKind, SplitKind};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::option_table::OptionTable;
 use std::sync::Arc;
+
+/// Defaults of Kafka's Java client. A script that spells them out asks for no encryption and no login.
+const SECURITY_DEFAULTS: [(&str, &str); 4] = [
+    ("properties.sasl.mechanism", "GSSAPI"),
+    ("properties.ssl.endpoint.identification.algorithm", "https"),
+    ("properties.ssl.keymanager.algorithm", "SunX509"),
+    ("properties.ssl.trustmanager.algorithm", "PKIX"),
+];
+
+fn ineffective_options(table: &TableSpec) -> Vec<IneffectiveOption> {
+    let mut found = IneffectiveOption::of_table(table, crate::OPTION_TABLES);
+    for option in &mut found {
+        let value = table.options.get(&option.key).map_or("", String::as_str);
+        let is_default =
+            |(key, default): &(&str, &str)| *key == option.key && value.eq_ignore_ascii_case(default);
+        option.is_refused &= !SECURITY_DEFAULTS.iter().any(is_default);
+    }
+    found
+}
 
 const LOCATIONS: &[LocationOption] = &[
     LocationOption::List("topic"),
@@ -43,6 +63,10 @@ impl ConnectorFactory for KafkaFactory {
         crate::OPTION_TABLES.to_vec()
     }
 
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        ineffective_options(table)
+    }
+
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
         Ok(Arc::new(KafkaSource::new(table)?))
     }
@@ -71,6 +95,10 @@ impl ConnectorFactory for UpsertKafkaFactory {
 
     fn option_tables(&self) -> Vec<OptionTable> {
         crate::OPTION_TABLES.to_vec()
+    }
+
+    fn ineffective_options(&self, table: &TableSpec) -> Vec<IneffectiveOption> {
+        ineffective_options(table)
     }
 
     fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {

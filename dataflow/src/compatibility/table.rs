@@ -50,7 +50,7 @@ impl TableIdentity {
     }
 
     /// Whether this table has the data of a stored one: all of it, or some members of a list.
-    pub(super) fn continues(&self, stored: &Self) -> bool {
+    pub(crate) fn continues(&self, stored: &Self) -> bool {
         if stored.locations.is_empty() {
             return self.locations.is_empty() && (self.name == stored.name || self.options == stored.options);
         }

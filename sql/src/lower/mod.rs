@@ -150,6 +150,7 @@ pub(crate) fn lower(
     let mut graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
     graph.attach_descriptors(registry);
     graph.attach_resnapshot_effects();
+    graph.attach_other_writers();
     check_dead_letter_tables(&graph, registry)?;
     Ok(graph)
 }

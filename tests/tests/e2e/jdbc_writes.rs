@@ -31,6 +31,7 @@ fn jdbc_writes_lose_no_change() -> Result<()> {
             keys_that_collate_equal_overwrite_nothing,
             keys_that_are_rounded_are_reported_and_deleted,
             tables_of_mariadb_without_index_or_transactions,
+            a_table_with_another_writer_is_not_truncated,
         ],
     )
 }
@@ -479,5 +480,19 @@ fn tables_of_mariadb_without_index_or_transactions(server: &mut Server) -> Resul
         warnings.contains("strict sql_mode") && warnings.contains("narrower"),
         "{warnings}"
     );
+    Ok(())
+}
+
+fn a_table_with_another_writer_is_not_truncated(server: &mut Server) -> Result<()> {
+    server.sql("CREATE TABLE pruned (id int PRIMARY KEY, word varchar(5)); INSERT INTO pruned VALUES (1, 'a'), (2, 'b')")?;
+    let spec = TableSpec {
+        primary_key: vec![0],
+        ..table(server, &[("table-name", "pruned")])
+    };
+    let sink = holdfast_connectors::registry().sink(&spec)?;
+    for (written_rows, left) in [(1, "2"), (3, "2"), (2, "0")] {
+        assert_eq!(sink.truncate(written_rows).is_ok(), left == "0");
+        assert_eq!(server.sql("SELECT COUNT(*) FROM pruned")?, left);
+    }
     Ok(())
 }

@@ -223,6 +223,22 @@ fn a_renamed_column_keeps_its_values_until_the_snapshot_replaces_them() {
 }
 
 #[test]
+fn sinks_know_whether_they_share_their_table() {
+    let inserts = format!("{COPY}; INSERT INTO narrow_p SELECT k, b FROM r; INSERT INTO q SELECT * FROM c");
+    let graph = TestHarness::new("", 0)
+        .plan(&format!("{TABLES}{}", script("", &inserts)))
+        .unwrap();
+    let operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
+    let tables = operators.filter_map(|operator| operator.table());
+    let mut shared: Vec<&str> = tables
+        .filter(|table| table.has_other_writer)
+        .map(|table| table.name.as_str())
+        .collect();
+    shared.sort_unstable();
+    assert_eq!(shared, ["narrow_p", "p"]);
+}
+
+#[test]
 fn only_a_sink_that_gets_every_row_is_truncated() {
     let jdbc =
         "CREATE TABLE j (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'jdbc');";

@@ -36,6 +36,9 @@ pub async fn resnapshot(args: &ResnapshotArgs) -> Result<Exit, CliError> {
                 print(&format!("{}: {note}\n", entry.label()));
             }
         }
+        for warning in &state.warnings {
+            print(&format!("warning: {warning}\n"));
+        }
     } else if args.dry_run {
         print_json(&json!({ "jobid": job, "state": state }))?;
     }

@@ -186,6 +186,19 @@ fn after_a_rollover_a_change_finds_its_document_in_the_older_index() {
 }
 
 #[test]
+fn during_a_reindex_a_change_goes_to_the_write_index() {
+    let replies = [
+        items(&[answered("i_v2", 201, "created")]),
+        reply(json!({"i_v1": {"aliases": {"i": {}}}, "i_v2": {"aliases": {"i": {"is_write_index": true}}}})),
+    ];
+    let server = MockSearchServer::start(replies, None);
+    let mut sink = TestWriter::keyed(&server, &[]);
+    sink.write("+1=b").checkpoint().unwrap();
+    assert_eq!(server.summary(), ["update i/1=b", "GET /_alias/i"]);
+    assert_eq!(sink.warnings(), [1]);
+}
+
+#[test]
 fn an_alias_that_cannot_be_listed_gets_a_warning() {
     let replies = [
         items(&[answered("i-000002", 201, "created")]),

@@ -19,6 +19,7 @@ pub(super) use committable::{
 };
 pub(super) use expiry::report_history;
 pub(super) use manifests::live_manifests;
+pub(super) use progress::progress_key;
 
 use super::catalog::{self, IcebergCatalog, LoadedTable, branch};
 use super::error::{IcebergError, IcebergErrorKind, Result};
@@ -33,7 +34,7 @@ use iceberg::spec::{
     FormatVersion, PartitionSpecRef, Snapshot, SnapshotReference, SnapshotRetention, UnboundPartitionSpec,
 };
 use manifests::SnapshotFiles;
-use progress::{CommitProgress, outdated_keys, progress_key};
+use progress::{CommitProgress, outdated_keys};
 use snapshot::{SnapshotHeader, write_snapshot};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -19,7 +19,7 @@ pub(super) struct CommitProgress {
     checkpoints: Vec<u64>,
 }
 
-pub(super) fn progress_key(job: JobId, sink: &str) -> String {
+pub(crate) fn progress_key(job: JobId, sink: &str) -> String {
     format!("{KEY_PREFIX}{job}.{sink}")
 }
 

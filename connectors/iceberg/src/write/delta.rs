@@ -60,7 +60,7 @@ pub(super) struct DeltaWriter {
     splitter: PartitionSplitter,
     index: Option<UpsertIndex>,
     /// `None` if every insert needs an equality delete.
-    known_keys: Option<KnownKeys>,
+    pub known_keys: Option<KnownKeys>,
     /// What the names of its files begin with.
     name: String,
     file_count: u64,

@@ -8,7 +8,7 @@ use super::layout::TableLayout;
 use crate::catalog::LoadedTable;
 use crate::commit::{live_manifests, parent_snapshot};
 use crate::options::IcebergOptions;
-use iceberg::spec::{Manifest, ManifestContentType, PrimitiveLiteral, PrimitiveType};
+use iceberg::spec::{Manifest, ManifestContentType, Operation, PrimitiveLiteral, PrimitiveType};
 use std::hash::{BuildHasher, RandomState};
 
 /// The Bloom filter has 8 MiB. As it fills up, more new keys get a delete that finds nothing.
@@ -22,6 +22,8 @@ pub(super) struct KnownKeys {
     stored: Option<i64>,
     /// The same with the keys that were added since.
     greatest: Option<i64>,
+    /// The id and the sequence number of the snapshot that `stored` was read from.
+    start: Option<(i64, i64)>,
     filter: Vec<u64>,
     hasher: RandomState,
 }
@@ -31,6 +33,7 @@ impl KnownKeys {
         Self {
             stored,
             greatest: stored,
+            start: None,
             filter: vec![0; 1 << FILTER_WORD_BITS],
             hasher: RandomState::new(),
         }
@@ -71,7 +74,43 @@ impl KnownKeys {
                 stored = stored.max(Some(greatest));
             }
         }
-        Some(Self::new(stored))
+        Some(Self {
+            start: Some((snapshot.snapshot_id(), snapshot.sequence_number())),
+            ..Self::new(stored)
+        })
+    }
+
+    /// Whether the table has got rows from elsewhere since the attempt began: from another sink or engine, or by a rollback. The
+    /// sink's own snapshots have `progress_key` in their summaries.
+    pub(super) fn is_outdated(
+        &self,
+        options: &IcebergOptions,
+        table: &LoadedTable,
+        progress_key: &str,
+    ) -> bool {
+        let metadata = &table.metadata;
+        let head = parent_snapshot(options, table).ok().flatten();
+        let ancestors = std::iter::successors(head, |snapshot| {
+            metadata
+                .snapshot_by_id(snapshot.parent_snapshot_id()?)
+                .map(|parent| &**parent)
+        });
+        // A corrupt history may have a cycle.
+        for snapshot in ancestors.take(metadata.snapshots().len()) {
+            if let Some((id, _)) = self
+                .start
+                .filter(|(_, sequence)| snapshot.sequence_number() <= *sequence)
+            {
+                return snapshot.snapshot_id() != id;
+            }
+            let summary = snapshot.summary();
+            if matches!(summary.operation, Operation::Append | Operation::Overwrite)
+                && !summary.additional_properties.contains_key(progress_key)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Adds a key, and returns whether it is certainly new. `first` is its first column, if that is an integer.

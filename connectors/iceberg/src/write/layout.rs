@@ -143,7 +143,7 @@ impl TableLayout {
             upserts = Some(UpsertLayout {
                 key,
                 spec: spec.clone(),
-                replaces_foreign_rows: asks_upserts,
+                replaces_foreign_rows: asks_upserts || options.spec.has_other_writer,
             });
         }
         Ok(Some(Self {

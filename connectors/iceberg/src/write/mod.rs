@@ -10,7 +10,7 @@ mod partition;
 mod settings;
 
 use super::catalog;
-use super::commit::{COMMITTABLE_VERSION, FIRST_VERSION, PreparedIcebergFiles};
+use super::commit::{COMMITTABLE_VERSION, FIRST_VERSION, PreparedIcebergFiles, progress_key};
 use super::error::{IcebergError, Result};
 use super::options::IcebergOptions;
 use super::warehouse::{Warehouse, unique_bits};
@@ -239,7 +239,12 @@ impl IcebergSubtask {
             return Ok(());
         }
         match table.opener.open(&self.context) {
-            Ok((_, layout)) => table.writer.set_layout(layout)?,
+            Ok((loaded, layout)) => {
+                let key = progress_key(self.context.job, &self.context.uid);
+                let known_keys = &mut table.writer.known_keys;
+                known_keys.take_if(|known| known.is_outdated(&self.options, &loaded, &key));
+                table.writer.set_layout(layout)?;
+            }
             Err(error) => {
                 let what =
                     "reloads of an Iceberg table that failed, so that the writer keeps its former definition";

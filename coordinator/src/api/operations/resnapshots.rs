@@ -62,7 +62,16 @@ pub(super) async fn resnapshot(
     let current = current_state(&api.deps.planner, api.deps.snapshots.as_ref(), &job).await;
     let (stored, is_drained) =
         current.map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
-    let report = compare_with(&stored, &graph, is_drained, &options).report;
+    let mut report = compare_with(&stored, &graph, is_drained, &options).report;
+    if body.all {
+        report.warnings.extend(graph.unrepaired_tables().map(|table| {
+            format!(
+                "table '{0}' keeps each change, so it is not read again; if its changes are lost too, run `holdfast update {1} \
+                 FILE.sql --reset-source {0}`, with --resnapshot for each other table",
+                table.name, job.id
+            )
+        }));
+    }
     // The script is the job's own, so any loss was accepted by the restore or the update that has yet to be checkpointed.
     if let Some(reason) = report.refusal(job.is_mapped()) {
         return Err(conflict(reason));

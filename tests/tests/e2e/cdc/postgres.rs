@@ -91,6 +91,27 @@ pub fn publishing_breaks_no_writer(server: &mut Server) -> Result<()> {
     expect_warning(&mut capture, "rekeyed has no primary key")
 }
 
+pub fn publishing_hides_no_partition(server: &mut Server) -> Result<()> {
+    server.sql(
+        "CREATE TABLE whole (id int PRIMARY KEY, n int) PARTITION BY LIST (id); CREATE TABLE piece PARTITION OF whole DEFAULT",
+    )?;
+    let spec = |name, slot| {
+        let options = [("debezium.publication.name", "pieces"), ("slot.name", slot)];
+        by_key(table(server, name, ID_AND_N, &options))
+    };
+    let mut capture = Capture::start(vec![spec("piece", "of_piece")])?;
+    expect_refusal(spec("whole", "of_whole"), "would hide their partition piece")?;
+    server.sql("INSERT INTO whole VALUES (1, 1)")?;
+    capture.expect_rows(0, &["1\t1"])?;
+    capture.stop();
+    let dropped = || {
+        server
+            .sql("SELECT pg_drop_replication_slot('of_piece')")
+            .map(Some)
+    };
+    wait::until("the slot to be dropped", SOON, dropped).map(drop)
+}
+
 pub fn new_and_inherited_tables(server: &mut Server) -> Result<()> {
     create(server, "month_1")?;
     let mut capture = Capture::start(vec![table(server, "month_.", ID_AND_N, &[])])?;

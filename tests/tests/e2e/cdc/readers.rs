@@ -388,7 +388,7 @@ fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
         server.as_root("ALTER SYSTEM SET autovacuum = off")?;
         server.as_root("SELECT pg_reload_conf()")?;
     }
-    let common: [ReaderCase; 11] = [
+    let common: [ReaderCase; 12] = [
         snapshot_and_log_agree_on_all_types,
         altered_and_truncated_tables,
         patterns_metadata_and_startup_modes,
@@ -396,6 +396,7 @@ fn run(product: Product, own: &[ReaderCase]) -> Result<()> {
         lag::grows_until_the_backlog_is_emitted,
         unlogged::wider_types_read_as_text,
         super::resnapshots::state_follows_statements_without_rows,
+        super::resnapshots::state_follows_an_empty_table_that_is_created_again,
         super::resnapshots::a_copy_follows_a_renamed_column,
         super::resnapshots::a_resnapshot_leaves_an_unreadable_log,
         super::resnapshots::chunks_follow_a_descending_index,
@@ -429,6 +430,7 @@ fn cdc_readers_of_postgres() -> Result<()> {
             undone::partition_identities,
             undone::tables_that_join_a_pattern,
             super::postgres::publishing_breaks_no_writer,
+            super::postgres::publishing_hides_no_partition,
             super::postgres::new_and_inherited_tables,
             super::postgres::open_transaction_in_an_added_table,
             super::postgres::new_partition_with_the_default_identity,
@@ -451,6 +453,7 @@ fn cdc_readers_of_mariadb() -> Result<()> {
             unlogged::rewrites_of_mysql,
             unlogged::mariadb_extensions,
             binlog_history::online_migrations,
+            super::resnapshots::state_follows_a_rename_to_its_table,
             binlog_history::start_before_an_alter,
             binlog_history::changes_that_the_binlog_lacks,
             binlog_history::hidden_hash_columns,
@@ -480,6 +483,7 @@ fn cdc_readers_of_mysql() -> Result<()> {
         &[
             unlogged::rewrites_of_mysql,
             binlog_history::online_migrations,
+            super::resnapshots::state_follows_a_rename_to_its_table,
             binlog_history::start_before_an_alter,
             binlog_history::changes_that_the_binlog_lacks,
             binlog_history::tagged_gtids_and_long_compressed_transactions,

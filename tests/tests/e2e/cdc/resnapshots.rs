@@ -51,6 +51,32 @@ pub fn state_follows_statements_without_rows(server: &mut Server) -> Result<()> 
     capture.expect_rows(0, &["8\t8", "9\t9"])
 }
 
+pub fn state_follows_an_empty_table_that_is_created_again(server: &mut Server) -> Result<()> {
+    let mut capture = follow(server, "emptied", ResnapshotEffect::Differences)?;
+    server.sql("DELETE FROM emptied")?;
+    capture.expect_rows(0, &[])?;
+    capture.await_checkpoint()?;
+    capture.stop();
+    server.sql("DROP TABLE emptied; CREATE TABLE emptied (id int PRIMARY KEY, n int); INSERT INTO emptied VALUES (8, 8)")?;
+    capture.restore()?;
+    capture.expect_rows(0, &["8\t8"])
+}
+
+/// MySQL's binlog has no rows of a table that gets a matching name.
+pub fn state_follows_a_rename_to_its_table(server: &mut Server) -> Result<()> {
+    create(server, "shard_1")?;
+    let spec = table(server, "shard_.", ID_AND_N, &[]);
+    let mut capture = Capture::start(vec![by_key(spec, ResnapshotEffect::Differences)])?;
+    capture.expect_rows(0, &["1\t1", "2\t2"])?;
+    let stage = "CREATE TABLE staging LIKE shard_1; INSERT INTO staging VALUES";
+    server.sql(&format!("{stage} (3, 3); RENAME TABLE staging TO shard_2"))?;
+    capture.expect_rows(0, &["1\t1", "2\t2", "3\t3"])?;
+    server.sql(&format!(
+        "{stage} (4, 4); RENAME TABLE shard_1 TO former, staging TO shard_1"
+    ))?;
+    capture.expect_rows(0, &["3\t3", "4\t4"])
+}
+
 /// The deletion is only in the log, and the update's value only under the column's former name.
 pub fn a_copy_follows_a_renamed_column(server: &mut Server) -> Result<()> {
     let mut capture = follow(server, "relabelled", ResnapshotEffect::Overwrites)?;

@@ -121,8 +121,8 @@ impl TaskBuilder<'_> {
             .map(|table| self.env.registry.sink(table))
             .collect::<Result<Vec<_>, _>>()?;
         if !sinks.is_empty() {
-            reader.truncate_sinks_with(Arc::new(move |rows_max: u64| {
-                sinks.iter().try_for_each(|sink| sink.truncate(rows_max))
+            reader.truncate_sinks_with(Arc::new(move |written_rows: u64| {
+                sinks.iter().try_for_each(|sink| sink.truncate(written_rows))
             }));
         }
         counters.source_lag.get_or_init(|| reader.lag());
