@@ -4,7 +4,7 @@
 //! log leave a difference that no later change, `VACUUM` or `ANALYZE` removes.
 
 use super::database::{CdcDatabase, LoggedTransaction, SnapshotView};
-use super::error::{CdcResult, START_AGAIN};
+use super::error::CdcResult;
 use super::feed::TableFeed;
 use super::session::CaptureSession;
 use super::shape::SourceTableName;
@@ -95,7 +95,7 @@ impl TableFeed<'_> {
 
     fn warn_of_doubt(&self, name: &SourceTableName, how: &str, reason: &str) {
         self.warn("tables whose rows may differ from the job's", || {
-            format!("cannot rule out that {name} {how}: {reason}; if that happened, then {START_AGAIN}")
+            format!("cannot rule out that {name} {how}: {reason}; if that happened, run `holdfast resnapshot JOB TABLE`")
         });
     }
 
@@ -184,7 +184,11 @@ impl<D: CdcDatabase> CaptureSession<'_, D> {
                 CountOutcome::Counted(counted) => {
                     feed.audit = Some((oid, counted));
                     self.catch_up().await?;
-                    self.feeds[index].finish_audit(name, &own)?;
+                    // What the log has raised meanwhile may have made up for a difference.
+                    let feed = &mut self.feeds[index];
+                    let mut suspected = feed.position.suspected.clone();
+                    suspected.retain(|change| change.table == *name);
+                    feed.finish_audit(name, &suspected)?;
                 }
             },
         }

@@ -177,7 +177,7 @@ fn compare_columns(
             }
             feed.warn(
                 "columns that ALTER TABLE rewrote; values that a USING clause changed are not in the log",
-                || format!("'{column}' of {name}; if there was such a clause, then {START_AGAIN}"),
+                || format!("'{column}' of {name}; if there was such a clause, run `holdfast resnapshot JOB TABLE`"),
             );
         }
     }
