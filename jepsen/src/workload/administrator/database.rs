@@ -184,7 +184,11 @@ INSERT INTO results
             });
         };
         for statement in &migration.statements {
-            self.server.sql(statement)?;
+            // PostgreSQL's bug 18351 fails a rewrite of the table for as long as an older snapshot exists.
+            let is_passing = |error: &anyhow::Error| format!("{error:#}").contains("missing chunk number");
+            let attempt =
+                || Ok(Some(self.server.sql(statement)).filter(|done| !done.as_ref().is_err_and(is_passing)));
+            wait::until("a rewrite without the server's bug 18351", SOON, attempt)??;
         }
         Ok(migration)
     }

@@ -54,7 +54,7 @@ pub fn state_follows_statements_without_rows(server: &mut Server) -> Result<()> 
 pub fn state_follows_an_empty_table_that_is_created_again(server: &mut Server) -> Result<()> {
     let mut capture = follow(server, "emptied", ResnapshotEffect::Differences)?;
     server.sql("DELETE FROM emptied")?;
-    capture.expect_rows(0, &[])?;
+    capture.expect_rows(0, &[""; 0])?;
     capture.await_checkpoint()?;
     capture.stop();
     server.sql("DROP TABLE emptied; CREATE TABLE emptied (id int PRIMARY KEY, n int); INSERT INTO emptied VALUES (8, 8)")?;
