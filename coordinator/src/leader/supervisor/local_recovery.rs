@@ -117,9 +117,11 @@ impl JobSupervisor {
             let staying = ctx
                 .registry
                 .iter()
-                .filter(|entry| !entry.leaving && !ctx.blocklist.has(entry))
-                .filter(|entry| !is_catching_up || self.copies.sent.contains_key(&entry.incarnation));
+                .filter(|entry| !entry.leaving && !ctx.blocklist.has(entry));
             self.copies.standbys = choose_standbys(&slots, &staying.map(candidate).collect::<Vec<_>>());
+            for (standby, slot) in self.copies.standbys.iter_mut().zip(&slots) {
+                standby.take_if(|worker| is_catching_up && !slot.copies.contains_key(worker));
+            }
         }
         let mut followed = self.preloads(job);
         for (worker, slots) in self.successors(ctx, job) {

@@ -130,7 +130,7 @@ fn a_restarted_job_with_large_state_catches_up_before_it_gets_a_new_standby() {
     wait_for_attempt(&mut harness, 2);
     let gigabytes = harness.job().latest_restorable().unwrap().state_bytes / 1_000_000_000;
     harness.advance(gigabytes * 9_000);
-    assert_eq!(copies(&harness)[4], "");
+    assert_eq!(copies(&harness)[2..], ["0", "1", ""]);
     harness.advance(gigabytes * 3_000);
     assert_eq!(copies(&harness)[4], "1");
 }
