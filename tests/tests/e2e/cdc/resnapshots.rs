@@ -64,15 +64,15 @@ pub fn state_follows_an_empty_table_that_is_created_again(server: &mut Server) -
 
 /// MySQL's binlog has no rows of a table that gets a matching name.
 pub fn state_follows_a_rename_to_its_table(server: &mut Server) -> Result<()> {
-    create(server, "shard_1")?;
-    let spec = table(server, "shard_.", ID_AND_N, &[]);
+    create(server, "tenant_1")?;
+    let spec = table(server, "tenant_.", ID_AND_N, &[]);
     let mut capture = Capture::start(vec![by_key(spec, ResnapshotEffect::Differences)])?;
     capture.expect_rows(0, &["1\t1", "2\t2"])?;
-    let stage = "CREATE TABLE staging LIKE shard_1; INSERT INTO staging VALUES";
-    server.sql(&format!("{stage} (3, 3); RENAME TABLE staging TO shard_2"))?;
+    let stage = "CREATE TABLE staging LIKE tenant_1; INSERT INTO staging VALUES";
+    server.sql(&format!("{stage} (3, 3); RENAME TABLE staging TO tenant_2"))?;
     capture.expect_rows(0, &["1\t1", "2\t2", "3\t3"])?;
     server.sql(&format!(
-        "{stage} (4, 4); RENAME TABLE shard_1 TO former, staging TO shard_1"
+        "{stage} (4, 4); RENAME TABLE tenant_1 TO former, staging TO tenant_1"
     ))?;
     capture.expect_rows(0, &["3\t3", "4\t4"])
 }
