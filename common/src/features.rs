@@ -40,6 +40,8 @@
 //! | 4 | the log has the limits of ZooKeeper's tree ([`TREE_LIMITS`]); znodes get the time of their entry ([`ENTRY_TIME`]) |
 //! | 4 | the log has a job's ancestors and planned attempts ([`JOB_HISTORY`]); updates reset sources ([`UPDATE_RESETS`]) |
 //! | 4 | Iceberg's committables have the ids of table and columns, and staged file lists ([`ICEBERG_IDENTITY`]) |
+//! | 4 | manifests hold small parts ([`INLINE_PARTS`]); a checkpoint's entry retires others ([`COMBINED_RETENTION`]) |
+//! | 4 | the buffers of a `SELECT` start small ([`DEBLOATED_QUERIES`]) |
 //! | 4 | Kafka positions name their cluster ([`KAFKA_CLUSTER_IDS`]) |
 //! | 4 | a large value of keyed state is stored as a head and chunks ([`CHUNKED_VALUES`]) |
 //! | 4 | updates convert types, swap the sides of joins, resize a Top-N, and recompute results ([`STATE_CONVERSIONS`]) |
@@ -166,6 +168,15 @@ pub const JOB_HISTORY: u32 = 4;
 
 /// From this level on an update may reset sources and watermarks.
 pub const UPDATE_RESETS: u32 = 4;
+
+/// From this level on a small part travels in its acknowledgement, and is stored in the manifest.
+pub const INLINE_PARTS: u32 = 4;
+
+/// From this level on the entry that completes a checkpoint also retires and forgets older ones.
+pub const COMBINED_RETENTION: u32 = 4;
+
+/// From this level on the channels of a `SELECT` start small. Both ends of a channel must agree on that.
+pub const DEBLOATED_QUERIES: u32 = 4;
 
 /// From this level on Kafka positions store a checksum of their cluster's id.
 pub const KAFKA_CLUSTER_IDS: u32 = 4;

@@ -110,6 +110,12 @@ pub const STORAGE_DEADLINE: Duration = Duration::from_secs(15);
 pub const STORAGE_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
 /// Deletions that run at once, so that collecting many objects neither takes for ever nor floods the store.
 pub const STORAGE_DELETES_CONCURRENT: usize = 8;
+/// Objects that one request deletes: half of what S3 accepts, so that a slow store keeps the [`STORAGE_DEADLINE`].
+pub const STORAGE_DELETE_OBJECTS_MAX: usize = 500;
+/// The largest part that is stored in its checkpoint's manifest instead of an object. It is Flink's default threshold.
+pub const INLINE_PART_BYTES_MAX: usize = 20 << 10;
+/// All such parts of one checkpoint: the leader holds them in memory, and every worker reads them for a restore.
+pub const INLINE_JOB_BYTES_MAX: usize = 2 << 20;
 /// Keys in that space: it is for people and drills, not a database.
 pub const KV_ENTRIES_MAX: usize = 1_000_000;
 /// Names, keys, addresses and paths in the replicated state.
