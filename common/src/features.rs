@@ -46,6 +46,7 @@
 //! | 4 | a large value of keyed state is stored as a head and chunks ([`CHUNKED_VALUES`]) |
 //! | 4 | updates convert types, swap the sides of joins, resize a Top-N, and recompute results ([`STATE_CONVERSIONS`]) |
 //! | 4 | CDC sources read their snapshots again, and in the order of a descending index ([`RESNAPSHOTS`]) |
+//! | 4 | jobs take few workers, and their narrow vertices begin in different slots ([`LOCAL_PLACEMENT`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -191,6 +192,9 @@ pub const ICEBERG_IDENTITY: u32 = 4;
 /// From this level on a CDC source may read its snapshot again: its position says so, channels carry its markers, and stored
 /// rows may be marked as stale. Its chunks may also follow an index with descending columns.
 pub const RESNAPSHOTS: u32 = 4;
+
+/// Jobs that are planned from this level on take few workers by default, and a narrow vertex may begin in any of their slots.
+pub const LOCAL_PLACEMENT: u32 = 4;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

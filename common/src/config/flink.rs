@@ -158,11 +158,16 @@ const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
 ];
 
 /// Flink's other words for a value.
-const SYNONYMS: &[(&str, &[&str], &str)] = &[(
-    "state.backend.type",
-    &["filesystem", "jobmanager", "memory", "heap"],
-    "hashmap",
-)];
+const SYNONYMS: &[(&str, &[&str], &str)] = &[
+    (
+        "state.backend.type",
+        &["filesystem", "jobmanager", "memory", "heap"],
+        "hashmap",
+    ),
+    // The values of its former name, `cluster.evenly-spread-out-slots`.
+    ("taskmanager.load-balance.mode", &["true"], "SLOTS"),
+    ("taskmanager.load-balance.mode", &["false"], "NONE"),
+];
 
 /// The value of one of Holdfast's keys as Holdfast writes it; `None` if it changes nothing.
 pub(super) fn translate<'v>(info: &OptionInfo, value: &'v str) -> Option<Cow<'v, str>> {

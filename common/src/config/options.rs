@@ -114,12 +114,14 @@ options! {
     // Workers
     TM_RESOURCE_ID: String = "taskmanager.resource-id", None, Process, "The worker's name. By default each start generates a random one.";
     TM_HOST: String = "taskmanager.host", Some("127.0.0.1"), Process, "Address at which other workers reach a worker for data. It is bound, too, unless `taskmanager.bind-host` names another.";
+    TM_NODE: String = "taskmanager.node-id", None, Process, "The machine that a worker runs on; by default the host of `taskmanager.host`. A slot's standby is on another node if possible. On Kubernetes and YARN it is set for you.";
+    TM_ZONE: String = "taskmanager.zone", None, Process, "The availability zone of a worker. A job runs in one zone if it fits, and its standbys go to another.";
     TM_HEALTH_PORT: u16 = "taskmanager.health.port", None, Process, "Port at which a worker answers `GET /health` in plain HTTP, on the address that it binds for data: 200 while it is attached to a leader, otherwise 503. Off unless it is set.", Numbers(1, 65_535);
     TM_STOP_TIMEOUT: Duration = "taskmanager.stop-timeout", Some("20 s"), Process, "How long a worker waits after SIGTERM for its jobs to take a checkpoint and move. Keep it below the time after which the process is killed. With `0 s` it stops at once, and its jobs restart from their last checkpoints.";
     TM_DATA_PORT: u16 = "taskmanager.data.port", Some("0"), Process, "Port for data between workers; 0 picks a free one.";
     TM_BIND_HOST: String = "taskmanager.bind-host", None, Process, "Address that a worker binds for data if it is not `taskmanager.host`: `0.0.0.0` for all of the machine's. Flink: all of them by default.";
     TM_DATA_BIND_PORT: u16 = "taskmanager.data.bind-port", None, Process, "Port that a worker binds for data if it is not `taskmanager.data.port`.";
-    TM_SLOTS: u32 = "taskmanager.numberOfTaskSlots", Some("1"), Process, "Slots of a worker. Each runs one subtask of every vertex of a job, on a thread of its own.", Numbers(1, u32::MAX as u64);
+    TM_SLOTS: u32 = "taskmanager.numberOfTaskSlots", Some("1"), Process, "Slots of a worker. Each runs up to one subtask of every vertex of a job, on a thread of its own.", Numbers(1, u32::MAX as u64);
     TM_TMP_DIR: String = "io.tmp.dirs", None, Process, "A worker's directory for temporary files, including S3 output that is not uploaded yet; by default `holdfast-NAME` in the system's temporary directory. If a list is given, its first entry is used.", Directory;
     TM_MEMORY_LIMIT: MemorySize = "taskmanager.memory.limit", None, Process, "Limit of a worker's resident memory. The limits of its cgroup and its machine apply too. The worker warns at 80 % of the lowest limit, and stops its largest job at 90 %.";
     TM_MANAGED_MEMORY: MemorySize = "taskmanager.memory.managed.size", Some("512 mb"), Process, "Memory for the state of all of a worker's jobs with `rocksdb`, at least 1 mb. One half caches recently used values, and the other half is RocksDB's. It does not limit `hashmap`. Flink: 40 % of the process.";
@@ -133,10 +135,13 @@ options! {
     // Jobs
     JOB_NAME: String = "pipeline.name", None, Job, "The job's name; by default made from its sinks.";
     PARALLELISM: u32 = "parallelism.default", Some("1"), Job, "Parallelism of a job: the slots that it takes.", Numbers(1, MAX_PARALLELISM_MAX as u64);
-    MAX_PARALLELISM: u32 = "pipeline.max-parallelism", None, Job, "Number of key groups, fixed for the life of the job's state. By default 128, or more for a parallelism above 85, as in Flink.", Numbers(1, MAX_PARALLELISM_MAX as u64);
+    MAX_PARALLELISM: u32 = "pipeline.max-parallelism", None, Job, "Number of key groups, fixed for the life of the job's state. By default 128 for a new job with a parallelism below 4, and otherwise 1024, or at least 7 for each subtask. Flink: 128 up to a parallelism of 85.", Numbers(1, MAX_PARALLELISM_MAX as u64);
     PARALLELISM_OVERRIDE: u32 = "pipeline.parallelism-override", None, Job,
         "Set by a rescale: the parallelism in place of `parallelism.default`. An update keeps it, unless it changes that key.",
         Numbers(1, MAX_PARALLELISM_MAX as u64);
+    LOAD_BALANCE_MODE: String = "taskmanager.load-balance.mode", Some("NONE"), Job,
+        "How a job's slots are placed. NONE: on few workers in one zone, the emptiest first. MIN_RESOURCES: the same, the fullest first. SLOTS and TASKS: evenly on all workers, which is also the default of jobs that were planned before feature level 4.",
+        Words(&["NONE", "MIN_RESOURCES", "SLOTS", "TASKS"], "");
     SCHEDULER_MODE: String = "scheduler-mode", None, Job,
         "With `reactive` a job takes the slots of workers that join, and shrinks instead of waiting when workers are lost.";
     RESCALE_STABILIZATION: Duration = "jobmanager.adaptive-scheduler.executing.resource-stabilization-timeout", Some("3 s"), Job,

@@ -135,6 +135,11 @@ mod tests {
                 "fixed-delay",
                 kept("restart-strategy.type", "fixed-delay"),
             ),
+            (
+                "cluster.evenly-spread-out-slots",
+                "true",
+                kept("taskmanager.load-balance.mode", "SLOTS"),
+            ),
             ("web.port", "8082", kept("rest.port", "8082")),
             (
                 "s3.path-style-access",

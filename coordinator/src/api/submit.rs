@@ -118,6 +118,7 @@ fn drop_later_settings(planned: &mut PlannedJob) {
         options::SAVEPOINT_DIR.info.key,
         options::RECOVERY_ALLOWS_LOSS.info.key,
         options::RECOVERY_CLAIM_MODE.info.key,
+        options::LOAD_BALANCE_MODE.info.key,
     ] {
         Arc::make_mut(&mut planned.graph).settings.remove(key);
     }

@@ -119,6 +119,10 @@ pub struct AgentConfig {
     pub incarnation: Incarnation,
     /// Slots.
     pub slots: u32,
+    /// Its machine; empty if that is the host of its data address.
+    pub node: String,
+    /// Its availability zone; empty if unknown.
+    pub zone: String,
     /// How long a stop waits for the worker's jobs to move.
     pub stop_timeout: Duration,
     /// Holds the readers that the engine's connectors make.

@@ -187,6 +187,8 @@ async fn run_until(
         resource_id,
         incarnation,
         slots,
+        node: config.get_optional(&options::TM_NODE)?.unwrap_or_default(),
+        zone: config.get_optional(&options::TM_ZONE)?.unwrap_or_default(),
         stop_timeout: config.get(&options::TM_STOP_TIMEOUT)?,
         copies: Arc::new(LocalCopies::open(config)?),
         source_pauses,

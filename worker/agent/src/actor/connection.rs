@@ -63,6 +63,8 @@ impl Agent {
                 incarnation: config.incarnation.to_bytes().to_vec().into(),
                 data_addr: engine.data_addr(),
                 slots: config.slots,
+                node: config.node.clone(),
+                zone: config.zone.clone(),
                 version: crate::run::VERSION.to_owned(),
                 pid: std::process::id(),
                 attempts,
