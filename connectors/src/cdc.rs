@@ -74,6 +74,7 @@ impl ConnectorFactory for PostgresCdcFactory {
             &ConnectorDescriptor {
                 is_source: true,
                 needs_initial_checkpoint: true,
+                shares_connection: true,
                 feature_level: 3,
                 location_options: &[Name("database-name"), Name("schema-name"), Name("table-name")],
                 option_roles: OPTION_ROLES,
@@ -109,6 +110,7 @@ impl ConnectorFactory for MySqlCdcFactory {
             &ConnectorDescriptor {
                 is_source: true,
                 needs_initial_checkpoint: true,
+                shares_connection: true,
                 feature_level: 3,
                 location_options: &[Name("database-name"), Name("table-name")],
                 option_roles: OPTION_ROLES,

@@ -25,6 +25,8 @@ pub struct ConnectorDescriptor {
     pub is_lookup: bool,
     /// Whether its readers wait for a checkpoint of their start position, so that a new job takes one at once.
     pub needs_initial_checkpoint: bool,
+    /// Whether the first subtasks of a job's sources share a connection, so that they must run in one process.
+    pub shares_connection: bool,
     /// How it applies rows; `None` if its tables cannot be written.
     pub sink: Option<SinkKind>,
     /// Whether its sinks have [`crate::connector::Sink::truncate`].
@@ -121,6 +123,7 @@ impl ConnectorDescriptor {
             is_source: false,
             is_lookup: false,
             needs_initial_checkpoint: false,
+            shares_connection: false,
             sink: None,
             truncates: false,
             append_only_advice: None,

@@ -41,8 +41,25 @@ pub struct Vertex {
     pub name: String,
     /// Number of subtasks.
     pub parallelism: u32,
+    /// The slot of subtask 0; the others follow it. Above 0 only if the vertex is narrower than its job. Not part of the
+    /// fingerprint.
+    pub first_slot: u32,
     /// First to last. The first is a source, or takes the in-edges; a sink is last.
     pub chain: Vec<OperatorNode>,
+}
+
+impl Vertex {
+    /// The slot that runs a subtask.
+    #[must_use]
+    pub fn slot_of(&self, subtask: u32) -> u32 {
+        self.first_slot + subtask
+    }
+
+    /// Its subtasks that run in these slots.
+    pub fn subtasks_in<'a>(&'a self, slots: &'a [u32]) -> impl Iterator<Item = u32> + 'a {
+        let subtasks = slots.iter().filter_map(|slot| slot.checked_sub(self.first_slot));
+        subtasks.filter(|subtask| *subtask < self.parallelism)
+    }
 }
 
 /// One operator of a chain.

@@ -130,7 +130,7 @@ pub enum Command {
         job: JobId,
         /// The attempt that is replaced: refused if another is current.
         replaces: Option<AttemptId>,
-        /// Slot i runs subtask i of every vertex.
+        /// The worker of each slot.
         assignment: Vec<SlotAssignment>,
         /// The checkpoint to restore.
         restore: Option<CheckpointId>,

@@ -233,7 +233,7 @@ pub struct Attempt {
     pub id: AttemptId,
     /// 1 for the first.
     pub number: u32,
-    /// Slot i runs subtask i of every vertex.
+    /// The worker of each slot.
     pub assignment: Vec<SlotAssignment>,
     /// What it was restored from.
     pub restored: Option<CheckpointId>,

@@ -38,6 +38,8 @@ pub struct VertexTopology {
     pub name: String,
     /// Number of subtasks.
     pub parallelism: u32,
+    /// The slot of subtask 0; the others follow it.
+    pub first_slot: u32,
     /// Its operators, first to last.
     pub operators: Vec<OperatorIdentity>,
 }
@@ -102,6 +104,7 @@ impl JobTopology {
                     id: vertex.id,
                     name: vertex.name.clone(),
                     parallelism: vertex.parallelism,
+                    first_slot: vertex.first_slot,
                     operators: graph.identities_of(vertex),
                 })
                 .collect(),
@@ -123,6 +126,7 @@ impl JobTopology {
                 id: VertexId(vertex.vertex),
                 name: format!("vertex {}", vertex.vertex),
                 parallelism: vertex.parallelism,
+                first_slot: vertex.first_slot,
                 operators,
             }
         });
@@ -169,17 +173,18 @@ impl JobTopology {
             .collect()
     }
 
-    /// The subtasks that run on a worker under an assignment: slot i runs subtask i of every vertex.
+    /// The subtasks that run on a worker under an assignment.
     #[must_use]
     pub fn tasks_on(&self, assignment: &[SlotAssignment], worker: Incarnation) -> BTreeSet<TaskKey> {
-        self.tasks()
-            .into_iter()
-            .filter(|(_, subtask)| {
-                assignment
-                    .get(*subtask as usize)
-                    .is_some_and(|slot| slot.incarnation == worker)
-            })
-            .collect()
+        let mut tasks = BTreeSet::new();
+        for vertex in &self.vertices {
+            let slots = assignment.iter().skip(vertex.first_slot as usize);
+            let here = (0..vertex.parallelism)
+                .zip(slots)
+                .filter(|(_, slot)| slot.incarnation == worker);
+            tasks.extend(here.map(|(subtask, _)| (vertex.id, subtask)));
+        }
+        tasks
     }
 
     /// A subtask as people name it.

@@ -42,6 +42,7 @@ pub(super) fn build(
                 id: VertexId(u32::try_from(vertices.len()).unwrap_or(u32::MAX)),
                 name: String::new(),
                 parallelism: parallelisms[id],
+                first_slot: 0,
                 chain: vec![operator],
             });
         }

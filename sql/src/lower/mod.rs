@@ -15,6 +15,7 @@ mod reads;
 mod retractions;
 mod rewrite;
 mod sink;
+mod slots;
 mod time_precision;
 
 use crate::bind::insert::BoundInsert;
@@ -149,6 +150,7 @@ pub(crate) fn lower(
     let settings = settings::job_settings(config, level);
     let mut graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
     graph.attach_descriptors(registry);
+    slots::spread_narrow_vertices(&mut graph, level);
     graph.attach_resnapshot_effects();
     graph.attach_other_writers();
     check_dead_letter_tables(&graph, registry)?;

@@ -17,6 +17,7 @@ mod persistent;
 mod reference;
 mod repeated_rows;
 mod sessions;
+mod slots;
 mod source_order;
 mod stable;
 mod uids;
@@ -77,6 +78,10 @@ impl ConnectorRegistry for FakeRegistry {
             ConnectorDescriptor {
                 sink: Some(SinkKind::Upsert),
                 ..ConnectorDescriptor::new("upsert-kafka")
+            },
+            ConnectorDescriptor {
+                shares_connection: true,
+                ..ConnectorDescriptor::new("shared-log")
             },
         ];
         CONNECTORS.iter().collect()

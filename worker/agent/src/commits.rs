@@ -269,6 +269,7 @@ mod tests {
                 id: VertexId(0),
                 name: "v".into(),
                 parallelism: 1,
+                first_slot: 0,
                 chain: vec![node("a"), node("b")],
             }],
             edges: Vec::new(),

@@ -182,7 +182,7 @@ fn vertices_here(graph: &JobGraph, my_slots: &[u32]) -> BTreeSet<VertexId> {
     graph
         .vertices
         .iter()
-        .filter(|v| my_slots.iter().any(|slot| *slot < v.parallelism))
+        .filter(|v| v.subtasks_in(my_slots).next().is_some())
         .map(|v| v.id)
         .collect()
 }

@@ -58,7 +58,7 @@ pub struct Deployment {
     pub plan: String,
     /// The job's settings over the cluster's.
     pub settings: Configuration,
-    /// Every slot of the job: subtask `i` of every vertex runs in slot `i`.
+    /// Every slot of the job. A vertex says which of them run its subtasks.
     pub slots: Vec<SlotLocation>,
     /// Which of `slots` are here.
     pub my_slots: Vec<u32>,

@@ -140,12 +140,12 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
     builder.make_cells();
     let mut tasks = Vec::new();
     for vertex in &deployment.graph.vertices {
-        for &slot in deployment.my_slots.iter().filter(|s| **s < vertex.parallelism) {
+        for subtask in vertex.subtasks_in(&deployment.my_slots) {
             if env.stop.is_cancelled() {
                 // Otherwise this attempt's state would still take memory when the next attempt restores.
                 return Err(EngineError::Cancelled);
             }
-            tasks.push((slot, builder.task(vertex, slot)?));
+            tasks.push((vertex.slot_of(subtask), builder.task(vertex, subtask)?));
         }
     }
     env.retained.deployed(deployment.job, deployment.attempt);
@@ -167,7 +167,7 @@ fn check(deployment: &Deployment, env: &BuildEnvironment) -> Result<(), EngineEr
         .graph
         .vertices
         .iter()
-        .map(|v| v.parallelism)
+        .map(|v| v.first_slot + v.parallelism)
         .max()
         .unwrap_or(0);
     if widest == 0 || deployment.slots.len() < widest as usize {
@@ -218,12 +218,7 @@ impl TaskBuilder<'_> {
     fn make_cells(&mut self) {
         let now_ms = self.env.clock.now_ms();
         for vertex in &self.deployment.graph.vertices {
-            for &subtask in self
-                .deployment
-                .my_slots
-                .iter()
-                .filter(|s| **s < vertex.parallelism)
-            {
+            for subtask in vertex.subtasks_in(&self.deployment.my_slots) {
                 let id = TaskId {
                     job: self.deployment.job,
                     attempt: self.deployment.attempt,
@@ -231,7 +226,8 @@ impl TaskBuilder<'_> {
                     subtask,
                 };
                 let is_sink = self.deployment.graph.outputs(vertex.id).next().is_none();
-                let cell = TaskCell::new(id, vertex.chain.len(), is_sink, self.waker(subtask), now_ms);
+                let waker = self.waker(vertex.id, subtask);
+                let cell = TaskCell::new(id, vertex.chain.len(), is_sink, waker, now_ms);
                 for (node, meter) in vertex.chain.iter().zip(cell.meters.iter()) {
                     meter.report_state(self.env.memory.operator(&node.uid, subtask));
                 }
@@ -240,7 +236,13 @@ impl TaskBuilder<'_> {
         }
     }
 
-    fn waker(&self, slot: u32) -> Arc<Waker> {
+    fn slot_of(&self, vertex: VertexId, subtask: u32) -> u32 {
+        let vertex = self.deployment.graph.vertex(vertex);
+        vertex.map_or(subtask, |vertex| vertex.slot_of(subtask))
+    }
+
+    fn waker(&self, vertex: VertexId, subtask: u32) -> Arc<Waker> {
+        let slot = self.slot_of(vertex, subtask);
         self.env.wakers.get(&slot).cloned().unwrap_or_default()
     }
 

@@ -49,7 +49,7 @@ pub(super) fn accounts(d: &Deployment) -> AttemptMemory {
             restore.and_then(|restore| Some(VertexState::of(restore, restore.vertices.get(&vertex.id)?)));
         let is_keyed = |spec: &OperatorSpec| spec.is_stateful() && !matches!(spec, OperatorSpec::Source(_));
         for node in vertex.chain.iter().filter(|node| is_keyed(&node.spec)) {
-            for &subtask in d.my_slots.iter().filter(|slot| **slot < vertex.parallelism) {
+            for subtask in vertex.subtasks_in(&d.my_slots) {
                 let stored_bytes = state.map_or(0, |state| {
                     state.stored_bytes(
                         &node.uid,

@@ -6,6 +6,7 @@ use crate::testing::fixtures::{ManualClock, graph};
 use crate::testing::generator::{GeneratedInput, GeneratedJob};
 use holdfast_common::config::Configuration;
 use holdfast_common::{Incarnation, limits};
+use holdfast_dataflow::graph::JobGraph;
 use holdfast_proto::snapshot::SubtaskState;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
@@ -16,6 +17,7 @@ const JOB: JobId = JobId(5);
 
 struct Cluster {
     generator: Arc<GeneratedJob>,
+    graph: JobGraph,
     engines: Vec<TaskEngine>,
     events: mpsc::UnboundedReceiver<(usize, EngineEvent)>,
 }
@@ -53,6 +55,7 @@ async fn cluster(generator: Arc<GeneratedJob>, count: u32) -> Cluster {
         });
     }
     Cluster {
+        graph: graph(count, 20, 60, generator.input.disorder_ms),
         generator,
         engines,
         events,
@@ -68,7 +71,6 @@ impl Cluster {
                 data_addr: e.data_addr(),
             })
             .collect();
-        let parallelism = slots.len() as u32;
         let settings = Configuration::from_pairs([
             ("pipeline.auto-watermark-interval", "0 ms"),
             ("execution.buffer-timeout.interval", "0 ms"),
@@ -77,7 +79,7 @@ impl Cluster {
             engine.deploy(Deployment {
                 job: JOB,
                 attempt: AttemptId(attempt),
-                graph: Arc::new(graph(parallelism, 20, 60, self.generator.input.disorder_ms)),
+                graph: Arc::new(self.graph.clone()),
                 plan: String::new(),
                 settings: settings.clone().unwrap(),
                 slots: slots.clone(),
@@ -109,7 +111,7 @@ impl Cluster {
         self.engines
             .iter()
             .for_each(|e| e.trigger(JOB, attempt, checkpoint, false));
-        let tasks = self.engines.len() * 2;
+        let tasks: usize = self.graph.vertices.iter().map(|v| v.parallelism as usize).sum();
         let mut states: Vec<(VertexId, u32, SubtaskState)> = Vec::new();
         let mut committables = Vec::new();
         while states.len() < tasks {
@@ -208,6 +210,34 @@ fn two_workers_run_a_job_to_its_end() {
             assert!(engine.report().is_empty());
         }
     });
+}
+
+#[test]
+fn a_narrow_vertex_runs_in_the_slots_that_its_plan_names() {
+    for narrow in 0..2 {
+        run(async {
+            let mut cluster = cluster(GeneratedJob::new(INPUT, 50), 2).await;
+            cluster.graph.vertices[narrow].parallelism = 1;
+            cluster.graph.vertices[narrow].first_slot = 1;
+            cluster.deploy(1, None).await.unwrap();
+            let tasks = cluster
+                .engines
+                .iter()
+                .map(|engine| engine.report()[0].tasks.len());
+            assert_eq!(tasks.collect::<Vec<_>>(), [1, 2]);
+            cluster.start(1);
+            let (mut id, mut finished) = (1, 0);
+            while finished < 3 {
+                cluster.checkpoint(1, id, &mut finished).await;
+                id += 1;
+            }
+            cluster.checkpoint(1, id, &mut finished).await;
+            assert_eq!(
+                cluster.generator.result(),
+                INPUT.expected(20, 60, INPUT.disorder_ms)
+            );
+        });
+    }
 }
 
 #[test]

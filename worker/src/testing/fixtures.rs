@@ -131,6 +131,7 @@ pub fn graph(parallelism: u32, slide_ms: i64, size_ms: i64, delay_ms: i64) -> Jo
         id: VertexId(id),
         name: name.to_owned(),
         parallelism,
+        first_slot: 0,
         chain,
     };
     JobGraph {

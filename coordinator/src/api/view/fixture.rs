@@ -40,6 +40,7 @@ pub(crate) fn graph() -> JobGraph {
         id: VertexId(id),
         name: name.into(),
         parallelism: 2,
+        first_slot: 0,
         chain: vec![OperatorNode {
             lines: Vec::new(),
             retractions: Default::default(),

@@ -174,7 +174,7 @@ fn subtask(
     index: u32,
 ) -> SubtaskInfo {
     let attempt = job.attempt.as_ref();
-    let place = attempt.and_then(|a| a.assignment.get(index as usize));
+    let place = attempt.and_then(|a| a.assignment.get(vertex.slot_of(index) as usize));
     let report = live.map(|l| &l.report);
     let started = report
         .map(|r| r.started_ms)

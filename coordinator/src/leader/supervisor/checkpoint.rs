@@ -164,6 +164,7 @@ impl JobSupervisor {
                 vertex: vertex.id.0,
                 operator_uids: vertex.operators.iter().map(|o| o.uid.clone()).collect(),
                 parallelism: vertex.parallelism,
+                first_slot: vertex.first_slot,
                 parts: parts_of(c, vertex.id),
                 state_signatures: vertex.state_signatures(),
             })

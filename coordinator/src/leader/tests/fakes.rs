@@ -171,6 +171,7 @@ impl TopologyPlanner for FixedPlan {
                     id: VertexId(v),
                     name: format!("v{v}"),
                     parallelism: if v == 0 { job.parallelism } else { 1 },
+                    first_slot: 0,
                     operators: vec![OperatorIdentity::unknown(&format!("op{v}"))],
                 })
                 .collect(),

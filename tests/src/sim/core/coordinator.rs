@@ -466,6 +466,7 @@ impl Simulation {
             id: VertexId(id),
             name: name.to_owned(),
             parallelism,
+            first_slot: 0,
             operators: vec![OperatorIdentity::unknown(&format!("{name}-operator"))],
         };
         Ok(JobTopology {

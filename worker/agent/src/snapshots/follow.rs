@@ -83,9 +83,12 @@ impl CheckpointFollowers {
 
 /// The objects that the subtasks of some slots have in a checkpoint.
 fn objects_of(manifest: &Manifest, slots: &[u32]) -> Vec<ObjectRef> {
-    let parts = manifest.vertices.iter().flat_map(|vertex| &vertex.parts);
+    let parts = manifest.vertices.iter().flat_map(|vertex| {
+        let parts = vertex.parts.iter();
+        parts.filter(move |part| slots.contains(&vertex.first_slot.saturating_add(part.subtask)))
+    });
     let mut objects = BTreeMap::new();
-    for part in parts.filter(|part| slots.contains(&part.subtask)) {
+    for part in parts {
         let keyed = part.keyed.iter().filter_map(|keyed| keyed.object.as_ref());
         objects.extend(keyed.chain(&part.part).map(|object| (&object.path, object)));
     }
@@ -190,5 +193,33 @@ impl CheckpointFollower {
             state.missing_bytes = state.missing_bytes.saturating_sub(bytes);
         });
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_proto::snapshot::{SubtaskPart, VertexState};
+
+    #[test]
+    fn a_narrow_vertex_is_copied_for_the_slot_that_runs_it() {
+        let object = ObjectRef {
+            path: "part".to_owned(),
+            ..ObjectRef::default()
+        };
+        let vertex = VertexState {
+            first_slot: 2,
+            parts: vec![SubtaskPart {
+                part: Some(object.clone()),
+                ..SubtaskPart::default()
+            }],
+            ..VertexState::default()
+        };
+        let manifest = Manifest {
+            vertices: vec![vertex],
+            ..Manifest::default()
+        };
+        assert!(objects_of(&manifest, &[0, 1]).is_empty());
+        assert_eq!(objects_of(&manifest, &[2]), [object]);
     }
 }

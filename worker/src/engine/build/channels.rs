@@ -9,6 +9,7 @@ use crate::engine::partition::RowPartitioner;
 use crate::exchange::{ConnectionChannel, Peer, PeerConnection, RemoteOutput};
 use crate::flow::cell::TaskCell;
 use crate::flow::channel::{Credit, Inbox};
+use crate::flow::waker::Waker;
 use holdfast_common::VertexId;
 use holdfast_common::config::options::BUFFER_TIMEOUT;
 use holdfast_dataflow::graph::{Edge, Partitioning, Vertex};
@@ -17,12 +18,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl TaskBuilder<'_> {
-    fn is_here(&self, slot: u32) -> bool {
-        self.deployment.my_slots.contains(&slot)
+    fn is_here(&self, vertex: VertexId, subtask: u32) -> bool {
+        self.deployment.my_slots.contains(&self.slot_of(vertex, subtask))
     }
 
-    fn peer(&self, slot: u32) -> Peer {
-        let location = &self.deployment.slots[slot as usize];
+    fn peer(&self, vertex: VertexId, subtask: u32) -> Peer {
+        let location = &self.deployment.slots[self.slot_of(vertex, subtask) as usize];
         Peer {
             incarnation: location.incarnation,
             addr: location.data_addr.clone(),
@@ -54,10 +55,10 @@ impl TaskBuilder<'_> {
         for edge in &edges {
             for from in self.senders(edge, subtask) {
                 let id = self.channel_id(edge, from, subtask);
-                let inbox = if self.is_here(from) {
-                    self.local_channel(id, &cell, from).0
+                let inbox = if self.is_here(edge.from, from) {
+                    self.local_channel(id, &cell, self.waker(edge.from, from)).0
                 } else {
-                    self.remote_inbox(id, from, &cell)
+                    self.remote_inbox(id, self.peer(edge.from, from), &cell)
                 };
                 channels.push(InputChannel::of(inbox, edge));
             }
@@ -66,8 +67,12 @@ impl TaskBuilder<'_> {
     }
 
     /// Both ends of a channel in this process, made by whichever end is built first.
-    fn local_channel(&mut self, id: u32, receiver: &TaskCell, sender_slot: u32) -> (Arc<Inbox>, Arc<Credit>) {
-        let sender = self.waker(sender_slot);
+    fn local_channel(
+        &mut self,
+        id: u32,
+        receiver: &TaskCell,
+        sender: Arc<Waker>,
+    ) -> (Arc<Inbox>, Arc<Credit>) {
         self.local
             .entry(id)
             .or_insert_with(|| {
@@ -80,8 +85,7 @@ impl TaskBuilder<'_> {
             .clone()
     }
 
-    fn remote_inbox(&mut self, id: u32, from: u32, task: &Arc<TaskCell>) -> Arc<Inbox> {
-        let peer = self.peer(from);
+    fn remote_inbox(&mut self, id: u32, peer: Peer, task: &Arc<TaskCell>) -> Arc<Inbox> {
         let (stop, heartbeat_timeout) = (&self.env.stop, self.heartbeat_timeout);
         let connection = self
             .inbound
@@ -146,12 +150,12 @@ impl TaskBuilder<'_> {
         sender: &Arc<TaskCell>,
     ) -> Result<ChannelTarget, EngineError> {
         let id = self.channel_id(edge, from, to);
-        if self.is_here(to) {
+        if self.is_here(edge.to, to) {
             let receiver = self.cell(edge.to, to)?;
-            let (inbox, credit) = self.local_channel(id, &receiver, from);
+            let (inbox, credit) = self.local_channel(id, &receiver, self.waker(edge.from, from));
             return Ok(ChannelTarget::Local(inbox, credit));
         }
-        let peer = self.peer(to);
+        let peer = self.peer(edge.to, to);
         let (stop, heartbeat_timeout) = (&self.env.stop, self.heartbeat_timeout);
         let (_, connection) = self.outbound.entry(peer.incarnation).or_insert_with(|| {
             let connection = PeerConnection::new(peer.addr.clone(), heartbeat_timeout, stop.clone());

@@ -111,6 +111,7 @@ impl LeaderHarness {
                     id: VertexId(v),
                     name: format!("v{v}"),
                     parallelism: if v == 0 { parallelism } else { 1 },
+                    first_slot: 0,
                     operators: vec![OperatorIdentity::unknown(&format!("op{v}"))],
                 })
                 .collect(),

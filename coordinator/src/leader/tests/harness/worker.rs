@@ -144,12 +144,14 @@ impl LeaderHarness {
                     return;
                 }
                 let own = worker.incarnation.to_bytes();
-                let tasks = self
-                    .shape
-                    .tasks()
-                    .into_iter()
-                    .filter(|(_, s)| m.slots.get(*s as usize).is_some_and(|p| p.incarnation[..] == own))
-                    .collect();
+                let vertices = &self.shape.vertices;
+                let is_here = |(vertex, subtask): &TaskKey| {
+                    let slot = m
+                        .slots
+                        .get((vertices[vertex.0 as usize].first_slot + subtask) as usize);
+                    slot.is_some_and(|slot| slot.incarnation[..] == own)
+                };
+                let tasks = self.shape.tasks().into_iter().filter(is_here).collect();
                 worker.attempts.retain(|(j, a), _| *j != job || *a > attempt);
                 worker.attempts.insert(
                     (job, attempt),

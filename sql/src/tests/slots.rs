@@ -1,0 +1,76 @@
+//! The slots of vertices that are narrower than their job.
+
+use super::FakeRegistry;
+use holdfast_common::config::Configuration;
+use holdfast_dataflow::graph::{JobGraph, Partitioning};
+
+/// Counts the keys of the union of tables, each given with its connector and parallelism.
+fn plan(level: &str, parallelism: &str, tables: &[(&str, u32)]) -> JobGraph {
+    let create = |(number, (connector, width)): (usize, &(&str, u32))| {
+        format!(
+            "CREATE TABLE t{number} (k INT) WITH ('connector' = '{connector}', 'scan.parallelism' = '{width}');"
+        )
+    };
+    let definitions: Vec<String> = tables.iter().enumerate().map(create).collect();
+    // A table that is read twice has forward edges.
+    let select = |n| format!("SELECT k FROM t{n} WHERE k > 1 UNION ALL SELECT k FROM t{n} WHERE k < 0");
+    let selects: Vec<String> = (0..tables.len()).map(select).collect();
+    let script = format!(
+        "{} SELECT k, COUNT(*) FROM ({}) GROUP BY k",
+        definitions.concat(),
+        selects.join(" UNION ALL ")
+    );
+    let settings = [
+        ("pipeline.plan-level", level),
+        ("parallelism.default", parallelism),
+    ];
+    crate::plan(
+        &script,
+        &Configuration::from_pairs(settings).unwrap(),
+        &FakeRegistry,
+    )
+    .unwrap()
+}
+
+fn slots_of_sources(graph: &JobGraph) -> Vec<u32> {
+    let sources = graph
+        .vertices
+        .iter()
+        .filter(|vertex| graph.inputs(vertex.id).next().is_none());
+    sources.map(|vertex| vertex.first_slot).collect()
+}
+
+#[test]
+fn narrow_sources_take_the_slots_in_turn() {
+    let (narrow, shared) = (("datagen", 1), ("shared-log", 1));
+    for (parallelism, tables, expected) in [
+        ("8", &[narrow; 8][..], &[0, 1, 2, 3, 4, 5, 6, 7][..]),
+        ("2", &[narrow; 3], &[0, 1, 0]),
+        (
+            "4",
+            &[narrow, ("datagen", 4), ("datagen", 2), ("datagen", 3)],
+            &[0, 0, 1, 1],
+        ),
+        ("4", &[narrow, shared, narrow, shared], &[1, 0, 2, 0]),
+        ("1", &[shared, narrow], &[0, 0]),
+    ] {
+        let graph = plan("4", parallelism, tables);
+        assert_eq!(slots_of_sources(&graph), expected, "{tables:?}");
+        for vertex in &graph.vertices {
+            assert!(vertex.first_slot + vertex.parallelism <= graph.parallelism);
+        }
+        let first_slot = |id| graph.vertex(id).unwrap().first_slot;
+        let mut forward = graph
+            .edges
+            .iter()
+            .filter(|edge| edge.partitioning == Partitioning::Forward);
+        assert!(forward.clone().count() >= tables.len());
+        assert!(forward.all(|edge| first_slot(edge.from) == first_slot(edge.to)));
+    }
+}
+
+#[test]
+fn jobs_of_earlier_levels_keep_their_slots() {
+    let graph = plan("3", "8", &[("datagen", 1); 8]);
+    assert!(graph.vertices.iter().all(|vertex| vertex.first_slot == 0));
+}
