@@ -47,6 +47,7 @@
 //! | 4 | updates convert types, swap the sides of joins, resize a Top-N, and recompute results ([`STATE_CONVERSIONS`]) |
 //! | 4 | CDC sources read their snapshots again, and in the order of a descending index ([`RESNAPSHOTS`]) |
 //! | 4 | jobs take few workers, and their narrow vertices begin in different slots ([`LOCAL_PLACEMENT`]) |
+//! | 4 | joins are reordered and get implied filters ([`JOIN_REWRITES`]); `ANY` and `ALL` are values ([`QUANTIFIED_VALUES`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -195,6 +196,12 @@ pub const RESNAPSHOTS: u32 = 4;
 
 /// Jobs that are planned from this level on take few workers by default, and a narrow vertex may begin in any of their slots.
 pub const LOCAL_PLACEMENT: u32 = 4;
+
+/// Jobs that are planned from this level on find the keys inside an `OR`, avoid cross joins, and get the filters that joins imply.
+pub const JOIN_REWRITES: u32 = 4;
+
+/// From this level on a comparison with `ANY` or `ALL` may be a part of an expression.
+pub const QUANTIFIED_VALUES: u32 = 4;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;
