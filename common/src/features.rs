@@ -43,6 +43,7 @@
 //! | 4 | manifests hold small parts ([`INLINE_PARTS`]); a checkpoint's entry retires others ([`COMBINED_RETENTION`]) |
 //! | 4 | the buffers of a `SELECT` start small ([`DEBLOATED_QUERIES`]) |
 //! | 4 | Kafka positions name their cluster ([`KAFKA_CLUSTER_IDS`]) |
+//! | 4 | channels carry partial aggregates ([`PARTIAL_AGGREGATES`]) |
 //! | 4 | a large value of keyed state is stored as a head and chunks ([`CHUNKED_VALUES`]) |
 //! | 4 | updates convert types, swap the sides of joins, resize a Top-N, and recompute results ([`STATE_CONVERSIONS`]) |
 //! | 4 | CDC sources read their snapshots again, and in the order of a descending index ([`RESNAPSHOTS`]) |
@@ -151,6 +152,9 @@ pub const CARRIAGE_RETURN_SPLITS: u32 = 4;
 
 /// From this level on a checkpoint writes only the changes of a key with many rows.
 pub const CHUNKED_VALUES: u32 = 4;
+
+/// From this level on a task may send an aggregation partial aggregates instead of rows.
+pub const PARTIAL_AGGREGATES: u32 = 4;
 
 /// From this level on the log has the workers that are blocked.
 pub const BLOCKLIST: u32 = 4;

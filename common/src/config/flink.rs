@@ -186,7 +186,9 @@ pub(super) fn translate<'v>(info: &OptionInfo, value: &'v str) -> Option<Cow<'v,
         key == options::STORAGE_DIR.info.key && value.contains("://") && !value.starts_with("file:");
     let is_many = key == options::CHECKPOINT_CONCURRENT.info.key && value.parse::<u32>().is_ok_and(|n| n > 1);
     // Earlier releases take these keys with any value.
-    let is_unusable = key.starts_with(options::EMIT_PREFIX) && (info.check)(value).is_err();
+    let strategy = &options::AGG_PHASE_STRATEGY.info;
+    let is_unusable = (key.starts_with(options::EMIT_PREFIX) && (info.check)(value).is_err())
+        || (key == strategy.key && strategy.allowed.check(strategy.key, value).is_err());
     if is_other || is_shared || is_many || is_unusable {
         return None;
     }

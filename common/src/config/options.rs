@@ -183,6 +183,7 @@ options! {
     MINI_BATCH: bool = "table.exec.mini-batch.enabled", Some("false"), Job, "GROUP BY buffers rows, and emits one change for each group of a mini-batch. Requires `allow-latency` and `size`.";
     MINI_BATCH_LATENCY: Duration = "table.exec.mini-batch.allow-latency", Some("0 ms"), Job, "Longest time that a row waits in a mini-batch.";
     MINI_BATCH_SIZE: i64 = "table.exec.mini-batch.size", Some("-1"), Job, "Maximum number of rows in one subtask's mini-batch.";
+    AGG_PHASE_STRATEGY: String = "table.optimizer.agg-phase-strategy", Some("AUTO"), Job, "Aggregation before the shuffle, for windows, mini-batches and batch mode. AUTO combines rows while that pays, TWO_PHASE wherever it is possible, and ONE_PHASE never. Results and state are the same.", Words(&["AUTO", "ONE_PHASE", "TWO_PHASE"], "");
     EARLY_FIRE: bool = "table.exec.emit.early-fire.enabled", Some("false"), Job, "`GROUP BY TUMBLE` and `GROUP BY HOP` emit and update a window's result before the window ends. Requires `early-fire.delay`.";
     EARLY_FIRE_DELAY: Duration = "table.exec.emit.early-fire.delay", None, Job, "Processing time between two early results of a window; 0 emits one for each row.";
     LATE_FIRE: bool = "table.exec.emit.late-fire.enabled", Some("false"), Job, "`GROUP BY TUMBLE` and `GROUP BY HOP` update a window's result with late rows. Requires `late-fire.delay` and an allowed lateness.";

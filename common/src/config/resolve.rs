@@ -106,6 +106,14 @@ mod tests {
         Resolution::Applied { key, value }
     }
 
+    /// Scripts that ran with any value, such as the `NONE` of early Flink versions, keep running.
+    #[test]
+    fn an_unknown_aggregation_strategy_has_no_effect() {
+        let key = "table.optimizer.agg-phase-strategy";
+        assert_eq!(resolve_for_job(key, "two_phase").unwrap(), kept(key, "TWO_PHASE"));
+        assert_eq!(resolve_for_job(key, "NONE").unwrap(), Resolution::NoEffect);
+    }
+
     #[test]
     fn old_names_and_values_of_flink_mean_the_present_ones() {
         for (old, value, resolution) in [
