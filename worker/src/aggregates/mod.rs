@@ -17,6 +17,7 @@ mod floats;
 mod list;
 mod multiset;
 mod non_finite;
+mod partial;
 mod pick;
 mod registry;
 mod results;
@@ -34,5 +35,6 @@ mod tests;
 
 pub use call::{AggregateArgument, AggregateCall, can_retract};
 pub use family::Direction;
+pub use partial::{PartialStates, PartialSupport, merge_into_columns, merge_into_group};
 pub use registry::{Accumulator, RetractableAccumulator};
 pub use results::ResultBuilder;

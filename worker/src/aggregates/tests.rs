@@ -1,7 +1,10 @@
 //! The stored form of every aggregate state, and the agreement of the columnar and the retractable form.
 #![allow(clippy::unwrap_used)]
 
-use super::{AggregateCall, Direction, ResultBuilder, RetractableAccumulator};
+use super::{
+    AggregateCall, Direction, PartialStates, PartialSupport, ResultBuilder, RetractableAccumulator,
+    merge_into_columns, merge_into_group,
+};
 use crate::state::bytes::{StateReader, StateWriter};
 use arrow::array::{ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int64Array, StringArray};
 use arrow::datatypes::DataType;
@@ -148,6 +151,39 @@ fn restored_and_merged_states_of_both_forms_have_the_same_result() {
                 &result(&call, &state),
                 &expected,
                 "{call:?}, retracts: {retracts}"
+            );
+        }
+    }
+}
+
+#[test]
+fn partial_aggregates_leave_the_stored_bytes_of_their_rows() {
+    let calls = all_calls().into_iter();
+    for call in calls.filter(|call| call.partial_support() != PartialSupport::Never) {
+        let calls = std::slice::from_ref(&call);
+        for cut in 1..ROWS {
+            let mut columns = [call.accumulator()];
+            columns[0].resize(1);
+            let mut group = [RetractableAccumulator::new(&call, false)];
+            for rows in [batch().slice(0, cut), batch().slice(cut, ROWS - cut)] {
+                let partial = |mut states: PartialStates| {
+                    states.update(&call, &rows, &vec![0; rows.num_rows()], 1).unwrap();
+                    let mut out = StateWriter::default();
+                    states.encode(0, &mut out);
+                    out.out
+                };
+                let columnar = partial(PartialStates::Columnar(call.accumulator()));
+                merge_into_columns(calls, &mut columns, &mut [StateReader::new(&columnar)], &[0]).unwrap();
+                merge_into_group(calls, &mut group, &partial(PartialStates::PerGroup(Vec::new()))).unwrap();
+            }
+            let mut stored = StateWriter::default();
+            columns[0].encode(0, &mut stored);
+            assert_eq!(stored.out, columnar_bytes(&call), "{call:?}, cut at {cut}");
+            let whole = accumulated(&call, false, 0..ROWS);
+            assert_eq!(
+                group_bytes(&group[0]),
+                group_bytes(&whole),
+                "{call:?}, cut at {cut}"
             );
         }
     }

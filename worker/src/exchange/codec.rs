@@ -1,6 +1,7 @@
 //! Rows as Arrow IPC messages without schema: both ends know it from the edge. Independent of frames or channels.
 
 use super::error::ExchangeError;
+use crate::flow::partials::{PartialColumn, partials_schema};
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use arrow::ipc::reader::read_record_batch;
@@ -11,6 +12,8 @@ use std::collections::HashMap;
 
 /// The body of the IPC message starts at a multiple of this, so that it can be read without a copy.
 const ALIGNMENT: usize = 64;
+/// Set in the message's length if the rows have a [`PartialColumn`] after the columns of their edge.
+const HAS_PARTIALS: u32 = 1 << 31;
 
 /// Rows as bytes: length of the message, message, padding, body.
 ///
@@ -28,7 +31,8 @@ pub fn encode_rows(rows: &RecordBatch) -> Result<Vec<u8>, ExchangeError> {
     let (message, body) = (encoded.ipc_message, encoded.arrow_data);
     let head = (4 + message.len()).next_multiple_of(ALIGNMENT);
     let mut out = Vec::with_capacity(head + body.len());
-    out.extend_from_slice(&(message.len() as u32).to_le_bytes());
+    let flag = PartialColumn::of(rows).map_or(0, |_| HAS_PARTIALS);
+    out.extend_from_slice(&(message.len() as u32 | flag).to_le_bytes());
     out.extend_from_slice(&message);
     out.resize(head, 0);
     out.extend_from_slice(&body);
@@ -44,7 +48,12 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Exc
     let (length, rest) = bytes
         .split_first_chunk::<4>()
         .ok_or_else(|| damaged("no length"))?;
-    let length = u32::from_le_bytes(*length) as usize;
+    let length = u32::from_le_bytes(*length);
+    let schema = match length & HAS_PARTIALS {
+        0 => schema.clone(),
+        _ => partials_schema(schema),
+    };
+    let length = (length & !HAS_PARTIALS) as usize;
     let message = rest
         .get(..length)
         .ok_or_else(|| damaged("the message is truncated"))?;
@@ -75,7 +84,7 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Exc
     read_record_batch(
         &Buffer::from(bytes.slice(head..)),
         batch,
-        schema.clone(),
+        schema,
         &HashMap::new(),
         None,
         &message.version(),
@@ -87,6 +96,7 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Exc
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::flow::partials::with_partials;
     use arrow::array::{
         ArrayRef, Decimal128Array, Int64Array, Int64Builder, ListBuilder, MapBuilder, StringArray,
         StringBuilder, StructArray,
@@ -110,6 +120,18 @@ mod tests {
             let bytes = Bytes::from(encode_rows(&rows).unwrap());
             assert_eq!(decode_rows(&bytes, &rows.schema()).unwrap(), rows);
         }
+    }
+
+    #[test]
+    fn partial_aggregates_come_back_by_the_schema_of_their_rows() {
+        let keys: ArrayRef = Arc::new(Int64Array::from(vec![7, 8, 9]));
+        let rows = RecordBatch::try_from_iter([("k", keys)]).unwrap();
+        let partials = with_partials(&rows, &[5, 1], |group, out| out.u8(group as u8)).unwrap();
+        let bytes = Bytes::from(encode_rows(&partials.slice(1, 2)).unwrap());
+        let decoded = decode_rows(&bytes, &rows.schema()).unwrap();
+        assert_eq!(decoded, partials.slice(1, 2));
+        let column = PartialColumn::of(&decoded).unwrap();
+        assert_eq!([column.get(0), column.get(1)], [Some((1, &[1_u8][..])), None]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ pub mod channel;
 pub mod debloat;
 pub mod event;
 pub mod meter;
+pub mod partials;
 mod pauses;
 mod rates;
 pub mod rounds;

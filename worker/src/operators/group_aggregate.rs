@@ -16,7 +16,10 @@ use super::backfill::Backfill;
 use super::conversions::AggregateConversions;
 use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, END_WATERMARK, Operator, OperatorError, batch_of};
-use crate::aggregates::{AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract};
+use crate::aggregates::{
+    AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract, merge_into_group,
+};
+use crate::flow::partials::{PartialColumn, with_partials};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::column::PhysicalColumn;
 use crate::state::bytes::{StateReader, StateWriter};
@@ -64,6 +67,8 @@ pub struct GroupAggregate {
     /// Rows that are not worked yet, and how many they are.
     held: Vec<RowBatch>,
     held_rows: usize,
+    /// How many more rows they stand for, as partial aggregates. These count towards the size of a mini-batch.
+    combined_rows: usize,
     /// How many may be held, and how many once those are worked: the task's limit grows while rows are only collected.
     held_rows_max: usize,
     next_held_rows_max: usize,
@@ -184,6 +189,7 @@ impl GroupAggregate {
             keys: KeyBatch::default(),
             held: Vec::new(),
             held_rows: 0,
+            combined_rows: 0,
             held_rows_max: HELD_ROWS_MAX,
             next_held_rows_max: HELD_ROWS_MAX,
             since_ms: 0,
@@ -207,9 +213,15 @@ impl GroupAggregate {
     /// All rows that are held, as one batch.
     fn take_held(&mut self) -> Result<RowBatch, OperatorError> {
         let mut held = std::mem::take(&mut self.held);
-        (self.held_rows, self.is_due) = (0, false);
+        (self.held_rows, self.combined_rows, self.is_due) = (0, 0, false);
         if held.len() == 1 {
             return Ok(held.remove(0));
+        }
+        let has_partials = |rows: &RowBatch| PartialColumn::of(&rows.batch).is_some();
+        if held.iter().any(has_partials) {
+            for rows in held.iter_mut().filter(|rows| !has_partials(rows)) {
+                rows.batch = with_partials(&rows.batch, &[], |_, _| {})?;
+            }
         }
         let batch = concat_batches(&held[0].batch.schema(), held.iter().map(|rows| &rows.batch))?;
         let kinds = held
@@ -237,6 +249,7 @@ impl GroupAggregate {
         // The row before was a retraction, and this one completes its change.
         let mut completes_update = false;
         let mut next_check = 15;
+        let partials = PartialColumn::of(&rows.batch);
         let has_indirect_state = self.plans.iter().any(AggregateCall::has_indirect_state);
         for row in 0..rows.len() {
             if row >= next_check && !completes_update {
@@ -287,6 +300,12 @@ impl GroupAggregate {
                     .iter()
                     .map(|plan| RetractableAccumulator::new(plan, self.spec.retracts))
                     .collect();
+            }
+            if let Some((count, partial)) = partials.and_then(|partials| partials.get(row)) {
+                debug_assert!(coalesces, "only mini-batches get partial aggregates");
+                group.rows += count as i64;
+                merge_into_group(&self.plans, &mut group.running, partial)?;
+                continue;
             }
             group.rows += if adds { 1 } else { -1 };
             for ((running, plan), argument) in group.running.iter_mut().zip(&self.plans).zip(&arguments) {
@@ -416,8 +435,14 @@ impl Operator for GroupAggregate {
             self.held_rows_max = self.next_held_rows_max;
         }
         self.held_rows += rows.len();
+        if let Some(partials) = PartialColumn::of(&rows.batch) {
+            self.combined_rows += partials.rows().saturating_sub(rows.len());
+        }
         self.held.push(rows);
-        let mini_batch_rows = self.spec.mini_batch.map_or(0, |batch| batch.rows);
+        let mini_batch_rows = self
+            .spec
+            .mini_batch
+            .map_or(0, |batch| batch.rows.saturating_sub(self.combined_rows));
         if self.held_rows
             < mini_batch_rows
                 .min(self.held_rows_max)

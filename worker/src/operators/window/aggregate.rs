@@ -18,10 +18,12 @@ use super::clock::WindowClock;
 use super::firing::{FiringStep, WindowFiring};
 use super::pane::Pane;
 use super::panes::{GatherStep, Gathering, Panes};
-use crate::aggregates::AggregateCall;
+use crate::aggregates::{AggregateCall, merge_into_columns};
+use crate::flow::partials::PartialColumn;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
 use crate::operators::{Collector, Operator, OperatorError, batch_of};
+use crate::state::bytes::StateReader;
 use crate::state::{KeyedState, RestoredState, StateBackend, StateError};
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
@@ -291,6 +293,7 @@ impl WindowAggregate {
         late
     }
 
+    /// Takes rows, or the partial aggregates that a sender has made of them.
     fn add(&mut self, batch: RecordBatch) -> Result<(), OperatorError> {
         let times = match self.time.clock_ms {
             Some(clock_ms) => vec![self.spec.zone.to_local_ms(clock_ms); batch.num_rows()].into(),
@@ -304,6 +307,22 @@ impl WindowAggregate {
         if self.due.is_some() && filled().any(|(start, _)| Some(*start) < closed) {
             self.held = Some(batch);
             return Ok(());
+        }
+        if let Some(partials) = PartialColumn::of(&batch) {
+            let in_time = filled().flat_map(|(_, rows)| rows);
+            let in_time: usize = in_time.map(|row| partials.rows_of(*row as usize)).sum();
+            self.late_rows += (partials.rows() - in_time) as u64;
+            for (start, rows) in filled() {
+                let stored = rows
+                    .iter()
+                    .map(|row| partials.get(*row as usize).unwrap_or_default().1);
+                let mut stored: Vec<_> = stored.map(StateReader::new).collect();
+                self.panes.change(*start, Some(*start) < self.closed, |pane| {
+                    pane.intern_rows(keys, rows, numbers);
+                    merge_into_columns(&self.plans, pane.accumulators_mut(), &mut stored, numbers)
+                })?;
+            }
+            return Ok(self.panes.end_batch()?);
         }
         self.late_rows += late as u64;
         let arguments = self.plans.iter().map(|plan| plan.argument(&batch));
