@@ -1,6 +1,7 @@
 //! Applies a log entry. Time, sessions and fencing are common to all commands and handled here; each command's logic is in
 //! the module of its subject. A rejected command changes nothing but the state's time.
 
+use crate::changes::StateChange;
 use crate::command::{Command, Proposal, Rejection, Response};
 use crate::state::State;
 use crate::{checkpoints, damage, invariants, jobs, kv, sessions, workers, zookeeper};
@@ -94,6 +95,9 @@ impl State {
     }
 
     fn dispatch(&mut self, index: u64, command: &Command) -> ApplyResult {
+        if let Some(change) = cluster_change(command) {
+            self.changes.record(change);
+        }
         match command {
             Command::InitCluster { .. }
             | Command::ClaimLeader { .. }
@@ -142,6 +146,19 @@ impl State {
                 unreachable!("batches are applied outside of the proposal's session")
             }
         }
+    }
+}
+
+/// What a command changes beyond single jobs. Those are recorded where they are borrowed, added or removed.
+fn cluster_change(command: &Command) -> Option<StateChange> {
+    match command {
+        Command::RegisterWorker { .. } | Command::RemoveWorker { .. } => Some(StateChange::Workers),
+        Command::BlockWorker { .. } | Command::UnblockWorker { .. } => Some(StateChange::Blocks),
+        Command::InitCluster { .. }
+        | Command::ClaimLeader { .. }
+        | Command::SetFeatureLevel { .. }
+        | Command::TakeOver { .. } => Some(StateChange::Everything),
+        _ => None,
     }
 }
 

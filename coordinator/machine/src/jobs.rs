@@ -6,6 +6,7 @@
 //! ```
 
 use crate::apply::{ApplyResult, bounded};
+use crate::changes::StateChange;
 use crate::command::{Command, FailureCause, Rejection, Response};
 use crate::operations::transitions;
 use crate::state::{Attempt, Job, JobFailure, JobStatus, OutOfMemory, SlotAssignment, State};
@@ -70,6 +71,7 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Appl
 
 /// The job, or a `NotFound` rejection.
 pub(crate) fn find(state: &mut State, job: JobId) -> Result<&mut Job, Rejection> {
+    state.changes.record(StateChange::Job(job));
     state
         .jobs
         .get_mut(&job)
@@ -204,6 +206,7 @@ fn submit(state: &mut State, command: &Command) -> ApplyResult {
         }
     }
     state.jobs.insert(*id, Arc::new(job));
+    state.changes.record(StateChange::Job(*id));
     if let Some(key) = idempotency_key {
         state.submissions.insert(key.clone(), *id);
     }
@@ -562,6 +565,7 @@ pub(crate) fn bound_ended(state: &mut State, just_ended: JobId) {
     evictable.sort_unstable();
     evictable.truncate(excess.saturating_sub(last_jobs.len()));
     for (_, _, id) in evictable {
+        state.changes.record(StateChange::Job(id));
         if let Some(key) = state.jobs.remove(&id).and_then(|job| job.idempotency_key.clone()) {
             state.submissions.remove(&key);
         }

@@ -10,6 +10,7 @@ mod apply;
 pub mod backup;
 pub mod blocklist;
 mod catalog;
+pub mod changes;
 mod checkpoints;
 mod codec;
 pub mod command;

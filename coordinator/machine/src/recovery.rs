@@ -173,6 +173,7 @@ fn admit(state: &mut State, job: &Job) -> ApplyResult {
         fail_attempt(&mut job, now_ms);
     }
     state.jobs.insert(id, Arc::new(job));
+    state.changes.record(crate::changes::StateChange::Job(id));
     bound_ended(state, id);
     Ok(Response::Submitted {
         job: id,

@@ -32,13 +32,13 @@ pub struct State {
     /// Levels that this entry skipped: 1 if it went from level 1 to level 3.
     pub feature_levels_skipped: u32,
     /// Workers by resource id.
-    pub workers: BTreeMap<String, RegisteredWorker>,
+    pub workers: OrdMap<String, RegisteredWorker>,
     /// Blocked workers by resource id. The leader removes a block when it expires.
     pub blocks: BTreeMap<String, crate::blocklist::WorkerBlock>,
     /// Jobs, ended ones included.
     pub jobs: BTreeMap<JobId, Arc<Job>>,
     /// Idempotency keys of submissions.
-    pub submissions: BTreeMap<String, JobId>,
+    pub submissions: OrdMap<String, JobId>,
     /// Client sessions.
     pub sessions: OrdMap<u64, ClientSession>,
     /// The users' key-value space.
@@ -53,6 +53,8 @@ pub struct State {
     pub zookeeper: DataTree,
     /// The restore of a lost cluster's data.
     pub restore: crate::restore::RestoreProgress,
+    /// What the last entries have changed. Not replicated.
+    pub changes: crate::changes::RecentChanges,
 }
 
 /// An event of the failover timeline.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
+use holdfast_machine::changes::StateChange;
 use holdfast_machine::command::{CheckpointDetails, FailureCause};
 use holdfast_machine::invariants::{check, check_step};
 use holdfast_machine::operations::{
@@ -488,6 +489,24 @@ proptest! {
             let response = state.apply(state.applied + 1, &proposal);
             prop_assert_eq!(check(&state), vec![], "after {:?} -> {:?}", proposal, response);
             prop_assert_eq!(check_step(&before, &state), vec![], "after {:?} -> {:?}", proposal, response);
+        }
+    }
+
+    #[test]
+    fn every_change_that_the_leader_follows_is_recorded(sent in sequence()) {
+        let mut state = State::default();
+        for sent in prologue().iter().chain(&sent) {
+            let before = state.clone();
+            let proposal = proposal(&state, sent);
+            state.apply(state.applied + 1, &proposal);
+            let recorded: Vec<StateChange> = state.changes.since(before.changes.count()).collect();
+            let covers = |change| recorded.contains(&change) || recorded.contains(&StateChange::Everything);
+            for id in before.jobs.keys().chain(state.jobs.keys()) {
+                prop_assert!(before.jobs.get(id) == state.jobs.get(id) || covers(StateChange::Job(*id)), "{:?}", proposal);
+            }
+            prop_assert!(before.workers == state.workers || covers(StateChange::Workers), "{:?}", proposal);
+            prop_assert!(before.blocks == state.blocks || covers(StateChange::Blocks), "{:?}", proposal);
+            prop_assert!(before.feature_level == state.feature_level || covers(StateChange::Everything), "{:?}", proposal);
         }
     }
 

@@ -77,11 +77,11 @@ pub fn overview(cluster_snapshot: ClusterSnapshot<'_>, version: &str) -> Cluster
         )
         .unwrap_or(u32::MAX)
     };
-    let workers = cluster_snapshot.state.workers.values();
+    let workers = &cluster_snapshot.state.workers;
     ClusterOverview {
-        taskmanagers: u32::try_from(workers.clone().count()).unwrap_or(u32::MAX),
-        slots_total: workers.clone().map(|w| w.slots).sum(),
-        slots_available: workers.map(|w| free_slots(cluster_snapshot, w)).sum(),
+        taskmanagers: u32::try_from(workers.len()).unwrap_or(u32::MAX),
+        slots_total: workers.values().map(|w| w.slots).sum(),
+        slots_available: workers.values().map(|w| free_slots(cluster_snapshot, w)).sum(),
         jobs_running: count(|s| !s.is_terminal()),
         jobs_finished: count(|s| s == JobStatus::Finished),
         jobs_cancelled: count(|s| s == JobStatus::Canceled),

@@ -191,7 +191,7 @@ pub(crate) fn running() -> (State, LiveView) {
             node: NodeId(1),
             incarnation: Incarnation(1),
         }),
-        workers: BTreeMap::from([("worker-1".to_owned(), worker)]),
+        workers: vec![("worker-1".to_owned(), worker)].into(),
         jobs: BTreeMap::from([(JOB, Arc::new(job()))]),
         ..State::default()
     };
