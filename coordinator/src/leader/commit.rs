@@ -254,6 +254,18 @@ impl CommitTask {
         }
     }
 
+    /// The worker whose answer is awaited.
+    #[must_use]
+    pub fn asked(&self) -> Option<Incarnation> {
+        self.asked.map(|(worker, _)| worker)
+    }
+
+    /// Whether no worker has failed or refused yet. [`Self::poll`] then asks the first one.
+    #[must_use]
+    pub fn is_first_try(&self) -> bool {
+        self.tries == 0 && self.refused.is_empty()
+    }
+
     fn delay(&mut self, now_ms: u64, reason: String) {
         self.retry_at_ms = now_ms.saturating_add(RETRY_BACKOFF.delay_ms(self.tries));
         self.tries = self.tries.saturating_add(1);

@@ -2,26 +2,33 @@
 //!
 //! `step` is a function of (core, time, log's state, input) that returns effects. It does no IO and reads no clock, so
 //! every rule of the leader is tested without any.
+//!
+//! A step visits only the jobs and workers that its input concerns (`schedule.rs`, docs/internals/adr/0057). All workers and the
+//! polled jobs are visited once per heartbeat interval, and all jobs once a second.
 
-use super::blocklist::{Blocklist, BlocklistSettings, BlocklistStep};
+mod jobs;
+mod messages;
+mod view;
+
+use super::blocklist::{Blocklist, BlocklistSettings};
 use super::delay::MeasuredDelay;
-use super::input::{Effect, FromWorker, LeaderInput, LogLevel, Now, Registration, SessionId};
+use super::input::{Effect, LeaderInput, LogLevel, Now, SessionId};
 use super::invariants::assert_effects;
+use super::pacer::CheckpointPacer;
 use super::registry::{LostWorker, RegistryChange, WorkerEntry, WorkerRegistry};
-use super::supervisor::{Ctx, JobSupervisor, Purpose, Slots, Tickets};
-use crate::live::{LiveView, LiveWorker};
+use super::schedule::JobSchedule;
+use super::supervisor::{JobSupervisor, Purpose, Slots, Tickets};
 use holdfast_common::markers::WORKER_LOST;
 use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
 use holdfast_machine::state::State;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{CacheCheckpoint, HeartbeatReply, Refused, Released, TaskReport, WorkerHealth};
+use holdfast_proto::control::{Refused, Released};
 use std::collections::{BTreeMap, BTreeSet};
+use view::StaleParts;
 
-/// Every so many heartbeats a worker's attempts are compared with the log.
-const STALE_LOOK: u64 = 5;
-/// The delay before a deadline that has passed without effect is checked again.
-const OVERDUE_RETRY_MS: u64 = 50;
+/// The time between two full passes over the jobs.
+const FULL_PASS_EVERY_MS: u64 = 1_000;
 
 /// What a leader knows from its start on.
 #[derive(Debug, Clone)]
@@ -47,9 +54,18 @@ pub struct LeaderCore {
     pub(super) config: CoreConfig,
     pub(super) registry: WorkerRegistry,
     blocklist: Blocklist,
+    /// The blocklist's deadline.
+    block_expires_ms: Option<u64>,
     jobs: BTreeMap<JobId, JobSupervisor>,
     done: BTreeSet<JobId>,
+    schedule: JobSchedule,
+    /// How many of the state's changes have marked their jobs.
+    changes_seen: u64,
+    full_pass_at_ms: u64,
+    missed_work: Option<String>,
+    stale: StaleParts,
     slots: Slots,
+    pacer: CheckpointPacer,
     pub(super) tickets: Tickets,
     /// By ticket, when the open proposals were made.
     proposed_ms: BTreeMap<u64, u64>,
@@ -57,12 +73,6 @@ pub struct LeaderCore {
     /// The longest heartbeat timeout of any worker at the last tick.
     longest_timeout_ms: u64,
     deposed: bool,
-}
-
-/// What concerns one job after an event.
-enum WorkerEvent<'a> {
-    Attached(Incarnation),
-    Lost(&'a LostWorker),
 }
 
 impl LeaderCore {
@@ -83,7 +93,14 @@ impl LeaderCore {
             log_write,
             jobs: BTreeMap::new(),
             done: BTreeSet::new(),
+            block_expires_ms: None,
+            schedule: JobSchedule::default(),
+            changes_seen: state.changes.count(),
+            full_pass_at_ms: now.mono_ms.saturating_add(FULL_PASS_EVERY_MS),
+            missed_work: None,
+            stale: StaleParts::default(),
             slots: Slots::default(),
+            pacer: CheckpointPacer::default(),
             tickets: Tickets::default(),
             deposed: false,
         };
@@ -92,7 +109,9 @@ impl LeaderCore {
             let changes = core.registry.expect(worker, now.mono_ms);
             core.carry_out(now, state, changes, &mut out);
         }
-        core.reconcile_all(now, state, &mut out);
+        core.reconcile_blocklist(now, state, &mut out);
+        core.supervise_all(now, state);
+        core.reconcile_marked(now, state, &mut out);
         assert_effects(state, &out);
         (core, out)
     }
@@ -106,8 +125,13 @@ impl LeaderCore {
             return out;
         }
         self.registry.wake(now.mono_ms);
+        self.follow_log(now, state, &mut out);
+        let awaited_workers = self.registry.awaits_any();
         match input {
-            LeaderInput::Attached(hello) => self.attached(now, state, *hello, &mut out),
+            LeaderInput::Attached(hello) => {
+                let changes = self.registry.attach(*hello, now.mono_ms, now.wall_ms);
+                self.carry_out(now, state, changes, &mut out);
+            }
             LeaderInput::Message { session, message } => {
                 self.message(now, state, session, *message, &mut out)
             }
@@ -156,15 +180,14 @@ impl LeaderCore {
             } => {
                 self.with_job(now, state, job, &mut out, |s, _| s.operated(operation, *outcome));
             }
-            LeaderInput::Applied => self.reconcile_all(now, state, &mut out),
-            LeaderInput::Tick => {
-                let changes = self.registry.tick(now.mono_ms);
-                self.longest_timeout_ms = self.registry.longest_timeout_ms(now.mono_ms);
-                self.carry_out(now, state, changes, &mut out);
-                self.remove_unknown(state, &mut out);
-                self.reconcile_all(now, state, &mut out);
-            }
+            // Every step follows the log.
+            LeaderInput::Applied => {}
+            LeaderInput::Tick => self.tick(now, state, &mut out),
         }
+        if awaited_workers && !self.registry.awaits_any() {
+            self.schedule.mark_polled();
+        }
+        self.reconcile_marked(now, state, &mut out);
         self.release_leaving(now, state, &mut out);
         for effect in &out {
             if let Effect::Propose { ticket, .. } = effect {
@@ -175,11 +198,28 @@ impl LeaderCore {
         out
     }
 
+    fn tick(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
+        self.schedule.mark_due(now.mono_ms);
+        if now.mono_ms < self.next_poll_ms() {
+            return;
+        }
+        let changes = self.registry.tick(now.mono_ms);
+        self.longest_timeout_ms = self.registry.longest_timeout_ms(now.mono_ms);
+        self.carry_out(now, state, changes, out);
+        self.remove_unknown(state, out);
+        self.reconcile_blocklist(now, state, out);
+        self.schedule.mark_polled();
+        if now.mono_ms >= self.full_pass_at_ms {
+            self.full_pass_at_ms = now.mono_ms.saturating_add(FULL_PASS_EVERY_MS);
+            self.reconcile_marked(now, state, out);
+            self.full_pass(now, state, out);
+        }
+    }
+
     /// Lets workers go that wait to leave, once no job has slots or tasks on them.
     fn release_leaving(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
-        let is_free =
-            |e: &&WorkerEntry| e.leaving && e.reports.is_empty() && self.slots.used(e.incarnation) == 0;
-        let free = self.registry.iter().filter(is_free);
+        let is_free = |e: &&WorkerEntry| e.reports.is_empty() && self.slots.used(e.incarnation) == 0;
+        let free = self.registry.leaving_workers().filter(is_free);
         let sessions: Vec<SessionId> = free
             .filter_map(|e| self.registry.session(e.incarnation))
             .collect();
@@ -190,6 +230,7 @@ impl LeaderCore {
             });
             let changes = self.registry.leaving(session, "no job needs it any more");
             self.carry_out(now, state, changes, out);
+            self.reconcile_marked(now, state, out);
         }
     }
 
@@ -199,95 +240,44 @@ impl LeaderCore {
         self.deposed
     }
 
-    /// When a [`LeaderInput::Tick`] is due, on the clock that never jumps.
+    /// When to step again with [`LeaderInput::Tick`], on the clock that never jumps. Other steps do not postpone that, because
+    /// workers send messages continuously.
     #[must_use]
-    pub fn next_deadline(&self, now: Now, state: &State) -> Option<u64> {
-        let jobs = self
-            .jobs
-            .iter()
-            .filter_map(|(id, s)| s.next_deadline(state.jobs.get(id)?, now));
-        let others = [self.registry.next_deadline(), self.blocklist.next_deadline()];
-        jobs.chain(others.into_iter().flatten()).min()
+    pub fn next_tick(&self) -> u64 {
+        let poll_ms = self.next_poll_ms();
+        self.schedule
+            .next_deadline()
+            .map_or(poll_ms, |at_ms| at_ms.min(poll_ms))
     }
 
-    /// When to step again with [`LeaderInput::Tick`]. A deadline that was due in the last tick and had no effect is checked again
-    /// after a delay, never in a busy loop. Other steps do not postpone that, because workers send messages continuously.
-    #[must_use]
-    pub fn next_tick(&self, stepped: Now, state: &State) -> Option<u64> {
-        let at_ms = self.next_deadline(stepped, state)?;
-        let passed = at_ms <= stepped.mono_ms;
-        Some(if passed {
-            let again_ms = self.registry.ticked_ms().saturating_add(OVERDUE_RETRY_MS);
-            again_ms.max(stepped.mono_ms)
-        } else {
-            at_ms
-        })
+    /// When the workers, the blocklist and the polled jobs are visited next.
+    fn next_poll_ms(&self) -> u64 {
+        let deadlines = [self.registry.next_deadline(), self.block_expires_ms];
+        deadlines
+            .into_iter()
+            .flatten()
+            .fold(self.full_pass_at_ms, u64::min)
     }
 
-    /// What the leader sees now.
+    /// The first effects that only a full pass has found. They show a bug: a job should have been marked, or have had a deadline.
     #[must_use]
-    pub fn live(&self, state: &State) -> LiveView {
-        let workers = self
-            .registry
-            .iter()
-            .filter(|e| self.registry.session(e.incarnation).is_some())
-            .map(|e| {
-                let live = LiveWorker {
-                    incarnation: e.incarnation,
-                    heartbeat_ms: e.last_contact_wall_ms,
-                    free_slots: e.slots.saturating_sub(self.slots.used(e.incarnation)),
-                    machine: e.machine,
-                    memory: e.memory.clone(),
-                };
-                (e.resource_id.clone(), live)
-            })
-            .collect();
-        let jobs = self
-            .jobs
-            .iter()
-            .filter_map(|(id, s)| Some((*id, s.live(&self.registry, state.jobs.get(id)?)?)))
-            .collect();
-        LiveView {
-            epoch: Some(self.config.epoch),
-            workers,
-            blocks: self.blocklist.blocks(),
-            spared_workers: self.blocklist.spared(),
-            jobs,
-        }
-    }
-
-    fn attached(&mut self, now: Now, state: &State, hello: Registration, out: &mut Vec<Effect>) {
-        let changes = self.registry.attach(hello, now.mono_ms, now.wall_ms);
-        self.carry_out(now, state, changes, out);
+    pub fn missed_work(&self) -> Option<&str> {
+        self.missed_work.as_deref()
     }
 
     fn carry_out(&mut self, now: Now, state: &State, changes: Vec<RegistryChange>, out: &mut Vec<Effect>) {
-        let mut reconcile = false;
         for change in changes {
+            self.stale.has_all_workers = true;
             match change {
-                RegistryChange::Attached(worker, session) => {
-                    self.welcome(state, worker, session, out);
-                    self.notify_all_jobs(now, state, &WorkerEvent::Attached(worker), out);
-                    reconcile = true;
+                RegistryChange::Attached(worker, session) => self.attached(now, state, worker, session, out),
+                RegistryChange::Lost(lost) => self.lost(now, state, *lost, out),
+                RegistryChange::Redial(incarnation, data_addr) => {
+                    self.schedule.mark_jobs_of(incarnation);
+                    out.push(Effect::Redial {
+                        incarnation,
+                        data_addr,
+                    });
                 }
-                RegistryChange::Lost(lost) => {
-                    self.log_message(
-                        out,
-                        if lost.was_stopped {
-                            LogLevel::Info
-                        } else {
-                            LogLevel::Warn
-                        },
-                        format!("worker '{}' {WORKER_LOST}: {}", lost.resource_id, lost.reason),
-                    );
-                    self.notify_all_jobs(now, state, &WorkerEvent::Lost(&lost), out);
-                    self.remove_worker(state, *lost, out);
-                    reconcile = true;
-                }
-                RegistryChange::Redial(incarnation, data_addr) => out.push(Effect::Redial {
-                    incarnation,
-                    data_addr,
-                }),
                 RegistryChange::Probe(incarnation, data_addr) => out.push(Effect::Probe {
                     incarnation,
                     data_addr,
@@ -302,164 +292,40 @@ impl LeaderCore {
                 }
             }
         }
-        if reconcile {
-            self.reconcile_all(now, state, out);
-        }
     }
 
-    fn message(
+    fn attached(
         &mut self,
         now: Now,
         state: &State,
+        worker: Incarnation,
         session: SessionId,
-        message: FromWorker,
         out: &mut Vec<Effect>,
     ) {
-        let Some(worker) = self.registry.on_message(session, now.mono_ms, now.wall_ms) else {
-            return;
+        self.welcome(state, worker, session, out);
+        let slots = self.registry.get(worker).map_or(0, |entry| entry.slots);
+        self.slots.offer(worker, slots);
+        for job in self.schedule.jobs_of(worker) {
+            self.with_job(now, state, job, out, |s, ctx| s.attached(ctx, worker));
+        }
+        self.schedule.mark_waiting_for_slots();
+    }
+
+    fn lost(&mut self, now: Now, state: &State, lost: LostWorker, out: &mut Vec<Effect>) {
+        let level = match lost.was_stopped {
+            true => LogLevel::Info,
+            false => LogLevel::Warn,
         };
-        let job = match message {
-            FromWorker::Heartbeat {
-                reports,
-                sequence,
-                local_states,
-                memory_used_bytes,
-                cpu_time_ms,
-                memory,
-                health,
-            } => {
-                self.registry.reported_copies(worker, local_states);
-                let mut concerned = self.registry.jobs_of(worker);
-                self.registry.reported(worker, reports, memory_used_bytes);
-                self.registry.reported_memory(worker, memory);
-                self.registry.reported_cpu_time(worker, cpu_time_ms);
-                concerned.extend(self.registry.jobs_of(worker));
-                // Now and then, for a worker that was away when the command was sent.
-                if sequence.is_multiple_of(STALE_LOOK)
-                    && let Some(entry) = self.registry.get(worker).cloned()
-                {
-                    // A slow log would get the same entry once more each time.
-                    if !self.tickets.any_open(&Purpose::Worker) {
-                        self.ensure_registered(state, &entry, out);
-                    }
-                    self.cancel_stale(state, &entry, session, out);
-                    self.remove_copies(state, &entry, session, out);
-                }
-                let reply = self.heartbeat_reply(now, worker, sequence, health.map(|health| *health));
-                out.push(Effect::Send {
-                    session,
-                    body: Box::new(Body::HeartbeatReply(reply)),
-                });
-                // The other jobs are reconciled at the next tick, at most one interval away. With many workers and jobs,
-                // reconciling all at each heartbeat would leave no time for the next heartbeat.
-                let mut changed = false;
-                for job in concerned {
-                    changed |= self.reconcile_job(now, state, job, out);
-                }
-                if changed {
-                    self.wake_waiting(now, state, out);
-                }
-                return;
-            }
-            FromWorker::WaitsToLeave { preload_ms } => {
-                let preload_until_ms = (preload_ms > 0).then(|| now.mono_ms.saturating_add(preload_ms));
-                self.registry.waits_to_leave(worker, preload_until_ms);
-                return self.reconcile_all(now, state, out);
-            }
-            FromWorker::Leaving { reason } => {
-                let changes = self.registry.leaving(session, &reason);
-                return self.carry_out(now, state, changes, out);
-            }
-            FromWorker::Deployed { job, attempt } => {
-                self.record_deployed(worker, job, attempt);
-                job
-            }
-            FromWorker::TaskState {
-                job,
-                attempt,
-                task,
-                status,
-                ..
-            } => {
-                if let Some(report) = self.registry.report_mut(worker, job, attempt) {
-                    let unheard = || TaskReport {
-                        watermark_ms: i64::MIN,
-                        ..TaskReport::default()
-                    };
-                    report
-                        .tasks
-                        .entry(task)
-                        .or_insert_with(unheard)
-                        .set_status(status);
-                }
-                job
-            }
-            FromWorker::Cancelled { job, attempt } => {
-                self.registry.forget_attempt(worker, job, attempt);
-                self.retry_deadline_ms(now, state, job);
-                job
-            }
-            FromWorker::DeployFailed { job, .. }
-            | FromWorker::Ack { job, .. }
-            | FromWorker::Declined { job, .. }
-            | FromWorker::CommitDone { job, .. }
-            | FromWorker::CommitFailed { job, .. } => job,
-        };
-        self.with_job(now, state, job, out, |s, ctx| s.on_message(ctx, worker, message));
-    }
-
-    fn heartbeat_reply(
-        &mut self,
-        now: Now,
-        worker: Incarnation,
-        sequence: u64,
-        health: Option<WorkerHealth>,
-    ) -> HeartbeatReply {
-        let probe = health.and_then(|health| {
-            self.registry.delayed(worker, now.mono_ms, health.round_trip_ms);
-            self.blocklist
-                .heartbeat(now.mono_ms, self.registry.get(worker)?, health)
-        });
-        HeartbeatReply {
-            sequence,
-            timeout_ms: self.longest_timeout_ms,
-            log_write_ms: self.log_write.peak_ms(now.mono_ms),
-            probe,
+        let message = format!("worker '{}' {WORKER_LOST}: {}", lost.resource_id, lost.reason);
+        self.log_message(out, level, message);
+        self.slots.offer(lost.incarnation, 0);
+        for job in self.schedule.jobs_of(lost.incarnation) {
+            self.with_job(now, state, job, out, |s, ctx| s.lost(ctx, &lost));
         }
-    }
-
-    /// Has a worker remove the copies of checkpoints that no job will restore there.
-    fn remove_copies(&self, state: &State, entry: &WorkerEntry, session: SessionId, out: &mut Vec<Effect>) {
-        for (id, local) in &entry.local_states {
-            let job = state.jobs.get(id).filter(|job| !job.status.is_terminal());
-            let is_needed = job.is_some_and(|job| {
-                let supervisor = self.jobs.get(id);
-                supervisor.is_none_or(|s| s.needs_copies(job, entry.incarnation, local))
-            });
-            if !is_needed && state.feature_level >= holdfast_common::features::LOCAL_COPIES {
-                let body = Box::new(Body::CacheCheckpoint(CacheCheckpoint {
-                    leader_epoch: self.config.epoch.0,
-                    job_id: local.job_id.clone(),
-                    ..CacheCheckpoint::default()
-                }));
-                out.push(Effect::Send { session, body });
-            }
-        }
-    }
-
-    /// A worker was still busy with a job that was done: what it wrote meanwhile has to go.
-    fn retry_deadline_ms(&mut self, now: Now, state: &State, id: JobId) {
-        if self.done.remove(&id)
-            && let Some(job) = state.jobs.get(&id)
-        {
-            self.jobs.insert(id, JobSupervisor::new(job, now));
-        }
-    }
-
-    /// A placeholder until the next heartbeat lists the attempt.
-    fn record_deployed(&mut self, worker: Incarnation, job: JobId, attempt: holdfast_common::AttemptId) {
-        if self.registry.report(worker, job, attempt).is_none() {
-            self.registry.add_report(worker, job, attempt);
+        let was_blocked = self.blocklist.get(&lost.resource_id, lost.incarnation).is_some();
+        self.remove_worker(state, lost, out);
+        if was_blocked {
+            self.reconcile_blocklist(now, state, out);
         }
     }
 
@@ -490,150 +356,12 @@ impl LeaderCore {
                         format!("the log rejected a worker's {what}: {rejection}"),
                     );
                 }
-                // The worker may have gone meanwhile.
-                self.remove_unknown(state, out);
-                self.reconcile_all(now, state, out);
+                if purpose == Purpose::Blocklist {
+                    self.reconcile_blocklist(now, state, out);
+                }
             }
             None => {}
         }
-    }
-
-    fn notify_all_jobs(&mut self, now: Now, state: &State, news: &WorkerEvent<'_>, out: &mut Vec<Effect>) {
-        for supervisor in self.jobs.values_mut() {
-            let mut ctx = Ctx {
-                now,
-                state,
-                registry: &mut self.registry,
-                blocklist: &mut self.blocklist,
-                slots: &self.slots,
-                out,
-                tickets: &mut self.tickets,
-                epoch: self.config.epoch,
-                cluster: self.config.cluster,
-            };
-            match news {
-                WorkerEvent::Attached(worker) => supervisor.attached(&mut ctx, *worker),
-                WorkerEvent::Lost(lost) => {
-                    supervisor.lost(&mut ctx, lost);
-                }
-            }
-        }
-    }
-
-    fn with_job(
-        &mut self,
-        now: Now,
-        state: &State,
-        job: JobId,
-        out: &mut Vec<Effect>,
-        event: impl FnOnce(&mut JobSupervisor, &mut Ctx<'_>),
-    ) {
-        let Some(supervisor) = self.jobs.get_mut(&job) else {
-            return;
-        };
-        let mut ctx = Ctx {
-            now,
-            state,
-            registry: &mut self.registry,
-            blocklist: &mut self.blocklist,
-            slots: &self.slots,
-            out,
-            tickets: &mut self.tickets,
-            epoch: self.config.epoch,
-            cluster: self.config.cluster,
-        };
-        event(supervisor, &mut ctx);
-        supervisor.reconcile(&mut ctx);
-        if self.record_job_slots(state, job) {
-            self.wake_waiting(now, state, out);
-        }
-    }
-
-    /// Slots may have become free, so waiting jobs try again. They do so only then, because each scans all workers.
-    fn wake_waiting(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
-        let waiting = self.jobs.iter().filter(|(_, s)| s.waits_for_slots());
-        for (_, job) in in_turn(state, waiting.map(|(id, _)| *id)) {
-            self.reconcile_job(now, state, job, out);
-        }
-    }
-
-    fn reconcile_all(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
-        self.blocklist.reconcile(&mut BlocklistStep {
-            now,
-            state,
-            registry: &self.registry,
-            tickets: &mut self.tickets,
-            epoch: self.config.epoch,
-            out,
-        });
-        self.done.retain(|id| state.jobs.contains_key(id));
-        for (id, job) in &state.jobs {
-            if !self.done.contains(id) {
-                self.jobs
-                    .entry(*id)
-                    .or_insert_with(|| JobSupervisor::new(job, now));
-            }
-        }
-        // Slots of attempts that this leader has not reconciled yet are still in use.
-        let fresh: Vec<JobId> = self
-            .jobs
-            .keys()
-            .filter(|id| !self.slots.knows(**id))
-            .copied()
-            .collect();
-        for id in fresh {
-            self.record_job_slots(state, id);
-        }
-        let mut changed = false;
-        for (_, id) in in_turn(state, self.jobs.keys().copied()) {
-            changed |= self.reconcile_job(now, state, id, out);
-        }
-        if changed {
-            // Those that came first have not seen what later ones let go of.
-            self.wake_waiting(now, state, out);
-        }
-    }
-
-    /// Whether the job holds other slots than before.
-    fn reconcile_job(&mut self, now: Now, state: &State, id: JobId, out: &mut Vec<Effect>) -> bool {
-        let Some(supervisor) = self.jobs.get_mut(&id) else {
-            return false;
-        };
-        let mut ctx = Ctx {
-            now,
-            state,
-            registry: &mut self.registry,
-            blocklist: &mut self.blocklist,
-            slots: &self.slots,
-            out,
-            tickets: &mut self.tickets,
-            epoch: self.config.epoch,
-            cluster: self.config.cluster,
-        };
-        supervisor.reconcile(&mut ctx);
-        let changed = self.record_job_slots(state, id);
-        let gone = !state.jobs.contains_key(&id);
-        if gone || self.jobs.get(&id).is_some_and(JobSupervisor::is_done) {
-            self.jobs.remove(&id);
-            self.slots.forget(id);
-            self.blocklist.forget_deployments(id);
-            self.blocklist.forget_task_failures(id);
-            if !gone {
-                self.done.insert(id);
-            }
-        }
-        changed
-    }
-
-    /// Whether a job holds other slots than before.
-    fn record_job_slots(&mut self, state: &State, id: JobId) -> bool {
-        let held = self
-            .jobs
-            .get(&id)
-            .zip(state.jobs.get(&id))
-            .map(|(s, job)| s.held(job))
-            .unwrap_or_default();
-        self.slots.record(id, held)
     }
 
     pub(super) fn log_message(&self, out: &mut Vec<Effect>, level: LogLevel, message: String) {
@@ -643,12 +371,4 @@ impl LeaderCore {
             message,
         });
     }
-}
-
-/// Jobs in the order of their submission, with its time.
-fn in_turn(state: &State, jobs: impl Iterator<Item = JobId>) -> Vec<(u64, JobId)> {
-    let submitted = |id: &JobId| state.jobs.get(id).map_or(0, |job| job.submitted_ms);
-    let mut order: Vec<(u64, JobId)> = jobs.map(|id| (submitted(&id), id)).collect();
-    order.sort_unstable();
-    order
 }

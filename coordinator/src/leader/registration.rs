@@ -49,11 +49,7 @@ impl LeaderCore {
     /// Registers a worker in the log unless it is there. It may have come back while its removal was on its way into the
     /// log, or its registration may have been lost: so this is asked again for as long as it is attached.
     pub(super) fn ensure_registered(&mut self, state: &State, entry: &WorkerEntry, out: &mut Vec<Effect>) {
-        let known = state.workers.get(&entry.resource_id);
-        let logged = known.is_some_and(|w| {
-            w.incarnation == entry.incarnation && w.data_addr == entry.data_addr && w.slots == entry.slots
-        });
-        if logged {
+        if is_registered(state, entry) {
             return;
         }
         let ticket = self.tickets.issue(None, Purpose::Worker);
@@ -152,6 +148,14 @@ impl LeaderCore {
             }
         }
     }
+}
+
+/// Whether the log has a worker as it has registered.
+pub(super) fn is_registered(state: &State, entry: &WorkerEntry) -> bool {
+    let known = state.workers.get(&entry.resource_id);
+    known.is_some_and(|w| {
+        w.incarnation == entry.incarnation && w.data_addr == entry.data_addr && w.slots == entry.slots
+    })
 }
 
 /// Whether the log records the job's current attempt as failed: it was running or deployed, and the job waits for the next

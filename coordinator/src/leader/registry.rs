@@ -8,14 +8,15 @@
 //! A lost worker that was replaced under its name and returns after a leader change evicts its replacement, because only the
 //! former leader knew which incarnation was older.
 
+mod reports;
+
 use super::delay::MeasuredDelay;
 use super::input::{LocalStates, Registration, ReportedAttempt, SessionId};
 use crate::live::WorkerHardware;
-use crate::warnings;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
 use holdfast_common::memory::{format_bytes, format_usage};
-use holdfast_common::{AttemptId, Incarnation, JobId};
+use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::state::RegisteredWorker;
 use holdfast_proto::control::MemoryReport;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +128,14 @@ pub struct LostWorker {
 #[derive(Debug, Clone, Default)]
 pub struct WorkerRegistry {
     workers: BTreeMap<Incarnation, WorkerEntry>,
+    /// Indexes of `workers`, so that no message visits them all: by resource id, the expected ones, those that wait to leave, and
+    /// by the jobs of which they have copies.
+    names: BTreeMap<String, Incarnation>,
+    expected: BTreeSet<Incarnation>,
+    waiting_to_leave: BTreeSet<Incarnation>,
+    copies: BTreeSet<(JobId, Incarnation)>,
+    /// No worker times out before this. A message only postpones a timeout, so it leaves this alone.
+    earliest_loss_ms: Option<u64>,
     sessions: BTreeMap<SessionId, Incarnation>,
     superseded: BTreeSet<Incarnation>,
     /// The last process of each name that was given up. If another one has taken its place, it may not come back.
@@ -138,8 +147,7 @@ pub struct WorkerRegistry {
     /// Workers of new names that have come while others were expected: they may be their replacements.
     newcomers: BTreeSet<Incarnation>,
     last_step_ms: u64,
-    /// When [`Self::tick`] was last called. Other steps must not postpone the next tick, which reconciles the jobs that no
-    /// worker reports.
+    /// When [`Self::tick`] was last called. Other steps must not postpone the next tick, at which the core polls jobs.
     ticked_ms: u64,
     interval_ms: u64,
     timeout_ms: u64,
@@ -268,7 +276,7 @@ impl WorkerRegistry {
             delay: MeasuredDelay::default(),
             failed_ms: None,
         };
-        self.workers.insert(entry.incarnation, entry);
+        self.insert(entry);
         vec![
             RegistryChange::Redial(worker.incarnation, worker.data_addr.clone()),
             RegistryChange::Probe(worker.incarnation, worker.data_addr.clone()),
@@ -286,7 +294,7 @@ impl WorkerRegistry {
             return vec![RegistryChange::Refuse(hello.session, reason)];
         }
         let given_up = self.given_up.remove(&hello.resource_id);
-        let is_known = given_up.is_some() || self.iter().any(|e| e.resource_id == hello.resource_id);
+        let is_known = given_up.is_some() || self.names.contains_key(&hello.resource_id);
         if !is_known && self.awaits_any() {
             self.newcomers.insert(hello.incarnation);
         }
@@ -351,15 +359,57 @@ impl WorkerRegistry {
         self.refusing.remove(&entry.incarnation);
         self.sessions.insert(hello.session, entry.incarnation);
         changes.push(RegistryChange::Attached(entry.incarnation, hello.session));
-        self.workers.insert(entry.incarnation, entry);
+        self.insert(entry);
+        self.expect_replacements();
         changes
     }
 
     fn other_process(&self, hello: &Registration) -> Option<WorkerEntry> {
-        self.workers
-            .values()
-            .find(|e| e.resource_id == hello.resource_id && e.incarnation != hello.incarnation)
-            .cloned()
+        let named = self.named(&hello.resource_id);
+        named.filter(|e| e.incarnation != hello.incarnation).cloned()
+    }
+
+    fn insert(&mut self, entry: WorkerEntry) {
+        let id = entry.incarnation;
+        self.remove(id);
+        self.names.insert(entry.resource_id.clone(), id);
+        self.expected
+            .extend((entry.link == WorkerConnection::Expected).then_some(id));
+        self.waiting_to_leave.extend(entry.leaving.then_some(id));
+        self.copies
+            .extend(entry.local_states.keys().map(|job| (*job, id)));
+        self.expect_loss(self.lost_at(&entry, &BTreeSet::new()));
+        self.workers.insert(id, entry);
+    }
+
+    fn remove(&mut self, id: Incarnation) -> Option<WorkerEntry> {
+        let entry = self.workers.remove(&id)?;
+        self.names.remove(&entry.resource_id);
+        self.expected.remove(&id);
+        self.waiting_to_leave.remove(&id);
+        for job in entry.local_states.keys() {
+            self.copies.remove(&(*job, id));
+        }
+        Some(entry)
+    }
+
+    fn expect_loss(&mut self, at_ms: u64) {
+        self.earliest_loss_ms = Some(
+            self.earliest_loss_ms
+                .map_or(at_ms, |known_ms| known_ms.min(at_ms)),
+        );
+    }
+
+    /// Expected workers are lost sooner once newcomers have replaced them.
+    fn expect_replacements(&mut self) {
+        if !self.newcomers.is_empty() && self.awaits_any() {
+            self.find_earliest_loss();
+        }
+    }
+
+    fn find_earliest_loss(&mut self) {
+        let replaced = self.replaced();
+        self.earliest_loss_ms = self.iter().map(|e| self.lost_at(e, &replaced)).min();
     }
 
     /// Records a message on a stream. Returns the worker's incarnation if the stream is current.
@@ -376,85 +426,6 @@ impl WorkerRegistry {
         entry.last_contact_ms = now_ms;
         entry.last_contact_wall_ms = wall_ms;
         Some(incarnation)
-    }
-
-    /// The CPU time of a worker's process, from its heartbeat.
-    pub fn reported_cpu_time(&mut self, incarnation: Incarnation, cpu_time_ms: u64) {
-        if let Some(entry) = self.workers.get_mut(&incarnation) {
-            entry.machine.cpu_time_ms = cpu_time_ms;
-        }
-    }
-
-    /// What a worker runs, from its heartbeat, and how much memory it takes.
-    pub fn reported(
-        &mut self,
-        incarnation: Incarnation,
-        reports: Vec<ReportedAttempt>,
-        memory_used_bytes: u64,
-    ) {
-        if let Some(entry) = self.workers.get_mut(&incarnation) {
-            entry.machine.memory_used_bytes = memory_used_bytes;
-            let mut before = std::mem::take(&mut entry.reports);
-            for mut report in reports {
-                if let Some(known) = before.remove(&report.job) {
-                    keep_warnings(known, &mut report);
-                }
-                entry.reports.insert(report.job, report);
-            }
-        }
-    }
-
-    /// Records a worker's memory report from its heartbeat.
-    pub fn reported_memory(&mut self, incarnation: Incarnation, memory: Option<MemoryReport>) {
-        if let Some(entry) = self.workers.get_mut(&incarnation) {
-            entry.memory = memory;
-        }
-    }
-
-    /// The copies of checkpoints that a worker has, from its heartbeat.
-    pub fn reported_copies(&mut self, incarnation: Incarnation, local_states: LocalStates) {
-        if let Some(entry) = self.workers.get_mut(&incarnation) {
-            entry.local_states = local_states;
-        }
-    }
-
-    /// The jobs of which a worker reports tasks.
-    #[must_use]
-    pub fn jobs_of(&self, incarnation: Incarnation) -> BTreeSet<JobId> {
-        let entry = self.workers.get(&incarnation);
-        entry.map_or_else(BTreeSet::new, |entry| entry.reports.keys().copied().collect())
-    }
-
-    /// One report of a worker, to be changed by a message that is newer than its heartbeat.
-    pub fn report_mut(
-        &mut self,
-        incarnation: Incarnation,
-        job: JobId,
-        attempt: AttemptId,
-    ) -> Option<&mut ReportedAttempt> {
-        let report = self.workers.get_mut(&incarnation)?.reports.get_mut(&job)?;
-        (report.attempt == attempt).then_some(report)
-    }
-
-    /// Records that a worker runs an attempt. Its next heartbeat has the details.
-    pub fn add_report(&mut self, incarnation: Incarnation, job: JobId, attempt: AttemptId) {
-        if let Some(entry) = self.workers.get_mut(&incarnation) {
-            let report = ReportedAttempt {
-                job,
-                attempt,
-                ..ReportedAttempt::default()
-            };
-            entry.reports.insert(job, report);
-        }
-    }
-
-    /// A worker no longer runs an attempt.
-    pub fn forget_attempt(&mut self, incarnation: Incarnation, job: JobId, attempt: AttemptId) {
-        if let Some(entry) = self.workers.get_mut(&incarnation)
-            && entry.reports.get(&job).is_some_and(|r| r.attempt == attempt)
-        {
-            entry.reports.remove(&job);
-        }
     }
 
     /// A stream has ended: the worker is suspected, and redialled at once.
@@ -476,6 +447,7 @@ impl WorkerRegistry {
             Some(WorkerConnection::Expected) if refused => {
                 let until_ms = self.last_step_ms.saturating_add(self.return_wait_ms());
                 self.refusing.entry(incarnation).or_insert(until_ms);
+                self.expect_loss(until_ms);
                 Vec::new()
             }
             Some(WorkerConnection::Suspected) if refused => {
@@ -488,6 +460,7 @@ impl WorkerRegistry {
     /// The answer to a probe.
     pub fn listens(&mut self, incarnation: Incarnation) {
         self.listening.insert(incarnation);
+        self.expect_replacements();
     }
 
     /// A worker is being stopped, and waits until its jobs have moved.
@@ -496,13 +469,19 @@ impl WorkerRegistry {
             && !std::mem::replace(&mut entry.leaving, true)
         {
             entry.preload_until_ms = preload_until_ms;
+            self.waiting_to_leave.insert(incarnation);
         }
     }
 
     /// Whether a worker waits to leave.
     #[must_use]
     pub fn is_leaving(&self, incarnation: Incarnation) -> bool {
-        self.get(incarnation).is_some_and(|entry| entry.leaving)
+        self.waiting_to_leave.contains(&incarnation)
+    }
+
+    /// The workers that wait to leave.
+    pub fn leaving_workers(&self) -> impl Iterator<Item = &WorkerEntry> {
+        self.waiting_to_leave.iter().filter_map(|id| self.get(*id))
     }
 
     /// A worker leaves in order.
@@ -597,6 +576,7 @@ impl WorkerRegistry {
                 changes.push(RegistryChange::Close(session));
             }
         }
+        self.find_earliest_loss();
         changes
     }
 
@@ -608,7 +588,7 @@ impl WorkerRegistry {
     }
 
     fn lose(&mut self, incarnation: Incarnation, reason: &str) -> Vec<RegistryChange> {
-        let Some(entry) = self.workers.remove(&incarnation) else {
+        let Some(entry) = self.remove(incarnation) else {
             return Vec::new();
         };
         if self.given_up.len() >= SUPERSEDED_MAX {
@@ -630,26 +610,24 @@ impl WorkerRegistry {
         }))]
     }
 
-    /// When [`Self::tick`] was called last.
-    #[must_use]
-    pub fn ticked_ms(&self) -> u64 {
-        self.ticked_ms
-    }
-
-    /// When [`Self::tick`] has something to do next.
+    /// When [`Self::tick`] may have something to do next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         // At least one tick per interval, so that a longer gap shows that this process was stalled.
         let look = (!self.workers.is_empty()).then_some(self.ticked_ms.saturating_add(self.interval_ms));
-        let replaced = self.replaced();
-        let silent = self.workers.values().map(|e| self.lost_at(e, &replaced));
-        silent.chain(look).min()
+        self.earliest_loss_ms.into_iter().chain(look).min()
     }
 
     /// A worker.
     #[must_use]
     pub fn get(&self, incarnation: Incarnation) -> Option<&WorkerEntry> {
         self.workers.get(&incarnation)
+    }
+
+    /// The worker with a resource id.
+    #[must_use]
+    pub fn named(&self, resource_id: &str) -> Option<&WorkerEntry> {
+        self.get(*self.names.get(resource_id)?)
     }
 
     /// All workers.
@@ -664,21 +642,6 @@ impl WorkerRegistry {
             WorkerConnection::Attached(session) => Some(session),
             WorkerConnection::Expected | WorkerConnection::Suspected => None,
         }
-    }
-
-    /// What a worker runs of an attempt.
-    #[must_use]
-    pub fn report(
-        &self,
-        incarnation: Incarnation,
-        job: JobId,
-        attempt: AttemptId,
-    ) -> Option<&ReportedAttempt> {
-        self.workers
-            .get(&incarnation)?
-            .reports
-            .get(&job)
-            .filter(|r| r.attempt == attempt)
     }
 
     /// Whether it is attached and its last heartbeat is recent enough for it to get work.
@@ -703,9 +666,7 @@ impl WorkerRegistry {
     /// Workers of the log may still come to this leader.
     #[must_use]
     pub fn awaits_any(&self) -> bool {
-        self.workers
-            .values()
-            .any(|e| e.link == WorkerConnection::Expected)
+        !self.expected.is_empty()
     }
 }
 
@@ -718,19 +679,6 @@ fn last_memory(entry: &WorkerEntry) -> String {
         (None, used_bytes) => format_bytes(used_bytes),
     };
     format!("; its last reported memory was {usage}")
-}
-
-/// A heartbeat contains only the warnings that have changed.
-fn keep_warnings(known: ReportedAttempt, report: &mut ReportedAttempt) {
-    if known.attempt != report.attempt {
-        return;
-    }
-    for (task, mut known) in known.tasks {
-        if let Some(task) = report.tasks.get_mut(&task).filter(|_| !known.warnings.is_empty()) {
-            warnings::update(&mut known.warnings, std::mem::take(&mut task.warnings));
-            task.warnings = known.warnings;
-        }
-    }
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub struct Services {
     tasks: JoinSet<Option<LeaderInput>>,
     live: LivePublisher,
     started: Instant,
-    tick_at: Option<Instant>,
+    tick_at: Instant,
     live_at: Instant,
     live_stale: bool,
 }
@@ -80,12 +80,12 @@ impl Services {
             tasks: JoinSet::new(),
             live,
             started,
-            tick_at: None,
+            tick_at: started,
             live_at: started,
             live_stale: true,
         };
         services.carry_out(&state, effects);
-        services.schedule(&state, now);
+        services.schedule();
         services.tasks.spawn(services.io.clone().mark_storage());
         services.tasks.spawn(services.io.clone().collect_records());
         services
@@ -108,7 +108,7 @@ impl Services {
                 break StopReason::Deposed;
             }
             self.publish();
-            let tick_at = self.tick_at.unwrap_or_else(far);
+            let tick_at = self.tick_at;
             let live_at = if self.live_stale { self.live_at } else { far() };
             tokio::select! {
                 biased;
@@ -123,7 +123,10 @@ impl Services {
                     }
                 }
                 Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => match done {
-                    Ok(Some(input)) => self.step(input),
+                    Ok(Some(input)) => {
+                        self.step(input);
+                        self.catch_up();
+                    }
                     Ok(None) => {}
                     Err(error) => {
                         tracing::error!(%error, "a background task of the leader failed");
@@ -132,7 +135,8 @@ impl Services {
                 },
                 event = self.events.recv() => {
                     let Some(event) = event else { break StopReason::Stopped };
-                    self.take_events(event);
+                    self.take_event(event);
+                    self.catch_up();
                 }
                 () = tokio::time::sleep_until(tick_at) => self.step(LeaderInput::Tick),
                 () = tokio::time::sleep_until(live_at) => {}
@@ -153,16 +157,15 @@ impl Services {
         ended
     }
 
-    fn take_events(&mut self, first: ControlEvent) {
-        self.take_event(first);
+    /// Serves the workers' messages that are waiting and the timer, so that no source of inputs starves another.
+    fn catch_up(&mut self) {
         for _ in 1..EVENTS_AT_ONCE {
             match self.events.try_recv() {
                 Ok(event) => self.take_event(event),
                 Err(_) => break,
             }
         }
-        // However many events come, timers are kept.
-        if self.tick_at.is_some_and(|at| Instant::now() >= at) {
+        if Instant::now() >= self.tick_at {
             self.step(LeaderInput::Tick);
         }
     }
@@ -197,12 +200,11 @@ impl Services {
         let effects = self.core.step(now, &state, input);
         self.live_stale = true;
         self.carry_out(&state, effects);
-        self.schedule(&state, now);
+        self.schedule();
     }
 
-    fn schedule(&mut self, state: &State, stepped: Now) {
-        let tick_ms = self.core.next_tick(stepped, state);
-        self.tick_at = tick_ms.map(|at_ms| self.started + Duration::from_millis(at_ms));
+    fn schedule(&mut self) {
+        self.tick_at = self.started + Duration::from_millis(self.core.next_tick());
     }
 
     fn carry_out(&mut self, state: &State, effects: Vec<Effect>) {
@@ -270,8 +272,10 @@ impl Services {
         }
         self.live_stale = false;
         self.live_at = now + LIVE_VIEW_INTERVAL;
+        let state = self.io.log.state();
+        // The view is copied only while a reader holds it.
         self.live
-            .send_replace(Arc::new(self.core.live(&self.io.log.state())));
+            .send_modify(|view| self.core.update_live(&state, Arc::make_mut(view)));
     }
 }
 

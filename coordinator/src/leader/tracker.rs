@@ -214,6 +214,11 @@ impl CheckpointTracker {
         }
     }
 
+    /// Shifts the periodic checkpoints.
+    pub fn postpone(&mut self, by_ms: u64) {
+        self.grid_ms = self.grid_ms.saturating_add(by_ms);
+    }
+
     /// Requests a stop at a checkpoint, which is triggered as soon as none is in flight. Returns the progress.
     pub fn stop(&mut self, now_ms: u64) -> StopProgress {
         *self.stop.get_or_insert(StopProgress::Due {

@@ -205,6 +205,11 @@ impl Blocklist {
             .collect()
     }
 
+    /// The resource ids of all blocks.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.blocks.keys().map(String::as_str)
+    }
+
     /// A sentence with the evidence about each faulty worker that is not blocked.
     #[must_use]
     pub fn spared(&self) -> Vec<String> {

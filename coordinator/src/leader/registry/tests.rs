@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use holdfast_common::VertexId;
+use holdfast_common::{AttemptId, VertexId};
 use holdfast_proto::control::TaskReport;
 use holdfast_proto::snapshot::TaskWarning;
 use proptest::prelude::*;
@@ -327,6 +327,9 @@ proptest! {
                 }
             }
             prop_assert_eq!(present.len(), registry.workers.len());
+            prop_assert!(registry.names.keys().eq(&names));
+            let earliest_ms = registry.iter().map(|e| registry.lost_at(e, &BTreeSet::new())).min();
+            prop_assert!(earliest_ms.is_none_or(|at_ms| registry.next_deadline().is_some_and(|due_ms| due_ms <= at_ms)));
             let is_quiet = registry.tick(now).is_empty();
             let replaced = registry.replaced();
             prop_assert!(is_quiet || registry.workers.values().all(|e| registry.lost_at(e, &replaced) > now));
@@ -377,7 +380,9 @@ fn a_new_worker_at_the_address_of_an_expected_one_has_replaced_it() {
     };
     registry.expect(&old, 0);
     registry.listens(old.incarnation);
-    registry.attach(hello("new", 2, 10), 10, 10);
+    registry.tick(RETURN_WAIT_MS - 50);
+    registry.attach(hello("new", 2, 10), RETURN_WAIT_MS - 40, 10);
+    assert_eq!(registry.next_deadline(), Some(RETURN_WAIT_MS));
     assert!(registry.tick(RETURN_WAIT_MS - 1).is_empty());
     assert!(is_lost(&registry.tick(RETURN_WAIT_MS), 1));
 }

@@ -158,7 +158,11 @@ impl JobSupervisor {
         if ctx.now.mono_ms < self.commits.deaths.wait_until_ms {
             return;
         }
-        let workers = commit_workers(ctx, job);
+        let is_first_try = self.commits.task.as_ref().is_some_and(CommitTask::is_first_try);
+        let workers = match first_commit_worker(ctx, job).filter(|_| is_first_try) {
+            Some(worker) => vec![worker],
+            None => commit_workers(ctx, job),
+        };
         let step = self
             .commits
             .task
@@ -419,6 +423,16 @@ fn last_checkpoint(job: &Job, task: &CommitTask) -> Option<Restore> {
             manifest_path: checkpoint.manifest_path.clone(),
             manifest_sha256: checkpoint.manifest_sha256.to_vec().into(),
         }
+    })
+}
+
+/// The first of [`commit_workers`], if it can be found without visiting all workers.
+fn first_commit_worker(ctx: &Ctx<'_>, job: &Job) -> Option<Incarnation> {
+    let mut assigned = super::workers_of(&job.attempt.as_ref()?.assignment).into_iter();
+    assigned.find(|worker| {
+        ctx.registry.get(*worker).is_some_and(|entry| {
+            ctx.registry.is_fit(entry, ctx.now.mono_ms) && !entry.leaving && !ctx.blocklist.has(entry)
+        })
     })
 }
 

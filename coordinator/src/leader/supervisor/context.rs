@@ -3,6 +3,7 @@
 use super::Slots;
 use crate::leader::blocklist::Blocklist;
 use crate::leader::input::{Effect, LogLevel, Now};
+use crate::leader::pacer::CheckpointPacer;
 use crate::leader::registry::WorkerRegistry;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
 use holdfast_machine::state::{Job, State};
@@ -94,6 +95,8 @@ pub struct Ctx<'a> {
     pub blocklist: &'a mut Blocklist,
     /// Slots of every job.
     pub slots: &'a Slots,
+    /// The phases of the jobs' checkpoints.
+    pub pacer: &'a mut CheckpointPacer,
     /// What is to be done.
     pub out: &'a mut Vec<Effect>,
     /// Proposals.

@@ -3,7 +3,7 @@
 //! None of this is in the log. Workers report their cached state and a new leader prefers those that have some, so it chooses
 //! the same standbys again.
 
-use super::{Ctx, JobPhase, JobSupervisor};
+use super::{Ctx, JobPhase, JobSupervisor, leaving_slot};
 use crate::leader::input::SessionId;
 use crate::leader::placement::PlacementCandidate;
 use crate::leader::registry::{WorkerEntry, WorkerRegistry};
@@ -46,6 +46,8 @@ pub(super) struct LocalRecovery {
     chosen: Option<(u64, Option<CheckpointId>)>,
     /// By the wall clock, when the successor of a stopping worker last had to copy.
     preloaded_ms: Option<u64>,
+    /// The last reconciliation has left the copies for later.
+    pub(super) is_deferred: bool,
 }
 
 impl LocalRecovery {
@@ -63,13 +65,10 @@ impl LocalRecovery {
                 copies: BTreeMap::new(),
             });
         let mut slots: Vec<WarmSlot> = warm.collect();
-        for entry in ctx.registry.iter() {
-            let Some(local) = entry.local_states.get(&job.id) else {
-                continue;
-            };
+        for (worker, local) in ctx.registry.copies_of(job.id) {
             for slot in &local.slots {
                 if let Some(slot) = slots.get_mut(*slot as usize) {
-                    slot.copies.insert(entry.incarnation, local.checkpoint);
+                    slot.copies.insert(worker, local.checkpoint);
                 }
             }
         }
@@ -89,11 +88,14 @@ impl JobSupervisor {
             .map_or(0, |at_ms| ctx.now.wall_ms.abs_diff(at_ms));
         let is_restoring =
             newest.is_some_and(|c| c.attempt != attempt.id) && running_for_ms < RESTART_GRACE_MS;
+        // Choosing standbys or successors visits all workers.
+        let is_costly = self.settings.recovery == Recovery::Standby || leaving_slot(ctx, attempt).is_some();
         let is_recent = self.copies.chosen.is_some_and(|(at_ms, checkpoint)| {
             checkpoint == newest.map(|c| c.id) && ctx.now.mono_ms < at_ms + CHOOSE_EVERY_MS
         });
         // A standby that has yet to come to a new leader is not replaced.
-        if is_restoring || is_recent || ctx.registry.awaits_any() {
+        self.copies.is_deferred = is_restoring || (is_costly && is_recent) || ctx.registry.awaits_any();
+        if self.copies.is_deferred {
             return;
         }
         self.copies.chosen = Some((ctx.now.mono_ms, newest.map(|c| c.id)));

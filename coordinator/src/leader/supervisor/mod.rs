@@ -3,7 +3,8 @@
 //! Level-triggered: [`JobSupervisor::reconcile`] may be called at any time and does whatever is missing. Events only record what
 //! has changed. Nothing here does IO or reads a clock, and all state that must survive a leader change is in the log.
 //!
-//! `phase/` has the logic of single phases. The files beside it have the logic and data that span phases.
+//! `watch.rs` decides when the job is reconciled again. `phase/` has the logic of single phases. The files beside it have the
+//! logic and data that span phases.
 
 mod audit;
 mod checkpoint;
@@ -27,6 +28,7 @@ mod slots;
 mod stale_tasks;
 mod standstill;
 mod view;
+mod watch;
 
 use super::input::{Effect, Now};
 use super::tracker::CheckpointTracker;
@@ -177,7 +179,8 @@ impl JobSupervisor {
                 .failure
                 .as_ref()
                 .map(|detected| detected.not_before_ms),
-            self.plans.next_deadline(),
+            // An ended job is planned only for a commit, and is polled during that.
+            self.plans.next_deadline().filter(|_| !job.status.is_terminal()),
             self.commits.next_deadline(),
             self.stale_tasks.next_deadline(),
             self.cleanup.next_deadline(),
@@ -211,6 +214,16 @@ impl JobSupervisor {
             _ => (assigned.collect(), self.relocation.slots_owed()),
         };
         JobSlots { workers, owed }
+    }
+
+    /// Begins the checkpoints of an attempt that has been started or adopted.
+    fn restart_tracker(&mut self, ctx: &mut Ctx<'_>) {
+        let (now_ms, interval_ms) = (ctx.now.mono_ms, self.settings.tracker.interval_ms);
+        self.tracker.restart(now_ms);
+        self.tracker.postpone(
+            ctx.pacer
+                .delay_ms(now_ms, interval_ms, ctx.slots.jobs_with_slots()),
+        );
     }
 
     fn propose(&mut self, ctx: &mut Ctx<'_>, purpose: Purpose, command: Command) {

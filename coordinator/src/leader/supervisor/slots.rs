@@ -19,7 +19,11 @@ pub struct JobSlots {
 pub struct Slots {
     jobs: BTreeMap<JobId, JobSlots>,
     used: BTreeMap<Incarnation, u32>,
+    /// The slots of each worker that has registered with this leader and is not lost.
+    offered: BTreeMap<Incarnation, u32>,
+    free: u64,
     owed: u64,
+    jobs_with_slots: u64,
 }
 
 impl Slots {
@@ -30,9 +34,10 @@ impl Slots {
         }
         self.forget(job);
         for worker in &held.workers {
-            *self.used.entry(*worker).or_default() += 1;
+            self.set_used(*worker, self.used(*worker) + 1);
         }
         self.owed += u64::from(held.owed);
+        self.jobs_with_slots += u64::from(!held.workers.is_empty());
         self.jobs.insert(job, held);
         true
     }
@@ -43,19 +48,45 @@ impl Slots {
             return;
         };
         for worker in &held.workers {
-            let left = self.used.get(worker).map_or(0, |used| used - 1);
-            match left {
-                0 => self.used.remove(worker),
-                left => self.used.insert(*worker, left),
-            };
+            self.set_used(*worker, self.used(*worker) - 1);
         }
         self.owed -= u64::from(held.owed);
+        self.jobs_with_slots -= u64::from(!held.workers.is_empty());
     }
 
-    /// Whether anything is known of a job.
+    /// A worker has registered with so many slots, or is lost and has 0.
+    pub fn offer(&mut self, worker: Incarnation, slots: u32) {
+        self.free -= self.free_on(worker);
+        set_count(&mut self.offered, worker, slots);
+        self.free += self.free_on(worker);
+    }
+
+    fn set_used(&mut self, worker: Incarnation, slots: u32) {
+        self.free -= self.free_on(worker);
+        set_count(&mut self.used, worker, slots);
+        self.free += self.free_on(worker);
+    }
+
+    fn free_on(&self, worker: Incarnation) -> u64 {
+        let offered = self.offered.get(&worker).copied().unwrap_or(0);
+        u64::from(offered.saturating_sub(self.used(worker)))
+    }
+
+    /// Slots that no job holds, also on workers that may get no work. A job that needs more need not visit the workers.
     #[must_use]
-    pub fn knows(&self, job: JobId) -> bool {
-        self.jobs.contains_key(&job)
+    pub fn free(&self) -> u64 {
+        self.free
+    }
+
+    /// The sum of [`JobSlots::owed`].
+    #[must_use]
+    pub fn reserved(&self) -> u64 {
+        self.owed
+    }
+
+    /// How many jobs hold a slot.
+    pub(super) fn jobs_with_slots(&self) -> u64 {
+        self.jobs_with_slots
     }
 
     /// What a job holds.
@@ -86,6 +117,13 @@ impl Slots {
     }
 }
 
+fn set_count(counts: &mut BTreeMap<Incarnation, u32>, worker: Incarnation, count: u32) {
+    match count {
+        0 => counts.remove(&worker),
+        count => counts.insert(worker, count),
+    };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,9 +136,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_are_those_of_all_jobs(steps in prop::collection::vec((0..6u128, held()), 0..60)) {
+        fn sums_are_those_of_all_jobs(steps in prop::collection::vec((0..6u128, held(), 0..4u128, 0..6u32), 0..60)) {
             let (mut slots, mut all) = (Slots::default(), BTreeMap::new());
-            for (job, held) in steps {
+            let mut offered = [0u32; 4];
+            for (job, held, worker, count) in steps {
+                offered[worker as usize] = count;
+                slots.offer(Incarnation(worker), count);
                 match held {
                     Some((workers, owed)) => {
                         let workers = workers.into_iter().map(Incarnation).collect();
@@ -115,6 +156,9 @@ mod tests {
                 }
                 let owed: u64 = all.values().map(|held| u64::from(held.owed)).sum();
                 prop_assert_eq!(slots.owed, owed);
+                prop_assert_eq!(slots.jobs_with_slots() as usize, all.values().filter(|held| !held.workers.is_empty()).count());
+                let free_on = |worker: u128| offered[worker as usize].saturating_sub(slots.used(Incarnation(worker)));
+                prop_assert_eq!(slots.free(), u64::from((0..4).map(free_on).sum::<u32>()));
                 for worker in (0..4).map(Incarnation) {
                     let used = all.values().flat_map(|held| &held.workers).filter(|w| **w == worker).count();
                     prop_assert_eq!(slots.used(worker) as usize, used);

@@ -27,6 +27,10 @@ impl StaleTasks {
         self.workers.contains_key(&worker)
     }
 
+    pub(super) fn workers(&self) -> impl Iterator<Item = Incarnation> {
+        self.workers.keys().copied()
+    }
+
     /// Waits for the workers that report an earlier attempt. They were sent `Cancel` when they registered.
     pub(super) fn find(&mut self, ctx: &Ctx<'_>, job: JobId, current: AttemptId) {
         for entry in ctx.registry.iter() {

@@ -1,6 +1,6 @@
 //! A job as its workers report it: for REST while it runs, and for the log when it ends.
 
-use super::{Ctx, JobPhase, JobSupervisor, worker_name, workers_of};
+use super::{Ctx, JobPhase, JobSupervisor};
 use crate::leader::registry::WorkerRegistry;
 use crate::leader::tracker::CheckpointPhase;
 use crate::live::{LiveJob, LiveTask, PendingCheckpoint, tasks_to_log};
@@ -30,11 +30,12 @@ impl JobSupervisor {
         }
         let attempt = job.attempt.as_ref()?;
         let mut tasks = BTreeMap::new();
-        for worker in workers_of(&attempt.assignment) {
+        let slots = attempt.assignment.iter();
+        let names: BTreeMap<_, _> = slots.map(|slot| (slot.incarnation, &slot.resource_id)).collect();
+        for (worker, name) in names {
             let Some(report) = registry.report(worker, job.id, attempt.id) else {
                 continue;
             };
-            let name = worker_name(&attempt.assignment, worker);
             for (task, report) in &report.tasks {
                 let live = LiveTask {
                     worker: name.clone(),

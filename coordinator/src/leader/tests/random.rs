@@ -105,8 +105,13 @@ proptest! {
         let backoff = ("restart-strategy.exponential-delay.max-backoff", "200 ms");
         harness.submit(3, &[("execution.checkpointing.interval", "100 ms"), backoff]);
         let mut attempts: BTreeMap<u32, u64> = BTreeMap::new();
+        let mut view = crate::live::LiveView::default();
         for fault in &faults {
             inflict(&mut harness, fault);
+            if let Some(core) = harness.core.as_mut().filter(|_| matches!(fault, Fault::Advance(_))) {
+                core.update_live(&harness.state, &mut view);
+                prop_assert_eq!(format!("{view:?}"), format!("{:?}", core.live(&harness.state)));
+            }
             if let Some(attempt) = &harness.job().attempt {
                 // One attempt per number, and numbers and attempts grow together.
                 let known = *attempts.entry(attempt.number).or_insert(attempt.id.0);

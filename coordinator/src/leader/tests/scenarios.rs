@@ -65,7 +65,7 @@ fn steps_without_a_pause_do_not_put_the_next_tick_off() {
     let due = (0..1000).step_by(20).find(|ms| {
         let nobodys = LeaderInput::Closed { session: 999 };
         let _ = core.step(at(*ms), state, nobodys);
-        core.next_tick(at(*ms), state).unwrap() <= began_ms + ms
+        core.next_tick() <= began_ms + ms
     });
     assert!(due.is_some_and(|ms| ms <= 300), "{due:?}");
 }

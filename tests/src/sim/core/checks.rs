@@ -146,6 +146,10 @@ pub const INVARIANTS: &[(&str, &str)] = &[
         "only-the-current-attempt-runs",
         "after everything heals workers run current attempts only",
     ),
+    (
+        "full-pass-finds-no-work",
+        "the leader reconciles a job when something concerns it, so its pass over all jobs finds nothing to do",
+    ),
     ("no-panic", "nothing panics"),
 ];
 

@@ -183,7 +183,7 @@ impl Simulation {
             started_us: self.now_us,
         });
         self.carry_out(node, id, effects);
-        self.schedule(node, id, now);
+        self.schedule(node, id);
     }
 
     fn now_of(&mut self, node: usize, started_us: u64) -> Now {
@@ -251,12 +251,17 @@ impl Simulation {
         let Some(r) = n.run.as_mut() else { return };
         let effects = r.core.step(now, &n.state, input);
         let deposed = r.core.is_deposed();
+        let missed_work = r.core.missed_work().map(str::to_owned);
+        // A seeded bug must be caught by what it breaks.
+        if let Some(work) = missed_work.filter(|_| holdfast_common::inject::asserts_invariants()) {
+            self.violation("full-pass-finds-no-work", work);
+        }
         let many = effects.len() as u64;
         self.trace_event(4, (node as u64) << 8 | kind, many, || {
             format!("node {node} takes input {kind} and wants {many} effects")
         });
         self.carry_out(node, run, effects);
-        self.schedule(node, run, now);
+        self.schedule(node, run);
         if deposed {
             self.end_run(node);
             if let Some(term) = self.nodes[node].leads {
@@ -265,20 +270,16 @@ impl Simulation {
         }
     }
 
-    fn schedule(&mut self, node: usize, run: u64, stepped: Now) {
-        let n = &mut self.nodes[node];
-        let Some(r) = n.run.as_mut().filter(|r| r.id == run) else {
+    fn schedule(&mut self, node: usize, run: u64) {
+        let now_us = self.now_us;
+        let Some(r) = self.run_mut(node, run) else {
             return;
         };
-        let tick_ms = r.core.next_tick(stepped, &n.state);
-        let tick_us = tick_ms.map(|at_ms| r.started_us.saturating_add(at_ms.saturating_mul(1000)));
-        let changed = r.tick_us != tick_us;
-        r.tick_us = tick_us;
-        if let Some(at_us) = tick_us.filter(|_| changed) {
-            let at_us = at_us.max(self.now_us + 1);
-            if let Some(r) = self.run_mut(node, run) {
-                r.tick_us = Some(at_us);
-            }
+        let due_us = r
+            .started_us
+            .saturating_add(r.core.next_tick().saturating_mul(1000));
+        let at_us = due_us.max(now_us + 1);
+        if r.tick_us.replace(at_us) != Some(at_us) {
             self.at(at_us, Some(Proc::Node(node)), Event::Tick { node, run, at_us });
         }
     }

@@ -130,7 +130,7 @@ impl JobSupervisor {
     fn finish_deployment(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
         let text = format!("resuming the deployment of attempt {}", attempt.id);
         ctx.log(LogLevel::Info, job.id, text);
-        self.tracker.restart(ctx.now.mono_ms);
+        self.restart_tracker(ctx);
         let has_it = |worker: &Incarnation| ctx.registry.report(*worker, job.id, attempt.id).is_some();
         // Deploy is sent only when sinks have recovered.
         if workers_of(&attempt.assignment).iter().any(has_it) {
@@ -151,7 +151,7 @@ impl JobSupervisor {
         self.phase = JobPhase::Running(RunningPhase::default());
         self.dry_runs.started(ctx.now.mono_ms);
         self.compare_running(ctx);
-        self.tracker.restart(ctx.now.mono_ms);
+        self.restart_tracker(ctx);
         let newest_ms = job.latest_restorable().map_or(0, |c| c.triggered_ms);
         if job
             .operations

@@ -118,7 +118,7 @@ impl JobSupervisor {
     /// It would start an attempt if there were slots.
     #[must_use]
     pub fn waits_for_slots(&self) -> bool {
-        matches!(&self.phase, JobPhase::Waiting(waiting) if waiting.shortage.is_some())
+        matches!(&self.phase, JobPhase::Waiting(waiting) if waiting.shortage.is_some() || waiting.isolated_since_ms.is_some())
     }
 
     pub(super) fn drive_waiting(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
@@ -264,7 +264,7 @@ impl JobSupervisor {
         self.relocation.attempt_ended();
         self.plans.running = None;
         self.pending_failures.failure = None;
-        self.tracker.restart(ctx.now.mono_ms);
+        self.restart_tracker(ctx);
         self.phase = JobPhase::Stopping;
     }
 }

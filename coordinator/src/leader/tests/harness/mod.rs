@@ -1,8 +1,7 @@
 //! A test harness for the leader's core: an in-memory log, fake workers and faults. It has virtual time and no IO, and one
 //! seed determines everything.
 //!
-//! It ticks every 20 ms regardless of the leader's deadlines, so it cannot detect a missing timer. The core simulator
-//! (`tests/src/sim/core`) can.
+//! It ticks only at the leader's deadlines, and fails if the leader's full pass finds work.
 
 mod effects;
 mod health;
@@ -375,11 +374,7 @@ impl LeaderHarness {
         let until = self.now_ms + ms;
         while self.now_ms < until {
             self.run_until_idle();
-            let now = self.now();
-            let due = self
-                .core
-                .as_ref()
-                .and_then(|core| core.next_tick(now, &self.state));
+            let due = self.core.as_ref().map(LeaderCore::next_tick);
             let next = due
                 .unwrap_or(until)
                 .max(self.now_ms + 1)
@@ -451,6 +446,12 @@ impl LeaderHarness {
         };
         let effects = core.step(now, &self.state, input);
         assert!(!core.is_deposed(), "nobody else claimed");
+        assert_eq!(
+            core.missed_work(),
+            None,
+            "only the full pass has found this: {:#?}",
+            self.log_lines
+        );
         self.carry_out(effects);
     }
 }
