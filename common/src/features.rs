@@ -41,7 +41,6 @@
 //! | 4 | the log has a job's ancestors and planned attempts ([`JOB_HISTORY`]); updates reset sources ([`UPDATE_RESETS`]) |
 //! | 4 | Iceberg's committables have the ids of table and columns, and staged file lists ([`ICEBERG_IDENTITY`]) |
 //! | 4 | manifests hold small parts ([`INLINE_PARTS`]); a checkpoint's entry retires others ([`COMBINED_RETENTION`]) |
-//! | 4 | the buffers of a `SELECT` start small ([`DEBLOATED_QUERIES`]) |
 //! | 4 | Kafka positions name their cluster ([`KAFKA_CLUSTER_IDS`]) |
 //! | 4 | channels carry partial aggregates ([`PARTIAL_AGGREGATES`]) |
 //! | 4 | a large value of keyed state is stored as a head and chunks ([`CHUNKED_VALUES`]) |
@@ -180,9 +179,6 @@ pub const INLINE_PARTS: u32 = 4;
 
 /// From this level on the entry that completes a checkpoint also retires and forgets older ones.
 pub const COMBINED_RETENTION: u32 = 4;
-
-/// From this level on the channels of a `SELECT` start small. Both ends of a channel must agree on that.
-pub const DEBLOATED_QUERIES: u32 = 4;
 
 /// From this level on Kafka positions store a checksum of their cluster's id.
 pub const KAFKA_CLUSTER_IDS: u32 = 4;

@@ -446,7 +446,8 @@ pub trait Sink: Send + Sync {
         false
     }
 
-    /// Whether a server decides how fast it takes rows. The job's buffers then start small, since the server may be slow.
+    /// Whether a server, or a query's client, decides how fast it takes rows. The job's buffers then start small, since it
+    /// may be slow.
     fn writes_to_server(&self) -> bool {
         false
     }

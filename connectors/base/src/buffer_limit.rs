@@ -46,6 +46,11 @@ impl BufferLimit {
         self.limit
     }
 
+    /// Aims at another duration, for a sink that accounts for its latency without probes.
+    pub fn set_target(&mut self, target: Duration) {
+        self.target = target;
+    }
+
     /// The server has taken `amount` in the time `took`.
     pub fn on_write(&mut self, amount: usize, took: Duration) {
         // Growing writes approach the target from below, also where most of their time is latency.

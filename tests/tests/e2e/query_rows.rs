@@ -52,6 +52,15 @@ impl<'a> Client<'a> {
         })
     }
 
+    /// The rows that the query's tasks have written, once the leader has heard of some.
+    fn written(&self) -> Result<u64> {
+        wait::until("the leader to hear the worker", LATER, || {
+            let job = self.cluster.job(&self.job)?;
+            let written: u64 = job.subtasks.values().map(|task| task.written).sum();
+            Ok((written > 0).then_some(written))
+        })
+    }
+
     fn finish(&mut self) -> Result<()> {
         self.read(usize::MAX)?;
         self.numbers.sort_unstable();
@@ -92,16 +101,7 @@ fn a_leaders_death_costs_no_row(cluster: &Cluster) -> Result<()> {
     let leader = cluster.leader()?;
     cluster.kill_9(&leader)?;
     cluster.wait_restarted(&leader)?;
-    let written = wait::until("the new leader to hear the worker", LATER, || {
-        let written: u64 = cluster
-            .job(&client.job)?
-            .subtasks
-            .values()
-            .map(|task| task.written)
-            .sum();
-        Ok((written > 0).then_some(written))
-    })?;
-    ensure!(written < ROWS, "the query does not wait for its client");
+    ensure!(client.written()? < ROWS, "the query does not wait for its client");
     client.finish()?;
     ensure!(
         client.numbers.iter().copied().eq(1..=ROWS),
@@ -110,6 +110,24 @@ fn a_leaders_death_costs_no_row(cluster: &Cluster) -> Result<()> {
         client.last
     );
     Ok(())
+}
+
+/// Each channel took a megabyte of rows at the start, and the first barrier waited behind them for minutes.
+fn a_query_starts_with_small_buffers(cluster: &Cluster) -> Result<()> {
+    let query =
+        "CREATE TABLE endless (k INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000000',
+          'fields.k.min' = '0', 'fields.k.max' = '9999');
+        SELECT k, COUNT(*) FROM endless GROUP BY k";
+    let mut client = Client::of(cluster, query)?;
+    client.read(500)?;
+    let written = client.written()?;
+    ensure!(written < 30_000, "{written} rows are ahead of the client");
+    wait::until_true("the first checkpoint", LATER, || {
+        client.last = client.ask()?;
+        Ok(cluster.checkpoints(&client.job)?.completed > 0)
+    })?;
+    cluster.cancel(&client.job)?;
+    cluster.wait_state(&client.job, "CANCELED", LATER).map(drop)
 }
 
 fn a_restart_is_told(cluster: &Cluster) -> Result<()> {
@@ -147,6 +165,7 @@ fn query_rows_reach_their_client() {
     let options = Options::sized(3, 1).slots(3);
     with_cluster("query-rows", options, |cluster| {
         values_are_text(cluster)?;
+        a_query_starts_with_small_buffers(cluster)?;
         a_leaders_death_costs_no_row(cluster)?;
         a_restart_is_told(cluster)?;
         the_next_leader_cancels_only_the_abandoned_query(cluster)

@@ -1,11 +1,13 @@
 //! The sink of a bare `SELECT`: each subtask keeps its rows and offers them to the leader until the client has confirmed them.
 //!
 //! A checkpoint waits until the client has the rows before its barrier. So a restart loses no row, and a bounded query, which
-//! ends with a checkpoint, finishes only after its last row has arrived.
+//! ends with a checkpoint, finishes only after its last row has arrived. To keep that wait short, a subtask holds only the rows
+//! that the client reads in a short time.
 
 use super::source_pause::SourcePauses;
 use super::{discovery, nested_results};
 use arrow::record_batch::RecordBatch;
+use holdfast_base::buffer_limit::BufferLimit;
 use holdfast_common::limits::{
     RESULT_OFFER_WAIT, RESULT_PAGE_BYTES, RESULT_ROW_BYTES_MAX, RESULT_WAITING_BYTES_MAX, RPC_DEADLINE,
 };
@@ -25,11 +27,18 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// Pause after an offer that the leader did not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a checkpoint waits for a slow client before it is declined. At the deadline itself the task would fail.
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::checkpoints::PREPARE_DEADLINE.as_secs() / 2);
+/// The first page of all subtasks together, and their smallest.
+const PAGE_ROWS_MIN: usize = 128;
+/// Round trips that a page may take beside the target time, so that the pages of a distant or pausing client still grow.
+const ROUND_TRIPS_PER_PAGE: u32 = 2;
+/// One page is with the client while the next one fills.
+const PAGES_HELD: usize = 2;
 
 /// The RPC address of the leader that this worker last attached to.
 type LeaderAddress = watch::Receiver<Option<String>>;
@@ -70,6 +79,7 @@ impl Sink for WorkerConnectors {
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         let outbox = Arc::<ResultBuffer>::default();
+        let parallelism = context.parallelism;
         let delivery = self
             .runtime
             .spawn(deliver(Arc::clone(&outbox), context, self.leader.clone()));
@@ -77,7 +87,12 @@ impl Sink for WorkerConnectors {
             connectors: Arc::clone(&self.connectors),
             outbox,
             delivery,
+            parallelism,
         }))
+    }
+
+    fn writes_to_server(&self) -> bool {
+        true
     }
 
     fn commits(&self) -> bool {
@@ -93,6 +108,42 @@ impl Sink for WorkerConnectors {
     }
 }
 
+/// Sizes a subtask's pages by the time that the client takes for them.
+struct ClientPace {
+    page_rows: BufferLimit,
+    target: Duration,
+    /// The shortest time that a page has taken. Probes would also measure the pages of other subtasks, which the client reads
+    /// in the same response, and all pages would grow without bound.
+    round_trip: Duration,
+}
+
+impl ClientPace {
+    fn new(target: Duration, parallelism: u32) -> Self {
+        let least = PAGE_ROWS_MIN.div_ceil(parallelism.max(1) as usize);
+        Self {
+            page_rows: BufferLimit::new(target, least, least..=usize::MAX / PAGES_HELD),
+            target,
+            round_trip: Duration::MAX,
+        }
+    }
+
+    fn on_page(&mut self, rows: usize, took: Duration) {
+        self.round_trip = self.round_trip.min(took);
+        self.page_rows
+            .set_target(self.target + self.round_trip * ROUND_TRIPS_PER_PAGE);
+        self.page_rows.on_write(rows, took);
+    }
+}
+
+/// The rows that are offered until the client has confirmed them all.
+#[derive(Clone, Copy)]
+struct OfferedPage {
+    since: Instant,
+    rows: usize,
+    /// How many rows came before the next page.
+    end: u64,
+}
+
 /// The rows that the client has not confirmed.
 #[derive(Default)]
 struct UnconfirmedRows {
@@ -102,6 +153,33 @@ struct UnconfirmedRows {
     bytes: usize,
     /// Only the newest checkpoint holds a thread while it waits, and none once the task is gone.
     checkpoint: Option<CheckpointId>,
+    page: Option<OfferedPage>,
+    /// `None` without buffer debloating.
+    pace: Option<ClientPace>,
+}
+
+impl UnconfirmedRows {
+    fn is_full(&self) -> bool {
+        let holds_its_pages = |pace: &ClientPace| self.rows.len() >= PAGES_HELD * pace.page_rows.get();
+        self.bytes >= RESULT_WAITING_BYTES_MAX || self.pace.as_ref().is_some_and(holds_its_pages)
+    }
+
+    /// A page of the oldest rows, if there are any.
+    fn next_page(&self, now: Instant) -> Option<OfferedPage> {
+        let rows_max = self.pace.as_ref().map_or(usize::MAX, |pace| pace.page_rows.get());
+        let mut bytes = 0;
+        let fitting = self.rows.iter().take(rows_max).take_while(|row| {
+            let has_space = bytes < RESULT_PAGE_BYTES;
+            bytes += bytes_of(row);
+            has_space
+        });
+        let rows = fitting.count();
+        (rows > 0).then_some(OfferedPage {
+            since: now,
+            rows,
+            end: self.first + rows as u64,
+        })
+    }
 }
 
 /// What a row takes in memory, which is more than on the wire.
@@ -143,25 +221,30 @@ impl ResultBuffer {
         Ok(())
     }
 
-    /// The oldest rows, and how many came before them.
-    fn page(&self) -> (u64, Vec<QueryRow>) {
-        let (waiting, mut bytes) = (self.lock(), 0);
-        let rows = waiting.rows.iter().take_while(|row| {
-            let has_space = bytes < RESULT_PAGE_BYTES;
-            bytes += bytes_of(row);
-            has_space
-        });
+    /// The unconfirmed rows of the current page, and how many came before them.
+    fn page(&self, now: Instant) -> (u64, Vec<QueryRow>) {
+        let mut waiting = self.lock();
+        if waiting.page.is_none() {
+            waiting.page = waiting.next_page(now);
+        }
+        let left = waiting.page.map_or(0, |page| page.end - waiting.first);
+        let rows = waiting.rows.iter().take(left as usize);
         (waiting.first, rows.cloned().collect())
     }
 
     /// The client has this many rows.
-    fn confirm(&self, count: u64) {
+    fn confirm(&self, count: u64, now: Instant) {
         let mut waiting = self.lock();
         while waiting.first < count
             && let Some(row) = waiting.rows.pop_front()
         {
             waiting.first += 1;
             waiting.bytes -= bytes_of(&row);
+        }
+        let confirmed = waiting.first;
+        let read = waiting.page.take_if(|page| page.end <= confirmed);
+        if let (Some(page), Some(pace)) = (read, &mut waiting.pace) {
+            pace.on_page(page.rows, now.saturating_duration_since(page.since));
         }
         self.changed.notify_all();
     }
@@ -193,13 +276,18 @@ struct CollectWriter {
     connectors: Arc<dyn ConnectorRegistry>,
     outbox: Arc<ResultBuffer>,
     delivery: JoinHandle<()>,
+    parallelism: u32,
 }
 
 impl SinkWriter for CollectWriter {
+    fn debloat(&mut self, target: Duration) {
+        self.outbox.lock().pace = Some(ClientPace::new(target, self.parallelism));
+    }
+
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
-        Ok(match self.outbox.lock().bytes < RESULT_WAITING_BYTES_MAX {
-            true => Readiness::Ready(None),
-            false => Readiness::Full,
+        Ok(match self.outbox.lock().is_full() {
+            true => Readiness::Full,
+            false => Readiness::Ready(None),
         })
     }
 
@@ -257,7 +345,7 @@ async fn offer_with_retries(outbox: &ResultBuffer, context: &SinkContext, addr: 
         return std::future::pending().await;
     };
     loop {
-        let (first, rows) = outbox.page();
+        let (first, rows) = outbox.page(Instant::now());
         if rows.is_empty() {
             outbox.filled.notified().await;
             continue;
@@ -271,7 +359,7 @@ async fn offer_with_retries(outbox: &ResultBuffer, context: &SinkContext, addr: 
         };
         match tokio::time::timeout(RESULT_OFFER_WAIT + RPC_DEADLINE, client.offer(offer)).await {
             Ok(Ok(reply)) => {
-                outbox.confirm(reply.into_inner().count);
+                outbox.confirm(reply.into_inner().count, Instant::now());
                 context.wake.wake();
             }
             failure => {
@@ -304,12 +392,76 @@ mod tests {
         (0..3).for_each(|_| outbox.push(row(RESULT_PAGE_BYTES / 2)).unwrap());
         // A new leader knows of fewer rows than the old one.
         for (confirmed, offered) in [(0, (0, 2)), (2, (2, 1)), (0, (2, 1)), (9, (3, 0))] {
-            outbox.confirm(confirmed);
-            let (first, rows) = outbox.page();
+            outbox.confirm(confirmed, Instant::now());
+            let (first, rows) = outbox.page(Instant::now());
             assert_eq!((first, rows.len()), offered);
         }
         assert_eq!(outbox.lock().bytes, 0);
         assert!(outbox.push(row(RESULT_ROW_BYTES_MAX)).is_err());
+    }
+
+    /// The outbox of the only subtask, at the default interval of a second.
+    fn paced() -> ResultBuffer {
+        let outbox = ResultBuffer::default();
+        outbox.lock().pace = Some(ClientPace::new(Duration::from_millis(100), 1));
+        outbox
+    }
+
+    /// Fills the outbox, and has a client read one page. Returns the rows that the outbox held, and the page.
+    fn read_page(outbox: &ResultBuffer, round_trip_ms: u64, rows_per_second: u32) -> (usize, Vec<QueryRow>) {
+        while !outbox.lock().is_full() {
+            outbox.push(row(1)).unwrap();
+        }
+        let (held, since) = (outbox.lock().rows.len(), Instant::now());
+        let (first, rows) = outbox.page(since);
+        let took =
+            Duration::from_millis(round_trip_ms) + Duration::from_secs(rows.len() as u64) / rows_per_second;
+        // The offer is repeated when it times out, or for a new leader. The page's time goes on.
+        outbox.confirm(first + 1, since + took);
+        assert_eq!(outbox.page(since + took).1.len(), rows.len() - 1);
+        outbox.confirm(first + rows.len() as u64, since + took);
+        (held, rows)
+    }
+
+    /// A megabyte was some ten thousand rows, behind which every checkpoint waited.
+    #[test]
+    fn a_slow_client_has_less_than_half_an_interval_of_rows_before_it_from_the_start() {
+        let outbox = paced();
+        for _ in 0..30 {
+            let (held, _) = read_page(&outbox, 1, 2000);
+            assert!(held <= 1000, "{held} rows");
+        }
+    }
+
+    #[test]
+    fn the_outbox_shrinks_when_its_client_slows_down() {
+        let outbox = paced();
+        for _ in 0..10 {
+            read_page(&outbox, 1, 1_000_000);
+        }
+        assert!(read_page(&outbox, 1, 2000).0 > 4000);
+        let backlog = outbox.lock().rows.len();
+        let mut read = 0;
+        while read < backlog {
+            read += read_page(&outbox, 1, 2000).1.len();
+        }
+        let (held, _) = read_page(&outbox, 1, 2000);
+        assert!(held <= 1000, "{held} rows");
+    }
+
+    #[test]
+    fn a_fast_client_gets_full_pages_however_far_away_it_is() {
+        for round_trip_ms in [1, 250, 5000] {
+            let outbox = paced();
+            for _ in 0..10 {
+                read_page(&outbox, round_trip_ms, 1_000_000);
+            }
+            let (_, page) = read_page(&outbox, round_trip_ms, 1_000_000);
+            assert!(
+                page.iter().map(bytes_of).sum::<usize>() >= RESULT_PAGE_BYTES,
+                "{round_trip_ms} ms"
+            );
+        }
     }
 
     #[test]
@@ -320,7 +472,7 @@ mod tests {
         assert!(matches!(older(), Err(ref e) if e.kind == ConnectorErrorKind::Postponed));
         let waiting = std::thread::spawn(newer);
         outbox.push(row(1)).unwrap();
-        outbox.confirm(1);
+        outbox.confirm(1, Instant::now());
         assert_eq!(waiting.join().unwrap(), Ok(Vec::new()));
     }
 }
