@@ -60,6 +60,19 @@ impl StorageError {
             _ => Self::Unavailable(format!("cannot {action} '{path}': {text}")),
         }
     }
+
+    /// From the store's error for one request that deletes `count` objects.
+    pub(crate) fn from_deletion(first: &str, count: usize, mut error: object_store::Error) -> Self {
+        use object_store::Error as E;
+        if let E::PermissionDenied { path, .. } | E::Unauthenticated { path, .. } = &mut error {
+            // It lists every path of the request.
+            first.clone_into(path);
+        }
+        match count {
+            1 => Self::from_store(first, "delete", &error),
+            _ => Self::from_store(first, &format!("delete {count} objects, starting with"), &error),
+        }
+    }
 }
 
 /// The reasons that `object_store` has no kind for. Its "not found" may come from a proxy, and pass: only these come from the
@@ -168,6 +181,20 @@ mod tests {
             matches!(&error, StorageError::Unavailable(text) if text.starts_with(expected)),
             "{error}"
         );
+    }
+
+    #[test]
+    fn a_refused_deletion_names_only_its_first_object() {
+        let error = object_store::Error::PermissionDenied {
+            path: "o/1,o/2,o/3".to_owned(),
+            source: "AccessDenied".into(),
+        };
+        let text = StorageError::from_deletion("o/1", 3, error).to_string();
+        assert!(
+            text.starts_with("cannot delete 3 objects, starting with 'o/1'"),
+            "{text}"
+        );
+        assert!(text.contains("AccessDenied") && !text.contains("o/2"), "{text}");
     }
 
     #[test]

@@ -25,6 +25,6 @@ pub use files::read_files;
 pub use location::{ObjectLocation, check};
 pub use manifest::{MANIFEST_VERSION, manifest_decode, manifest_encode, manifest_sha256};
 pub use s3::S3Settings;
-pub use store::{SnapshotStore, check_body, checksum, retry_if_damaged};
+pub use store::{SnapshotStore, check_body, checksum, inline_ref, object_ref, retry_if_damaged};
 
 pub use object_store;

@@ -92,6 +92,10 @@ impl ObjectLocation {
         path.parent().map_or(Ok(()), sync_directory)
     }
 
+    pub(crate) fn is_directory(&self) -> bool {
+        self.root.is_some()
+    }
+
     /// The file of an object, if the store is a local directory.
     pub(crate) fn on_disk(&self, full: &Path) -> Option<PathBuf> {
         let root = self.root.clone()?;

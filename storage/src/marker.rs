@@ -77,7 +77,10 @@ impl SnapshotStore {
     }
 
     /// Refuses if the cluster of an object has not marked this store.
-    pub(crate) async fn require_marker(&self, path: &str) -> Result<(), StorageError> {
+    ///
+    /// # Errors
+    /// [`StorageError::Unavailable`] if it has not, or the store does not answer.
+    pub async fn require_marker(&self, path: &str) -> Result<(), StorageError> {
         let Some(mark) = layout::mark_beside(path).filter(|_| self.requires_marker) else {
             return Ok(());
         };
@@ -147,6 +150,9 @@ mod tests {
             "it must not count as lost"
         );
         assert!(is_another(unmounted.put_new(&path, Bytes::new()).await));
+        assert!(is_another(unmounted.put_new_marked(&path, Bytes::new()).await));
+        assert!(is_another(unmounted.delete(vec![path.clone()]).await));
+        mounted.delete(vec![format!("{CLUSTER}/jobs/b")]).await.unwrap();
         // What is listed is deleted, and then forgotten.
         let nothing = format!("{CLUSTER}/jobs/c");
         assert!(is_another(unmounted.list(&nothing).await));

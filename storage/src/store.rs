@@ -34,6 +34,26 @@ pub fn checksum(body: &[u8]) -> u32 {
     crc32c::crc32c(body)
 }
 
+/// The reference to the object with this body at a path.
+#[must_use]
+pub fn object_ref(path: &str, body: &[u8]) -> ObjectRef {
+    ObjectRef {
+        path: path.to_owned(),
+        size: body.len() as u64,
+        crc32c: checksum(body),
+        content: None,
+    }
+}
+
+/// A reference that holds the body itself, so that no object is stored. Its path only names it in messages.
+#[must_use]
+pub fn inline_ref(path: &str, body: &Bytes) -> ObjectRef {
+    ObjectRef {
+        content: Some(body.clone()),
+        ..object_ref(path, body)
+    }
+}
+
 /// Checks that an object's bytes are those that were written.
 ///
 /// # Errors
@@ -117,13 +137,21 @@ impl SnapshotStore {
         self.create(path, body).await
     }
 
+    /// As [`Self::put_new`], for a caller that has recently passed [`Self::require_marker`]. Only a directory is checked again:
+    /// its disk can be unmounted at any moment, and the check is free there.
+    ///
+    /// # Errors
+    /// As [`Self::put_new`].
+    pub async fn put_new_marked(&self, path: &str, body: Bytes) -> Result<ObjectRef, StorageError> {
+        match self.location.is_directory() {
+            true => self.put_new(path, body).await,
+            false => self.create(path, body).await,
+        }
+    }
+
     pub(crate) async fn create(&self, path: &str, body: Bytes) -> Result<ObjectRef, StorageError> {
         let full = self.location.join(path)?;
-        let object = ObjectRef {
-            path: path.to_owned(),
-            size: body.len() as u64,
-            crc32c: crc32c::crc32c(&body),
-        };
+        let object = object_ref(path, &body);
         match self.put_once(&full, &object, &body).await? {
             Put::Created => return Ok(object),
             Put::Exists => {}
@@ -150,11 +178,7 @@ impl SnapshotStore {
 
     /// Whether the store creates an object that exists. It then has this body.
     pub(crate) async fn overwrites(&self, path: &str, body: Bytes) -> Result<bool, StorageError> {
-        let object = ObjectRef {
-            path: path.to_owned(),
-            size: body.len() as u64,
-            crc32c: checksum(&body),
-        };
+        let object = object_ref(path, &body);
         let put = self.put_once(&self.location.join(path)?, &object, &body).await?;
         Ok(matches!(put, Put::Created))
     }
@@ -181,7 +205,7 @@ impl SnapshotStore {
         }
     }
 
-    /// Reads an object and checks its size and checksum.
+    /// Reads an object, unless the reference holds its body, and checks its size and checksum.
     ///
     /// # Errors
     /// [`StorageError::NotFound`], [`StorageError::Damaged`].
@@ -190,7 +214,10 @@ impl SnapshotStore {
     }
 
     async fn get_once(&self, object: &ObjectRef) -> Result<Bytes, StorageError> {
-        let body = self.read(&object.path, object.size).await?;
+        let body = match &object.content {
+            Some(body) => body.clone(),
+            None => self.read(&object.path, object.size).await?,
+        };
         check_body(object, &body)?;
         Ok(body)
     }
@@ -328,17 +355,24 @@ impl SnapshotStore {
         Ok(paths)
     }
 
-    /// Deletes objects; those that do not exist count as deleted. Goes through all of them even if some fail, then
-    /// returns the first failure.
+    /// Deletes objects, many with each request; those that do not exist count as deleted. Goes through all of them even if
+    /// some fail, then returns the first failure.
     ///
     /// # Errors
     /// If an object may still be there.
     pub async fn delete(&self, paths: Vec<String>) -> Result<(), StorageError> {
-        let results: Vec<Result<(), StorageError>> = futures::stream::iter(paths)
-            .map(|path| async move { self.delete_one(&path).await })
+        let (unfinished, objects): (Vec<String>, Vec<String>) = paths
+            .into_iter()
+            .partition(|path| self.location.is_directory() && staged::is_staged(path));
+        let batches = objects.chunks(limits::STORAGE_DELETE_OBJECTS_MAX);
+        let requests: Vec<_> = batches.map(|batch| self.delete_batch(batch)).collect();
+        let mut results: Vec<Result<(), StorageError>> = futures::stream::iter(requests)
             .buffer_unordered(limits::STORAGE_DELETES_CONCURRENT)
             .collect()
             .await;
+        for path in &unfinished {
+            results.push(self.delete_staged(path).await);
+        }
         results.into_iter().collect()
     }
 
@@ -367,21 +401,47 @@ impl SnapshotStore {
         }
     }
 
-    async fn delete_one(&self, path: &str) -> Result<(), StorageError> {
-        let full = self.location.join(path)?;
-        if let Some(file) = self.location.on_disk(&full).filter(|_| staged::is_staged(path)) {
-            let root = self.location.on_disk(&self.location.prefix).unwrap_or_default();
-            let remove = move || staged::remove(&root, &file);
-            return self.on_files("delete", path, remove).await;
+    async fn delete_staged(&self, path: &str) -> Result<(), StorageError> {
+        let file = self
+            .location
+            .on_disk(&self.location.join(path)?)
+            .unwrap_or_default();
+        let root = self.location.on_disk(&self.location.prefix).unwrap_or_default();
+        self.on_files("delete", path, move || staged::remove(&root, &file))
+            .await
+    }
+
+    async fn delete_batch(&self, paths: &[String]) -> Result<(), StorageError> {
+        let first = paths.first().map_or("", String::as_str);
+        let mut locations = Vec::with_capacity(paths.len());
+        for path in paths {
+            locations.push(Ok(self.location.join(path)?));
         }
-        let delete = self.location.store.delete(&full);
-        match self
-            .with_timeout(limits::STORAGE_DEADLINE, "delete", path, delete)
-            .await?
-        {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(e) => Err(StorageError::from_store(path, "delete", &e)),
+        let deletions = self
+            .location
+            .store
+            .delete_stream(futures::stream::iter(locations).boxed());
+        let results = self
+            .with_timeout(
+                limits::STORAGE_DEADLINE,
+                "delete",
+                first,
+                deletions.collect::<Vec<_>>(),
+            )
+            .await?;
+        let mut is_any_missing = false;
+        for result in results {
+            match result {
+                Ok(_) => {}
+                Err(object_store::Error::NotFound { .. }) => is_any_missing = true,
+                Err(error) => return Err(StorageError::from_deletion(first, paths.len(), error)),
+            }
         }
+        if is_any_missing {
+            // On an unmounted disk everything is missing, and nothing is deleted.
+            self.require_marker(first).await?;
+        }
+        Ok(())
     }
 
     async fn read(&self, path: &str, size_hint: u64) -> Result<Bytes, StorageError> {

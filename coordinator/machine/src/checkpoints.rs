@@ -150,6 +150,9 @@ fn complete(
     job.checkpoint_stats.consecutive_failures = 0;
     push_outcome(job, outcome);
     crate::operations::transitions::checkpoint_completed(job, details.operation.as_deref(), now_ms);
+    // A refusal, perhaps because a savepoint has pinned one meanwhile, must not fail the checkpoint. The leader sees the state.
+    let _ = forget(job, &details.forgotten);
+    let _ = retire(job, &details.retired);
     Ok(Response::Done)
 }
 

@@ -435,6 +435,10 @@ pub struct CheckpointDetails {
     pub operation: Option<String>,
     /// [`crate::state::CheckpointOutcome::written_bytes`].
     pub written_bytes: Option<u64>,
+    /// Checkpoints that are retired with it, unless [`Command::RetireCheckpoints`] would be refused. From feature level 4 on.
+    pub retired: Vec<CheckpointId>,
+    /// The same for [`Command::ForgetCheckpoints`].
+    pub forgotten: Vec<CheckpointId>,
 }
 
 /// What the log answers.

@@ -177,7 +177,7 @@ pub struct Job {
     pub output_kept_through: CheckpointId,
     /// The first checkpoint id that is not reserved.
     pub next_checkpoint: CheckpointId,
-    /// Completed checkpoints that are retained or retired but not yet collected.
+    /// Completed checkpoints that are retained or retired but not yet forgotten.
     pub checkpoints: BTreeMap<CheckpointId, Checkpoint>,
     /// Counters and history for REST.
     pub checkpoint_stats: CheckpointStats,

@@ -332,6 +332,8 @@ fn command(state: &State, step: &Step) -> Command {
                         Some(pending.request.id.clone())
                     }),
                     written_bytes: Some(id),
+                    retired: id.checked_sub(2).map(CheckpointId).into_iter().collect(),
+                    forgotten: id.checked_sub(4).map(CheckpointId).into_iter().collect(),
                 },
             }
         }

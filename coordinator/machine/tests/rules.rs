@@ -3,7 +3,7 @@
 
 use holdfast_common::limits::{ENDED_JOBS_MAX, FAILURE_TIMES_PER_JOB, SESSION_WINDOW, SESSIONS_MAX};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
-use holdfast_machine::command::FailureCause;
+use holdfast_machine::command::{CheckpointDetails, FailureCause};
 use holdfast_machine::state::{Checkpoint, JobFailure, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Rejection, Response, SessionSeq, State};
 
@@ -109,6 +109,17 @@ impl Log {
     }
 
     fn complete(&mut self, id: u64, attempt: AttemptId, needs_commit: bool, is_final: bool) -> Response {
+        self.complete_with(id, attempt, needs_commit, is_final, CheckpointDetails::default())
+    }
+
+    fn complete_with(
+        &mut self,
+        id: u64,
+        attempt: AttemptId,
+        needs_commit: bool,
+        is_final: bool,
+        details: CheckpointDetails,
+    ) -> Response {
         let checkpoint = Checkpoint {
             id: CheckpointId(id),
             attempt,
@@ -129,7 +140,7 @@ impl Log {
             job: JOB,
             attempt,
             checkpoint,
-            details: Default::default(),
+            details,
         })
     }
 
@@ -352,6 +363,33 @@ fn what_a_restart_or_a_commit_needs_is_not_retired() {
     assert_eq!(log.put(retire(1)), Response::Done);
     assert_eq!(log.put(forget(1)), Response::Done);
     assert_eq!(log.put(forget(1)), Response::Done);
+}
+
+#[test]
+fn a_checkpoint_retires_and_forgets_others_by_the_same_rules_and_completes_in_any_case() {
+    let mut log = Log::running();
+    let attempt = log.attempt();
+    log.complete(1, attempt, false, false);
+    for (id, retired, forgotten, expected) in [
+        // The restart point is not retired, and a retained one is not forgotten.
+        (2, 2, 1, vec![(1, false), (2, false)]),
+        // Nor is one whose objects cannot have been deleted yet.
+        (3, 1, 1, vec![(1, true), (2, false), (3, false)]),
+        (4, 3, 1, vec![(2, false), (3, true), (4, false)]),
+    ] {
+        let details = CheckpointDetails {
+            retired: vec![CheckpointId(retired)],
+            forgotten: vec![CheckpointId(forgotten)],
+            ..CheckpointDetails::default()
+        };
+        assert_eq!(
+            log.complete_with(id, attempt, false, false, details),
+            Response::Done
+        );
+        let checkpoints = log.state.jobs[&JOB].checkpoints.values();
+        let found: Vec<(u64, bool)> = checkpoints.map(|c| (c.id.0, c.retired)).collect();
+        assert_eq!(found, expected);
+    }
 }
 
 #[test]

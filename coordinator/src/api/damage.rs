@@ -19,6 +19,7 @@ use holdfast_machine::state::{Checkpoint, Job, JobStatus};
 use holdfast_proto::snapshot::ObjectRef;
 use holdfast_rest::model::{FsckKind, FsckObject, FsckPage};
 use holdfast_storage::StorageError;
+use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -114,8 +115,14 @@ pub(super) async fn fsck(
         newest: job.checkpoint_stats.newest_completed,
         path: "",
     });
-    let checkpoints: Vec<StoredCheckpoint> = job.checkpoints.values().map(stored).collect();
+    let mut checkpoints: Vec<StoredCheckpoint> = job.checkpoints.values().map(stored).collect();
     let inventory = ObjectInventory::read(store, &ManifestCache::default(), job.id, &checkpoints).await?;
+    // The log keeps a deleted checkpoint until the next one completes. It would count as one that may name any older object.
+    checkpoints.retain(|c| {
+        let manifest = inventory.manifests.get(&c.id);
+        let is_missing = matches!(manifest, Some(Err(fault)) if fault.corruption.is_none());
+        !(is_missing && job.checkpoints[&c.id].retired)
+    });
     let mut page = FsckPage::default();
     let mut faults: Vec<(ObjectFault, Vec<CheckpointId>)> = Vec::new();
     let mut orphans = Vec::new();
@@ -144,6 +151,14 @@ pub(super) async fn fsck(
         if Instant::now() >= until && page.checked_objects < wanted.len() as u64 {
             page.next = objects.last().map(|object| cursor.after(&object.path));
             break;
+        }
+    }
+
+    if query.after.is_none() {
+        // Small state has no other object.
+        for manifest in inventory.manifests.values().flatten() {
+            page.checked_objects += 1;
+            page.checked_bytes += manifest.encoded_len() as u64;
         }
     }
 

@@ -4,6 +4,7 @@
 use super::input::{CollectWork, StoredCheckpoint};
 use holdfast_common::CheckpointId;
 use holdfast_machine::state::{Checkpoint, Job, JobStatus};
+use std::collections::BTreeSet;
 
 /// A job's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,11 +64,16 @@ fn unneeded(job: &Job, retention: Retention) -> Vec<CheckpointId> {
         .collect()
 }
 
-/// What may be deleted now: objects of retired checkpoints, and orphans below `orphans_below`. `None` if nothing.
+/// What may be deleted now: objects of retired checkpoints that are not `deleted` yet, and orphans below `orphans_below`. `None`
+/// if nothing.
 #[must_use]
-pub fn to_collect(job: &Job, orphans_below: Option<CheckpointId>) -> Option<CollectWork> {
-    let (retired, kept): (Vec<&Checkpoint>, Vec<&Checkpoint>) =
-        job.checkpoints.values().partition(|c| c.retired);
+pub fn to_collect(
+    job: &Job,
+    deleted: &BTreeSet<CheckpointId>,
+    orphans_below: Option<CheckpointId>,
+) -> Option<CollectWork> {
+    let stored_ones = job.checkpoints.values().filter(|c| !deleted.contains(&c.id));
+    let (retired, kept): (Vec<&Checkpoint>, Vec<&Checkpoint>) = stored_ones.partition(|c| c.retired);
     if retired.is_empty() && orphans_below.is_none() {
         return None;
     }

@@ -10,6 +10,7 @@ use super::inventory::objects_of;
 use super::io::{ManifestCache, read_manifest};
 use super::ports::Snapshots;
 use holdfast_common::inject::{self, bugs};
+use holdfast_common::limits::STORAGE_DELETE_OBJECTS_MAX;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, layout};
 use holdfast_proto::snapshot::Manifest;
 use holdfast_storage::StorageError;
@@ -17,8 +18,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// Checkpoints whose deletion fails, at either end, before the storage is taken for the reason.
 const FAILURES_MAX: usize = 3;
-/// Objects deleted by one call.
-const DELETE_BATCH: usize = 500;
+/// Retired checkpoints whose manifests and directories are read at the same time. With more than 30, `try_join_all` would wait
+/// for wakers, and the core simulator has none.
+const CHECKPOINTS_AT_ONCE: usize = 16;
 
 /// Executes one round of garbage collection. Returns the retired checkpoints whose objects are deleted.
 ///
@@ -32,37 +34,26 @@ pub async fn collect(
     work: &CollectWork,
 ) -> Result<BTreeSet<CheckpointId>, StorageError> {
     let needed = referenced(store, manifests, cluster, job, &work.kept).await?;
-    let mut gone = BTreeSet::new();
-    let mut failures = Vec::new();
-    let mut rest: VecDeque<&StoredCheckpoint> = work.retired.iter().collect();
-    // From the oldest on; if those cannot be deleted, from the newest.
-    while let Some(checkpoint) = match failures.len() < FAILURES_MAX {
-        true => rest.pop_front(),
-        false => rest.pop_back(),
-    } {
-        match delete_checkpoint(store, manifests, cluster, job, checkpoint, &needed).await {
-            Ok(()) => {
-                manifests.forget(job, checkpoint.id);
-                gone.insert(checkpoint.id);
-            }
-            // One object that cannot be deleted must not keep the others.
-            Err(error) => failures.push(error),
-        }
-        if failures.len() >= 2 * FAILURES_MAX {
-            break;
-        }
-    }
-    if let Some(error) = failures.into_iter().next() {
-        if gone.is_empty() {
-            return Err(error);
-        }
-        tracing::warn!(%job, %error, "failed to delete some objects of retired checkpoints");
-    }
+    let deleter = CheckpointDeleter {
+        store,
+        manifests,
+        needed: &needed,
+    };
+    let gone = match deleter.delete(&work.retired).await {
+        Ok(()) => work.retired.iter().map(|checkpoint| checkpoint.id).collect(),
+        Err(error) if work.retired.len() == 1 => return Err(error),
+        // One object that cannot be deleted must not keep the others.
+        Err(_) => deleter.delete_each(&work.retired).await?,
+    };
     if inject::bug(bugs::COLLECT_BY_AGE)
         && let Some(newest) = work.kept.last()
     {
         let nothing = ReferencedObjects::nothing(cluster, job);
-        delete_checkpoint(store, manifests, cluster, job, newest, &nothing).await?;
+        let reckless = CheckpointDeleter {
+            needed: &nothing,
+            ..deleter
+        };
+        reckless.delete(std::slice::from_ref(newest)).await?;
     }
     if work.orphans_below.is_some() {
         let listed = store.list(&layout::job_prefix(cluster, job)).await?;
@@ -132,35 +123,91 @@ async fn referenced(
     Ok(needed)
 }
 
-async fn delete_checkpoint(
-    store: &dyn Snapshots,
-    manifests: &ManifestCache,
-    cluster: ClusterId,
-    job: JobId,
-    checkpoint: &StoredCheckpoint,
-    needed: &ReferencedObjects,
-) -> Result<(), StorageError> {
-    let prefix = layout::checkpoint_prefix(cluster, job, checkpoint.id, checkpoint.attempt);
-    let listed = store.list(&prefix).await?;
-    let mut paths: BTreeSet<String> = listed.into_iter().collect();
-    if !checkpoint.damaged {
-        match read_manifest(store, manifests, job, checkpoint).await {
-            Ok(manifest) => paths.extend(paths_of(&manifest)),
-            Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
-            Err(error) => return Err(error),
+/// Deletes checkpoints of one job, except what is `needed`.
+struct CheckpointDeleter<'a> {
+    store: &'a dyn Snapshots,
+    manifests: &'a ManifestCache,
+    needed: &'a ReferencedObjects,
+}
+
+impl CheckpointDeleter<'_> {
+    /// Deletes the objects of all `checkpoints` together, and then their manifests. A backlog so takes hardly longer than one.
+    async fn delete(&self, checkpoints: &[StoredCheckpoint]) -> Result<(), StorageError> {
+        let mut objects = BTreeSet::new();
+        for some in checkpoints.chunks(CHECKPOINTS_AT_ONCE) {
+            let reads: Vec<_> = some.iter().map(|checkpoint| self.objects(checkpoint)).collect();
+            objects.extend(futures::future::try_join_all(reads).await?.into_iter().flatten());
         }
+        let manifests: BTreeSet<String> = checkpoints.iter().map(|c| c.manifest_path.clone()).collect();
+        objects.retain(|path| !manifests.contains(path));
+        for mut paths in [objects, manifests] {
+            paths.retain(|path| !self.needed.contains(path));
+            delete_all(self.store, paths.into_iter().collect()).await?;
+        }
+        for checkpoint in checkpoints {
+            self.manifests.forget(self.needed.job, checkpoint.id);
+        }
+        Ok(())
     }
-    paths.remove(&checkpoint.manifest_path);
-    paths.retain(|path| !needed.contains(path));
-    delete_all(store, paths.into_iter().collect()).await?;
-    if needed.contains(&checkpoint.manifest_path) {
-        return Ok(());
+
+    /// Deletes one checkpoint after another, and returns those that are gone. It fails only if none is.
+    async fn delete_each(
+        &self,
+        checkpoints: &[StoredCheckpoint],
+    ) -> Result<BTreeSet<CheckpointId>, StorageError> {
+        let mut gone = BTreeSet::new();
+        let mut failures = Vec::new();
+        let mut rest: VecDeque<&StoredCheckpoint> = checkpoints.iter().collect();
+        // From the oldest on; if those cannot be deleted, from the newest.
+        while let Some(checkpoint) = match failures.len() < FAILURES_MAX {
+            true => rest.pop_front(),
+            false => rest.pop_back(),
+        } {
+            match self.delete(std::slice::from_ref(checkpoint)).await {
+                Ok(()) => {
+                    gone.insert(checkpoint.id);
+                }
+                Err(error) => failures.push(error),
+            }
+            if failures.len() >= 2 * FAILURES_MAX {
+                break;
+            }
+        }
+        if let Some(error) = failures.into_iter().next() {
+            if gone.is_empty() {
+                return Err(error);
+            }
+            tracing::warn!(job = %self.needed.job, %error, "failed to delete some objects of retired checkpoints");
+        }
+        Ok(gone)
     }
-    delete_all(store, vec![checkpoint.manifest_path.clone()]).await
+
+    /// The paths of what a checkpoint names or has written.
+    async fn objects(&self, checkpoint: &StoredCheckpoint) -> Result<Vec<String>, StorageError> {
+        let (cluster, job) = (self.needed.cluster, self.needed.job);
+        let mut paths: Vec<String> = Vec::new();
+        if !checkpoint.damaged {
+            match read_manifest(self.store, self.manifests, job, checkpoint).await {
+                Ok(manifest) => {
+                    paths.extend(paths_of(&manifest));
+                    // Only a table with runs writes objects that it does not name: it merges a new delta at once.
+                    if !paths.iter().any(|path| layout::is_keyed(path)) {
+                        return Ok(paths);
+                    }
+                }
+                Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let prefix = layout::checkpoint_prefix(cluster, job, checkpoint.id, checkpoint.attempt);
+        paths.extend(self.store.list(&prefix).await?);
+        Ok(paths)
+    }
 }
 
 async fn delete_all(store: &dyn Snapshots, paths: Vec<String>) -> Result<(), StorageError> {
-    for batch in paths.chunks(DELETE_BATCH) {
+    // Each call has one deadline.
+    for batch in paths.chunks(STORAGE_DELETE_OBJECTS_MAX) {
         store.delete(batch.to_vec()).await?;
     }
     Ok(())
@@ -250,5 +297,25 @@ mod tests {
         assert_eq!(left(&store, &third, &fourth).await, [1, 3, 4]);
         let fifth = checkpoint(&store, 5, &[4, 5]).await;
         assert_eq!(left(&store, &fourth, &fifth).await, [4, 5]);
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_that_cannot_be_deleted_keeps_no_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let url = format!("file://{}", directory.path().display());
+        let store = SnapshotStore::open(&url, &Configuration::new()).unwrap();
+        let mut work = CollectWork::default();
+        for number in 1..=3 {
+            work.retired.push(checkpoint(&store, number, &[number]).await);
+        }
+        let stuck = directory.path().join(keyed(2));
+        std::fs::remove_file(&stuck).unwrap();
+        std::fs::create_dir(&stuck).unwrap();
+        let gone = collect(&store, &ManifestCache::default(), CLUSTER, JOB, &work).await;
+        assert_eq!(gone.unwrap(), BTreeSet::from([CheckpointId(1), CheckpointId(3)]));
+        assert_eq!(
+            store.list("").await.unwrap(),
+            [work.retired[1].manifest_path.as_str()]
+        );
     }
 }

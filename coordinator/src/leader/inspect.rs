@@ -207,7 +207,11 @@ async fn splits(
     let mut splits = Vec::new();
     for part in &vertex.parts {
         let object = part.part.clone().unwrap_or_default();
-        let body = match store.get(&object.path).await {
+        let found = match &object.content {
+            Some(body) => Ok(body.clone()),
+            None => store.get(&object.path).await,
+        };
+        let body = match found {
             Err(StorageError::NotFound(_)) => return Ok(None),
             body => body?,
         };

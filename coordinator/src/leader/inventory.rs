@@ -49,8 +49,13 @@ impl std::fmt::Display for ObjectFault {
     }
 }
 
-/// The parts and keyed objects that a manifest names.
+/// The objects in storage that a manifest names. An inline part is none.
 pub fn objects_of(manifest: &Manifest) -> impl Iterator<Item = &ObjectRef> {
+    state_of(manifest).filter(|object| object.content.is_none())
+}
+
+/// The parts and keyed objects of a manifest.
+pub fn state_of(manifest: &Manifest) -> impl Iterator<Item = &ObjectRef> {
     let parts = manifest.vertices.iter().flat_map(|vertex| &vertex.parts);
     parts.flat_map(|part| {
         part.keyed

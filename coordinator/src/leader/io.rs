@@ -17,15 +17,18 @@ use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::{Job, State};
 use holdfast_proto::snapshot::Manifest;
 use holdfast_storage::{StorageError, manifest_decode, manifest_encode, manifest_sha256, retry_if_damaged};
+use prost::Message;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Manifests kept in memory so that retention need not read them again; more are read from storage. A job with large state
+/// Encoded size of the manifests that are kept in memory, so that retention need not read them again. A job with large state
 /// retains some twenty.
-const MANIFESTS_MAX: usize = 1024;
+const MANIFESTS_BYTES_MAX: usize = 64 << 20;
+/// What even an empty manifest counts for.
+const MANIFEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Checkpoints by which a storage without a mark is recognised.
 const KNOWN_MAX: usize = 16;
 /// The delay before marking the storage is retried.
@@ -48,7 +51,20 @@ pub struct ManifestCache {
 #[derive(Debug, Default)]
 struct Manifests {
     calls: u64,
+    bytes: usize,
     known: BTreeMap<(JobId, CheckpointId), (u64, Arc<Manifest>)>,
+}
+
+impl Manifests {
+    fn remove(&mut self, key: (JobId, CheckpointId)) {
+        if let Some((_, manifest)) = self.known.remove(&key) {
+            self.bytes -= cached_bytes(&manifest);
+        }
+    }
+}
+
+fn cached_bytes(manifest: &Manifest) -> usize {
+    MANIFEST_OVERHEAD_BYTES + manifest.encoded_len()
 }
 
 impl ManifestCache {
@@ -62,11 +78,13 @@ impl ManifestCache {
         let mut manifests = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
         manifests.calls += 1;
         let call = manifests.calls;
+        manifests.remove((job, checkpoint));
+        manifests.bytes += cached_bytes(&manifest);
         manifests.known.insert((job, checkpoint), (call, manifest));
-        if manifests.known.len() > MANIFESTS_MAX {
+        while manifests.bytes > MANIFESTS_BYTES_MAX && manifests.known.len() > 1 {
             let oldest = manifests.known.iter().min_by_key(|(_, (call, _))| *call);
             if let Some(oldest) = oldest.map(|(key, _)| *key) {
-                manifests.known.remove(&oldest);
+                manifests.remove(oldest);
             }
         }
     }
@@ -74,7 +92,7 @@ impl ManifestCache {
     /// It is gone from storage.
     pub fn forget(&self, job: JobId, checkpoint: CheckpointId) {
         let mut manifests = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
-        manifests.known.remove(&(job, checkpoint));
+        manifests.remove((job, checkpoint));
     }
 }
 
@@ -479,11 +497,16 @@ mod tests {
     fn the_oldest_manifest_is_evicted() {
         let cache = ManifestCache::default();
         let (old, new) = (JobId(9), JobId(1));
-        for n in 0..MANIFESTS_MAX as u64 {
-            cache.put(old, CheckpointId(n), Arc::default());
+        // Four of them fit.
+        let large = Arc::new(Manifest {
+            description: vec![0; MANIFESTS_BYTES_MAX / 5].into(),
+            ..Manifest::default()
+        });
+        for n in [0, 1, 2, 3, 3] {
+            cache.put(old, CheckpointId(n), large.clone());
         }
         for n in 0..2 {
-            cache.put(new, CheckpointId(n), Arc::default());
+            cache.put(new, CheckpointId(n), large.clone());
         }
         assert!((0..2).all(|n| cache.get(new, CheckpointId(n)).is_some()));
         assert!((0..2).all(|n| cache.get(old, CheckpointId(n)).is_none()));

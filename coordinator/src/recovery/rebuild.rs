@@ -1,7 +1,7 @@
 //! Finds the checkpoints that a job has stored since its record.
 
 use crate::leader::independent;
-use crate::leader::inventory::{self, objects_of};
+use crate::leader::inventory::{self, state_of};
 use crate::leader::ports::Snapshots;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, layout};
 use holdfast_machine::recovery;
@@ -115,7 +115,7 @@ fn checkpoint_of(
         manifest_sha256: sha256,
         state_bytes: manifest
             .into_iter()
-            .flat_map(objects_of)
+            .flat_map(state_of)
             .map(|object| object.size)
             .sum(),
         triggered_ms,

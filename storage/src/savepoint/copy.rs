@@ -55,7 +55,7 @@ impl Copier<'_> {
         self.put(path, body).await.map(drop)
     }
 
-    /// A part lists its keyed objects by their paths, so it is rewritten.
+    /// A part lists its keyed objects by their paths, so it is rewritten. The copy of an inline part is an object too.
     async fn copy_part(&self, vertex: u32, part: &mut SubtaskPart) -> Result<(), SavepointError> {
         let Some(object) = &part.part else { return Ok(()) };
         let state = read_part(self.from, object).await;

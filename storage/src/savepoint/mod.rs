@@ -75,7 +75,7 @@ async fn open_store(url: &str, s3: &S3Settings, creates: bool) -> Result<Snapsho
     opened.map_err(|panic| SavepointError::Unavailable(format!("cannot open '{url}': {panic}")))?
 }
 
-/// Every object that a manifest names, by its path.
+/// Every object that a manifest names, by its path. An inline part is none.
 #[must_use]
 pub fn objects_of(manifest: &Manifest) -> BTreeMap<&str, &ObjectRef> {
     let parts = manifest.vertices.iter().flat_map(|vertex| &vertex.parts);
@@ -83,7 +83,8 @@ pub fn objects_of(manifest: &Manifest) -> BTreeMap<&str, &ObjectRef> {
         let keyed = part.keyed.iter().filter_map(|keyed| keyed.object.as_ref());
         keyed.chain(&part.part)
     });
-    objects.map(|object| (object.path.as_str(), object)).collect()
+    let stored = objects.filter(|object| object.content.is_none());
+    stored.map(|object| (object.path.as_str(), object)).collect()
 }
 
 async fn read_part(store: &SnapshotStore, part: &ObjectRef) -> Result<SubtaskState, StorageError> {

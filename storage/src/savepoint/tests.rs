@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::manifest_encode;
+use crate::{inline_ref, manifest_encode};
 use bytes::Bytes;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
@@ -15,7 +15,7 @@ fn store_at(directory: &Path) -> SnapshotStore {
     SnapshotStore::open(&format!("file://{}", directory.display()), &Configuration::new()).unwrap()
 }
 
-/// Checkpoint 7 of two subtasks, which share an object of checkpoint 5.
+/// Checkpoint 7 of two subtasks, which share an object of checkpoint 5. The second one's part is inline.
 async fn checkpoint(store: &SnapshotStore) -> Manifest {
     let part_path =
         |id, subtask| layout::part(OLD.0, OLD.1, CheckpointId(id), AttemptId(3), VertexId(0), subtask);
@@ -37,12 +37,14 @@ async fn checkpoint(store: &SnapshotStore) -> Manifest {
             operators: vec![operator],
             ..SubtaskState::default()
         };
-        let part = store
-            .put_new(&part_path(7, subtask), state.encode_to_vec().into())
-            .await;
+        let (path, body) = (part_path(7, subtask), Bytes::from(state.encode_to_vec()));
+        let part = match subtask {
+            0 => store.put_new(&path, body).await.unwrap(),
+            _ => inline_ref(&path, &body),
+        };
         parts.push(SubtaskPart {
             subtask,
-            part: Some(part.unwrap()),
+            part: Some(part),
             keyed: keyed.clone(),
         });
     }

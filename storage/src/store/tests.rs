@@ -111,6 +111,37 @@ async fn lists_by_whole_parts_and_deletes_what_may_be_gone() {
 }
 
 #[tokio::test]
+async fn an_object_that_cannot_be_deleted_keeps_no_other() {
+    let (_dir, stores) = stores();
+    for path in ["a", "b/directory", "c"] {
+        stores[0].put_new(path, body("x")).await.unwrap();
+    }
+    let error = stores[0]
+        .delete(["a", "b", "c"].map(String::from).into())
+        .await
+        .unwrap_err();
+    assert!(matches!(error, StorageError::Unavailable(_)), "{error}");
+    assert_eq!(stores[0].list("").await.unwrap(), ["b/directory"]);
+}
+
+#[tokio::test]
+async fn an_inline_body_is_checked_like_an_object() {
+    let (_dir, stores) = stores();
+    for text in ["state", ""] {
+        let inline = inline_ref("nowhere", &body(text));
+        assert_eq!(stores[0].get(&inline).await.unwrap(), text);
+        let changed = ObjectRef {
+            content: Some(body("stale")),
+            ..inline
+        };
+        assert!(matches!(
+            stores[0].get(&changed).await,
+            Err(StorageError::Damaged { .. })
+        ));
+    }
+}
+
+#[tokio::test]
 async fn memory_is_shared_by_name_within_the_process() {
     let config = Configuration::new();
     let one = SnapshotStore::open("memory://shared-by-name/p", &config).unwrap();

@@ -21,15 +21,15 @@ fn files_below(dir: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// Flips a bit in the middle of every file of a checkpoint that has this extension.
-fn damage(storage: &Path, checkpoint: u64, extension: &str) -> Result<usize> {
+/// Flips a bit in the middle of every file of a checkpoint whose name has this ending.
+fn damage(storage: &Path, checkpoint: u64, ending: &str) -> Result<usize> {
     let mut files = Vec::new();
     files_below(storage, &mut files)?;
     let number = format!("{checkpoint:010}");
     let mut damaged = 0;
     for file in files {
         let ours = file.components().any(|c| c.as_os_str() == number.as_str());
-        if !ours || file.extension().is_none_or(|e| e != extension) {
+        if !ours || !file.to_string_lossy().ends_with(ending) {
             continue;
         }
         let mut bytes = std::fs::read(&file)?;
@@ -46,7 +46,8 @@ fn damage(storage: &Path, checkpoint: u64, extension: &str) -> Result<usize> {
 #[test]
 fn corrupt_snapshot_falls_back_and_is_reported() {
     with_cluster("corrupt-snapshot", Options::relaxed(), |cluster| {
-        falls_back(cluster, "part")
+        // It holds all of this small state.
+        falls_back(cluster, "manifest")
     });
 }
 
@@ -70,7 +71,7 @@ fn a_damaged_object_of_large_state_falls_back_too() {
     });
 }
 
-fn falls_back(cluster: &mut Cluster, extension: &str) -> Result<()> {
+fn falls_back(cluster: &mut Cluster, ending: &str) -> Result<()> {
     let mut spec = Numbers::lasting(20, &cluster.home().join("out"));
     // Long enough that no checkpoint completes between the look and the kill.
     spec.checkpoint = Duration::from_secs(3);
@@ -78,7 +79,7 @@ fn falls_back(cluster: &mut Cluster, extension: &str) -> Result<()> {
     cluster.wait_checkpoints(&id, 2)?;
     let newest = cluster.wait_checkpoints(&id, 1)?.latest;
     cluster.kill_all()?;
-    let damaged = damage(&cluster.dir().join("checkpoints"), newest, extension)?;
+    let damaged = damage(&cluster.dir().join("checkpoints"), newest, ending)?;
     ensure!(
         damaged > 0,
         "checkpoint {newest} has no state file below {}",

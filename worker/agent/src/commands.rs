@@ -206,6 +206,7 @@ impl Agent {
             copies: self.followers.copies(),
             config: Arc::clone(&self.config),
             suspicions: self.suspicions.clone(),
+            writer: self.uploads.writer(job, attempt),
             old,
             command,
         };

@@ -4,6 +4,7 @@ use super::actor::AgentConfig;
 use super::plans::{self, ReplanError};
 use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
+use crate::snapshots::write::SnapshotWriter;
 use crate::suspicions::Suspicions;
 use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::ids::ParseIdError;
@@ -63,6 +64,8 @@ pub struct DeployWork {
     pub config: Arc<AgentConfig>,
     /// Learns of a restore that fails or is slow.
     pub suspicions: Arc<Suspicions>,
+    /// Learns the size of the plan.
+    pub writer: Arc<SnapshotWriter>,
     /// The attempt that runs here and is replaced.
     pub old: Option<AttemptId>,
     /// The leader's command.
@@ -103,6 +106,8 @@ async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Resul
         &command.operator_uids,
     )
     .await?;
+    let tasks = graph.vertices.iter().map(|vertex| vertex.parallelism as usize);
+    work.writer.set_job_tasks(tasks.sum());
     let (slots, my_slots) = slots(command, work.config.incarnation)?;
     let objects = Arc::new(StoredObjects::new(work.store.clone()).with_copies(work.copies.clone()));
     let mut restore = command.restore.clone();

@@ -102,6 +102,7 @@ impl RunSink for Arc<InMemoryObjects> {
             path: format!("{}.keyed", self.count.fetch_add(1, Ordering::Relaxed)),
             size: body.len() as u64,
             crc32c: crc32c::crc32c(&body),
+            content: None,
         };
         self.bytes_written.fetch_add(object.size, Ordering::Relaxed);
         self.objects.lock().insert(object.path.clone(), body);

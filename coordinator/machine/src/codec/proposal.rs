@@ -345,6 +345,8 @@ fn checkpoint_command_to(command: &Command) -> Wire {
         } => Wire::CompleteCheckpoint(pb::CompleteCheckpoint {
             operation: details.operation.clone(),
             written_bytes: details.written_bytes,
+            retired: ids(&details.retired),
+            forgotten: ids(&details.forgotten),
             job: job(*id),
             attempt: attempt.0,
             checkpoint: Some(checkpoint_to(checkpoint)),
@@ -588,6 +590,8 @@ fn checkpoint_command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             details: CheckpointDetails {
                 operation: c.operation,
                 written_bytes: c.written_bytes,
+                retired: c.retired.into_iter().map(CheckpointId).collect(),
+                forgotten: c.forgotten.into_iter().map(CheckpointId).collect(),
             },
         },
         Wire::CommitDone(c) => Command::CommitDone {

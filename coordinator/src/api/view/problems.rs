@@ -20,6 +20,8 @@ const JOB_NEEDS_SLOTS: &str = "job-needs-slots";
 const BEHIND_ENTRIES: u64 = 10_000;
 /// Damaged objects that a problem names.
 const OBJECTS_SHOWN: usize = 3;
+/// Retired checkpoints of a job from which their deletion counts as behind. Large state retires up to some twenty at once.
+const DELETION_BACKLOG_MIN: usize = 32;
 /// A worker reports several times a second.
 const WORKER_SILENT_MS: u64 = 1000;
 /// Of a limit of ZooKeeper's data tree, above which it is a problem.
@@ -83,7 +85,8 @@ pub fn problems(
         let of_job = of_job(cluster_snapshot, cluster, job)
             .into_iter()
             .chain(histories.map(|long| warning(sinks::HISTORY_GROWS, long.message, long.advice)))
-            .chain(damaged_object(cluster_snapshot, job));
+            .chain(damaged_object(cluster_snapshot, job))
+            .chain(deletion_backlog(job));
         found.extend(of_job.map(|problem| ProblemInfo {
             jid: Some(job.id.to_string()),
             ..problem
@@ -147,6 +150,17 @@ fn damaged_object(cluster_snapshot: ClusterSnapshot<'_>, job: &Job) -> Option<Pr
          snapshot storage";
     (cluster_snapshot.now_ms < repaired.at_ms + FAILED_MS)
         .then(|| warning("checkpoint-object-damaged", message, advice))
+}
+
+/// Snapshot storage deletes a job's checkpoints more slowly than they are retired, or not at all.
+fn deletion_backlog(job: &Job) -> Option<ProblemInfo> {
+    let retired = job.checkpoints.values().filter(|c| c.retired).count();
+    (retired >= DELETION_BACKLOG_MIN).then(|| {
+        let message = format!("job '{}' has {retired} discarded checkpoints that are not deleted yet", job.name);
+        let advice = "check that the coordinators may delete in snapshot storage, and that it is not overloaded; the \
+             leader's log has the errors";
+        warning("checkpoint-deletion-behind", message, advice)
+    })
 }
 
 fn of_coordinators(cluster: &ClusterInfo, consensus: &ConsensusHealth) -> Vec<ProblemInfo> {
@@ -408,6 +422,20 @@ mod tests {
             };
             let severities: Vec<&str> = of_zookeeper(&info).map(|problem| problem.severity).collect();
             assert_eq!(severities, expected.as_slice(), "{znodes}");
+        }
+    }
+
+    #[test]
+    fn a_backlog_of_deletions_is_reported() {
+        for (count, expected) in [(31, None), (32, Some("checkpoint-deletion-behind"))] {
+            let found = kinds(Some(1), 10_500, |job| {
+                for number in 100..100 + count {
+                    let mut checkpoint = fixture::checkpoint();
+                    (checkpoint.id.0, checkpoint.retired) = (number, true);
+                    job.checkpoints.insert(checkpoint.id, checkpoint);
+                }
+            });
+            assert_eq!(found, expected.as_slice());
         }
     }
 

@@ -281,6 +281,7 @@ impl JobSupervisor {
                 .operation_of(job, id)
                 .map(|operation| operation.request.id.clone()),
             written_bytes: (ctx.state.feature_level >= OPERATIONS).then(|| written_bytes(c)),
+            ..self.retention_with(ctx, job, &checkpoint)
         };
         if inject::bug(bugs::COMMIT_BEFORE_ENTRY) {
             self.commit_early(ctx, job, id);

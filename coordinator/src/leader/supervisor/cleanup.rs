@@ -1,5 +1,8 @@
 //! Retention and garbage collection for one job: retires old checkpoints, deletes their objects, and sweeps the objects of
 //! incomplete checkpoints.
+//!
+//! As a rule, checkpoints are retired and forgotten within the entry that completes a newer one. What that leaves gets entries
+//! of its own.
 
 use super::phase::{EndedPhase, JobPhase};
 use super::{Ctx, JobSupervisor, Purpose, millis};
@@ -7,9 +10,10 @@ use crate::leader::cleaner::{to_collect, to_retire};
 use crate::leader::input::{EVERYTHING, Effect, LogLevel};
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
+use holdfast_common::features::COMBINED_RETENTION;
 use holdfast_common::limits::LATE_SWEEP_AFTER;
-use holdfast_machine::command::Command;
-use holdfast_machine::state::Job;
+use holdfast_machine::command::{CheckpointDetails, Command};
+use holdfast_machine::state::{Checkpoint, Job};
 use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 
@@ -17,12 +21,16 @@ use std::collections::BTreeSet;
 const SWEEP_PAUSE_MS: u64 = 30_000;
 /// The delay before a failed collection is retried.
 const COLLECT_BACKOFF: Backoff = Backoff::from_millis(1_000, 60_000);
+/// Deleted checkpoints that wait for the next checkpoint's entry. More would look like a backlog of deletions in the log.
+const UNFORGOTTEN_MAX: usize = 8;
 
 /// What is under way of retention and collection.
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
     proposing: bool,
     collecting: bool,
+    /// Checkpoints whose objects are deleted, and which the log has yet to forget.
+    deleted: BTreeSet<CheckpointId>,
     /// Manifests on their way to storage: each is an orphan if its checkpoint is given up meanwhile.
     writing: u32,
     /// Below which number the collection under way takes orphans.
@@ -51,7 +59,7 @@ impl Cleanup {
 
     /// Nothing is under way, and nothing has failed that would have to be done again.
     pub(super) fn is_done(&self) -> bool {
-        self.is_idle() && self.tries == 0 && self.writing == 0
+        self.is_idle() && self.tries == 0 && self.writing == 0 && self.deleted.is_empty()
     }
 
     pub(super) fn manifest_begun(&mut self) {
@@ -84,16 +92,63 @@ impl Cleanup {
 }
 
 impl JobSupervisor {
+    /// What the entry that completes `checkpoint` retires and forgets.
+    pub(super) fn retention_with(
+        &self,
+        ctx: &Ctx<'_>,
+        job: &Job,
+        checkpoint: &Checkpoint,
+    ) -> CheckpointDetails {
+        if ctx.state.feature_level < COMBINED_RETENTION {
+            return CheckpointDetails::default();
+        }
+        let mut retired = Vec::new();
+        // Nothing is retired before the newest checkpoint is committed.
+        if checkpoint.committed && self.may_clean_up(ctx, job) {
+            let mut completed = job.clone();
+            completed.checkpoints.insert(checkpoint.id, checkpoint.clone());
+            retired = to_retire(&completed, self.settings.retention);
+        }
+        CheckpointDetails {
+            retired,
+            forgotten: self.cleanup.deleted.iter().copied().collect(),
+            ..CheckpointDetails::default()
+        }
+    }
+
+    /// The collector would not keep what only damaged checkpoints name, and those may become restorable again.
+    fn may_clean_up(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
+        self.records.is_current(ctx, job) && job.damage.is_none()
+    }
+
+    /// Proposes to forget the deleted checkpoints, unless the entry of a later checkpoint will.
+    fn forget_deleted(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let deleted = &mut self.cleanup.deleted;
+        deleted.retain(|id| job.checkpoints.contains_key(id));
+        let may_wait = ctx.state.feature_level >= COMBINED_RETENTION
+            && !job.status.is_terminal()
+            && deleted.len() <= UNFORGOTTEN_MAX;
+        if deleted.is_empty() || may_wait {
+            return;
+        }
+        let command = Command::ForgetCheckpoints {
+            epoch: ctx.epoch,
+            job: job.id,
+            checkpoints: std::mem::take(deleted).into_iter().collect(),
+        };
+        self.cleanup.proposing = true;
+        self.propose(ctx, Purpose::Cleanup, command);
+    }
+
     /// Keeps retention and collection going.
     pub(super) fn drive_cleanup(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if !self.cleanup.is_idle() || ctx.now.mono_ms < self.cleanup.retry_at_ms {
-            return;
+        if self.cleanup.is_idle() {
+            self.forget_deleted(ctx, job);
         }
-        if !self.records.is_current(ctx, job) {
-            return;
-        }
-        if job.damage.is_some() {
-            // The collector would not keep what only the damaged checkpoints name, and those may become restorable again.
+        if !self.cleanup.is_idle()
+            || ctx.now.mono_ms < self.cleanup.retry_at_ms
+            || !self.may_clean_up(ctx, job)
+        {
             return;
         }
         let mut retire = to_retire(job, self.settings.retention);
@@ -110,7 +165,7 @@ impl JobSupervisor {
             return self.propose(ctx, Purpose::Cleanup, command);
         }
         let floor = self.sweep_floor(ctx, job);
-        let Some(work) = to_collect(job, floor) else {
+        let Some(work) = to_collect(job, &self.cleanup.deleted, floor) else {
             return;
         };
         self.cleanup.collecting = true;
@@ -153,15 +208,7 @@ impl JobSupervisor {
                 self.cleanup.tries = 0;
                 self.cleanup.retry_at_ms = 0;
                 self.swept(ctx);
-                if !gone.is_empty() {
-                    self.cleanup.proposing = true;
-                    let command = Command::ForgetCheckpoints {
-                        epoch: ctx.epoch,
-                        job: self.job,
-                        checkpoints: gone.into_iter().collect(),
-                    };
-                    self.propose(ctx, Purpose::Cleanup, command);
-                }
+                self.cleanup.deleted.extend(gone);
             }
             Err(reason) => {
                 self.cleanup.sweep_wanted |= self.cleanup.sweeping.is_some();

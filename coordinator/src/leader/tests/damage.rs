@@ -18,7 +18,13 @@ fn damage(harness: &mut LeaderHarness, count: usize) -> Vec<CheckpointId> {
     harness.until(1_000, "five checkpoints", |w| {
         w.job().checkpoint_stats.completed >= 5
     });
-    let retained: Vec<_> = harness.job().checkpoints.values().cloned().collect();
+    let retained: Vec<_> = harness
+        .job()
+        .checkpoints
+        .values()
+        .filter(|c| !c.retired)
+        .cloned()
+        .collect();
     assert_eq!(retained.len(), 3);
     harness
         .damaged
@@ -156,8 +162,9 @@ fn a_missing_object_is_replaced_within_half_a_minute_whatever_the_interval() {
     let lost = harness.job().latest_restorable().unwrap().clone();
     harness.damaged.insert(lost.manifest_path.clone());
     harness.until(25_000, "a whole checkpoint in its place", |w| {
-        w.job().checkpoint_stats.completed == 2 && !w.job().checkpoints.contains_key(&lost.id)
+        w.job().checkpoint_stats.completed == 2 && !w.manifests.contains_key(&lost.manifest_path)
     });
+    assert!(harness.job().checkpoints[&lost.id].retired);
     assert_eq!(harness.excluded.last().unwrap(), &[lost.manifest_path]);
     harness.advance(60_000);
     assert_eq!(

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod blocklist;
+mod costs;
 mod damage;
 mod failures;
 pub(crate) mod fakes;

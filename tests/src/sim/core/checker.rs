@@ -79,13 +79,23 @@ impl Simulation {
             Command::StartAttempt { job, restore, .. } if !refused => {
                 self.check_attempt_entry(*job, index, *restore)
             }
-            Command::CompleteCheckpoint { job, checkpoint, .. } if !refused => {
+            Command::CompleteCheckpoint {
+                job,
+                checkpoint,
+                details,
+                ..
+            } if !refused => {
                 let known = before
                     .jobs
                     .get(job)
                     .is_some_and(|j| j.checkpoints.contains_key(&checkpoint.id));
                 if !known {
                     self.check_completion(*job, checkpoint);
+                    // The log may have refused to retire them.
+                    let stored = &self.checks.reference.jobs[job].checkpoints;
+                    let mut retired = details.retired.clone();
+                    retired.retain(|id| stored.get(id).is_some_and(|c| c.retired));
+                    self.check_retired(*job, &retired);
                 }
             }
             Command::CommitDone { job, checkpoint, .. } if !refused => {

@@ -43,6 +43,7 @@ fn add_keyed(captured: &mut Captured, part: &str, reusable: &ReusableObjects) ->
                 path: layout::keyed(part, at),
                 size: body.len() as u64,
                 crc32c: checksum(&body),
+                content: None,
             }
         });
         let keyed = KeyedObject {
@@ -309,6 +310,7 @@ impl Simulation {
                 path: path.clone(),
                 size: body.len() as u64,
                 crc32c: checksum(&body),
+                content: None,
             };
             let result = if body.is_empty() {
                 Ok(None)

@@ -81,7 +81,7 @@ impl CheckpointFollowers {
     }
 }
 
-/// The objects that the subtasks of some slots have in a checkpoint.
+/// The objects that the subtasks of some slots have in a checkpoint. Inline parts are copied with the manifest.
 fn objects_of(manifest: &Manifest, slots: &[u32]) -> Vec<ObjectRef> {
     let parts = manifest.vertices.iter().flat_map(|vertex| {
         let parts = vertex.parts.iter();
@@ -90,7 +90,8 @@ fn objects_of(manifest: &Manifest, slots: &[u32]) -> Vec<ObjectRef> {
     let mut objects = BTreeMap::new();
     for part in parts {
         let keyed = part.keyed.iter().filter_map(|keyed| keyed.object.as_ref());
-        objects.extend(keyed.chain(&part.part).map(|object| (&object.path, object)));
+        let stored = keyed.chain(&part.part).filter(|object| object.content.is_none());
+        objects.extend(stored.map(|object| (&object.path, object)));
     }
     // The newest first: compaction replaces the oldest.
     objects.into_values().rev().cloned().collect()

@@ -167,7 +167,8 @@ impl StoredObjects {
 
     /// Reads an object and checks it.
     fn get(&self, object: ObjectRef) -> impl Future<Output = Result<Bytes, RestoreError>> + use<> {
-        let (store, copies) = (self.store.clone(), self.ranges.copies.clone());
+        let store = self.store.clone();
+        let copies = self.ranges.copies.clone().filter(|_| object.content.is_none());
         async move {
             let check = |body: Bytes| {
                 (body.len() as u64 == object.size && crc32c::crc32c(&body) == object.crc32c).then_some(body)

@@ -4,14 +4,16 @@
 use super::read::StoredObjects;
 use super::write::{SnapshotOwner, SnapshotWriter, WrittenSnapshot};
 use holdfast_common::config::Configuration;
-use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
+use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL, INLINE_PARTS};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
 use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
 use holdfast_storage::SnapshotStore;
+use holdfast_storage::fault_injection::{InjectedFault, set_faults};
 use holdfast_worker::engine::{
     CapturedOperator, CapturedState, RestoreState, RowCounts, STATE_VERSION, VertexRestore, VertexState,
 };
 use holdfast_worker::state::StateError;
+use parking_lot::Mutex;
 use prost::Message;
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,6 +36,8 @@ struct Task {
     store: SnapshotStore,
     writer: SnapshotWriter,
     over: CancellationToken,
+    cluster: ClusterId,
+    subtask: u32,
 }
 
 impl Task {
@@ -43,6 +47,8 @@ impl Task {
             store: SnapshotStore::open(&format!("memory://snapshots-{name}"), &settings).unwrap(),
             writer: SnapshotWriter::new(&settings, feature_level).unwrap(),
             over: CancellationToken::new(),
+            cluster: ClusterId(9),
+            subtask: 0,
         }
     }
 
@@ -80,10 +86,10 @@ impl Task {
             attempt: AttemptId(2),
             checkpoint: CheckpointId(checkpoint),
             vertex: VertexId(0),
-            subtask: 0,
+            subtask: self.subtask,
         };
         self.writer
-            .write(&self.store, ClusterId(9), origin, state, &self.over)
+            .write(&self.store, self.cluster, origin, state, &self.over)
             .await
     }
 
@@ -121,16 +127,61 @@ impl Task {
 
 #[tokio::test]
 async fn small_state_is_one_part_and_so_is_all_while_older_builds_may_read_it() {
-    for (name, level, chunks) in [
-        ("small", FEATURE_LEVEL, chunks(100)),
-        ("older", FIRST_LEVEL, chunks(LARGE)),
+    for (name, level, chunks, objects) in [
+        ("inline", FEATURE_LEVEL, chunks(100), 0),
+        ("not-yet-inline", INLINE_PARTS - 1, chunks(100), 1),
+        ("small", FEATURE_LEVEL, chunks(2000), 1),
+        ("older", FIRST_LEVEL, chunks(LARGE), 1),
     ] {
         let task = Task::new(name, level, &[]);
         let written = task.write(1, &chunks).await.unwrap();
         let part = task.part(&written).await;
-        assert_eq!((task.stored().await, part.version), (1, STATE_VERSION));
+        assert_eq!((task.stored().await, part.version), (objects, STATE_VERSION));
         assert!(written.keyed.is_empty() && part.operators[0].keyed == chunks);
         assert!(task.read(&written, 2..5).await.unwrap() == chunks[2..5]);
+    }
+}
+
+#[tokio::test]
+async fn the_tasks_of_a_wide_job_inline_less() {
+    for (tasks, objects) in [(1000, 0), (2000, 1)] {
+        let task = Task::new(&format!("tasks-{tasks}"), FEATURE_LEVEL, &[]);
+        task.writer.set_job_tasks(tasks);
+        task.write(1, &chunks(100)).await.unwrap();
+        assert_eq!(task.stored().await, objects, "{tasks} tasks");
+    }
+}
+
+#[tokio::test]
+async fn a_worker_reads_the_marker_in_its_first_checkpoint_and_once_in_each_that_writes_objects() {
+    let mut task = Task::new("marker", FEATURE_LEVEL, &[]);
+    task.store = task.store.clone().requiring_marker();
+    task.cluster = ClusterId(0x3a2c);
+    let error = task.write(1, &chunks(100)).await.unwrap_err().to_string();
+    assert!(error.contains("is the disk mounted"), "{error}");
+    task.store.mark(task.cluster, &[]).await.unwrap();
+
+    let requests = Arc::<Mutex<Vec<String>>>::default();
+    let (seen, prefix) = (requests.clone(), format!("{}/", task.cluster));
+    let _faults = inject(move |action, path| {
+        seen.lock()
+            .extend(path.starts_with(&prefix).then(|| action.to_owned()));
+        Duration::ZERO
+    })
+    .await;
+    let with_objects = ["read", "write", "write", "write"];
+    for (checkpoint, bytes, expected) in [
+        (2, 100, &["read"][..]),
+        (3, 100, &[][..]),
+        (4, 2000, &with_objects[..]),
+        (5, 2000, &with_objects[..]),
+    ] {
+        for subtask in 0..3 {
+            task.subtask = subtask;
+            task.write(checkpoint, &chunks(bytes)).await.unwrap();
+        }
+        let made = std::mem::take(&mut *requests.lock());
+        assert_eq!(made, expected, "checkpoint {checkpoint}");
     }
 }
 
@@ -166,11 +217,11 @@ async fn what_is_unchanged_since_a_complete_checkpoint_is_named_again() {
     let (task, mut chunks) = (Task::new("reuse", FEATURE_LEVEL, &[]), chunks(LARGE));
     task.write(1, &chunks).await.unwrap();
     let complete = task.write(2, &chunks).await.unwrap();
-    assert_eq!(task.stored().await, 4 + 4, "the first has not completed");
+    assert_eq!(task.stored().await, 3 + 3, "the first has not completed");
     task.writer.notify_checkpoint_complete(CheckpointId(2));
     chunks[5].data = vec![99; LARGE].into();
     let next = task.write(3, &chunks).await.unwrap();
-    assert_eq!(task.stored().await, 4 + 4 + 2);
+    assert_eq!(task.stored().await, 3 + 3 + 1);
     assert_eq!(
         [0, 1, 2].map(|at| next.keyed[at] == complete.keyed[at]),
         [true, false, true]
@@ -245,20 +296,25 @@ async fn an_attempt_that_is_over_leaves_no_state_in_storage() {
     assert_eq!(task.stored().await, 0);
 }
 
-/// Delays the reads of objects whose paths `is_slow` chooses. The process has one set of faults, so the returned guard keeps
-/// other tests from setting theirs.
+/// Delays the reads of objects whose paths `is_slow` chooses.
 pub async fn slow_reads(is_slow: fn(&str) -> bool, delay: Duration) -> tokio::sync::MutexGuard<'static, ()> {
+    inject(move |action, path| match action == "read" && is_slow(path) {
+        true => delay,
+        false => Duration::ZERO,
+    })
+    .await
+}
+
+/// Delays each request by its action and path. The process has one set of faults, so the returned guard keeps other tests from
+/// setting theirs.
+async fn inject(
+    delay_of: impl Fn(&str, &str) -> Duration + Send + 'static,
+) -> tokio::sync::MutexGuard<'static, ()> {
     static IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let guard = IN_USE.lock().await;
-    holdfast_storage::fault_injection::set_faults(Some(Box::new(move |action, path| {
-        holdfast_storage::fault_injection::InjectedFault {
-            delay: if action == "read" && is_slow(path) {
-                delay
-            } else {
-                Duration::ZERO
-            },
-            ..Default::default()
-        }
+    set_faults(Some(Box::new(move |action, path| InjectedFault {
+        delay: delay_of(action, path),
+        ..InjectedFault::default()
     })));
     guard
 }

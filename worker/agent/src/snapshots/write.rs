@@ -1,5 +1,6 @@
 //! Writes a task's captured state. A thread for blocking work reads the state and makes objects of it, while those before
-//! are uploaded: memory holds a few objects, however large the state is. The part is written last.
+//! are uploaded: memory holds a few objects, however large the state is. The part is written last, unless
+//! it is small enough to travel in the acknowledgement.
 
 use super::local::LocalCopies;
 use super::read::StoredObjects;
@@ -9,12 +10,12 @@ use super::verify::ObjectVerifier;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::{ConfigError, Configuration, options};
-use holdfast_common::features::{INCREMENTAL_RUNS, KEYED_OBJECTS};
+use holdfast_common::features::{INCREMENTAL_RUNS, INLINE_PARTS, KEYED_OBJECTS};
 use holdfast_common::inject::{self, points};
-use holdfast_common::limits::KEYED_OBJECTS_TASK_MAX;
+use holdfast_common::limits::{INLINE_JOB_BYTES_MAX, INLINE_PART_BYTES_MAX, KEYED_OBJECTS_TASK_MAX};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_proto::snapshot::{KeyGroupState, KeyedChunks, KeyedObject, ObjectRef};
-use holdfast_storage::{SnapshotStore, StorageError};
+use holdfast_storage::{SnapshotStore, StorageError, inline_ref, object_ref};
 use holdfast_worker::engine::{CapturedState, WrittenKeyed, write_table};
 use holdfast_worker::state::runs::ObjectReader;
 use holdfast_worker::state::runs::write::RunSink;
@@ -23,7 +24,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -91,7 +92,9 @@ impl WrittenSnapshot {
 struct SnapshotFormat {
     /// An operator's keyed state beyond this goes into keyed objects; `None` while the cluster has builds without them.
     inline_bytes_max: Option<usize>,
-    /// Those of tables are runs.
+    /// A part that is smaller than this is stored in the manifest.
+    inline_part_bytes: usize,
+    /// Keyed objects of tables are runs.
     has_runs: bool,
     /// Objects of earlier checkpoints are named again.
     reuses: bool,
@@ -109,6 +112,10 @@ pub struct SnapshotWriter {
     /// The sources are paused until the checkpoint is complete.
     is_urgent: AtomicBool,
     uploads: Arc<AtomicU64>,
+    /// The tasks of the whole job, which share the room for inline parts.
+    job_tasks: AtomicUsize,
+    /// The newest checkpoint for which the storage's marker was found.
+    marked: tokio::sync::Mutex<Option<CheckpointId>>,
 }
 
 impl SnapshotWriter {
@@ -117,13 +124,17 @@ impl SnapshotWriter {
     /// # Errors
     /// If a setting is wrong.
     pub fn new(settings: &Configuration, feature_level: u32) -> Result<Self, ConfigError> {
-        let inline_bytes_max = settings
+        let inline_bytes_max: usize = settings
             .get(&options::CHECKPOINT_INLINE)?
             .0
             .try_into()
             .unwrap_or(usize::MAX);
         let format = SnapshotFormat {
             inline_bytes_max: (feature_level >= KEYED_OBJECTS).then_some(inline_bytes_max),
+            inline_part_bytes: match feature_level >= INLINE_PARTS {
+                true => inline_bytes_max.min(INLINE_PART_BYTES_MAX),
+                false => 0,
+            },
             has_runs: feature_level >= INCREMENTAL_RUNS,
             reuses: settings
                 .get_optional(&options::CHECKPOINT_INCREMENTAL)?
@@ -149,14 +160,47 @@ impl SnapshotWriter {
         self
     }
 
+    /// The job has so many tasks on all its workers.
+    pub fn set_job_tasks(&self, tasks: usize) {
+        self.job_tasks.store(tasks, Relaxed);
+    }
+
+    fn is_inline(&self, part: &[u8]) -> bool {
+        let share = INLINE_JOB_BYTES_MAX / self.job_tasks.load(Relaxed).max(1);
+        part.len() < self.format.inline_part_bytes.min(share)
+    }
+
+    /// Looks for the storage's marker, unless a task has found it for the checkpoint `since` or a later one.
+    async fn require_marker(
+        &self,
+        store: &SnapshotStore,
+        path: &str,
+        checkpoint: CheckpointId,
+        since: CheckpointId,
+    ) -> Result<(), StorageError> {
+        let mut marked = self.marked.lock().await;
+        if *marked < Some(since) {
+            store.require_marker(path).await?;
+            *marked = Some(checkpoint);
+        }
+        Ok(())
+    }
+
     /// Stores an object, and meanwhile its copy.
-    async fn put(&self, store: &SnapshotStore, path: &str, body: Bytes) -> Result<ObjectRef, UploadError> {
+    async fn put(
+        &self,
+        store: &SnapshotStore,
+        checkpoint: CheckpointId,
+        path: &str,
+        body: Bytes,
+    ) -> Result<ObjectRef, UploadError> {
+        self.require_marker(store, path, checkpoint, checkpoint).await?;
         let copy = self
             .copies
             .as_ref()
             .map(|copies| copies.write_through(path, body.clone()));
         let copy = futures::future::OptionFuture::from(copy);
-        let (stored, _) = futures::future::join(store.put_new(path, body), copy).await;
+        let (stored, _) = futures::future::join(store.put_new_marked(path, body), copy).await;
         self.uploads.fetch_add(stored.is_ok().into(), Relaxed);
         Ok(stored?)
     }
@@ -253,8 +297,9 @@ impl SnapshotWriter {
             let state = state.write_with(|uid, capture| maker.take(uid, capture));
             Ok((state?, maker.digests))
         });
-        let upload =
-            |EncodedObject { path, body }| async move { self.put(store, &path, body).await.map(drop) };
+        let upload = |EncodedObject { path, body }| async move {
+            self.put(store, origin.checkpoint, &path, body).await.map(drop)
+        };
         let uploads = ReceiverStream::new(made).map(upload).buffered(UPLOADS_AT_ONCE);
         // Uploads come first: when they fail, the maker only learns that its receiver is gone.
         let uploaded = futures::future::try_join(uploads.try_collect::<()>(), making).await;
@@ -267,7 +312,14 @@ impl SnapshotWriter {
             .collect();
         check_count(keyed.len())?;
         let body = off_thread(move || Ok(Bytes::from(state.encode_to_vec()))).await?;
-        let part = self.put(store, &path, body).await?;
+        let part = if self.is_inline(&body) {
+            // Once in an attempt, so that a worker without storage is noticed before it has to restore.
+            self.require_marker(store, &path, origin.checkpoint, CheckpointId(0))
+                .await?;
+            inline_ref(&path, &body)
+        } else {
+            self.put(store, origin.checkpoint, &path, body).await?
+        };
         // A run is never found by its content.
         let digest_of = |keyed: &KeyedObject| {
             keyed
@@ -378,11 +430,7 @@ impl ObjectEncoder {
 impl RunSink for ObjectEncoder {
     fn put(&mut self, body: Bytes) -> Result<ObjectRef, StateError> {
         check_count(self.count + 1)?;
-        let object = ObjectRef {
-            path: layout::keyed(&self.part, self.count),
-            size: body.len() as u64,
-            crc32c: crc32c::crc32c(&body),
-        };
+        let object = object_ref(&layout::keyed(&self.part, self.count), &body);
         self.count += 1;
         let path = object.path.clone();
         let is_notified = match self.to.try_send(EncodedObject { path, body }) {

@@ -6,6 +6,14 @@ impl LeaderHarness {
     pub(super) fn carry_out(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
+                Effect::WriteManifest { .. }
+                | Effect::WriteRecord(_)
+                | Effect::Collect { .. }
+                | Effect::Inspect { .. }
+                    if self.storage_effects.is_some() =>
+                {
+                    self.storage_effects.as_mut().unwrap().push(effect);
+                }
                 Effect::Send { session, body } => self.check_and_send(session, *body),
                 Effect::Close { session } => {
                     for worker in &mut self.workers {

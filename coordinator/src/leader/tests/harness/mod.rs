@@ -51,6 +51,8 @@ pub struct LeaderHarness {
     /// Storage results are delayed until [`LeaderHarness::release`].
     pub storage_slow: bool,
     held: Vec<LeaderInput>,
+    /// If set, the test itself executes the effects on snapshot storage, which gather here.
+    pub storage_effects: Option<Vec<Effect>>,
     /// When storage was searched for orphans, and below which number.
     pub sweeps: Vec<(u64, CheckpointId)>,
     pub manifests: BTreeMap<String, Manifest>,
@@ -126,6 +128,7 @@ impl LeaderHarness {
             storage_up: true,
             storage_slow: false,
             held: Vec::new(),
+            storage_effects: None,
             sweeps: Vec::new(),
             manifests: BTreeMap::new(),
             records: Vec::new(),

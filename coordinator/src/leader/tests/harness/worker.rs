@@ -311,7 +311,7 @@ fn answer_trigger(
             part: Some(ObjectRef {
                 path: format!("{}-{}-{checkpoint}", task.0, task.1),
                 size: 1,
-                crc32c: 0,
+                ..ObjectRef::default()
             }),
             committables: vec![SinkCommittables {
                 uid: "sink".into(),

@@ -9,7 +9,7 @@ use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SubtaskPart, VertexState};
-use holdfast_storage::{SnapshotStore, manifest_encode, manifest_sha256};
+use holdfast_storage::{SnapshotStore, inline_ref, manifest_encode, manifest_sha256};
 use holdfast_worker::state::runs::ObjectReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -83,7 +83,11 @@ async fn follow(store: &SnapshotStore, id: u64, named: &[u64], slots: &[u32]) ->
                 ..KeyedObject::default()
             });
         }
-        let part = None;
+        // It has no copy of its own.
+        let part = Some(inline_ref(
+            &format!("v0-{subtask}.part"),
+            &Bytes::from_static(b"small"),
+        ));
         vertex.parts.push(SubtaskPart { subtask, part, keyed });
     }
     let body = manifest_encode(&Manifest {
