@@ -2,6 +2,7 @@
 
 use super::inspect::{Inspection, InspectionResult};
 use super::operations::{OperationOutcome, OperationWork};
+use super::placement::Locality;
 use super::topology::PlannedTopology;
 use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
@@ -148,6 +149,8 @@ pub struct Registration {
     pub pid: u32,
     /// What it runs on.
     pub machine: WorkerHardware,
+    /// Where it runs.
+    pub locality: Locality,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
     /// The uptime of its process; 0 if not reported.

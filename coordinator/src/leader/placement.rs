@@ -1,6 +1,6 @@
 //! Placement: which worker gets which slot of a job. A small optimisation, solved as a pure function.
 //!
-//! Given `n` slots to place and workers with free slots, minimise, in this order:
+//! A job is packed onto few workers (`packing.rs`), or spread. To spread `n` slots, minimise, in this order:
 //! 1. the sum of squares of the job's slots per worker (an even spread);
 //! 2. the number of slots that move away from the worker that held them in the previous attempt; or, when workers are
 //!    being replaced, the number of slots on old workers;
@@ -8,10 +8,21 @@
 //!
 //! It does not depend on tasks, the log or connections.
 
+mod packing;
+
 use holdfast_common::Incarnation;
 use holdfast_common::clock::UnixMillis;
 use holdfast_machine::state::SlotAssignment;
 use std::cmp::Reverse;
+
+/// Where a worker runs: workers of one node or zone may fail together.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Locality {
+    /// Its machine.
+    pub node: String,
+    /// Its availability zone. Workers that name none count as one zone.
+    pub zone: String,
+}
 
 /// A worker that may take slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,9 +37,47 @@ pub struct PlacementCandidate {
     pub started_ms: UnixMillis,
     /// Slots that no other job holds.
     pub free_slots: u32,
+    /// Slots of other jobs whose standby it is. They are not reserved.
+    pub standby_slots: u32,
+    /// Its node and zone.
+    pub locality: Locality,
 }
 
-/// Who gets a slot where the spread leaves a choice.
+impl PlacementCandidate {
+    /// A slot on this worker.
+    #[must_use]
+    pub fn slot(&self) -> SlotAssignment {
+        SlotAssignment {
+            resource_id: self.resource_id.clone(),
+            incarnation: self.incarnation,
+            data_addr: self.data_addr.clone(),
+        }
+    }
+}
+
+/// `taskmanager.load-balance.mode`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoadBalance {
+    /// Evenly on all workers.
+    Spread,
+    /// On few workers in one zone; among equals on those with the most free slots.
+    EmptiestFirst,
+    /// The same on those with the fewest, so that other workers stay idle.
+    FullestFirst,
+}
+
+/// How a job is placed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PlacementPolicy {
+    /// Packed or spread.
+    pub balance: LoadBalance,
+    /// Who gets a slot where that leaves a choice.
+    pub prefer: Prefer,
+    /// A packed job does not move a slot only to use fewer workers, because its state would have to follow.
+    pub has_large_state: bool,
+}
+
+/// Who gets a slot where the balance leaves a choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prefer {
     /// Workers of the previous attempt.
@@ -59,7 +108,7 @@ pub fn place(
     needed: u32,
     candidates: &[PlacementCandidate],
     previous: &[SlotAssignment],
-    prefer: Prefer,
+    policy: PlacementPolicy,
 ) -> Result<Vec<SlotAssignment>, SlotShortage> {
     let previous = &previous[..previous.len().min(needed as usize)];
     let mut workers: Vec<WorkerLoad<'_>> = candidates.iter().map(|c| WorkerLoad::new(c, previous)).collect();
@@ -77,17 +126,24 @@ pub fn place(
             workers: candidates.len(),
         });
     }
-    for _ in 0..needed {
-        if let Some(worker) = least_loaded(&mut workers, prefer) {
-            worker.quota += 1;
+    if policy.balance == LoadBalance::Spread {
+        for _ in 0..needed {
+            if let Some(worker) = least_loaded(&mut workers, policy.prefer) {
+                worker.quota += 1;
+            }
         }
+    } else {
+        workers = packing::pack(needed, &workers, policy);
     }
     Ok(assign(needed, &mut workers, previous))
 }
 
+#[derive(Clone, Copy)]
 struct WorkerLoad<'a> {
     candidate: &'a PlacementCandidate,
+    /// The job's slots here in the previous attempt.
     held: u32,
+    /// Its slots here in the next one.
     quota: u32,
 }
 
@@ -101,14 +157,6 @@ impl<'a> WorkerLoad<'a> {
             candidate,
             held: u32::try_from(held).unwrap_or(u32::MAX),
             quota: 0,
-        }
-    }
-
-    fn slot(&self) -> SlotAssignment {
-        SlotAssignment {
-            resource_id: self.candidate.resource_id.clone(),
-            incarnation: self.candidate.incarnation,
-            data_addr: self.candidate.data_addr.clone(),
         }
     }
 }
@@ -140,7 +188,7 @@ fn assign(needed: u32, workers: &mut [WorkerLoad<'_>], previous: &[SlotAssignmen
             .find(|w| w.quota > 0 && w.candidate.resource_id == before.resource_id);
         if let Some(worker) = keeper {
             worker.quota -= 1;
-            *slot = Some(worker.slot());
+            *slot = Some(worker.candidate.slot());
         }
     }
     slots
@@ -152,10 +200,38 @@ fn assign(needed: u32, workers: &mut [WorkerLoad<'_>], previous: &[SlotAssignmen
                     .filter(|w| w.quota > 0)
                     .min_by_key(|w| u32::MAX - w.quota)?;
                 worker.quota -= 1;
-                Some(worker.slot())
+                Some(worker.candidate.slot())
             })
         })
         .collect()
+}
+
+#[cfg(test)]
+impl LoadBalance {
+    pub(super) fn policy(self) -> PlacementPolicy {
+        PlacementPolicy {
+            balance: self,
+            prefer: Prefer::Previous,
+            has_large_state: true,
+        }
+    }
+}
+
+/// Worker `number` on a node of its own. Its process is the younger the higher the number is.
+#[cfg(test)]
+pub(super) fn test_candidate(number: usize, zone: &str, free_slots: u32) -> PlacementCandidate {
+    PlacementCandidate {
+        resource_id: format!("w{number}"),
+        incarnation: Incarnation(number as u128),
+        data_addr: format!("127.0.0.1:{number}"),
+        started_ms: 1000 * number as u64,
+        free_slots,
+        standby_slots: 0,
+        locality: Locality {
+            node: format!("node-{number}"),
+            zone: zone.to_owned(),
+        },
+    }
 }
 
 #[cfg(test)]
@@ -166,13 +242,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     fn candidate(name: usize, free_slots: u32) -> PlacementCandidate {
-        PlacementCandidate {
-            resource_id: format!("w{name}"),
-            incarnation: Incarnation(name as u128 + 1),
-            data_addr: format!("127.0.0.1:{name}"),
-            started_ms: 1000 * name as u64,
-            free_slots,
-        }
+        test_candidate(name, "", free_slots)
     }
 
     fn place(
@@ -180,7 +250,7 @@ mod tests {
         candidates: &[PlacementCandidate],
         previous: &[SlotAssignment],
     ) -> Result<Vec<SlotAssignment>, SlotShortage> {
-        super::place(needed, candidates, previous, Prefer::Previous)
+        super::place(needed, candidates, previous, LoadBalance::Spread.policy())
     }
 
     fn slot(name: usize) -> SlotAssignment {
@@ -282,8 +352,12 @@ mod tests {
             candidate(8, 2),
             candidate(9, 2),
         ];
+        let policy = PlacementPolicy {
+            prefer: Prefer::StartedAfter(5000),
+            ..LoadBalance::Spread.policy()
+        };
         let placed = |needed| {
-            let got = super::place(needed, &workers, &[slot(1), slot(2)], Prefer::StartedAfter(5000));
+            let got = super::place(needed, &workers, &[slot(1), slot(2)], policy);
             let mut names: Vec<String> = got.unwrap().into_iter().map(|slot| slot.resource_id).collect();
             names.sort();
             names.join(" ")

@@ -12,6 +12,7 @@ mod reports;
 
 use super::delay::MeasuredDelay;
 use super::input::{LocalStates, Registration, ReportedAttempt, SessionId};
+use super::placement::Locality;
 use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
@@ -64,6 +65,8 @@ pub struct WorkerEntry {
     pub pid: u32,
     /// What it runs on.
     pub machine: WorkerHardware,
+    /// Where it runs; empty until it has registered with this leader.
+    pub locality: Locality,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
     /// When its process started, by this leader's wall clock; 0 if not reported.
@@ -263,6 +266,7 @@ impl WorkerRegistry {
             version: worker.version.clone(),
             pid: worker.pid,
             machine: WorkerHardware::default(),
+            locality: Locality::default(),
             memory: None,
             started_ms: 0,
             leaving: false,
@@ -337,6 +341,7 @@ impl WorkerRegistry {
             version: hello.version,
             pid: hello.pid,
             machine: hello.machine,
+            locality: hello.locality,
             memory: hello.memory,
             started_ms: match hello.age_ms {
                 0 => 0,

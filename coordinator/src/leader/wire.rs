@@ -3,7 +3,9 @@
 use super::input::{
     CommitPart, FromWorker, LocalStates, Registration, ReportedAttempt, SessionId, TaskAck, TaskKey,
 };
+use super::placement::Locality;
 use crate::live::WorkerHardware;
+use holdfast_common::config::peers::host_of;
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_proto::control::worker_message::Body;
@@ -40,8 +42,16 @@ pub fn hello(session: SessionId, register: Register) -> Result<Registration, Wor
     if register.slots == 0 {
         return Err(WorkerMessageError::NoSlots);
     }
+    let node = match register.node.is_empty() {
+        true => host_of(&register.data_addr).unwrap_or_default().to_owned(),
+        false => register.node,
+    };
     Ok(Registration {
         session,
+        locality: Locality {
+            node,
+            zone: register.zone,
+        },
         resource_id: register.resource_id,
         incarnation: Incarnation::from_bytes(&register.incarnation)?,
         data_addr: register.data_addr,

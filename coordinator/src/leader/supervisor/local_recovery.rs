@@ -3,9 +3,9 @@
 //! None of this is in the log. Workers report their cached state and a new leader prefers those that have some, so it chooses
 //! the same standbys again.
 
+use super::placing::candidate;
 use super::{Ctx, JobPhase, JobSupervisor, leaving_slot};
 use crate::leader::input::SessionId;
-use crate::leader::placement::PlacementCandidate;
 use crate::leader::registry::{WorkerEntry, WorkerRegistry};
 use crate::leader::standby::{WarmSlot, choose_standbys};
 use crate::live::LiveStandby;
@@ -61,6 +61,11 @@ impl LocalRecovery {
             .enumerate()
             .map(|(slot, owner)| WarmSlot {
                 owner: owner.clone(),
+                locality: ctx
+                    .registry
+                    .get(owner.incarnation)
+                    .map(|entry| entry.locality.clone())
+                    .unwrap_or_default(),
                 standby: self.standbys.get(slot).copied().flatten(),
                 copies: BTreeMap::new(),
             });
@@ -104,14 +109,9 @@ impl JobSupervisor {
             .warm_slots(ctx, job, self.settings.recovery)
             .unwrap_or_default();
         if self.settings.recovery == Recovery::Standby {
-            let candidate = |entry: &WorkerEntry| PlacementCandidate {
-                resource_id: entry.resource_id.clone(),
-                incarnation: entry.incarnation,
-                data_addr: entry.data_addr.clone(),
-                started_ms: entry.started_ms,
-                free_slots: entry
-                    .slots
-                    .saturating_sub(ctx.slots.used_beside(job.id, entry.incarnation)),
+            let with_free_slots = |entry: &WorkerEntry| {
+                let used = ctx.slots.used_beside(job.id, entry.incarnation);
+                candidate(entry, job, entry.slots.saturating_sub(used))
             };
             let catch_up_ms = newest.map_or(0, |c| c.state_bytes / CATCH_UP_BYTES_PER_MS);
             let is_catching_up =
@@ -120,7 +120,8 @@ impl JobSupervisor {
                 .registry
                 .iter()
                 .filter(|entry| !entry.leaving && !ctx.blocklist.has(entry));
-            self.copies.standbys = choose_standbys(&slots, &staying.map(candidate).collect::<Vec<_>>());
+            let candidates: Vec<_> = staying.map(with_free_slots).collect();
+            self.copies.standbys = choose_standbys(&slots, &candidates, self.settings.balance);
             for (standby, slot) in self.copies.standbys.iter_mut().zip(&slots) {
                 standby.take_if(|worker| is_catching_up && !slot.copies.contains_key(worker));
             }

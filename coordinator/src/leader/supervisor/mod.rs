@@ -19,6 +19,7 @@ mod local_recovery;
 mod memory;
 mod operations;
 mod phase;
+mod placing;
 mod plans;
 mod preloading;
 mod records;

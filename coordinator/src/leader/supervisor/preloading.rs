@@ -1,9 +1,8 @@
 //! Before a planned move, the next owners of large state copy it from remote storage to their disks while the job runs on.
 
-use super::phase::{candidates, preference};
+use super::phase::candidates;
+use super::placing::SlotRequest;
 use super::{Ctx, JobSupervisor, leaving_slot};
-use crate::leader::placement::place;
-use crate::leader::standby::place_warm;
 use holdfast_common::Incarnation;
 use holdfast_common::features::LOCAL_COPIES;
 use holdfast_machine::state::Job;
@@ -55,15 +54,13 @@ impl JobSupervisor {
         let workers = ctx
             .blocklist
             .healthiest(job.id, &candidates(ctx, job), job.parallelism);
-        let placed = match self.copies.warm_slots(ctx, job, self.settings.recovery) {
-            Some(warm) => place_warm(&warm, &workers, preference(ctx, job)),
-            None => place(
-                job.parallelism,
-                &workers,
-                &attempt.assignment,
-                preference(ctx, job),
-            ),
+        let request = SlotRequest {
+            job,
+            settings: &self.settings,
+            needed: job.parallelism,
+            previous: &attempt.assignment,
         };
+        let placed = request.place_attempt(ctx, &self.copies, workers);
         for (slot, (next, owner)) in (0..).zip(placed.iter().flatten().zip(&attempt.assignment)) {
             if next.incarnation != owner.incarnation {
                 successors.entry(next.incarnation).or_default().insert(slot);

@@ -2,10 +2,12 @@
 
 use super::millis;
 use crate::leader::cleaner::Retention;
+use crate::leader::placement::LoadBalance;
 use crate::leader::restart::RestartStrategy;
 use crate::leader::tracker::TrackerSettings;
 use holdfast_common::config::recovery::Recovery;
 use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::features::LOCAL_PLACEMENT;
 use holdfast_machine::state::Job;
 
 /// Settings of one job.
@@ -17,6 +19,7 @@ pub(super) struct JobSettings {
     pub(super) restart: RestartStrategy,
     /// As the job asks for it, whatever the feature level.
     pub(super) recovery: Recovery,
+    pub(super) balance: LoadBalance,
     /// Neither the job nor the cluster sets a restart strategy or a number of attempts.
     pub(super) has_default_restarts: bool,
     /// How long the slots for a job with bounds must stay the same, and the least time between two such rescales.
@@ -46,6 +49,7 @@ pub(super) fn job_settings(job: &Job) -> JobSettings {
             },
             restart: RestartStrategy::None,
             recovery: Recovery::Remote,
+            balance: LoadBalance::Spread,
             has_default_restarts: false,
             stabilization_ms: 3_000,
             cooldown_ms: 5_000,
@@ -67,9 +71,22 @@ fn read_settings(config: &Configuration) -> Result<JobSettings, ConfigError> {
         },
         restart: RestartStrategy::from_config(config)?,
         recovery: Recovery::from_config(config)?,
+        balance: read_balance(config)?,
         stabilization_ms: millis(config.get(&options::RESCALE_STABILIZATION)?),
         cooldown_ms: millis(config.get(&options::RESCALE_COOLDOWN)?),
         has_default_restarts: !config.is_set(options::RESTART_TYPE.info.key)
             && !config.is_set(options::RESTART_EXP_ATTEMPTS.info.key),
+    })
+}
+
+/// A job of an earlier plan level stays spread unless it names a mode: its workers were sized for that.
+fn read_balance(config: &Configuration) -> Result<LoadBalance, ConfigError> {
+    let mode = &options::LOAD_BALANCE_MODE;
+    let level = config.get_optional(&options::PLAN_LEVEL)?;
+    let may_pack = config.is_set(mode.info.key) || level.is_some_and(|level| level >= LOCAL_PLACEMENT);
+    Ok(match config.get(mode)?.as_str() {
+        "NONE" if may_pack => LoadBalance::EmptiestFirst,
+        "MIN_RESOURCES" => LoadBalance::FullestFirst,
+        _ => LoadBalance::Spread,
     })
 }

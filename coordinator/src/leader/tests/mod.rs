@@ -10,6 +10,7 @@ pub(crate) mod fakes;
 mod harness;
 mod memory;
 mod operations;
+mod placement;
 mod random;
 mod records;
 mod relocation;

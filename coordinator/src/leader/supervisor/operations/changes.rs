@@ -5,10 +5,10 @@ use super::next_operation;
 use crate::leader::input::LogLevel;
 use crate::leader::operations::{OperationOutcome, PlannedChange};
 use crate::leader::placement::SlotShortage;
-use crate::leader::placement::{Prefer, place};
 use crate::leader::scaling::{by_overlap, overlapping};
 use crate::leader::supervisor::failures::DetectedFailure;
 use crate::leader::supervisor::phase::{JobPhase, candidates};
+use crate::leader::supervisor::placing::SlotRequest;
 use crate::leader::supervisor::plans::PlanStatus;
 use crate::leader::supervisor::preloading::{Preloads, are_preloaded, is_worth_preloading};
 use crate::leader::supervisor::{Ctx, JobSupervisor};
@@ -173,7 +173,13 @@ impl JobSupervisor {
         let needed = change.planned.switch.plan.parallelism;
         let previous = by_overlap(&attempt.assignment, needed, job.max_parallelism);
         let healthiest = ctx.blocklist.healthiest(job.id, &candidates(ctx, job), needed);
-        match place(needed, &healthiest, &previous, Prefer::Previous) {
+        let request = SlotRequest {
+            job,
+            settings: &self.settings,
+            needed,
+            previous: &previous,
+        };
+        match request.place_change(ctx, healthiest) {
             Ok(slots) => change.slots = slots,
             Err(shortage) if needed > job.parallelism => return Err(shortage),
             // A worker is silent for a moment, or leaves.

@@ -2,11 +2,11 @@
 
 use super::JobPhase;
 use crate::leader::input::{LogLevel, Now};
-use crate::leader::placement::{PlacementCandidate, Prefer, place};
+use crate::leader::placement::{PlacementCandidate, Prefer};
 use crate::leader::registry::WorkerEntry;
-use crate::leader::standby::place_warm;
 use crate::leader::supervisor::isolation::separate;
 use crate::leader::supervisor::memory::limit_to_available_memory;
+use crate::leader::supervisor::placing::{SlotRequest, candidate};
 use crate::leader::supervisor::plans::PlanStatus;
 use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, RETRY_MS, leaving_slot, workers_of};
 use holdfast_common::memory::format_bytes;
@@ -164,13 +164,13 @@ impl JobSupervisor {
             }
             return;
         };
-        let prefer = preference(ctx, job);
-        let warm = self.copies.warm_slots(ctx, job, self.settings.recovery);
-        let placed = match warm.filter(|warm| warm.len() == job.parallelism as usize) {
-            Some(warm) => place_warm(&warm, &candidates, prefer),
-            None => place(job.parallelism, &candidates, previous, prefer),
+        let request = SlotRequest {
+            job,
+            settings: &self.settings,
+            needed: job.parallelism,
+            previous,
         };
-        match placed {
+        match request.place_attempt(ctx, &self.copies, candidates) {
             Err(shortage) => {
                 let text = match (&job.out_of_memory, kept) {
                     (Some(stop), _) => format!(
@@ -314,14 +314,9 @@ fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
 }
 
 pub(crate) fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<PlacementCandidate> {
-    let candidate = |(entry, free_slots): (&WorkerEntry, u32)| PlacementCandidate {
-        resource_id: entry.resource_id.clone(),
-        incarnation: entry.incarnation,
-        data_addr: entry.data_addr.clone(),
-        started_ms: entry.started_ms,
-        free_slots,
-    };
-    fit(ctx, job).map(candidate).collect()
+    fit(ctx, job)
+        .map(|(entry, free_slots)| candidate(entry, job, free_slots))
+        .collect()
 }
 
 /// Takes so many slots out, where there are most.

@@ -433,6 +433,7 @@ impl LeaderHarness {
                 age_ms: self.now_ms - worker.started_ms + 1,
                 leaving: worker.leaving,
                 memory: worker.memory.clone(),
+                locality: worker.locality.clone(),
                 local_states: worker.local_states.clone(),
                 reports: worker.reports(),
                 paused_jobs: paused.map(|((job, _), _)| *job).collect(),

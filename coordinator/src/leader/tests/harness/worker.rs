@@ -27,6 +27,7 @@ pub struct FakeWorker {
     pub epoch: u64,
     pub next_heartbeat_ms: u64,
     pub memory: Option<MemoryReport>,
+    pub locality: crate::leader::placement::Locality,
     pub health: FakeHealth,
     /// They outlive the process.
     pub local_states: crate::leader::input::LocalStates,
