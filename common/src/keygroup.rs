@@ -49,12 +49,25 @@ pub fn range_of(subtask: u32, max_parallelism: u32, parallelism: u32) -> Range<u
     ((i * m).div_ceil(p) as u32)..(((i + 1) * m).div_ceil(p) as u32)
 }
 
-/// The default of `pipeline.max-parallelism` for a job of parallelism `p`, as in Flink: 128 up to 85, then the next
-/// power of two of 1.5 p, at most 32768.
+/// The key groups of a plan of parallelism `p` whose settings name none, as in Flink: 128 up to 85, then the next power of two
+/// of 1.5 p, at most 32768. Running jobs depend on it, so it never changes.
 #[must_use]
 pub fn default_max_parallelism(p: u32) -> u32 {
     let wanted = u64::from(p) + u64::from(p) / 2;
     wanted.next_power_of_two().clamp(128, 32_768) as u32
+}
+
+/// The key groups that a new job of parallelism `p` gets.
+///
+/// Some subtasks own one key group more than others, so with seven each none gets over 1.15 times its share. 1,024 also allow
+/// that after a rescale up to 146. Each key group costs a segment at every barrier and a chunk in a small checkpoint, so a job
+/// of a few slots keeps 128.
+#[must_use]
+pub fn max_parallelism_of_new_job(p: u32) -> u32 {
+    match p {
+        ..4 => default_max_parallelism(p),
+        _ => (7 * u64::from(p)).next_power_of_two().clamp(1024, 32_768) as u32,
+    }
 }
 
 #[cfg(test)]
@@ -72,6 +85,29 @@ mod tests {
         for (bytes, expected) in golden {
             assert_eq!(key_hash(bytes), expected, "{bytes:?} {:#x}", key_hash(bytes));
         }
+    }
+
+    fn busiest_over_share(groups: u32, parallelism: u32) -> f64 {
+        let owned = (0..parallelism).map(|subtask| range_of(subtask, groups, parallelism).count() as u32);
+        f64::from(owned.max().unwrap_or(0) * parallelism) / f64::from(groups)
+    }
+
+    #[test]
+    fn no_subtask_of_a_new_job_gets_much_more_than_its_share() {
+        for parallelism in (1..=600).chain([4096]) {
+            let groups = max_parallelism_of_new_job(parallelism);
+            assert!(busiest_over_share(groups, parallelism) <= 1.15, "{parallelism}");
+        }
+        for rescaled in 1..=146 {
+            assert!(
+                busiest_over_share(max_parallelism_of_new_job(4), rescaled) <= 1.15,
+                "{rescaled}"
+            );
+        }
+        assert_eq!(
+            [3, 4, 147, 32_768].map(max_parallelism_of_new_job),
+            [128, 1024, 2048, 32_768]
+        );
     }
 
     proptest! {

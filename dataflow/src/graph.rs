@@ -9,7 +9,8 @@ use crate::operator::{OperatorSpec, list};
 use crate::resnapshot::{ResnapshotEffect, SnapshotSupport};
 use crate::retractions::{RepeatedRows, RetractionRule};
 use arrow::datatypes::{Schema, SchemaRef};
-use holdfast_common::VertexId;
+use holdfast_common::config::options::MAX_PARALLELISM;
+use holdfast_common::{VertexId, keygroup};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -236,6 +237,17 @@ impl JobGraph {
             let _ = write!(text, "{byte:02x}");
             text
         })
+    }
+
+    /// Chooses the key groups of a job that starts without state, unless its settings name them. The choice becomes a setting, so
+    /// that every version plans the job with it.
+    pub fn choose_key_groups(&mut self) {
+        let key = MAX_PARALLELISM.info.key;
+        let chosen = keygroup::max_parallelism_of_new_job(self.parallelism);
+        if !self.settings.contains_key(key) && chosen > self.max_parallelism {
+            self.max_parallelism = chosen;
+            self.settings.insert(key.to_owned(), chosen.to_string());
+        }
     }
 
     /// The vertex of an id.

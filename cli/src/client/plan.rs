@@ -55,8 +55,9 @@ pub async fn plan_on_cluster(
 /// With exit code 2, file, line and column if the script is wrong.
 pub fn plan_locally(script: &SqlScript, sql: &str) -> Result<JobExplanation, CliError> {
     let registry = crate::setup::connectors(&Configuration::new());
-    let graph = holdfast_sql::plan(sql, &Configuration::new(), registry.as_ref())
+    let mut graph = holdfast_sql::plan(sql, &Configuration::new(), registry.as_ref())
         .map_err(|error| script.locate(error.into()))?;
+    graph.choose_key_groups();
     let text = holdfast_sql::explain(&graph);
     Ok(explain_job(&graph, registry.as_ref(), text))
 }

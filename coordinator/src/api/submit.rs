@@ -145,6 +145,10 @@ pub(super) async fn planned_with(
     if level < features::OPERATIONS {
         drop_later_settings(&mut planned);
     }
+    if fixed.max_parallelism.is_none() {
+        Arc::make_mut(&mut planned.graph).choose_key_groups();
+        planned.fingerprint = planned.graph.fingerprint();
+    }
     let graph = &planned.graph;
     let tasks: u64 = graph.vertices.iter().map(|v| u64::from(v.parallelism)).sum();
     if tasks > JOB_TASKS_MAX {

@@ -1,4 +1,4 @@
-//! The slots of vertices that are narrower than their job.
+//! How a job is laid out: the slots of its narrow vertices, and its key groups.
 
 use super::FakeRegistry;
 use holdfast_common::config::Configuration;
@@ -73,4 +73,26 @@ fn narrow_sources_take_the_slots_in_turn() {
 fn jobs_of_earlier_levels_keep_their_slots() {
     let graph = plan("3", "8", &[("datagen", 1); 8]);
     assert!(graph.vertices.iter().all(|vertex| vertex.first_slot == 0));
+}
+
+#[test]
+fn the_key_groups_of_a_new_job_are_in_the_settings_that_plan_it_again() {
+    let select =
+        "CREATE TABLE t (k INT) WITH ('connector' = 'datagen'); SELECT k, COUNT(*) FROM t GROUP BY k";
+    for (settings, expected) in [
+        ("SET 'parallelism.default' = '2';", 128),
+        ("SET 'parallelism.default' = '100';", 1024),
+        (
+            "SET 'parallelism.default' = '100'; SET 'pipeline.max-parallelism' = '200';",
+            200,
+        ),
+    ] {
+        let script = format!("{settings} {select}");
+        let mut graph = crate::plan(&script, &Configuration::new(), &FakeRegistry).unwrap();
+        graph.choose_key_groups();
+        assert_eq!(graph.max_parallelism, expected);
+        let stored = Configuration::from_pairs(&graph.settings).unwrap();
+        let replanned = crate::plan(&script, &stored, &FakeRegistry).unwrap();
+        assert_eq!(replanned.fingerprint(), graph.fingerprint());
+    }
 }

@@ -94,7 +94,12 @@ pub(super) async fn is_same_job(api: &Api, job: &Job, sql: &str, planned: &JobGr
             let operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
             Vec::from_iter(operators.map(|node| node.table().map(|table| table.options.clone())))
         };
-        former.fingerprint() == planned.fingerprint() && tables(former) == tables(planned)
+        // The job may be from a version that chose other key groups.
+        let with_its_key_groups = JobGraph {
+            max_parallelism: former.max_parallelism,
+            ..planned.clone()
+        };
+        former.fingerprint() == with_its_key_groups.fingerprint() && tables(former) == tables(planned)
     };
     is_same_script(sql, &job.sql) || api.graph(job).await.is_some_and(|former| has_same_plan(&former))
 }
