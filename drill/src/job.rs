@@ -29,6 +29,7 @@ pub fn script(load: u64, parallelism: u32, committed: &Path) -> String {
     format!(
         "SET 'pipeline.name' = 'holdfast-drill';
 SET 'parallelism.default' = '{parallelism}';
+SET 'taskmanager.load-balance.mode' = 'SLOTS';
 SET 'execution.checkpointing.interval' = '{CHECKPOINT_MS} ms';
 CREATE TABLE numbers (
   n BIGINT,

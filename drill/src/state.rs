@@ -46,6 +46,7 @@ impl DrillState {
         format!(
             "SET 'pipeline.name' = 'holdfast-drill';
 SET 'parallelism.default' = '{parallelism}';
+SET 'taskmanager.load-balance.mode' = 'SLOTS';
 SET 'execution.checkpointing.interval' = '{CHECKPOINT_MS} ms';
 SET 'table.exec.mini-batch.enabled' = 'false';
 SET 'table.exec.state.ttl' = '0 ms';

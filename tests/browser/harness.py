@@ -61,7 +61,8 @@ class Cluster:
     def __enter__(self):
         self.dir = pathlib.Path(tempfile.mkdtemp(prefix="holdfast-browser-"))
         # A browser on two cores can starve a worker for longer than the default allows.
-        (self.dir / "config.yaml").write_text("heartbeat.timeout: 10 s\nhigh-availability.raft.profile: relaxed\n" + self.settings)
+        timeouts = "heartbeat.timeout: 10 s\nhigh-availability.raft.profile: relaxed\n"
+        (self.dir / "config.yaml").write_text(timeouts + "taskmanager.load-balance.mode: SLOTS\n" + self.settings)
         self.command("up", "--detach", "--no-restart", "--config", "config.yaml", *self.flags)
         self.processes = json.loads((self.dir / "holdfast-data/cluster.json").read_text())["processes"]
         return self

@@ -92,6 +92,10 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &NodeAddresses, ids: &Ids, relayed:
             if !swarm.slow && std::env::var_os(crate::runner::OTHER_BINARY).is_none() {
                 set("cluster.resource-blocklist.item.timeout", "3 s".into());
             }
+            // Network faults need rows that cross workers. Earlier releases always spread, and the first rejects the key.
+            if std::env::var_os(crate::runner::OTHER_BINARY).is_none() {
+                set("taskmanager.load-balance.mode", "SLOTS".into());
+            }
             if swarm.standby {
                 set("execution.state-recovery.standby.enabled", "true".into());
             }

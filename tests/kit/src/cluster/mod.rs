@@ -1,6 +1,7 @@
 //! A cluster of real processes: started by `holdfast up`, disturbed by signals, and observed through REST.
 //!
 //! Each has ports of its own. One with the default timeouts runs alone, and those with relaxed ones run side by side.
+//! Its jobs are spread over the workers, unless a test sets `taskmanager.load-balance.mode` to the product's default, `NONE`.
 
 mod faults;
 mod report;
@@ -105,6 +106,10 @@ impl Options {
         if self.relaxed {
             config.insert("high-availability.raft.profile", "relaxed".to_owned());
             config.insert("heartbeat.timeout", "20 s".to_owned());
+        }
+        // Most tests are about rows that cross workers, and about the survivors of a fault. Released builds always spread.
+        if self.program.is_none() {
+            config.insert("taskmanager.load-balance.mode", "SLOTS".to_owned());
         }
         config.extend(
             self.config
