@@ -6,6 +6,7 @@
 //! Reports are kept per job, not per attempt: two attempts of one job on one worker look like one.
 
 use crate::histogram::DurationHistogram;
+use crate::leader::placement::Locality;
 use crate::warnings;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::LAST_REPORTS_BYTES_MAX;
@@ -47,6 +48,8 @@ pub struct LiveWorker {
     pub free_slots: u32,
     /// What it runs on.
     pub machine: WorkerHardware,
+    /// Where it runs.
+    pub locality: Locality,
     /// Its memory, if it knows a limit.
     pub memory: Option<MemoryReport>,
 }
@@ -71,6 +74,8 @@ pub struct LiveJob {
     pub attempt: AttemptId,
     /// Newest report of every subtask.
     pub tasks: LiveTasks,
+    /// By vertex, the slot of its subtask 0. Empty while the leader has no plan.
+    pub first_slots: Vec<u32>,
     /// The checkpoint in flight.
     pub pending: Option<PendingCheckpoint>,
     /// The last object of a retained checkpoint that the leader has found missing.
@@ -83,6 +88,15 @@ pub struct LiveJob {
     pub standbys: Vec<Option<LiveStandby>>,
     /// How long its checkpoints have taken under this leader.
     pub durations: CheckpointDurations,
+}
+
+impl LiveJob {
+    /// The slot that runs a subtask.
+    #[must_use]
+    pub fn slot_of(&self, vertex: VertexId, subtask: u32) -> u32 {
+        let first_slot = self.first_slots.get(vertex.0 as usize);
+        first_slot.map_or(subtask, |first_slot| first_slot.saturating_add(subtask))
+    }
 }
 
 /// The durations of a job's completed checkpoints.

@@ -64,6 +64,12 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+        # Only a preference, because DoNotSchedule would rule out every node without this label.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
       containers:
         - name: coordinator
           args: [coordinator, --config, /etc/holdfast/holdfast.yaml]

@@ -56,6 +56,10 @@ spec:
             capabilities: {drop: [ALL]}
           envFrom:
             - secretRef: {name: holdfast-environment, optional: true}
+          # Kubernetes copies the zone from the node to the pod from version 1.35 on. Without the label it is empty.
+          env:
+            - {name: POD_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: POD_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
           ports:
             - {name: data, containerPort: 6121}
             - {name: health, containerPort: 8082}

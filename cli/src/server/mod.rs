@@ -144,7 +144,12 @@ fn own_pod() -> std::io::Result<Pod> {
         .to_owned();
     let first = (name.as_str(), 0).to_socket_addrs()?.next();
     let address = first.ok_or(std::io::ErrorKind::NotFound)?.ip();
-    Ok(Pod { name, address })
+    Ok(Pod {
+        name,
+        address,
+        node: std::env::var(kubernetes::NODE_VARIABLE).unwrap_or_default(),
+        zone: std::env::var(kubernetes::ZONE_VARIABLE).unwrap_or_default(),
+    })
 }
 
 /// As many open files as the system lets this process have: the usual soft limit of 1,024 is for programs that call `select`,

@@ -8,6 +8,12 @@ use super::{ConfigError, Configuration, options};
 use crate::NodeId;
 use std::net::IpAddr;
 
+/// The variable in which the manifests pass a worker's node. It has no `HOLDFAST_` prefix, because workers of older images
+/// refuse such a variable if they do not know it.
+pub const NODE_VARIABLE: &str = "POD_NODE_NAME";
+/// The same for its zone.
+pub const ZONE_VARIABLE: &str = "POD_NODE_ZONE";
+
 /// The pod that a process runs in.
 #[derive(Debug)]
 pub struct Pod {
@@ -15,6 +21,10 @@ pub struct Pod {
     pub name: String,
     /// Where other pods reach it.
     pub address: IpAddr,
+    /// Its node's name, from [`NODE_VARIABLE`]; empty if unknown.
+    pub node: String,
+    /// Its node's zone, from [`ZONE_VARIABLE`]; empty if unknown.
+    pub zone: String,
 }
 
 /// Whether settings follow from the pod. A list of peers turns that off: a file of Flink's may name the type anywhere.
@@ -68,6 +78,8 @@ pub fn for_worker(config: &Configuration, pod: &Pod) -> Result<Configuration, Co
         &[
             (options::TM_RESOURCE_ID.info.key, &pod.name),
             (options::TM_HOST.info.key, &pod.address.to_string()),
+            (options::TM_NODE.info.key, &pod.node),
+            (options::TM_ZONE.info.key, &pod.zone),
         ],
     )
 }
@@ -131,6 +143,8 @@ mod tests {
         Pod {
             name: name.to_owned(),
             address: [10, 0, 0, 7].into(),
+            node: "node-3".to_owned(),
+            zone: "zone-b".to_owned(),
         }
     }
 
@@ -154,6 +168,8 @@ mod tests {
         let all = for_worker(&config(&[("taskmanager.resource-id", "mine")]), &pod("w-x")).unwrap();
         assert_eq!(all.get(&options::TM_RESOURCE_ID).unwrap(), "mine");
         assert_eq!(all.get(&options::TM_HOST).unwrap(), "10.0.0.7");
+        assert_eq!(all.get(&options::TM_NODE).unwrap(), "node-3");
+        assert_eq!(all.get(&options::TM_ZONE).unwrap(), "zone-b");
         assert!(applies(&config(&[])));
         assert!(!applies(&config(&[("high-availability.raft.peers", "1@a:1")])));
     }

@@ -77,6 +77,7 @@ pub fn for_worker(config: &Configuration, container: &Container) -> Result<Confi
     let mut all = config.clone();
     all.set(options::TM_RESOURCE_ID.info.key, &container.id)?;
     all.set(options::TM_HOST.info.key, &container.host)?;
+    all.set(options::TM_NODE.info.key, &container.host)?;
     all.set(
         options::TM_TMP_DIR.info.key,
         &format!("{}/tmp", container.directory),
@@ -143,6 +144,7 @@ mod tests {
         let all = for_worker(&config(), &container("b")).unwrap();
         assert_eq!(all.get(&options::TM_RESOURCE_ID).unwrap(), "container_7");
         assert_eq!(all.get(&options::TM_HOST).unwrap(), "b");
+        assert_eq!(all.get(&options::TM_NODE).unwrap(), "b");
         assert_eq!(all.get(&options::TM_BIND_HOST).unwrap(), "b");
         assert_eq!(all.get(&options::TM_TMP_DIR).unwrap(), "/work/tmp");
     }

@@ -17,6 +17,12 @@ pub struct TaskManagerInfo {
     pub id: String,
     /// Where other workers reach it.
     pub path: String,
+    /// Its machine; empty unless it is attached to the answering leader.
+    #[serde(default)]
+    pub node: String,
+    /// Its availability zone; also empty if it names none.
+    #[serde(default)]
+    pub zone: String,
     /// Port of that address.
     pub data_port: u16,
     /// Flink's field for a JVM's own port; -1, since there is none.

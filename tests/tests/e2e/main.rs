@@ -86,6 +86,7 @@ mod wire;
 mod worker_kill;
 mod worker_sigstop;
 mod worker_sigterm;
+mod zones;
 mod zookeeper;
 mod zookeeper_brokers;
 mod zookeeper_clients;

@@ -1,5 +1,6 @@
 //! A small running job for the tests of the responses.
 
+use crate::leader::placement::Locality;
 use crate::live::{LiveJob, LiveTask, LiveView, LiveWorker, WorkerHardware};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use holdfast_common::{
@@ -261,6 +262,10 @@ pub(crate) fn running() -> (State, LiveView) {
                 incarnation: Incarnation(5),
                 heartbeat_ms: 10_000,
                 free_slots: 0,
+                locality: Locality {
+                    node: "node-1".to_owned(),
+                    zone: "zone-a".to_owned(),
+                },
                 memory: None,
                 machine: WorkerHardware {
                     cpu_cores: 4,
@@ -275,6 +280,7 @@ pub(crate) fn running() -> (State, LiveView) {
             LiveJob {
                 attempt: AttemptId(77),
                 tasks: [task(0, 0), task(0, 1), task(1, 0), task(1, 1)].into(),
+                first_slots: vec![0, 0],
                 pending: None,
                 standbys: Vec::new(),
                 missing_object: None,

@@ -67,8 +67,12 @@ fn allocated(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWorker) -
         for (subtask, place) in attempt.assignment.iter().enumerate() {
             if place.incarnation == worker.incarnation {
                 let subtask = u32::try_from(subtask).unwrap_or(u32::MAX);
-                let tasks = live.iter().flat_map(|live| live.tasks.keys());
-                let tasks = tasks.filter(|(_, index)| *index == subtask).count();
+                let tasks = live.map_or(0, |live| {
+                    let tasks = live.tasks.keys();
+                    tasks
+                        .filter(|(vertex, index)| live.slot_of(*vertex, *index) == subtask)
+                        .count()
+                });
                 slots.push(AllocatedSlot {
                     job_id: job.id.to_string(),
                     subtask,
@@ -91,11 +95,16 @@ pub fn task_manager(cluster_snapshot: ClusterSnapshot<'_>, worker: &RegisteredWo
     );
     let free_slots = free_slots(cluster_snapshot, worker);
     let port = worker.data_addr.rsplit(':').next().and_then(|p| p.parse().ok());
+    let live = cluster_snapshot.live.workers.get(&worker.resource_id);
+    let live = live.filter(|live| live.incarnation == worker.incarnation);
+    let locality = live.map(|live| live.locality.clone()).unwrap_or_default();
     let block = blocklist::blocks(cluster_snapshot).get(&worker.resource_id);
     let block = block.filter(|block| block.covers(worker.incarnation));
     TaskManagerInfo {
         id: worker.resource_id.clone(),
         path: worker.data_addr.clone(),
+        node: locality.node,
+        zone: locality.zone,
         data_port: port.unwrap_or(0),
         jmx_port: -1,
         time_since_last_heartbeat: heartbeat.unwrap_or(0),
@@ -150,6 +159,7 @@ mod tests {
     use super::super::fixture;
     use super::*;
     use crate::live::LiveView;
+    use holdfast_common::VertexId;
 
     #[test]
     fn a_follower_counts_free_slots_from_the_log() {
@@ -168,5 +178,22 @@ mod tests {
         assert_eq!(worker["dataPort"], 9001);
         assert_eq!(worker["attached"], false);
         assert_eq!(worker["allocatedSlots"][1]["subtask"], 1);
+    }
+
+    #[test]
+    fn the_leader_shows_node_and_zone_and_the_slot_of_a_narrow_vertex() {
+        let (state, mut live) = fixture::running();
+        let job = live.jobs.values_mut().next().unwrap();
+        job.tasks.remove(&(VertexId(1), 1));
+        job.first_slots = vec![0, 1];
+        let cluster_snapshot = ClusterSnapshot {
+            state: &state,
+            live: &live,
+            now_ms: 10_500,
+        };
+        let worker = task_managers(cluster_snapshot).taskmanagers.remove(0);
+        assert_eq!([worker.node, worker.zone], ["node-1", "zone-a"]);
+        let tasks = worker.allocated_slots.iter().map(|slot| slot.assigned_tasks);
+        assert_eq!(tasks.collect::<Vec<_>>(), [1, 2]);
     }
 }

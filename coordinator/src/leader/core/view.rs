@@ -79,6 +79,7 @@ impl LeaderCore {
             heartbeat_ms: e.last_contact_wall_ms,
             free_slots: e.slots.saturating_sub(self.slots.used(e.incarnation)),
             machine: e.machine,
+            locality: e.locality.clone(),
             memory: e.memory.clone(),
         }
     }

@@ -59,7 +59,9 @@ impl JobSupervisor {
             phase: c.phase.as_str(),
         });
         let commit_error = self.commits.task.as_ref().and_then(|task| task.last_error());
+        let vertices = self.plans.shape().into_iter().flat_map(|shape| &shape.vertices);
         Some(LiveJob {
+            first_slots: vertices.map(|vertex| vertex.first_slot).collect(),
             commit_failures: commit_error.map(|(tries, reason)| (tries, reason.to_owned())),
             attempt: attempt.id,
             tasks,

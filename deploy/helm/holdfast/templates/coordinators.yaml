@@ -34,6 +34,12 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{ include "holdfast.selector" $pod }}
+        # Only a preference, because DoNotSchedule would rule out every node without this label.
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "holdfast.selector" $pod }}
       containers:
         - name: coordinator
           args: [coordinator, --config, /etc/holdfast/holdfast.yaml

@@ -38,10 +38,11 @@ spec:
         - name: worker
           args: [worker, --config, /etc/holdfast/holdfast.yaml]
           {{- include "holdfast.container" $pod | nindent 10 }}
-          {{- if .Values.extraEnv }}
+          # Kubernetes copies the zone from the node to the pod from version 1.35 on. Without the label it is empty.
           env:
+            - {name: POD_NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: POD_NODE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- include "holdfast.extraEnv" . }}
-          {{- end }}
           ports:
             - {name: data, containerPort: 6121}
             - {name: health, containerPort: 8082}
