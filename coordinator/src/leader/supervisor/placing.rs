@@ -13,6 +13,9 @@ use crate::leader::standby::place_warm;
 use holdfast_common::config::options::STATE_BACKEND;
 use holdfast_machine::state::{Job, SlotAssignment};
 
+/// State in memory peaks at about twice the size of its checkpoint.
+const MEMORY_PER_STORED_BYTE: u64 = 2;
+
 /// A worker as placement sees it for a job.
 pub(super) fn candidate(entry: &WorkerEntry, job: &Job, free_slots: u32) -> PlacementCandidate {
     let copies = entry.local_states.iter();
@@ -91,10 +94,11 @@ impl SlotRequest<'_> {
         (candidates, policy)
     }
 
-    /// State takes about as much memory as its checkpoint takes storage. That of the slots which a worker held is there already.
+    /// The state of the slots that a worker held is in its memory already.
     fn within_memory(&self, ctx: &Ctx<'_>, worker: &PlacementCandidate) -> PlacementCandidate {
         let state_bytes = self.job.latest_restorable().map_or(0, |c| c.state_bytes);
-        let slot_bytes = (state_bytes / u64::from(self.needed.max(1))).max(1);
+        let memory_bytes = state_bytes.saturating_mul(MEMORY_PER_STORED_BYTE);
+        let slot_bytes = (memory_bytes / u64::from(self.needed.max(1))).max(1);
         let entry = ctx.registry.get(worker.incarnation);
         let memory = entry.and_then(|entry| entry.memory.as_ref());
         let added = memory.map_or(u64::MAX, |memory| memory.available_bytes / slot_bytes);

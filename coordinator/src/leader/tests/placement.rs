@@ -74,13 +74,13 @@ fn a_job_moves_to_its_standbys_when_its_zone_is_lost_with_the_leader() {
 
 #[test]
 fn large_state_is_packed_only_as_far_as_memory_allows() {
-    for (available_gb, expected) in [(4, ["w1", "w1"]), (2, ["w1", "w2"]), (1, ["w1", "w2"])] {
+    for (available_gb, expected) in [(8, ["w1", "w1"]), (4, ["w1", "w2"]), (2, ["w1", "w2"])] {
         let mut harness = LeaderHarness::new(3, 2, 2, 0x5eed);
-        // For each of three tasks, which makes 1.5 GB a slot.
+        // For each of three tasks, so a slot needs 3 GB of memory.
         harness.workers[0].state_bytes = 1 << 30;
         for worker in &mut harness.workers[1..] {
             worker.memory = Some(MemoryReport {
-                limit_bytes: 8 << 30,
+                limit_bytes: 16 << 30,
                 available_bytes: available_gb << 30,
                 ..MemoryReport::default()
             });
