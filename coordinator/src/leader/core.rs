@@ -63,6 +63,7 @@ pub struct LeaderCore {
     changes_seen: u64,
     full_pass_at_ms: u64,
     missed_work: Option<String>,
+    reconciliations: u64,
     stale: StaleParts,
     slots: Slots,
     pacer: CheckpointPacer,
@@ -98,6 +99,7 @@ impl LeaderCore {
             changes_seen: state.changes.count(),
             full_pass_at_ms: now.mono_ms.saturating_add(FULL_PASS_EVERY_MS),
             missed_work: None,
+            reconciliations: 0,
             stale: StaleParts::default(),
             slots: Slots::default(),
             pacer: CheckpointPacer::default(),
@@ -263,6 +265,12 @@ impl LeaderCore {
     #[must_use]
     pub fn missed_work(&self) -> Option<&str> {
         self.missed_work.as_deref()
+    }
+
+    /// How often this leader has reconciled a job.
+    #[must_use]
+    pub fn reconciliations(&self) -> u64 {
+        self.reconciliations
     }
 
     fn carry_out(&mut self, now: Now, state: &State, changes: Vec<RegistryChange>, out: &mut Vec<Effect>) {

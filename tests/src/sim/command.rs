@@ -1,7 +1,7 @@
 //! The command line of the `sim` binary: which seeds, on how many threads or processes, and the verdict.
 
 use super::full::{state_faults, steps};
-use super::{Options, Outcome, Simulator, Violation};
+use super::{ClusterSize, Options, Outcome, Simulator, Violation};
 use clap::Parser;
 use jepsen_zookeeper::check::GUARANTEES;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,15 @@ pub struct Command {
     /// The full stack on disks and links that stay slow, instead of faults that heal.
     #[arg(long, conflicts_with_all = ["core", "zookeeper"])]
     slow: bool,
+    /// So many workers in three zones, which lose their leader and then a zone, instead of a few under random faults.
+    #[arg(long, requires = "core", value_parser = clap::value_parser!(u16).range(3..=10_000))]
+    workers: Option<u16>,
+    /// The jobs on those workers; by default as many as there are workers.
+    #[arg(long, requires = "workers", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    cluster_jobs: Option<u16>,
+    /// A benchmark: print the leader's time for a message with 10 and with 1,000 workers and jobs.
+    #[arg(long, exclusive = true)]
+    leader_time: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -67,6 +76,13 @@ pub struct Command {
 }
 
 impl Command {
+    fn cluster(&self) -> Option<ClusterSize> {
+        self.workers.map(|workers| ClusterSize {
+            workers: workers.into(),
+            jobs: self.cluster_jobs.unwrap_or(workers).into(),
+        })
+    }
+
     fn simulator(&self) -> Simulator {
         match (self.core, self.zookeeper) {
             (true, _) => Simulator::Core,
@@ -134,7 +150,11 @@ pub fn run(command: &Command) -> ExitCode {
         virtual_seconds: command.virtual_seconds,
         zookeeper: command.zookeeper,
         slow: command.slow,
+        cluster: command.cluster(),
     };
+    if command.leader_time {
+        return leader_time();
+    }
     if let Some(names) = &command.mutants {
         let (seeds, json) = (command.seeds.clone(), command.output == Output::Json);
         return super::mutants::run(command.simulator(), names, seeds, threads(command), json);
@@ -159,6 +179,22 @@ pub fn run(command: &Command) -> ExitCode {
     };
     let tally = run_all(command, &options, seeds, &stop);
     verdict(command, &tally, began.elapsed())
+}
+
+fn leader_time() -> ExitCode {
+    match super::core::leader_time() {
+        Ok(table) => {
+            println!("{table}");
+            ExitCode::SUCCESS
+        }
+        Err(violation) => {
+            println!(
+                "INVALID: a run violates {}: {}",
+                violation.invariant, violation.detail
+            );
+            ExitCode::from(1)
+        }
+    }
 }
 
 fn threads(command: &Command) -> usize {
@@ -314,7 +350,10 @@ fn replay(command: &Command, seed: u64) -> String {
         0 => String::new(),
         seconds => format!(" --virtual-seconds {seconds}"),
     };
-    format!("replay: cargo sim{flag} --seed {seed}{length} --trace")
+    let size = command.cluster().map_or_else(String::new, |size| {
+        format!(" --workers {} --cluster-jobs {}", size.workers, size.jobs)
+    });
+    format!("replay: cargo sim{flag}{size} --seed {seed}{length} --trace")
 }
 
 /// What many seeds of the full stack should have met, and have not.
@@ -418,6 +457,11 @@ mod tests {
         assert_eq!(line(&["--seeds", "0..9"]), format!("{sim} --seed 7 --trace"));
         let core = line(&["--core", "--until-stopped", "--virtual-seconds", "3"]);
         assert_eq!(core, format!("{sim} --core --seed 7 --virtual-seconds 3 --trace"));
+        let large = line(&["--core", "--workers", "30", "--seeds", "0..9"]);
+        assert_eq!(
+            large,
+            format!("{sim} --core --workers 30 --cluster-jobs 30 --seed 7 --trace")
+        );
     }
 
     #[test]

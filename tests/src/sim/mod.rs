@@ -57,6 +57,17 @@ pub struct Options {
     pub zookeeper: bool,
     /// The full stack stays slow, and must serve all the same.
     pub slow: bool,
+    /// The core simulator runs a cluster of this size through the loss of its leader and of a zone, instead of random faults.
+    pub cluster: Option<ClusterSize>,
+}
+
+/// The size of a large cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct ClusterSize {
+    /// Workers, in three zones.
+    pub workers: usize,
+    /// Jobs of two slots.
+    pub jobs: usize,
 }
 
 /// What became of a seed.
@@ -72,6 +83,8 @@ pub struct Outcome {
     pub counts: BTreeMap<&'static str, u64>,
     /// The last events before the first violation.
     pub tail: Vec<String>,
+    /// Of a large cluster: without faults, after the loss of the leader, and after that of a zone.
+    pub leader_loads: Vec<self::core::LeaderLoad>,
 }
 
 /// An invariant that did not hold.

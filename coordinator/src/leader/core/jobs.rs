@@ -153,6 +153,7 @@ impl LeaderCore {
         if !self.jobs.contains_key(&id) {
             return;
         }
+        self.reconciliations += 1;
         let (free, reserved) = (self.slots.free(), self.slots.reserved());
         let was_steady = self.schedule.is_steady(id);
         let settled = state.jobs.get(&id).and_then(|job| {

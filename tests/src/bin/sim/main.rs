@@ -5,6 +5,8 @@
 //! sim --core --seed 7 --trace           one life of the fast simulator, told event by event
 //! sim --core --seeds 0..5000            many, on as many threads as --jobs says
 //! sim --core --until-stopped            goes on until it is stopped
+//! sim --core --workers 1000 --seed 0    a large cluster loses its leader and a zone
+//! sim --leader-time                     the leader's time for a message, in a small and a large cluster
 //! sim --seeds 0..500                    the full stack, a process per seed
 //! sim --zookeeper --seeds 0..500        the full stack with ZooKeeper's clients and gateways
 //! sim --core --seeds 0..50 --check-determinism

@@ -28,10 +28,12 @@ impl Simulation {
         self.trace_event(30, index, 0, || {
             format!("entry {index}: {:?} -> {response:?}", proposal.command)
         });
-        let mut wrong = invariants::check(&self.checks.reference);
-        wrong.extend(invariants::check_step(&before, &self.checks.reference));
-        for violation in wrong {
-            self.violation("machine", format!("entry {index}: {violation}"));
+        if index.is_multiple_of(self.plan.check_every) {
+            let mut wrong = invariants::check(&self.checks.reference);
+            wrong.extend(invariants::check_step(&before, &self.checks.reference));
+            for violation in wrong {
+                self.violation("machine", format!("entry {index}: {violation}"));
+            }
         }
         if self.check_session(&before, &proposal, &response) {
             return;
@@ -61,6 +63,7 @@ impl Simulation {
     fn check_response(&mut self, before: &State, index: u64, command: &Command, response: &Response) {
         self.check_kv(index, command, response);
         let refused = matches!(response, Response::Rejected(_));
+        let checks_all_jobs = index.is_multiple_of(self.plan.check_every);
         match command {
             Command::ClaimLeader { .. } => {
                 let epoch = self.checks.reference.epoch().0;
@@ -72,7 +75,7 @@ impl Simulation {
                 }
                 self.checks.epoch = epoch;
             }
-            Command::SubmitJob { .. } => self.check_submissions(),
+            Command::SubmitJob { .. } if checks_all_jobs => self.check_submissions(),
             Command::CancelJob { job } if !refused => {
                 self.checks.jobs.entry(*job).or_default().cancelled = true;
             }
@@ -139,7 +142,9 @@ impl Simulation {
             }
             _ => {}
         }
-        self.check_catalogue();
+        if checks_all_jobs {
+            self.check_catalogue();
+        }
     }
 
     fn check_kv(&mut self, index: u64, command: &Command, response: &Response) {

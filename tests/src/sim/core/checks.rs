@@ -150,6 +150,14 @@ pub const INVARIANTS: &[(&str, &str)] = &[
         "full-pass-finds-no-work",
         "the leader reconciles a job when something concerns it, so its pass over all jobs finds nothing to do",
     ),
+    (
+        "checkpoints-are-spread",
+        "the jobs that a new leader has adopted do not all trigger their checkpoints at the same time",
+    ),
+    (
+        "zone-loss-restarts-its-jobs",
+        "the loss of a zone restarts each job with a slot there once, and no other job",
+    ),
     ("no-panic", "nothing panics"),
 ];
 

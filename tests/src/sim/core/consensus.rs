@@ -208,7 +208,7 @@ impl Simulation {
                 Payload::Proposal(proposal) => self.nodes[node].state.apply(index, proposal),
             };
             applied_any = true;
-            if index.is_multiple_of(DIGEST_EVERY) {
+            if index.is_multiple_of(DIGEST_EVERY * self.plan.check_every) {
                 let digest = self.nodes[node].state.digest();
                 let digest = format!("{digest:?}");
                 if let Err(detail) = self.checks.digest(index, node, digest) {
@@ -222,7 +222,7 @@ impl Simulation {
         if !applied_any {
             return;
         }
-        if self.rng.chance(60) {
+        if upto.is_multiple_of(self.plan.check_every) && self.rng.chance(60) {
             let bytes = self.nodes[node].state.snapshot_bytes();
             let index = self.nodes[node].state.applied;
             self.nodes[node].snapshot = Some(Snapshot {

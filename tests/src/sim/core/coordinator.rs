@@ -2,9 +2,11 @@
 //! loop does with tokio, this does with the simulator's queue; the core that decides is the real one.
 
 use super::clock::leader_io;
+use super::load::LeaderLoad;
 use super::log::Waiter;
 use super::plan::Profile;
 use super::simulation::{Completion, Event, Proc, Queued, Simulation};
+use holdfast_common::limits::LIVE_VIEW_INTERVAL;
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId, VertexId};
 use holdfast_coordinator::leader::blocklist::BlocklistSettings;
 use holdfast_coordinator::leader::core::{CoreConfig, LeaderCore};
@@ -12,6 +14,7 @@ use holdfast_coordinator::leader::error::JobPlanError;
 use holdfast_coordinator::leader::input::{Effect, LeaderInput, Now};
 use holdfast_coordinator::leader::io::ManifestCache;
 use holdfast_coordinator::leader::topology::{JobTopology, PlannedTopology, VertexTopology};
+use holdfast_coordinator::live::LiveView;
 use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::State;
@@ -46,6 +49,37 @@ pub(super) struct Run {
     tick_us: Option<u64>,
     look_us: u64,
     started_us: u64,
+    view: LiveView,
+    /// When the view is updated next, on the core's clock.
+    view_at_ms: u128,
+}
+
+impl Run {
+    /// A step with all that the services ask of the core for it.
+    fn measured_step(
+        &mut self,
+        now: Now,
+        state: &State,
+        input: LeaderInput,
+        load: &mut LeaderLoad,
+    ) -> Vec<Effect> {
+        load.messages += u64::from(matches!(
+            input,
+            LeaderInput::Attached(_) | LeaderInput::Message { .. }
+        ));
+        let reconciliations = self.core.reconciliations();
+        let effects = load.time(|| {
+            let effects = self.core.step(now, state, input);
+            std::hint::black_box(self.core.next_tick());
+            if u128::from(now.mono_ms) >= self.view_at_ms {
+                self.view_at_ms = u128::from(now.mono_ms) + LIVE_VIEW_INTERVAL.as_millis();
+                self.core.update_live(state, &mut self.view);
+            }
+            effects
+        });
+        load.reconciliations += self.core.reconciliations() - reconciliations;
+        effects
+    }
 }
 
 /// A simulated coordinator.
@@ -171,7 +205,11 @@ impl Simulation {
             },
         };
         let now = self.now_of(node, self.now_us);
-        let (core, effects) = LeaderCore::new(config, now, &self.nodes[node].state);
+        let state = &self.nodes[node].state;
+        let (core, effects) = match self.leader_loads.last_mut() {
+            Some(load) => load.time(|| LeaderCore::new(config, now, state)),
+            None => LeaderCore::new(config, now, state),
+        };
         let id = self.number();
         self.nodes[node].run = Some(Run {
             id,
@@ -181,6 +219,8 @@ impl Simulation {
             tick_us: None,
             look_us: 0,
             started_us: self.now_us,
+            view: LiveView::default(),
+            view_at_ms: 0,
         });
         self.carry_out(node, id, effects);
         self.schedule(node, id);
@@ -249,7 +289,10 @@ impl Simulation {
         let now = self.now_of(node, started_us);
         let n = &mut self.nodes[node];
         let Some(r) = n.run.as_mut() else { return };
-        let effects = r.core.step(now, &n.state, input);
+        let effects = match self.leader_loads.last_mut() {
+            Some(load) => r.measured_step(now, &n.state, input, load),
+            None => r.core.step(now, &n.state, input),
+        };
         let deposed = r.core.is_deposed();
         let missed_work = r.core.missed_work().map(str::to_owned);
         // A seeded bug must be caught by what it breaks.
@@ -331,10 +374,9 @@ impl Simulation {
                     );
                 }
                 Effect::Probe { incarnation, .. } => {
-                    let reached = self.worker_of(incarnation).is_some_and(|w| {
-                        let is_there = self.workers[w].alive && self.workers[w].incarnation == incarnation;
-                        is_there && !self.is_cut(Proc::Node(node), Proc::Worker(w))
-                    });
+                    let reached = self
+                        .live_worker(incarnation)
+                        .is_some_and(|w| !self.is_cut(Proc::Node(node), Proc::Worker(w)));
                     if reached {
                         let input = Box::new(LeaderInput::Listens { incarnation });
                         self.after(150, owner, Event::Input { node, run, input });
@@ -422,10 +464,7 @@ impl Simulation {
         if self.run_mut(node, run).is_none() {
             return;
         }
-        let target = self
-            .workers
-            .iter()
-            .position(|w| w.incarnation == incarnation && w.alive);
+        let target = self.live_worker(incarnation);
         let cut = self
             .worker_of(incarnation)
             .is_some_and(|w| self.is_cut(Proc::Node(node), Proc::Worker(w)));
@@ -453,6 +492,12 @@ impl Simulation {
     pub(super) fn worker_of(&self, incarnation: Incarnation) -> Option<usize> {
         let i = usize::try_from(incarnation.0 & 0xffff).ok()?;
         (i < self.workers.len()).then_some(i)
+    }
+
+    /// The worker whose process this is, if it still runs.
+    pub(super) fn live_worker(&self, incarnation: Incarnation) -> Option<usize> {
+        self.worker_of(incarnation)
+            .filter(|w| self.workers[*w].alive && self.workers[*w].incarnation == incarnation)
     }
 
     fn shape_of(&self, state: &State, job: holdfast_common::JobId) -> Result<JobTopology, JobPlanError> {

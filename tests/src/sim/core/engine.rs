@@ -16,7 +16,7 @@ use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommi
 pub(super) use holdfast_storage::checksum;
 use holdfast_storage::{StorageError, manifest_decode};
 use holdfast_worker::operators::Operator;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The sink's uid in manifests.
 const UID: &str = "sink-operator";
@@ -167,11 +167,9 @@ impl Simulation {
     }
 
     pub(super) fn break_peers(&mut self, worker: usize, key: AttemptKey, slots: &[Incarnation]) {
-        for peer in 0..self.workers.len() {
+        let peers: BTreeSet<usize> = slots.iter().filter_map(|slot| self.live_worker(*slot)).collect();
+        for peer in peers.into_iter().filter(|peer| *peer != worker) {
             let w = &self.workers[peer];
-            if peer == worker || !slots.contains(&w.incarnation) {
-                continue;
-            }
             let first = w.engine.get(&key).and_then(|l| l.tasks.keys().next().copied());
             if let Some(task) = first {
                 let wait = self.rng.range((500, 30_000));

@@ -170,14 +170,16 @@ impl Simulation {
             return;
         };
         let needed = paths.iter().find(|path| {
-            self.checks.reference.jobs.values().any(|job| {
-                let owner = layout::parse_checkpoint_path(cluster, job.id, path);
-                owner.is_some_and(|(id, attempt)| {
-                    let checkpoint = job.checkpoints.get(&id);
-                    checkpoint.is_some_and(|c| c.attempt == attempt && !c.retired && !c.damaged)
-                        || (layout::is_keyed(path) && self.is_named(job, path))
+            let job: Option<JobId> = path.split('/').nth(2).and_then(|job| job.parse().ok());
+            job.and_then(|job| self.checks.reference.jobs.get(&job))
+                .is_some_and(|job| {
+                    let owner = layout::parse_checkpoint_path(cluster, job.id, path);
+                    owner.is_some_and(|(id, attempt)| {
+                        let checkpoint = job.checkpoints.get(&id);
+                        checkpoint.is_some_and(|c| c.attempt == attempt && !c.retired && !c.damaged)
+                            || (layout::is_keyed(path) && self.is_named(job, path))
+                    })
                 })
-            })
         });
         if let Some(path) = needed.cloned() {
             self.violation("objects-are-kept", format!("'{path}' is deleted"));

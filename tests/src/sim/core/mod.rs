@@ -3,6 +3,7 @@
 //! Real: the state machine and its snapshots, the leader's core, manifests, garbage collection, protobuf messages, and the
 //! worker's command fencing, barrier aligner and sink operator. Simulated: consensus, connections, clocks, snapshot storage,
 //! the output directory, tasks and clients. A run has three phases: faults, healing, and the liveness check.
+//! `large.rs` has another kind of run, for a cluster of any size.
 
 mod checker;
 mod checks;
@@ -14,6 +15,8 @@ mod engine;
 mod event;
 mod faults;
 mod files;
+mod large;
+mod load;
 mod log;
 mod ops;
 mod plan;
@@ -26,6 +29,7 @@ mod trace;
 mod worker;
 
 pub use checks::INVARIANTS;
+pub use load::{LeaderLoad, leader_time};
 pub use run::run_seed;
 
 #[cfg(test)]

@@ -2,7 +2,11 @@
 //! explores each more deeply, so not every seed gets every fault (swarm testing, Groce et al., 2012).
 
 use super::rng::Rng;
+use crate::sim::ClusterSize;
 use std::collections::BTreeMap;
+
+/// The checkpoint interval of a large cluster's jobs.
+pub(super) const LARGE_INTERVAL_MS: u64 = 1_000;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +100,12 @@ pub(super) struct Plan {
     /// How often a proposal's answer is lost, in a thousand.
     pub(super) unknown: u64,
     pub(super) clients: usize,
+    /// 0 if workers name none.
+    zones: usize,
+    /// Between two batches of a source.
+    pub(super) row_gap_us: (u64, u64),
+    /// The checks that visit the whole state run at every so many entries.
+    pub(super) check_every: u64,
 }
 
 impl Plan {
@@ -133,7 +143,47 @@ impl Plan {
                 [0, 10, 100][rng.index(3)]
             },
             clients: rng.index(3),
+            zones: 0,
+            row_gap_us: (8_000, 30_000),
+            check_every: 1,
         }
+    }
+
+    /// A cluster whose jobs fit into two of its three zones. `large.rs` has its faults.
+    pub(super) fn large(rng: &mut Rng, size: ClusterSize) -> Self {
+        let interval = (
+            "execution.checkpointing.interval".to_owned(),
+            format!("{LARGE_INTERVAL_MS} ms"),
+        );
+        let job = |number: usize| JobPlan {
+            key: format!("job-{number}"),
+            sources: 2,
+            sinks: 1,
+            settings: [interval.clone()].into(),
+            // After the workers have registered.
+            submit_at_us: rng.range((300_000, 1_300_000)),
+            cancel_at_us: None,
+        };
+        Self {
+            profile: Profile::Coordinators,
+            nodes: 3,
+            workers: size.workers,
+            slots: 4 * u32::try_from(size.jobs.div_ceil(size.workers)).unwrap_or(1),
+            jobs: (0..size.jobs).map(job).collect(),
+            menu: Vec::new(),
+            fault_gap_us: (0, 0),
+            safety_us: 0,
+            latency_us: (100, 3_000),
+            unknown: 0,
+            clients: 0,
+            zones: 3,
+            row_gap_us: (300_000, 600_000),
+            check_every: 1 + size.workers as u64 / 4,
+        }
+    }
+
+    pub(super) fn zone_of(&self, worker: usize) -> Option<usize> {
+        worker.checked_rem(self.zones)
     }
 }
 

@@ -37,9 +37,15 @@ fn run_once(seed: u64, options: &Options, keep: bool) -> Outcome {
     };
     let _entered = runtime.enter();
     let mut rng = Rng::new(seed);
-    let plan = Plan::new(&mut rng, options.virtual_seconds);
+    let plan = match options.cluster {
+        Some(size) => Plan::large(&mut rng, size),
+        None => Plan::new(&mut rng, options.virtual_seconds),
+    };
     let mut simulation = Simulation::new(plan, rng, Trace::new(keep, options.trace));
-    let lived = catch_unwind(AssertUnwindSafe(|| live(&mut simulation)));
+    let lived = catch_unwind(AssertUnwindSafe(|| match options.cluster {
+        Some(_) => super::large::live(&mut simulation, seed),
+        None => live(&mut simulation),
+    }));
     if let Err(panic) = lived {
         let text = panic
             .downcast_ref::<String>()
@@ -56,6 +62,7 @@ fn run_once(seed: u64, options: &Options, keep: bool) -> Outcome {
         violations: simulation.checks.violations,
         counts: simulation.counts,
         tail: simulation.trace.tail.into_iter().collect(),
+        leader_loads: simulation.leader_loads,
     }
 }
 
@@ -156,12 +163,12 @@ fn check_results(simulation: &mut Simulation) {
 
 impl Simulation {
     /// The log's record of a job of the plan.
-    fn record(&self, job: usize) -> Option<&holdfast_machine::state::Job> {
+    pub(super) fn record(&self, job: usize) -> Option<&holdfast_machine::state::Job> {
         let id = self.checks.reference.submissions.get(&self.plan.jobs[job].key)?;
         self.checks.reference.jobs.get(id).map(AsRef::as_ref)
     }
 
-    fn completed(&self, job: usize) -> u64 {
+    pub(super) fn completed(&self, job: usize) -> u64 {
         self.record(job).map_or(0, |j| j.checkpoint_stats.completed)
     }
 
@@ -169,7 +176,7 @@ impl Simulation {
         self.record(job).is_some_and(|j| j.status.is_terminal())
     }
 
-    fn makes_progress(&self, job: usize, completed: u64) -> bool {
+    pub(super) fn makes_progress(&self, job: usize, completed: u64) -> bool {
         self.record(job)
             .is_some_and(|j| j.status == JobStatus::Running && j.checkpoint_stats.completed >= completed)
     }

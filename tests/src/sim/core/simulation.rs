@@ -4,6 +4,7 @@ use super::checks::Checks;
 use super::clients::Client;
 use super::coordinator::{Node, Run};
 pub(super) use super::event::{Completion, Event, Proc, Queued, Task};
+use super::load::LeaderLoad;
 use super::log::Log;
 use super::ops::{Directory, OpQueue, OpResult, SimulatedStorage, Store};
 use super::plan::Plan;
@@ -52,6 +53,8 @@ pub(super) struct Simulation {
     pub(super) cancelled: BTreeSet<usize>,
     pub(super) faults_on: bool,
     pub(super) next_number: u64,
+    /// Of the phases that are measured. The last one is under way.
+    pub(super) leader_loads: Vec<LeaderLoad>,
     queue: BinaryHeap<Queued>,
     order: u64,
     flights: BTreeMap<u64, Flight>,
@@ -83,6 +86,7 @@ impl Simulation {
             cancelled: BTreeSet::new(),
             faults_on: true,
             next_number: 0,
+            leader_loads: Vec::new(),
             queue: BinaryHeap::new(),
             order: 0,
             flights: BTreeMap::new(),

@@ -354,7 +354,7 @@ impl Simulation {
         let limit = self.limits[plan];
         let split = id.1.1;
         let many = 1 + self.rng.below(4);
-        let wait = self.rng.range((8_000, 30_000));
+        let wait = self.rng.range(self.plan.row_gap_us);
         let Some(task) = self.task_mut(worker, id) else {
             return;
         };
@@ -408,11 +408,7 @@ impl Simulation {
         };
         let task = (id.0, (SINK, sink));
         let from = (worker, self.workers[worker].generation, id);
-        let to = self
-            .workers
-            .iter()
-            .position(|w| w.incarnation == target && w.alive);
-        let Some(to) = to else {
+        let Some(to) = self.live_worker(target) else {
             return self.after(
                 1_000,
                 Some(Proc::Worker(worker)),

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::run_seed;
-use crate::sim::Options;
+use crate::sim::{ClusterSize, Options};
 
 #[test]
 fn the_same_seed_gives_the_same_life() {
@@ -22,6 +22,31 @@ fn a_slice_of_seeds_holds() {
             outcome.violations.is_empty(),
             "seed {seed}: {:?}",
             outcome.violations
+        );
+    }
+}
+
+/// Counts, not times: `sim --leader-time` measures those.
+#[test]
+fn a_message_reconciles_no_more_jobs_in_a_larger_cluster() {
+    let loads = |seed: u64, size: usize| {
+        let options = Options {
+            cluster: Some(ClusterSize {
+                workers: size,
+                jobs: size,
+            }),
+            ..Options::default()
+        };
+        let outcome = run_seed(seed, &options);
+        assert_eq!(outcome.violations, [], "{:#?}", outcome.tail);
+        assert!(outcome.counts["attempts"] > size as u64, "the zone had no jobs");
+        outcome.leader_loads
+    };
+    assert_eq!(loads(0, 6).len(), 3);
+    for (small, large) in loads(1, 6).into_iter().zip(loads(1, 60)) {
+        assert!(
+            large.reconciliations_per_message() <= 2.0 * small.reconciliations_per_message(),
+            "{small:?}, {large:?}"
         );
     }
 }

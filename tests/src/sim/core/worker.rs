@@ -14,7 +14,7 @@ use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message;
 use holdfast_proto::control::{
     AttemptReport, Cancelled, Commit, Deploy, DeployFailed, Deployed, Heartbeat, Leaving, Register,
-    TaskReport, Welcome,
+    TaskReport, Welcome, WorkerHealth,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,8 @@ pub(super) struct Worker {
     leaving: bool,
     pub(super) held: Vec<Queued>,
     pub(super) link: Link,
+    /// An [`Event::Seek`] is queued.
+    will_seek: bool,
     asks: BTreeMap<usize, (u64, u64)>,
     pub(super) fencing: FencingState,
     pub(super) cluster: Option<ClusterId>,
@@ -80,6 +82,7 @@ impl Worker {
             leaving: false,
             held: Vec::new(),
             link: Link::Seeking,
+            will_seek: true,
             asks: BTreeMap::new(),
             fencing: FencingState::default(),
             cluster: None,
@@ -114,11 +117,12 @@ impl Worker {
 impl Simulation {
     /// A worker without a leader asks every coordinator.
     pub(super) fn seek(&mut self, worker: usize) {
-        let wait = self.rng.range(SEEK_US);
-        self.after(wait, Some(Proc::Worker(worker)), Event::Seek { worker });
         if self.workers[worker].link != Link::Seeking {
+            self.workers[worker].will_seek = false;
             return;
         }
+        let wait = self.rng.range(SEEK_US);
+        self.after(wait, Some(Proc::Worker(worker)), Event::Seek { worker });
         for node in 0..self.nodes.len() {
             let overdue = |(_, at): &(u64, u64)| self.now_us >= at + ASK_US;
             if self.workers[worker]
@@ -161,6 +165,11 @@ impl Simulation {
             leader_epoch_seen: w.fencing.epoch().0,
             leaving: w.leaving,
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            zone: self
+                .plan
+                .zone_of(worker)
+                .map(|zone| format!("zone-{zone}"))
+                .unwrap_or_default(),
             ..Register::default()
         }
     }
@@ -298,6 +307,10 @@ impl Simulation {
             self.trace_event(11, worker as u64, 0, || format!("w{worker} has lost its leader"));
             self.workers[worker].link = Link::Seeking;
             self.close_up(stream);
+            if !std::mem::replace(&mut self.workers[worker].will_seek, true) {
+                let wait = self.rng.below(SEEK_US.1);
+                self.after(wait, Some(Proc::Worker(worker)), Event::Seek { worker });
+            }
         }
     }
 
@@ -349,6 +362,7 @@ impl Simulation {
             attempts,
             sent_ms: now_us / 1000,
             sequence: *sequence,
+            health: Some(WorkerHealth::default()),
             ..Heartbeat::default()
         });
         self.send(worker, said);

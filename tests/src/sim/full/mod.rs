@@ -294,6 +294,7 @@ impl SimulationRun {
             violations: self.observer.violations().to_vec(),
             counts,
             tail,
+            ..Outcome::default()
         }
     }
 }

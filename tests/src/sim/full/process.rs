@@ -103,6 +103,7 @@ fn outcome(seed: u64, wire: Wire) -> Outcome {
             .map(|(name, count)| (lasting(name), count))
             .collect(),
         tail: wire.tail,
+        ..Outcome::default()
     }
 }
 
@@ -134,6 +135,7 @@ pub fn child_main() -> bool {
         trace: parts.next() == Some("true"),
         zookeeper: parts.next() == Some("true"),
         slow: parts.next() == Some("true"),
+        cluster: None,
     };
     determinism::enable(seed);
     // The product's own log, interleaved with the simulator's events.

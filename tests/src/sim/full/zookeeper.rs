@@ -241,6 +241,7 @@ impl ZooKeeperRun {
             violations: self.observer.violations().to_vec(),
             counts,
             tail,
+            ..Outcome::default()
         }
     }
 }
