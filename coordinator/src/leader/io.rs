@@ -53,11 +53,13 @@ struct Manifests {
     calls: u64,
     bytes: usize,
     known: BTreeMap<(JobId, CheckpointId), (u64, Arc<Manifest>)>,
+    by_age: BTreeMap<u64, (JobId, CheckpointId)>,
 }
 
 impl Manifests {
     fn remove(&mut self, key: (JobId, CheckpointId)) {
-        if let Some((_, manifest)) = self.known.remove(&key) {
+        if let Some((call, manifest)) = self.known.remove(&key) {
+            self.by_age.remove(&call);
             self.bytes -= cached_bytes(&manifest);
         }
     }
@@ -81,11 +83,12 @@ impl ManifestCache {
         manifests.remove((job, checkpoint));
         manifests.bytes += cached_bytes(&manifest);
         manifests.known.insert((job, checkpoint), (call, manifest));
-        while manifests.bytes > MANIFESTS_BYTES_MAX && manifests.known.len() > 1 {
-            let oldest = manifests.known.iter().min_by_key(|(_, (call, _))| *call);
-            if let Some(oldest) = oldest.map(|(key, _)| *key) {
-                manifests.remove(oldest);
-            }
+        manifests.by_age.insert(call, (job, checkpoint));
+        while manifests.bytes > MANIFESTS_BYTES_MAX
+            && manifests.known.len() > 1
+            && let Some((_, oldest)) = manifests.by_age.pop_first()
+        {
+            manifests.remove(oldest);
         }
     }
 
