@@ -635,6 +635,12 @@ impl WorkerRegistry {
         self.get(*self.names.get(resource_id)?)
     }
 
+    /// How many workers there are, attached or not.
+    #[must_use]
+    pub fn worker_count(&self) -> usize {
+        self.workers.len()
+    }
+
     /// All workers.
     pub fn iter(&self) -> impl Iterator<Item = &WorkerEntry> {
         self.workers.values()

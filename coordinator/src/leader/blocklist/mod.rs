@@ -412,7 +412,7 @@ impl Blocklist {
     /// Reports a starved worker instead of blocking it, if a third of the workers are blocked for that. It still does some work,
     /// which a reactive job would lose. A worker without network or storage does none, so those blocks have no limit.
     fn spare(&mut self, step: &mut BlocklistStep<'_>, worker: &WorkerEntry, cause: &str) -> bool {
-        let workers = step.registry.iter().count();
+        let workers = step.registry.worker_count();
         let blocks = step
             .registry
             .iter()

@@ -10,7 +10,7 @@ use crate::leader::registry::{WorkerEntry, WorkerRegistry};
 use crate::leader::standby::{WarmSlot, choose_standbys};
 use crate::live::LiveStandby;
 use holdfast_common::config::recovery::Recovery;
-use holdfast_common::{CheckpointId, Incarnation};
+use holdfast_common::{AttemptId, CheckpointId, Incarnation};
 use holdfast_machine::state::{Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
@@ -24,6 +24,8 @@ const CATCH_UP_BYTES_PER_MS: u64 = 100_000;
 const CATCH_UP_MS_MAX: u64 = 60_000;
 /// The interval at which standbys are chosen again between checkpoints. The leader ticks at least once per heartbeat.
 const CHOOSE_EVERY_MS: u64 = 200;
+/// Choosing visits all workers, so standbys that stay are kept for this long for each worker of the cluster.
+const KEEP_MS_PER_WORKER: u64 = 10;
 
 /// How long workers without local recovery keep the copies that they made for a rescale or a move.
 const PRELOAD_KEPT_MS: u64 = 120_000;
@@ -42,7 +44,9 @@ pub(super) struct LocalRecovery {
     /// By slot; empty for a job without standbys.
     standbys: Vec<Option<Incarnation>>,
     sent: BTreeMap<Incarnation, SentCacheCommand>,
-    /// When standbys were last chosen, and the newest checkpoint then.
+    /// For which attempt `standbys` were chosen, and when.
+    standbys_chosen: Option<(AttemptId, u64)>,
+    /// When the workers that cache the job were last determined, and the newest checkpoint then.
     chosen: Option<(u64, Option<CheckpointId>)>,
     /// By the wall clock, when the successor of a stopping worker last had to copy.
     preloaded_ms: Option<u64>,
@@ -51,6 +55,16 @@ pub(super) struct LocalRecovery {
 }
 
 impl LocalRecovery {
+    fn keeps_standbys(&self, ctx: &Ctx<'_>, attempt: AttemptId) -> bool {
+        let stays = |worker: &Incarnation| {
+            let entry = ctx.registry.get(*worker);
+            entry.is_some_and(|entry| !entry.leaving && !ctx.blocklist.has(entry))
+        };
+        let keep_ms = KEEP_MS_PER_WORKER * ctx.registry.worker_count() as u64;
+        let is_recent = |(of, at_ms): (AttemptId, u64)| of == attempt && ctx.now.mono_ms < at_ms + keep_ms;
+        self.standbys_chosen.is_some_and(is_recent) && self.standbys.iter().flatten().all(stays)
+    }
+
     /// Where the state of each slot is; `None` if the job has not run, or its workers keep no copies.
     pub(super) fn warm_slots(&self, ctx: &Ctx<'_>, job: &Job, asked: Recovery) -> Option<Vec<WarmSlot>> {
         let recovery = asked.at_level(ctx.state.feature_level);
@@ -108,7 +122,8 @@ impl JobSupervisor {
             .copies
             .warm_slots(ctx, job, self.settings.recovery)
             .unwrap_or_default();
-        if self.settings.recovery == Recovery::Standby {
+        if self.settings.recovery == Recovery::Standby && !self.copies.keeps_standbys(ctx, attempt.id) {
+            self.copies.standbys_chosen = Some((attempt.id, ctx.now.mono_ms));
             let with_free_slots = |entry: &WorkerEntry| {
                 let used = ctx.slots.used_beside(job.id, entry.incarnation);
                 candidate(entry, job, entry.slots.saturating_sub(used))

@@ -17,6 +17,7 @@ mod relocation;
 mod returning;
 mod runtime;
 mod scenarios;
+mod schedule;
 mod standbys;
 mod stops;
 mod sweeps;

@@ -155,11 +155,12 @@ impl Plan {
             "execution.checkpointing.interval".to_owned(),
             format!("{LARGE_INTERVAL_MS} ms"),
         );
+        let packed = ("taskmanager.load-balance.mode".to_owned(), "NONE".to_owned());
         let job = |number: usize| JobPlan {
             key: format!("job-{number}"),
             sources: 2,
             sinks: 1,
-            settings: [interval.clone()].into(),
+            settings: [interval.clone(), packed.clone()].into(),
             // After the workers have registered.
             submit_at_us: rng.range((300_000, 1_300_000)),
             cancel_at_us: None,

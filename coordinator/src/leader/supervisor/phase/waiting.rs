@@ -134,12 +134,15 @@ impl JobSupervisor {
         {
             return;
         }
-        let kept = if job.attempt.is_none() {
-            ctx.slots_owed()
-        } else {
-            0
+        let kept = || {
+            if job.attempt.is_none() {
+                ctx.slots_owed()
+            } else {
+                0
+            }
         };
-        let is_short = free(ctx, job) < u64::from(job.parallelism) + u64::from(kept);
+        let needed = u64::from(job.parallelism);
+        let is_short = ctx.slots.free() < needed || free(ctx, job) < needed + u64::from(kept());
         if let Some(short) = waiting.shortage.as_mut().filter(|_| is_short) {
             // It is logged only once more, after a long wait, because thousands of jobs may be waiting.
             let was_long = short.is_long;
@@ -148,6 +151,7 @@ impl JobSupervisor {
                 return;
             }
         }
+        let kept = kept();
         let mut candidates = candidates(ctx, job);
         keep_free(&mut candidates, kept);
         let waited_ms = waiting
