@@ -48,6 +48,7 @@
 //! | 4 | CDC sources read their snapshots again, and in the order of a descending index ([`RESNAPSHOTS`]) |
 //! | 4 | jobs take few workers, and their narrow vertices begin in different slots ([`LOCAL_PLACEMENT`]) |
 //! | 4 | joins are reordered and get implied filters ([`JOIN_REWRITES`]); `ANY` and `ALL` are values ([`QUANTIFIED_VALUES`]) |
+//! | 4 | sources align their watermarks ([`WATERMARK_ALIGNMENT`]); the log has the autoscaler's decisions ([`AUTOSCALER`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -154,6 +155,12 @@ pub const CHUNKED_VALUES: u32 = 4;
 
 /// From this level on a task may send an aggregation partial aggregates instead of rows.
 pub const PARTIAL_AGGREGATES: u32 = 4;
+
+/// Jobs that are planned from this level on align watermarks, which their workers exchange with the leader.
+pub const WATERMARK_ALIGNMENT: u32 = 4;
+
+/// From this level on the autoscaler rescales jobs, and the log has its decisions.
+pub const AUTOSCALER: u32 = 4;
 
 /// From this level on the log has the workers that are blocked.
 pub const BLOCKLIST: u32 = 4;
