@@ -4,6 +4,7 @@
 
 use holdfast_base::testing::test_table;
 use holdfast_dataflow::option_table::{DeclaredOption, OptionEffect, OptionTable};
+use holdfast_dataflow::watermark_alignment::ALIGNMENT_OPTIONS;
 use regex::{Captures, Regex};
 
 const TABLES: &[&[OptionTable]] = &[
@@ -13,6 +14,7 @@ const TABLES: &[&[OptionTable]] = &[
         crate::print::OPTIONS,
     ],
     &[crate::nexmark::OPTIONS, crate::nexmark::stream::OPTIONS],
+    &[ALIGNMENT_OPTIONS],
     &[
         crate::cdc::OTHER_OPTIONS,
         holdfast_jdbc::URL_LOGIN,
@@ -77,6 +79,8 @@ fn warnings(connector: &str, options: &str) -> Vec<String> {
 #[test]
 fn every_declaration_of_an_option_without_effect_reaches_the_planner() {
     let mut reached = holdfast_formats::OPTION_TABLES.to_vec();
+    // The planner reads this one itself.
+    reached.push(ALIGNMENT_OPTIONS);
     reached.extend(
         crate::registry::FACTORIES
             .iter()

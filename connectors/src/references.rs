@@ -15,7 +15,7 @@ use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult,
     PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkWriter, Source, SourceContext, SourceLag,
-    SourcePoll, SourceReader, SplitState,
+    SourcePoll, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
@@ -469,13 +469,8 @@ impl SourceReader for Redacting<Box<dyn SourceReader>> {
         self.resolved.redact(self.inner.poll(max_rows))
     }
 
-    fn poll_by_event_time(
-        &mut self,
-        max_rows: usize,
-        event_time_ms: &dyn Fn(usize) -> i64,
-    ) -> ConnectorResult<SourcePoll> {
-        self.resolved
-            .redact(self.inner.poll_by_event_time(max_rows, event_time_ms))
+    fn poll_by_event_time(&mut self, demand: &dyn Fn(usize) -> SplitDemand) -> ConnectorResult<SourcePoll> {
+        self.resolved.redact(self.inner.poll_by_event_time(demand))
     }
 
     fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {

@@ -339,6 +339,29 @@ impl std::fmt::Debug for SourceLag {
     }
 }
 
+/// What the source operator wants of one split in a poll.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SplitDemand {
+    /// The split's watermark; the least value of all if it has none yet.
+    pub event_time_ms: i64,
+    /// About so many of its rows at most.
+    pub rows_max: usize,
+    /// It is too far ahead of its alignment group.
+    pub is_paused: bool,
+}
+
+impl SplitDemand {
+    /// For a split that is not paused.
+    #[must_use]
+    pub fn new(rows_max: usize, event_time_ms: i64) -> Self {
+        Self {
+            event_time_ms,
+            rows_max,
+            is_paused: false,
+        }
+    }
+}
+
 /// Reads splits, one subtask's share of a source.
 pub trait SourceReader: Send {
     /// At most about `max_rows` rows. Never waits.
@@ -347,18 +370,19 @@ pub trait SourceReader: Send {
     /// The attempt fails.
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError>;
 
-    /// As [`Self::poll`], of a table with event time: `event_time_ms` is what each split has reached, the least value of
-    /// all for one that was not read yet. A reader that can choose reads the split that is furthest behind, so that no
-    /// split holds event time back for longer than it must.
+    /// As [`Self::poll`], of a table with event time, with a `demand` for each split. A reader that can choose reads the
+    /// split that is furthest behind, so that no split holds event time back for longer than it must.
+    ///
+    /// No reader is polled while all its splits are paused. Otherwise it leaves a paused split alone, unless it must read
+    /// that one before it can get to another.
     ///
     /// # Errors
     /// As [`Self::poll`].
     fn poll_by_event_time(
         &mut self,
-        max_rows: usize,
-        _event_time_ms: &dyn Fn(usize) -> i64,
+        demand: &dyn Fn(usize) -> SplitDemand,
     ) -> Result<SourcePoll, ConnectorError> {
-        self.poll(max_rows)
+        self.poll(demand(0).rows_max)
     }
 
     /// Before the first poll, if the sinks that no state precedes can apply a `TRUNCATE` of this table.

@@ -24,6 +24,7 @@ pub mod rows;
 pub mod text;
 pub mod variant;
 pub mod warnings;
+pub mod watermark_alignment;
 pub mod zone;
 
 pub use arrow;

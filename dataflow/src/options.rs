@@ -5,11 +5,19 @@ use crate::connector::ConnectorError;
 use crate::dead_letter::DEAD_LETTER_TABLE;
 use crate::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
 use crate::ineffective_options::{IneffectiveOption, NoEffectCause};
+use crate::watermark_alignment;
 use holdfast_common::config::ConfigValue;
 
 /// Options that the planner reads.
-pub(crate) const COMMON_KEYS: [&str; 4] =
-    ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
+pub(crate) const COMMON_KEYS: [&str; 7] = [
+    "connector",
+    DEAD_LETTER_TABLE,
+    SCAN_PARALLELISM,
+    SINK_PARALLELISM,
+    watermark_alignment::GROUP,
+    watermark_alignment::MAX_DRIFT,
+    watermark_alignment::UPDATE_INTERVAL,
+];
 
 /// A table's options.
 pub struct Options<'a> {

@@ -44,8 +44,6 @@ pub(crate) const SOURCE: OptionTable = option_table! { "kafka-source":
     Used ["scan.watermark.idle-timeout"] = "`table.exec.source.idle-timeout`",
         "A partition without records for this long no longer holds the watermark back.";
     Used ["scan.watermark.emit.strategy"] = "`on-periodic`", "With `on-event`, the source emits watermarks every 5 ms.";
-    Ignored ["scan.watermark.alignment.group", "scan.watermark.alignment.max-drift",
-        "scan.watermark.alignment.update-interval"], "Ignored";
 };
 
 pub(crate) const SINK: OptionTable = option_table! { "kafka-sink":

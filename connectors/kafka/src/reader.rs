@@ -12,10 +12,11 @@ use holdfast_common::CheckpointId;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorErrorKind, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader,
-    SplitState,
+    SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowOrigins};
 use holdfast_kafka_client::{KafkaCluster, KafkaRecord};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -50,6 +51,8 @@ struct PartitionSplit {
     status: Status,
     /// The last answer that was not silent, or the first of all, and the last answer.
     idle: Option<(Instant, Instant)>,
+    /// While one of the reader's `fetch_results` is of this split: the later ones. There are any only if it was paused.
+    queued: Option<Vec<PartitionFetch>>,
 }
 
 pub(super) struct KafkaReader {
@@ -58,8 +61,10 @@ pub(super) struct KafkaReader {
     arrivals: mpsc::Receiver<FetcherEvent>,
     progress: watch::Sender<CheckpointedPositions>,
     splits: Vec<PartitionSplit>,
-    /// What is left of the last answer.
+    /// What is left of the last answer, and of earlier ones for paused splits. A split has one at most.
     fetch_results: Vec<PartitionFetch>,
+    /// The splits with queued answers, which are not fetched.
+    paused: watch::Sender<BTreeSet<usize>>,
     /// Splits at their end that were not reported yet.
     finished: Vec<usize>,
     /// Whether the table is known to have partitions.
@@ -102,7 +107,8 @@ impl KafkaReader {
         }
         let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
         let (progress, progress_out) = watch::channel(CheckpointedPositions::new());
-        let fetcher = KafkaFetcher::new(cluster, reading.clone(), context.clone(), arrivals_in);
+        let (paused, paused_out) = watch::channel(BTreeSet::new());
+        let fetcher = KafkaFetcher::new(cluster, reading.clone(), context.clone(), arrivals_in, paused_out);
         let partition_state = splits.clone();
         holdfast_runtime::io_pool::spawn(move || fetcher.run(partition_state, is_restored, progress_out));
         let lag = Arc::new(ConsumerLag::default());
@@ -117,6 +123,7 @@ impl KafkaReader {
             progress,
             splits: Vec::new(),
             fetch_results: Vec::new(),
+            paused,
             finished: Vec::new(),
             listed: false,
             reading: reading.clone(),
@@ -151,6 +158,7 @@ impl KafkaReader {
                 position,
                 status: Status::Exists,
                 idle: None,
+                queued: None,
             });
         }
     }
@@ -174,31 +182,56 @@ impl KafkaReader {
             }
             FetcherEvent::Fetched(fetch_results) => {
                 for fetch_result in fetch_results {
-                    let split = &mut self.splits[fetch_result.split];
-                    let since = split
-                        .idle
-                        .filter(|_| fetch_result.is_idle)
-                        .map_or(fetch_result.at, |(since, _)| since);
-                    split.idle = Some((since, fetch_result.at));
-                    self.lag.fetched(
-                        fetch_result.split,
-                        &split.topic_partition,
-                        fetch_result.from,
-                        fetch_result.high_watermark,
-                    );
-                    if fetch_result.to.next == split.position.next
-                        && fetch_result.records.bytes() == 0
-                        && !fetch_result.to.is_at_end()
-                    {
-                        split.position = fetch_result.to;
-                    } else {
-                        split.position = fetch_result.from;
-                        self.fetch_results.push(fetch_result);
-                    }
+                    self.accept(fetch_result);
                 }
             }
         }
         Ok(())
+    }
+
+    fn accept(&mut self, fetch_result: PartitionFetch) {
+        let split = &mut self.splits[fetch_result.split];
+        if let Some(queued) = &mut split.queued {
+            self.paused
+                .send_if_modified(|paused| paused.insert(fetch_result.split));
+            queued.push(fetch_result);
+            return;
+        }
+        let since = split
+            .idle
+            .filter(|_| fetch_result.is_idle)
+            .map_or(fetch_result.at, |(since, _)| since);
+        split.idle = Some((since, fetch_result.at));
+        self.lag.fetched(
+            fetch_result.split,
+            &split.topic_partition,
+            fetch_result.from,
+            fetch_result.high_watermark,
+        );
+        if fetch_result.to.next == split.position.next
+            && fetch_result.records.bytes() == 0
+            && !fetch_result.to.is_at_end()
+        {
+            split.position = fetch_result.to;
+        } else {
+            split.position = fetch_result.from;
+            split.queued = Some(Vec::new());
+            self.fetch_results.push(fetch_result);
+        }
+    }
+
+    /// A split's answer has been read: its next one follows, and it is fetched again once no other waits.
+    fn accept_queued(&mut self, split: usize) {
+        let queued = self.splits[split].queued.take().unwrap_or_default();
+        if queued.is_empty() {
+            return;
+        }
+        for fetch_result in queued {
+            self.accept(fetch_result);
+        }
+        if self.splits[split].queued.as_ref().is_none_or(Vec::is_empty) {
+            self.paused.send_if_modified(|paused| paused.remove(&split));
+        }
     }
 
     /// Reads on in a portion, across its record batches, until there are enough rows.
@@ -242,6 +275,7 @@ impl KafkaReader {
             position.next = record.offset + 1;
             true
         });
+        let is_read = matches!(walked, Ok(true));
         match walked {
             Ok(true) => {
                 // The last offsets may be markers, or records that were aborted or compacted away.
@@ -262,6 +296,9 @@ impl KafkaReader {
         self.lag.advance(split, *position);
         let (rows, kinds) = self.rows.flush(topic_partition, position.next, &self.context)?;
         self.last_batch = Some((split, Arc::new(self.rows.take_offsets())));
+        if is_read {
+            self.accept_queued(split);
+        }
         if rows.num_rows() == 0 {
             self.failure.clone().map_or(Ok(()), Err)?;
         }
@@ -319,23 +356,22 @@ fn reject(
 
 impl SourceReader for KafkaReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        self.poll_by_event_time(max_rows, &|_| 0)
+        self.poll_by_event_time(&|_| SplitDemand::new(max_rows, 0))
     }
 
     fn poll_by_event_time(
         &mut self,
-        max_rows: usize,
-        event_time_ms: &dyn Fn(usize) -> i64,
+        demand: &dyn Fn(usize) -> SplitDemand,
     ) -> Result<SourcePoll, ConnectorError> {
         self.failure.clone().map_or(Ok(()), Err)?;
         loop {
             if let Some(split) = self.finished.pop() {
                 return Ok(SourcePoll::SplitFinished(split));
             }
-            if let Some(index) = (0..self.fetch_results.len())
-                .min_by_key(|index| event_time_ms(self.fetch_results[*index].split))
-            {
-                return self.read(index, max_rows.max(1));
+            let demands = self.fetch_results.iter().map(|fetched| demand(fetched.split));
+            let readable = demands.enumerate().filter(|(_, wanted)| !wanted.is_paused);
+            if let Some((index, wanted)) = readable.min_by_key(|(_, wanted)| wanted.event_time_ms) {
+                return self.read(index, wanted.rows_max.max(1));
             }
             if self.reading.end.is_some() && self.splits.iter().all(|split| split.position.is_at_end()) {
                 return Ok(SourcePoll::End);

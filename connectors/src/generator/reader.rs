@@ -5,7 +5,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
 use holdfast_dataflow::connector::{
-    ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader, SplitState,
+    ConnectorError, Source, SourceBatch, SourceContext, SourceLag, SourcePoll, SourceReader, SplitDemand,
+    SplitState,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -216,6 +217,13 @@ impl SourceReader for GeneratorReader {
     }
 
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        self.poll_by_event_time(&|_| SplitDemand::new(max_rows, 0))
+    }
+
+    fn poll_by_event_time(
+        &mut self,
+        demand: &dyn Fn(usize) -> SplitDemand,
+    ) -> Result<SourcePoll, ConnectorError> {
         if let Some(index) = self.finished.pop_front() {
             return Ok(SourcePoll::SplitFinished(index));
         }
@@ -241,7 +249,7 @@ impl SourceReader for GeneratorReader {
         };
         let count = remaining(&*self.generator, &self.splits[index])
             .min(allowed)
-            .min(max_rows.max(1) as u64)
+            .min(demand(index).rows_max.max(1) as u64)
             .min((SOURCE_POLL_BYTES_MAX as u64 / self.generator.row_bytes().max(1)).max(1));
         let stride = u64::from(self.generator.splits());
         let rows = self.generator.generate(

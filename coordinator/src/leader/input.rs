@@ -4,6 +4,7 @@ use super::inspect::{Inspection, InspectionResult};
 use super::operations::{OperationOutcome, OperationWork};
 use super::placement::Locality;
 use super::topology::PlannedTopology;
+use super::watermark_alignment::WatermarksByGroup;
 use crate::live::WorkerHardware;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
@@ -294,6 +295,15 @@ pub enum FromWorker {
         retryable: bool,
         /// The worker is of a version that plans the script differently.
         plan_mismatch: bool,
+    },
+    /// The least watermarks of the attempt's alignment groups there.
+    Watermarks {
+        /// The job.
+        job: JobId,
+        /// The attempt.
+        attempt: AttemptId,
+        /// All groups of the job.
+        groups: WatermarksByGroup,
     },
     /// The attempt's tasks are gone there.
     Cancelled {

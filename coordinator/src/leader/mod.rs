@@ -41,6 +41,7 @@ pub mod supervisor;
 mod time;
 pub mod topology;
 pub mod tracker;
+pub mod watermark_alignment;
 pub mod wire;
 
 #[cfg(test)]

@@ -157,6 +157,11 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
             reason: m.reason,
             retryable: m.retryable,
         },
+        Body::Watermarks(m) => FromWorker::Watermarks {
+            job: job(&m.job_id)?,
+            attempt: AttemptId(m.attempt),
+            groups: m.groups,
+        },
         Body::Cancelled(m) => FromWorker::Cancelled {
             job: job(&m.job_id)?,
             attempt: AttemptId(m.attempt),

@@ -7,8 +7,11 @@ use crate::compatibility::table::source_form;
 use crate::compatibility::values::project;
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
+use crate::watermark_alignment::WatermarkAlignment;
 use arrow::datatypes::{Schema, SchemaRef};
+use holdfast_common::config::format_duration;
 use std::fmt::Write;
+use std::time::Duration;
 
 /// A source table: physical columns, then computed ones, then the watermark, generated per split.
 #[derive(Debug, Clone)]
@@ -37,6 +40,8 @@ pub struct WatermarkSpec {
     /// rows. Unlike Flink's bounded-out-of-orderness strategy, it does not subtract a millisecond: the SQL expression is the
     /// watermark.
     pub expression: ExprRef,
+    /// The group whose watermarks it is aligned with. The table's options have it in the fingerprint.
+    pub alignment: Option<WatermarkAlignment>,
 }
 
 impl OperatorProperties for SourceSpec {
@@ -73,6 +78,10 @@ impl OperatorProperties for SourceSpec {
                 "; watermark {column} AS {}",
                 watermark.expression.describe()
             );
+            if let Some(WatermarkAlignment { group, max_drift_ms }) = &watermark.alignment {
+                let drift = format_duration(Duration::from_millis(max_drift_ms.unsigned_abs()));
+                let _ = write!(text, "; aligned with group '{group}' within {drift}");
+            }
         }
         text
     }

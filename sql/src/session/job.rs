@@ -18,11 +18,12 @@ use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::LogicalPlan;
 use holdfast_common::config::{Configuration, options};
-use holdfast_common::features::UNKNOWN_KEYS;
+use holdfast_common::features::{UNKNOWN_KEYS, WATERMARK_ALIGNMENT};
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::ineffective_options::NoEffectCause;
 use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::watermark_alignment::WatermarkAlignment;
 use holdfast_dataflow::zone::Zone;
 use sqlparser::ast::{Ident, LimitClause, Query};
 
@@ -92,18 +93,27 @@ impl BoundJob {
         is_wanted: fn(&NoEffectCause) -> bool,
     ) -> Vec<PlanWarning> {
         let mut warnings = Vec::new();
-        let mut check = |table: &CatalogTable| {
-            let options = registry.ineffective_options(&table.spec);
+        let aligns = self.level.reached(WATERMARK_ALIGNMENT);
+        let mut check = |table: &CatalogTable, is_read: bool| {
+            let mut options = registry.ineffective_options(&table.spec);
+            if is_read {
+                let has_watermark = table.watermark.is_some();
+                options.extend(WatermarkAlignment::ineffective_options(
+                    &table.spec,
+                    has_watermark,
+                    aligns,
+                ));
+            }
             let wanted = options.iter().filter(|option| is_wanted(&option.cause));
             warnings.extend(wanted.map(|option| PlanWarning::of_option(table, option)));
         };
         for insert in &self.inserts {
-            check(&insert.table);
+            check(&insert.table, false);
             let _ = insert.plan.apply(|plan| {
                 if let LogicalPlan::TableScan(scan) = plan
                     && let Some(table) = scanned_table(&scan.source)
                 {
-                    check(table);
+                    check(table, true);
                 }
                 Ok(TreeNodeRecursion::Continue)
             });

@@ -151,3 +151,55 @@ fn a_batch_job_does_not_fire_early_and_has_no_temporal_join() {
     let join = "SELECT a.k FROM t a JOIN t FOR SYSTEM_TIME AS OF a.ts b ON a.k = b.k";
     assert!(plan_at(3, &format!("{batch} {join}")).contains("does not run in batch mode"));
 }
+
+#[test]
+fn watermark_alignment_needs_a_group_a_drift_a_watermark_and_its_level() {
+    let hinted = |table: &str, options: &[&str]| {
+        let options: Vec<String> = options
+            .iter()
+            .map(|option| format!("'scan.watermark.alignment.{option}"))
+            .collect();
+        format!("SELECT * FROM {table} /*+ OPTIONS({}) */", options.join(", "))
+    };
+    let (group, drift) = ("group' = 'g'", "max-drift' = '1min'");
+    let aligned = hinted("t", &[group, drift]);
+    assert!(warnings(&aligned).is_empty());
+    for (level, sql, expected) in [
+        (4, aligned.clone(), "; aligned with group 'g' within 1 min"),
+        (3, aligned, "watermark alignment needs feature level 4"),
+        (
+            4,
+            hinted("t", &[group]),
+            "needs the option 'scan.watermark.alignment.max-drift'",
+        ),
+        (
+            4,
+            hinted("t", &[drift]),
+            "needs the option 'scan.watermark.alignment.group'",
+        ),
+        (
+            4,
+            hinted("t", &[group, "max-drift' = 'soon'"]),
+            "is not a Duration",
+        ),
+    ] {
+        let plan = plan_at(level, &sql);
+        assert!(plan.contains(expected), "{sql}: {plan}");
+    }
+    for (sql, expected) in [
+        (
+            hinted("files", &[group]),
+            "has no effect, because the table has no 'WATERMARK'",
+        ),
+        (
+            hinted("t", &[group, drift, "update-interval' = '1 s'"]),
+            "update-interval' has no effect, because",
+        ),
+    ] {
+        let found = warnings(&sql);
+        assert!(
+            matches!(&found[..], [only] if only.contains(expected)),
+            "{sql}: {found:?}"
+        );
+    }
+}

@@ -82,6 +82,7 @@ mod timeline;
 mod tutorial;
 mod up_interrupted;
 mod upgrade;
+mod watermark_alignment;
 mod wire;
 mod worker_kill;
 mod worker_sigstop;

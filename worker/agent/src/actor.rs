@@ -3,6 +3,7 @@
 
 mod connection;
 mod events;
+mod watermarks;
 
 use super::deploy;
 use super::discovery::{DiscoveryResult, LeaderStream};
@@ -257,6 +258,7 @@ impl Agent {
                 },
                 () = self.leaderless.expired() => {
                     self.engine.release_alignments();
+                    self.forget_remote_watermarks();
                     let cluster = self.registration.lock().unwrap_or_else(PoisonError::into_inner).cluster;
                     self.check_takeover(cluster);
                 }

@@ -66,6 +66,7 @@ impl Agent {
             Body::Deploy(deploy) => self.deploy(deploy),
             Body::Commit(commit) => self.commit(commit),
             Body::CacheCheckpoint(follow) => self.follow(follow),
+            Body::Watermarks(m) => self.remote_watermarks(&m),
             Body::Start(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("start", of, |agent, job, attempt| {
@@ -73,6 +74,7 @@ impl Agent {
                     tracing::info!(%job, attempt = number, attempt_id = %attempt, "{ATTEMPT_STARTED}");
                     agent.fencing.started(job, attempt);
                     agent.engine.start_attempt(job, attempt);
+                    agent.report_watermarks(job, attempt);
                 })
             }
             Body::Trigger(m) => {

@@ -271,7 +271,11 @@ fn topic_of(body: &Body) -> Option<(JobId, AttemptId, ResendKey)> {
             AttemptId(m.attempt),
             ResendKey::Commit(CheckpointId(m.checkpoint)),
         ),
-        Body::Register(_) | Body::Heartbeat(_) | Body::Cancelled(_) | Body::Leaving(_) => return None,
+        Body::Register(_)
+        | Body::Heartbeat(_)
+        | Body::Cancelled(_)
+        | Body::Leaving(_)
+        | Body::Watermarks(_) => return None,
     })
 }
 

@@ -10,7 +10,7 @@ use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::compatibility::SourceEdits;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourceLag, SourcePoll,
-    SourceReader, SplitState, Wake,
+    SourceReader, SplitDemand, SplitState, Wake,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateSinks};
@@ -191,13 +191,12 @@ impl SourceReader for PausableReader {
 
     fn poll_by_event_time(
         &mut self,
-        max_rows: usize,
-        event_time_ms: &dyn Fn(usize) -> i64,
+        demand: &dyn Fn(usize) -> SplitDemand,
     ) -> Result<SourcePoll, ConnectorError> {
         if let Some(reply) = self.paused.reply() {
             return Ok(reply);
         }
-        self.reader.poll_by_event_time(max_rows, event_time_ms)
+        self.reader.poll_by_event_time(demand)
     }
 
     fn truncate_sinks_with(&mut self, truncate: TruncateSinks) {

@@ -133,6 +133,8 @@ pub type EngineEvents = tokio::sync::mpsc::Receiver<EngineEvent>;
 pub enum EngineEvent {
     /// A connector never came back, and its slot is lost: the process should end.
     Hangs(String),
+    /// [`super::TaskEngine::take_watermarks`] has something new.
+    WatermarksChanged(JobId, AttemptId),
     /// A task changed its status.
     TaskStatus {
         /// The job.
@@ -195,6 +197,7 @@ impl fmt::Debug for EngineEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hangs(reason) => write!(f, "Hangs({reason})"),
+            Self::WatermarksChanged(job, attempt) => write!(f, "WatermarksChanged({job} attempt {attempt})"),
             Self::TaskStatus {
                 vertex,
                 subtask,

@@ -12,13 +12,14 @@ use super::input::InputGate;
 use super::rejections::TaskRejections;
 use super::restore::VertexState;
 use super::task::{StreamTask, TaskInput, TaskParts};
+use super::watermark_alignment::alignment_groups;
 use crate::exchange::{InboundChannels, Peer, PeerConnection};
 use crate::flow::cell::{TaskCell, TaskId};
 use crate::flow::channel::{Credit, Inbox};
 use crate::flow::debloat::Debloating;
 use crate::flow::waker::Waker;
 use crate::memory::AttemptMemory;
-use crate::operators::{Chain, ChainNode, NO_WATERMARK, operator_label};
+use crate::operators::{AlignmentGroups, Chain, ChainNode, NO_WATERMARK, operator_label};
 use crate::state::StateBackend;
 use crate::state::retained::RetainedState;
 use crate::state::spill::SpillStoreFactory;
@@ -83,6 +84,8 @@ pub struct BuiltTasks {
     pub inbound: InboundChannels,
     /// Links to dial.
     pub outbound: Vec<(Peer, Arc<PeerConnection>)>,
+    /// The groups in which its sources align their watermarks.
+    pub alignment: AlignmentGroups,
 }
 
 /// The state that one operator restores.
@@ -111,6 +114,7 @@ struct TaskBuilder<'a> {
     /// Silence after which a peer is gone.
     heartbeat_timeout: Duration,
     debloating: Option<Debloating>,
+    alignment: AlignmentGroups,
 }
 
 /// Builds all tasks of the deployment's slots here.
@@ -125,6 +129,7 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
         backend: StateBackend::of(&deployment.settings, deployment.graph.max_parallelism)
             .map_err(EngineError::Backend)?,
         cells: BTreeMap::new(),
+        alignment: alignment_groups(deployment, &env.events),
         inbound: BTreeMap::new(),
         outbound: BTreeMap::new(),
         local: BTreeMap::new(),
@@ -151,6 +156,7 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
     env.retained.deployed(deployment.job, deployment.attempt);
     Ok(BuiltTasks {
         tasks,
+        alignment: builder.alignment,
         inbound: builder.inbound,
         outbound: builder.outbound.into_values().collect(),
     })

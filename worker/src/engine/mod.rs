@@ -49,6 +49,7 @@ mod slot;
 pub(crate) mod stepped;
 mod task;
 mod thread_loads;
+mod watermark_alignment;
 
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,7 @@ pub use restore::VertexState;
 use crate::exchange::{ConnectionManager, Peer};
 use crate::flow::cell::{Mail, TaskCell};
 use crate::memory::AttemptMemory;
+use crate::operators::AlignmentGroups;
 use crate::state::retained::RetainedState;
 use crate::state::table::ChunkSizes;
 use build::{BuildEnvironment, BuiltTasks, build};
@@ -128,6 +130,7 @@ struct DeployedAttempt {
     /// The plan's fingerprint.
     plan: String,
     memory: Arc<AttemptMemory>,
+    alignment: AlignmentGroups,
 }
 
 impl TaskEngine {
@@ -244,6 +247,7 @@ impl TaskEngine {
                 checkpoint_seen,
                 plan: deployment.plan.clone(),
                 memory: memory.clone(),
+                alignment: AlignmentGroups::default(),
             };
             attempts.insert(key, attempt);
         }
@@ -293,6 +297,7 @@ impl TaskEngine {
             tasks,
             inbound,
             outbound,
+            alignment,
         } = built??;
         inner.manager.expect(job, attempt, inbound);
         // All at once: the deadline is one for the whole deployment.
@@ -313,6 +318,7 @@ impl TaskEngine {
                 return Err(EngineError::Cancelled);
             };
             entry.cells = cells.clone();
+            entry.alignment = alignment;
             entry.memory.set_deployed();
             // Under the lock, so that a cancel finds the tasks either not at all or in their slots.
             let mut by_thread: BTreeMap<usize, Vec<task::StreamTask>> = BTreeMap::new();

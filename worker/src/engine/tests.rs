@@ -213,7 +213,7 @@ impl Sim {
             } => {
                 self.finished.insert((vertex, subtask));
             }
-            EngineEvent::TaskStatus { .. } | EngineEvent::Hangs(_) => {}
+            EngineEvent::TaskStatus { .. } | EngineEvent::Hangs(_) | EngineEvent::WatermarksChanged(..) => {}
             EngineEvent::Declined { checkpoint, .. } => {
                 if self.flight.as_ref().is_some_and(|(c, _)| *c == checkpoint) {
                     self.abort();

@@ -27,6 +27,7 @@ mod unnest;
 mod unsent;
 mod upsert;
 mod watermark;
+mod watermark_alignment;
 mod watermark_holder;
 pub(crate) mod window;
 
@@ -39,6 +40,7 @@ pub use registry::{BuildError, OperatorContext, build};
 pub use sink::SinkOperator;
 pub use source::{SourceHead, SourceStep, SourceTiming};
 pub use upsert::UpsertBuffer;
+pub use watermark_alignment::{AlignedSubtask, AlignmentGroups};
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 
 use crate::flow::rounds::Rounds;

@@ -3,6 +3,7 @@
 use super::origins::{BatchOrigins, first_error};
 use super::time::to_millis;
 use super::watermark::SplitWatermarks;
+use super::watermark_alignment::AlignedSubtask;
 use super::watermark_holder::{EventTimeSlot, HolderTracker, SourceClock};
 use super::window::WindowEnds;
 use super::{Calc, NO_WATERMARK, OperatorError};
@@ -11,7 +12,7 @@ use arrow::buffer::NullBuffer;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader};
+use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader, SplitDemand};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{SourceSpec, WatermarkSpec};
 use holdfast_dataflow::resnapshot::SnapshotMarker;
@@ -19,6 +20,9 @@ use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+
+/// A paused source is woken when its group advances. Until then it only renews its report.
+const PAUSE_WAIT: Duration = Duration::from_secs(1);
 
 /// The result of one step of a source.
 #[derive(Debug)]
@@ -46,6 +50,7 @@ pub struct SourceHead {
     watermark: Option<WatermarkSpec>,
     marks: SplitWatermarks,
     holder: HolderTracker,
+    alignment: Option<AlignedSubtask>,
     window_ends: WindowEnds,
     /// Watermarks of a restore by split, for splits that the reader has not listed yet.
     restored: BTreeMap<String, i64>,
@@ -100,6 +105,7 @@ impl SourceHead {
             watermark: spec.watermark.clone(),
             marks: SplitWatermarks::new(idle_ms),
             holder: HolderTracker::default(),
+            alignment: None,
             window_ends: timing.window_ends.at_interval(timing.watermark_interval),
             restored: restored
                 .iter()
@@ -146,6 +152,13 @@ impl SourceHead {
         self
     }
 
+    /// Keeps the watermarks of its splits near those of an alignment group.
+    #[must_use]
+    pub fn aligned_as(mut self, alignment: Option<AlignedSubtask>) -> Self {
+        self.alignment = alignment;
+        self
+    }
+
     /// Sets how many rows are read at once. No barrier passes between them.
     pub fn set_batch_rows(&mut self, rows: usize) {
         self.batch_rows = rows;
@@ -167,6 +180,7 @@ impl SourceHead {
     pub fn step(&mut self, now_ms: u64) -> Result<SourceStep, OperatorError> {
         let since_last_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_step_ms, now_ms));
         self.waited_ms += since_last_ms.min(self.waiting_ms);
+        self.align(now_ms);
         let due = self.due(now_ms);
         self.waiting_ms = 0;
         if let Some(step) = due {
@@ -174,6 +188,10 @@ impl SourceHead {
         }
         if let Some(step) = self.held.pop_front() {
             return Ok(step);
+        }
+        if self.marks.all_paused() {
+            // This is no wait for input, so the subtask does not become idle.
+            return Ok(SourceStep::Wait(self.wait(PAUSE_WAIT)));
         }
         match self.poll().map_err(failed)? {
             SourcePoll::Batch(batch) => self.on_rows(batch.split, batch.rows.into()),
@@ -189,10 +207,25 @@ impl SourceHead {
             SourcePoll::SplitFinished(split) => {
                 self.list_splits(&BTreeMap::new());
                 self.marks.finish(split);
+                if let Some(alignment) = &mut self.alignment {
+                    alignment.on_finished(split);
+                }
                 Ok(SourceStep::Again)
             }
             SourcePoll::End => Ok(self.on_end(now_ms)),
         }
+    }
+
+    /// Publishes the subtask's position, and pauses or resumes its splits.
+    fn align(&mut self, now_ms: u64) {
+        let Some(alignment) = self.alignment.as_mut().filter(|_| self.held.is_empty()) else {
+            return;
+        };
+        if alignment.advance(&self.marks, self.idle, now_ms) {
+            // The watermark is due at once: one interval of a backfill spans many drifts, and state would grow by them.
+            self.checked_at_ms = None;
+        }
+        self.marks.pause_beyond(alignment.limit_ms(), self.waited_ms);
     }
 
     /// The last watermark goes out before the end: beside an idle input, event time stays there.
@@ -201,6 +234,9 @@ impl SourceHead {
             return SourceStep::End;
         }
         self.holder.finish(now_ms, &self.marks);
+        if let Some(mut alignment) = self.alignment.take() {
+            alignment.leave();
+        }
         if self.marks.furthest_ms() <= self.emitted_ms {
             return SourceStep::End;
         }
@@ -214,7 +250,11 @@ impl SourceHead {
             self.held.push_back(SourceStep::Watermark(self.emitted_ms));
         }
         self.origins = self.reader.origins().map(BatchOrigins::new);
+        let (count, before_ms) = (rows.len(), self.marks.of(split));
         self.take(split, rows)?;
+        if let Some(alignment) = &mut self.alignment {
+            alignment.on_batch(split, count, before_ms, self.marks.of(split));
+        }
         Ok(self.held.pop_front().unwrap_or(SourceStep::Again))
     }
 
@@ -222,9 +262,14 @@ impl SourceHead {
         if self.watermark.is_none() {
             return self.reader.poll(self.batch_rows);
         }
-        let marks = &self.marks;
-        self.reader
-            .poll_by_event_time(self.batch_rows, &|split| marks.of(split))
+        let (marks, alignment, batch_rows) = (&self.marks, self.alignment.as_ref(), self.batch_rows);
+        self.reader.poll_by_event_time(&|split| SplitDemand {
+            event_time_ms: marks.of(split),
+            rows_max: alignment.map_or(batch_rows, |alignment| {
+                batch_rows.min(alignment.rows_max(split, marks.is_finished(split)))
+            }),
+            is_paused: marks.is_paused(split),
+        })
     }
 
     /// The watermark or the silence, when it is time for one.

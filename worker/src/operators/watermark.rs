@@ -1,7 +1,7 @@
 //! Watermarks of a source subtask: the minimum over its splits. Pure: time is an argument, and counts only while the subtask
 //! waits for input. While it is busy or backpressured the splits are not polled, so they cannot become idle.
 
-use super::NO_WATERMARK;
+use super::{END_WATERMARK, NO_WATERMARK};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -45,6 +45,8 @@ pub struct SplitWatermarks {
     idle_timeout_ms: u64,
     /// The greatest subtask watermark so far: it never goes back, also when an idle split wakes up behind it.
     reached_ms: i64,
+    /// Watermark alignment pauses the splits that are beyond this.
+    limit_ms: i64,
 }
 
 /// One split's part in the subtask's watermark.
@@ -74,6 +76,7 @@ impl SplitWatermarks {
             row_spacing_ms: None,
             idle_timeout_ms,
             reached_ms: NO_WATERMARK,
+            limit_ms: END_WATERMARK,
         }
     }
 
@@ -192,13 +195,49 @@ impl SplitWatermarks {
         }
     }
 
-    /// Overrules [`Self::tick`] for the splits whose silence is known.
+    /// Pauses the splits whose watermark is beyond a limit, and resumes the others. A pause does not count as silence.
+    pub fn pause_beyond(&mut self, limit_ms: i64, now_ms: u64) {
+        let former_ms = std::mem::replace(&mut self.limit_ms, limit_ms);
+        for (number, split) in &mut self.live {
+            if self.marks_ms[*number] > limit_ms.min(former_ms) {
+                split.last_active_ms = now_ms;
+            }
+        }
+    }
+
+    /// Whether a split has finished.
+    #[must_use]
+    pub fn is_finished(&self, split: usize) -> bool {
+        split < self.len() && !self.live.contains_key(&split)
+    }
+
+    /// Whether a split is paused.
+    #[must_use]
+    pub fn is_paused(&self, split: usize) -> bool {
+        self.of(split) > self.limit_ms && !self.is_finished(split)
+    }
+
+    /// Whether any split is paused.
+    #[must_use]
+    pub fn any_paused(&self) -> bool {
+        self.live.keys().any(|split| self.of(*split) > self.limit_ms)
+    }
+
+    /// Whether there are unfinished splits, and all of them are paused.
+    #[must_use]
+    pub fn all_paused(&self) -> bool {
+        !self.live.is_empty() && self.live.keys().all(|split| self.of(*split) > self.limit_ms)
+    }
+
+    /// Overrules [`Self::tick`] for the splits whose silence is known, unless they are paused.
     pub fn correct(&mut self, silence: impl Fn(usize) -> Option<Duration>) {
         if self.idle_timeout_ms == 0 {
             return;
         }
         for (number, split) in &mut self.live {
-            if let Some(silence) = silence(*number) {
+            if self.marks_ms[*number] <= self.limit_ms
+                && let Some(silence) = silence(*number)
+            {
                 split.idle = silence >= Duration::from_millis(self.idle_timeout_ms);
             }
         }
@@ -244,12 +283,21 @@ impl SplitWatermarks {
         self.reached_ms
     }
 
-    /// The subtask's watermark: the least over splits that are neither finished nor idle. A split that has none yet
-    /// holds it where it is. With no such split everything has been read, and the furthest one counts.
-    pub fn combined(&mut self) -> i64 {
+    /// The least watermark of the splits that are neither finished nor idle, or the subtask's if that is greater. A split that
+    /// has none yet counts only with `counts_unread`. With no such split everything has been read, and the furthest one counts.
+    #[must_use]
+    pub fn least_ms(&self, counts_unread: bool) -> i64 {
         let active = self.live.iter().filter(|(_, split)| !split.idle);
-        let least = active.map(|(split, _)| self.of(*split)).min();
-        self.reached_ms = self.reached_ms.max(least.unwrap_or(self.furthest_ms));
+        let marks = active.map(|(split, _)| self.of(*split));
+        let least = marks
+            .filter(|mark_ms| counts_unread || *mark_ms != NO_WATERMARK)
+            .min();
+        self.reached_ms.max(least.unwrap_or(self.furthest_ms))
+    }
+
+    /// Advances the subtask's watermark, and returns it. A split that has none yet holds it where it is.
+    pub fn combined(&mut self) -> i64 {
+        self.reached_ms = self.least_ms(true);
         self.reached_ms
     }
 }

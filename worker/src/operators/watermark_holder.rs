@@ -67,7 +67,7 @@ impl HolderTracker {
         }
     }
 
-    /// Publishes a new report if it is time for one. An idle subtask holds nothing back.
+    /// Publishes a new report if it is time for one. An idle subtask holds nothing back, and neither does a paused split.
     pub fn sample(
         &mut self,
         clock: SourceClock,
@@ -87,9 +87,10 @@ impl HolderTracker {
             slowest: marks.slowest(),
             since: clock,
         };
+        let is_paused = now.slowest.is_some_and(|slowest| marks.is_paused(slowest.split));
         let before = self
             .stalled
-            .filter(|before| !is_idle && before.position() == now.position());
+            .filter(|before| !is_idle && !is_paused && before.position() == now.position());
         let first = *self.stalled.insert(before.unwrap_or(now));
         let age_ms = clock.now_ms.saturating_sub(first.since.now_ms);
         let cause = (age_ms >= HELD_MS).then(|| cause(&first, &now, reader)).flatten();
@@ -116,6 +117,7 @@ impl HolderTracker {
         // Nothing refreshes this report, and its age must not look like recent progress.
         if let Some(report) = self.slot.lock().as_mut() {
             report.max_watermark_age_ms = u64::MAX;
+            report.is_paused = false;
         }
     }
 
@@ -128,6 +130,7 @@ impl HolderTracker {
             max_watermark_age_ms: now_ms.saturating_sub(seen_ms),
             row_spacing_ms: marks.row_spacing_ms().filter(|_| furthest_ms != NO_WATERMARK),
             slowest_split: holder,
+            is_paused: marks.any_paused(),
         });
     }
 }

@@ -124,6 +124,7 @@ pub fn graph(parallelism: u32, slide_ms: i64, size_ms: i64, delay_ms: i64) -> Jo
         watermark: Some(WatermarkSpec {
             column: 3,
             expression: Arc::new(Minus(3, delay_ms)),
+            alignment: None,
         }),
         bounded: true,
     };

@@ -16,7 +16,7 @@ use arrow::datatypes::Fields;
 use arrow::record_batch::RecordBatch;
 use holdfast_base::monotonic_time::MonotonicTime;
 use holdfast_dataflow::connector::{
-    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_formats::{
@@ -537,13 +537,12 @@ impl BinaryReader {
 
 impl SourceReader for BinaryReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        self.poll_by_event_time(max_rows, &|_| 0)
+        self.poll_by_event_time(&|_| SplitDemand::new(max_rows, 0))
     }
 
     fn poll_by_event_time(
         &mut self,
-        max_rows: usize,
-        event_time_ms: &dyn Fn(usize) -> i64,
+        demand: &dyn Fn(usize) -> SplitDemand,
     ) -> Result<SourcePoll, ConnectorError> {
         let until_scan = self
             .table
@@ -554,14 +553,14 @@ impl SourceReader for BinaryReader {
             return Ok(SourcePoll::SplitFinished(number));
         }
         let readable = self.unfinished.keys().copied().take(OPEN_MAX);
-        let Some(split) = readable.min_by_key(|number| event_time_ms(*number)) else {
+        let Some(split) = readable.min_by_key(|number| demand(*number).event_time_ms) else {
             // Event time must not wait for a subtask that can never have the table's one file.
             let may_get_more = !self.is_one_file || self.reads(&self.table.own_name(), None);
             return Ok(until_scan
                 .filter(|_| may_get_more)
                 .map_or(SourcePoll::End, SourcePoll::Pending));
         };
-        Ok(match self.step(split, max_rows.max(1))? {
+        Ok(match self.step(split, demand(split).rows_max.max(1))? {
             Some(rows) => SourcePoll::Batch(SourceBatch { split, rows }),
             None => SourcePoll::Pending(Duration::ZERO),
         })

@@ -21,7 +21,7 @@ use holdfast_base::snapshot_rows::SnapshotWarning;
 use holdfast_common::features::FILE_TEXT_TAIL;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
-    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_formats::{BadRecord, Consumed, ParseFailure, TextCodec, TextDecoder};
@@ -153,13 +153,13 @@ impl TextFileReader {
 
     /// The next split to read: the open one, else the first that is neither finished nor at rest. By event time, the
     /// least of those that may be read concurrently.
-    fn next_split(&self, event_time_ms: Option<&dyn Fn(usize) -> i64>) -> Option<usize> {
+    fn next_split(&self, demand: Option<&dyn Fn(usize) -> SplitDemand>) -> Option<usize> {
         let now = self.now_ms;
         let mut readable = (0..self.splits.len()).filter(|i| {
             let split = &self.splits[*i];
             !split.finished && split.idle_until_ms <= now
         });
-        match event_time_ms {
+        match demand {
             _ if self.format.is_changelog() => {
                 let open = self.open.keys().next().copied();
                 open.or_else(|| {
@@ -170,9 +170,14 @@ impl TextFileReader {
                 let open = self.open.keys().next().copied();
                 open.or_else(|| readable.next())
             }
-            Some(time) => readable
-                .take(SOURCE_FILES_OPEN_MAX)
-                .min_by_key(|i| (time(self.splits[*i].number), *i)),
+            Some(demand) => {
+                let of = |index: usize| demand(self.splits[index].number);
+                let concurrent = readable.by_ref().take(SOURCE_FILES_OPEN_MAX);
+                let least = concurrent.min_by_key(|i| (of(*i).event_time_ms, *i))?;
+                // A file that is further behind is at rest, unless it waits for one of these to end.
+                let waits = of(least).is_paused && self.table.monitor.is_some() && readable.next().is_none();
+                (!waits).then_some(least)
+            }
         }
     }
 
@@ -416,8 +421,8 @@ impl TextFileReader {
 
     fn poll_by(
         &mut self,
-        max_rows: usize,
-        event_time_ms: Option<&dyn Fn(usize) -> i64>,
+        demand: &dyn Fn(usize) -> SplitDemand,
+        has_event_time: bool,
     ) -> Result<SourcePoll, ConnectorError> {
         if let Some(interval) = self.table.monitor {
             let longest_ms = STEP_MS.max(millis(interval) * 2);
@@ -432,7 +437,7 @@ impl TextFileReader {
         if let Some(index) = self.finished.pop_front() {
             return Ok(SourcePoll::SplitFinished(index));
         }
-        let Some(index) = self.next_split(event_time_ms) else {
+        let Some(index) = self.next_split(has_event_time.then_some(demand)) else {
             let more = self.table.monitor.filter(|_| !self.is_unassigned());
             return Ok(more.map_or(SourcePoll::End, |interval| self.idle(interval)));
         };
@@ -442,6 +447,7 @@ impl TextFileReader {
         if self.table.monitor.is_some() && !self.claim(index)? {
             return Ok(SourcePoll::Pending(Duration::ZERO));
         }
+        let max_rows = demand(self.splits[index].number).rows_max;
         let step = self.step(index, max_rows.max(1))?;
         let rows = self.rows(index)?;
         match (step, self.table.monitor) {
@@ -459,15 +465,14 @@ impl TextFileReader {
 
 impl SourceReader for TextFileReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        self.poll_by(max_rows, None)
+        self.poll_by(&|_| SplitDemand::new(max_rows, 0), false)
     }
 
     fn poll_by_event_time(
         &mut self,
-        max_rows: usize,
-        event_time_ms: &dyn Fn(usize) -> i64,
+        demand: &dyn Fn(usize) -> SplitDemand,
     ) -> Result<SourcePoll, ConnectorError> {
-        self.poll_by(max_rows, Some(event_time_ms))
+        self.poll_by(demand, true)
     }
 
     fn origins(&self) -> Option<RowOrigins> {

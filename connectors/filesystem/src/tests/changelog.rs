@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Int64Type};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::testing::test_table;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{Changelog, RowKind, SourcePoll, SourceReader};
+use holdfast_dataflow::connector::{Changelog, RowKind, SourcePoll, SourceReader, SplitDemand};
 use holdfast_dataflow::retractions::RepeatedRows;
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -20,7 +20,10 @@ const DEBEZIUM: (&str, &str) = ("format", "debezium-json");
 fn changes(reader: &mut dyn SourceReader, count: usize) -> Vec<String> {
     let mut all = Vec::new();
     while all.len() < count {
-        match reader.poll_by_event_time(1, &|split| -(split as i64)).unwrap() {
+        match reader
+            .poll_by_event_time(&|split| SplitDemand::new(1, -(split as i64)))
+            .unwrap()
+        {
             SourcePoll::Changes(batch, kinds) => {
                 let ids = batch.rows.column(0).as_primitive::<Int64Type>().values();
                 all.extend(

@@ -260,6 +260,7 @@ impl KafkaFetcher {
             is_urgent |= partition_state.needs_metadata();
             if partition_state.is_live()
                 && !partition_state.busy
+                && !self.paused.borrow().contains(&partition_state.split)
                 && partition_state.unanswered_since.elapsed() >= REPORT_AFTER
             {
                 partition_state.unanswered_since = Instant::now();

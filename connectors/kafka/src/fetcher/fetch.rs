@@ -28,6 +28,7 @@ impl KafkaFetcher {
     pub(super) async fn fetch_all(&self) -> Error {
         let mut running = FuturesUnordered::new();
         let mut asked = BTreeSet::new();
+        let mut paused = self.paused.clone();
         loop {
             for (leader, due) in self.due(&asked) {
                 asked.insert(leader);
@@ -39,6 +40,7 @@ impl KafkaFetcher {
                     Err(error) => return error,
                 },
                 () = self.leaders_found.notified() => {}
+                Ok(()) = paused.changed() => {}
             }
         }
     }
@@ -46,7 +48,12 @@ impl KafkaFetcher {
     /// The next request for each leader that has none.
     fn due(&self, asked: &BTreeSet<i32>) -> BTreeMap<i32, DueFetches> {
         let mut due: BTreeMap<i32, DueFetches> = BTreeMap::new();
+        let paused = self.paused.borrow();
         for (topic_partition, partition_state) in self.partitions.borrow_mut().iter_mut() {
+            if paused.contains(&partition_state.split) {
+                partition_state.unanswered_since = Instant::now();
+                continue;
+            }
             let is_free = !partition_state.busy && partition_state.is_live();
             let Some(leader) = partition_state
                 .leader

@@ -15,7 +15,7 @@ use holdfast_dataflow::connector::SourceContext;
 use holdfast_kafka_client::{At, Error, KafkaCluster, RecordCursor, ResponseError};
 use partition_state::PartitionState;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -54,6 +54,8 @@ pub(super) struct KafkaFetcher {
     reading: Arc<SourceConfig>,
     context: SourceContext,
     arrivals: mpsc::Sender<FetcherEvent>,
+    /// The splits whose records the reader does not take now.
+    paused: watch::Receiver<BTreeSet<usize>>,
     partitions: RefCell<BTreeMap<TopicPartition, PartitionState>>,
     /// How many splits the reader was given.
     splits: Cell<usize>,
@@ -69,12 +71,14 @@ impl KafkaFetcher {
         reading: Arc<SourceConfig>,
         context: SourceContext,
         arrivals: mpsc::Sender<FetcherEvent>,
+        paused: watch::Receiver<BTreeSet<usize>>,
     ) -> Self {
         Self {
             cluster,
             reading,
             context,
             arrivals,
+            paused,
             partitions: RefCell::default(),
             splits: Cell::default(),
             last_error: RefCell::default(),

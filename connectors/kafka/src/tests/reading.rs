@@ -6,7 +6,7 @@ use super::mock::{Log, Mock};
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{
-    ConnectorError, ConnectorErrorKind, Replay, Source, SourcePoll, SourceReader, SplitState,
+    ConnectorError, ConnectorErrorKind, Replay, Source, SourcePoll, SourceReader, SplitDemand, SplitState,
 };
 use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_dataflow::retractions::RepeatedRows;
@@ -305,4 +305,32 @@ fn a_compacted_or_recreated_topic_cannot_be_replayed() {
     assert!(obstacle(Some("delete")).unwrap().contains("recreated"));
     mock.state().logs.clear();
     assert!(obstacle(Some("delete")).unwrap().contains("was deleted"));
+}
+
+#[test]
+fn a_paused_partition_keeps_its_position_and_its_order_while_another_is_read() {
+    let (harness, mock) = KafkaHarness::mocked(2);
+    let mut reader = open(&harness, Vec::new());
+    let paused = reader.splits().iter().position(|id| id.ends_with("-0"));
+    let demand = |split: usize| SplitDemand {
+        is_paused: Some(split) == paused,
+        ..SplitDemand::new(100, 0)
+    };
+    for id in 0..8 {
+        mock.state().append(0, [id]);
+        mock.state().append(1, [100 + id]);
+        let mut ids: Vec<i64> = Vec::new();
+        until("a row of the other partition", || {
+            if let SourcePoll::Batch(batch) = reader.poll_by_event_time(&demand).unwrap() {
+                ids.extend(batch.rows.column(0).as_primitive::<Int64Type>().values());
+            }
+            !ids.is_empty()
+        });
+        assert_eq!(ids, [100 + id]);
+    }
+    let mut restored = open(&harness, reader.snapshot().unwrap());
+    for reader in [&mut reader, &mut restored] {
+        assert_eq!(read(reader, 8), [0, 1, 2, 3, 4, 5, 6, 7]);
+    }
+    assert_eq!(harness.warnings(), "");
 }

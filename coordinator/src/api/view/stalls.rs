@@ -137,8 +137,10 @@ fn lagging<'a>(
                 .row_spacing_ms
                 .is_some_and(|spacing_ms| distance_ms > spacing_ms.saturating_mul(BEHIND_ROWS));
         let is_windows_behind = distance_ms >= firing.step_ms().max(MINUTE_MS).saturating_mul(BEHIND_WINDOWS);
-        firing.lies_between(slowest_split.watermark_ms, other.max_watermark_ms)
-            && (has_moved_on || is_far || is_windows_behind)
+        // Watermark alignment keeps other input from getting far ahead.
+        other.is_paused
+            || firing.lies_between(slowest_split.watermark_ms, other.max_watermark_ms)
+                && (has_moved_on || is_far || is_windows_behind)
     };
     let is_stalled = match slowest_split.watermark_ms {
         NO_WATERMARK => max_watermark_ms != NO_WATERMARK || slowest_split.cause() == StallCause::NoLaterTime,

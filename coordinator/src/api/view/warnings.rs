@@ -145,6 +145,7 @@ mod tests {
             watermark: Some(WatermarkSpec {
                 column: 0,
                 expression: Arc::new(FirstColumn),
+                alignment: None,
             }),
             bounded: true,
         });

@@ -91,6 +91,11 @@ impl LeaderCore {
                 }
                 job
             }
+            FromWorker::Watermarks { job, .. } => {
+                // They are only passed on, so the job needs no reconciliation.
+                self.with_supervisor(now, state, job, out, |s, ctx| s.on_message(ctx, worker, message));
+                return;
+            }
             FromWorker::DeployFailed { job, .. }
             | FromWorker::Ack { job, .. }
             | FromWorker::Declined { job, .. }

@@ -107,6 +107,9 @@ impl JobSupervisor {
                 let refused_by = (!retryable).then_some(worker);
                 self.commit_failed(ctx, job, (attempt, checkpoint, part), reason, refused_by);
             }
+            FromWorker::Watermarks { attempt, groups, .. } => {
+                self.watermarks_reported(ctx, job, worker, attempt, groups);
+            }
             FromWorker::Cancelled { attempt, .. } => {
                 self.stale_tasks.stopped(worker, attempt);
                 self.writer_stopped();

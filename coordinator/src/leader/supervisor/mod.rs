@@ -30,16 +30,18 @@ mod stale_tasks;
 mod standstill;
 mod view;
 mod watch;
+mod watermarks;
 
 use super::input::{Effect, Now};
 use super::tracker::CheckpointTracker;
+use super::watermark_alignment::WatermarkReports;
 use audit::Audits;
 use cleanup::Cleanup;
 use commits::Commits;
 pub use context::{Ctx, Purpose, Tickets};
 use damage::Searches;
 use failures::PendingFailures;
-use holdfast_common::{Incarnation, JobId, assert_invariant};
+use holdfast_common::{AttemptId, Incarnation, JobId, assert_invariant};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
 use local_recovery::LocalRecovery;
@@ -79,6 +81,8 @@ pub struct JobSupervisor {
     records: JobRecordWriter,
     operations: OperationQueue,
     relocation: Relocation,
+    /// Of the attempt's alignment groups, if it has any.
+    watermarks: Option<(AttemptId, WatermarkReports)>,
     /// How often in a row workers have stopped the job for lack of memory.
     memory_stops: u32,
 }
@@ -106,6 +110,7 @@ impl JobSupervisor {
             records: JobRecordWriter::new(job),
             operations: OperationQueue::new(job),
             relocation: Relocation::default(),
+            watermarks: None,
             memory_stops: 0,
             settings,
         }

@@ -16,11 +16,13 @@ use crate::physical::Compiler;
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, TableScan};
-use holdfast_common::features::EXACT_RETRACTIONS;
+use holdfast_common::features::{EXACT_RETRACTIONS, WATERMARK_ALIGNMENT};
 use holdfast_dataflow::connector::{Changelog, Source};
+use holdfast_dataflow::descriptor::{SplitKind, descriptor_of};
 use holdfast_dataflow::operator::{
     CalcSpec, NormalizeSpec, OperatorSpec, RecallSpec, SourceSpec, WatermarkSpec,
 };
+use holdfast_dataflow::watermark_alignment::WatermarkAlignment;
 use holdfast_functions::nondeterministic::NonDeterministic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -142,6 +144,20 @@ impl Lowering<'_> {
         })
     }
 
+    fn alignment(&self, table: &CatalogTable) -> Result<Option<WatermarkAlignment>> {
+        // Earlier releases ignore the options of a topic, and reject those of other tables.
+        if WatermarkAlignment::is_requested(&table.spec)
+            && descriptor_of(self.registry, &table.spec).splits != SplitKind::TopicPartition
+        {
+            self.level
+                .require(WATERMARK_ALIGNMENT, "watermark alignment", table.with_pos)?;
+        }
+        if table.watermark.is_none() || !self.level.reached(WATERMARK_ALIGNMENT) {
+            return Ok(None);
+        }
+        WatermarkAlignment::of(&table.spec).map_err(|error| table.invalid_source(error))
+    }
+
     fn source(&mut self, table: &CatalogTable, source: &dyn Source) -> Result<usize> {
         let pos = table.with_pos;
         let columns = time_precision::source_columns(table, self.level, pos)?;
@@ -157,10 +173,12 @@ impl Lowering<'_> {
             }),
             None => None,
         };
+        let alignment = self.alignment(table)?;
         let watermark = match &table.watermark {
             Some((column, expr)) => Some(WatermarkSpec {
                 column: *column,
                 expression: Compiler::new(&table.schema).compile(&local(expr)?, pos)?,
+                alignment,
             }),
             None => None,
         };

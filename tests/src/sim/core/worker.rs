@@ -397,6 +397,8 @@ impl Simulation {
             Body::CacheCheckpoint(_) => {}
             // No simulated client stops a job with a savepoint.
             Body::Drain(_) => {}
+            // These workers report no watermarks.
+            Body::Watermarks(_) => {}
             Body::Refused(_) => self.replace(worker),
             Body::Released(_) => {
                 self.count("released workers");

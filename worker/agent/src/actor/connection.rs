@@ -132,6 +132,9 @@ impl Agent {
         for body in again {
             self.send(body);
         }
+        for (job, attempt) in self.fencing.running() {
+            self.report_watermarks(job, attempt);
+        }
     }
 
     pub(super) fn detach(&mut self, reason: &str) {

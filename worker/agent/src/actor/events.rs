@@ -16,6 +16,7 @@ impl Agent {
         match event {
             // It has ended the loop.
             EngineEvent::Hangs(_) => {}
+            EngineEvent::WatermarksChanged(job, attempt) => self.report_watermarks(job, attempt),
             EngineEvent::TaskStatus {
                 job,
                 attempt,

@@ -14,6 +14,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, TableDirection, require_connector};
 use holdfast_dataflow::graph::{SCAN_PARALLELISM, TableSpec};
+use holdfast_dataflow::watermark_alignment::ALIGNMENT_OPTIONS;
 use holdfast_storage::S3Settings;
 use holdfast_storage::savepoint::{Savepoint, SavepointError, normalize_url};
 use std::collections::BTreeMap;
@@ -119,7 +120,10 @@ type ReaderMessage = Result<(usize, Option<RecordBatch>), InspectError>;
 
 impl SavepointTable {
     fn new(table: &TableSpec, s3: &S3Settings) -> Result<Self, ConnectorError> {
-        let is_known = |key: &&String| [PATH, UID, BACKEND, SCAN_PARALLELISM].contains(&key.as_str());
+        let is_known = |key: &&String| {
+            [PATH, UID, BACKEND, SCAN_PARALLELISM].contains(&key.as_str())
+                || ALIGNMENT_OPTIONS.keys().any(|known| known == key.as_str())
+        };
         if let Some(key) = table.options.keys().find(|key| !is_known(key)) {
             return Err(invalid(
                 table,

@@ -4,10 +4,12 @@ use super::{InheritedState, TaskBuilder};
 use crate::engine::error::EngineError;
 use crate::engine::rejections::{DiscardingWriter, is_discarded};
 use crate::engine::restore::VertexState;
+use crate::engine::watermark_alignment::shares_connection;
 use crate::flow::cell::TaskCell;
 use crate::operators;
 use crate::operators::{
-    Operator, OperatorContext, SinkOperator, SourceHead, SourceTiming, WindowEnds, operator_label,
+    AlignedSubtask, Operator, OperatorContext, SinkOperator, SourceHead, SourceTiming, WindowEnds,
+    operator_label,
 };
 use crate::state::retained::StateOwner;
 use crate::state::{RestoredState, StateBackend, StateError};
@@ -149,7 +151,28 @@ impl TaskBuilder<'_> {
         SourceHead::new(spec, reader, &splits, timing, self.env.clock.now_ms())
             .map(|head| head.with_runtime_context(&self.env.runtime()))
             .map(|head| head.reporting_to(counters.event_time.clone()))
+            .map(|head| head.aligned_as(self.join_alignment_group(spec, uid, &cell)))
             .map_err(EngineError::Build)
+    }
+
+    fn join_alignment_group(&self, spec: &SourceSpec, uid: &str, cell: &TaskCell) -> Option<AlignedSubtask> {
+        let alignment = spec.watermark.as_ref()?.alignment.as_ref()?;
+        let mut member = self.alignment.join(alignment, cell.wake())?;
+        if self.holds_source(uid) {
+            // It waits for a checkpoint, which another source may only take after it has read.
+            member.leave();
+        }
+        if shares_connection(&self.deployment.graph, spec) {
+            member.never_pause();
+            let what = "source subtasks that watermark alignment does not pause";
+            cell.counters.warnings.report(what, 1, || {
+                format!(
+                    "table '{}' may share its connection with another table",
+                    spec.table.name
+                )
+            });
+        }
+        Some(member)
     }
 
     pub(super) fn sink_context(

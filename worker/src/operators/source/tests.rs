@@ -57,6 +57,7 @@ fn head(script: Vec<SourcePoll>, splits: usize, restored: &[SplitState], idle_ms
     let watermark = Some(WatermarkSpec {
         column: 3,
         expression: Arc::new(Minus(3, 5)),
+        alignment: None,
     });
     let spec = SourceSpec {
         commits_offsets: false,

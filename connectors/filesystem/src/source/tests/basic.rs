@@ -6,7 +6,7 @@ use crate::source::FileSource;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use holdfast_base::testing::test_table;
-use holdfast_dataflow::connector::{ConnectorError, Source, SourcePoll, SplitState};
+use holdfast_dataflow::connector::{ConnectorError, Source, SourcePoll, SplitDemand, SplitState};
 use proptest::prelude::*;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -256,8 +256,8 @@ fn with_event_time_the_file_that_is_furthest_behind_is_read_next() {
     let (mut order, mut read, mut late) = (Vec::new(), 0, 0);
     let mut finished = [false; 3];
     loop {
-        let time = |split: usize| reached[split];
-        match reader.poll_by_event_time(10, &time).unwrap() {
+        let demand = |split: usize| SplitDemand::new(10, reached[split]);
+        match reader.poll_by_event_time(&demand).unwrap() {
             SourcePoll::Batch(b) => {
                 let ids = b.rows.column(0).as_primitive::<Int64Type>().values().to_vec();
                 let open = (0..3).filter(|i| !finished[*i]).map(|i| reached[i]);

@@ -5,7 +5,7 @@ use super::harness::{SourceHarness, append, drain, ids, source, write_gz};
 use crate::source::FileSource;
 use arrow::array::AsArray as _;
 use arrow::datatypes::Int64Type;
-use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitState};
+use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitDemand, SplitState};
 use std::path::PathBuf;
 use tempfile::TempDir;
 
@@ -157,14 +157,36 @@ fn what_grew_while_the_job_was_down_is_read_in_the_order_of_event_time() {
     append(&other, "6,x\n");
     let mut reader = log.open(&states);
     // As the subtask knows it: the second file has come to 5, of new splits nothing is known.
-    let event_time_ms = |split: usize| if split == 1 { 5 } else { i64::MIN };
+    let demand = |split: usize| SplitDemand::new(10, if split == 1 { 5 } else { i64::MIN });
     let mut read = Vec::new();
     while read.len() < 2 {
-        if let SourcePoll::Batch(batch) = reader.poll_by_event_time(10, &event_time_ms).unwrap() {
+        if let SourcePoll::Batch(batch) = reader.poll_by_event_time(&demand).unwrap() {
             read.extend_from_slice(batch.rows.column(0).as_primitive::<Int64Type>().values());
         }
     }
     assert_eq!(read, [2, 6]);
+}
+
+#[test]
+fn a_paused_file_is_not_read_while_another_one_rests() {
+    let log = Log::new("1,x\n");
+    append(&log.path.with_file_name("b.csv"), "7,x\n8,x\n");
+    let mut reader = log.open(&[]);
+    let mut read = |is_paused: bool| {
+        let demand = |split: usize| SplitDemand {
+            is_paused: is_paused && split == 1,
+            ..SplitDemand::new(10, split as i64)
+        };
+        let mut read: Vec<i64> = Vec::new();
+        for _ in 0..20 {
+            if let SourcePoll::Batch(batch) = reader.poll_by_event_time(&demand).unwrap() {
+                read.extend_from_slice(batch.rows.column(0).as_primitive::<Int64Type>().values());
+            }
+        }
+        read
+    };
+    assert_eq!(read(true), [1]);
+    assert_eq!(read(false), [7, 8]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::harness::{SourceHarness, append, drain, ids, source, write_gz};
 use crate::source::position::FilePosition;
 use arrow::array::AsArray as _;
 use arrow::datatypes::Int64Type;
-use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitState};
+use holdfast_dataflow::connector::{SourcePoll, SourceReader, SplitDemand, SplitState};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use tempfile::TempDir;
@@ -104,9 +104,9 @@ impl Subtask {
     /// Reads once; returns the rows' times.
     fn turn(&mut self) -> Vec<i64> {
         let reached = self.reached.clone();
-        let poll = self
-            .reader
-            .poll_by_event_time(10, &|split| reached.get(split).copied().unwrap_or(i64::MIN));
+        let poll = self.reader.poll_by_event_time(&|split| {
+            SplitDemand::new(10, reached.get(split).copied().unwrap_or(i64::MIN))
+        });
         self.reached.resize(self.reader.splits().len(), i64::MIN);
         let mut times = Vec::new();
         match poll.unwrap() {

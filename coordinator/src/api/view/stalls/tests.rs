@@ -95,6 +95,7 @@ fn quiet(split: &str, watermark_ms: i64) -> EventTimeReport {
         max_watermark_ms: watermark_ms,
         max_watermark_age_ms: 20_000,
         row_spacing_ms: Some(60_000),
+        is_paused: false,
         slowest_split: Some(SlowestSplit {
             split: split.to_owned(),
             cause: StallCause::NoRows.into(),
@@ -166,6 +167,16 @@ fn only_a_lagging_split_that_keeps_a_window_open_is_a_stall() {
             NO_WATERMARK,
             quiet("t-1", NO_WATERMARK),
             false,
+        ),
+        (
+            "paused by watermark alignment",
+            HOUR_MS,
+            EventTimeReport {
+                is_paused: true,
+                slowest_split: None,
+                ..quiet("t-1", HOUR_MS + 2000)
+            },
+            true,
         ),
         (
             "quiet everywhere",

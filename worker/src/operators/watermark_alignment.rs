@@ -1,0 +1,232 @@
+//! Watermark alignment: a split is paused while it is more than its table's drift ahead of the least watermark of its group.
+//! Pure: the time is an argument.
+//!
+//! The subtasks of one worker share a group in memory. Only the least watermark of the other workers comes from the leader.
+//! A subtask's *position* is its watermark, rounded down to a quarter of the drift, and each new position is published at once.
+//! So the slowest subtask is normally released before it gets to its limit, and no timer bounds the rate of a backfill.
+
+#[cfg(test)]
+mod tests;
+
+use super::watermark::SplitWatermarks;
+use super::{END_WATERMARK, NO_WATERMARK};
+use holdfast_dataflow::connector::Wake;
+use holdfast_dataflow::watermark_alignment::WatermarkAlignment;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+/// More positions for each drift would cost more messages, and fewer would pause the slowest subtask sooner.
+const POSITIONS_PER_DRIFT: i64 = 4;
+/// For so long after its subtask's start, a split without a watermark holds its group back. That covers the first answer of a
+/// server, and an empty partition does not stop the group for ever.
+const FIRST_ROW_WAIT_MS: u64 = 5_000;
+
+/// The alignment groups of one attempt on one worker.
+#[derive(Clone, Default)]
+pub struct AlignmentGroups {
+    groups: BTreeMap<String, Arc<AlignmentGroup>>,
+}
+
+struct AlignmentGroup {
+    /// Positions are multiples of this. It follows the group's smallest drift, which a coarser position could exceed.
+    step_ms: i64,
+    /// The least position on any worker.
+    least_ms: AtomicI64,
+    positions: Mutex<GroupPositions>,
+    /// `None` if the attempt has no other worker.
+    request_report: Option<Wake>,
+}
+
+struct GroupPositions {
+    /// Each subtask here, and what wakes it.
+    members: Vec<(i64, Wake)>,
+    /// The least position on the other workers.
+    remote_ms: i64,
+    is_report_requested: bool,
+}
+
+impl GroupPositions {
+    fn local_ms(&self) -> i64 {
+        let positions = self.members.iter().map(|(position_ms, _)| *position_ms);
+        positions.min().unwrap_or(END_WATERMARK)
+    }
+}
+
+impl AlignmentGroup {
+    fn update(&self, change: impl FnOnce(&mut GroupPositions)) {
+        let mut positions = self.positions.lock();
+        let before_ms = positions.local_ms();
+        change(&mut positions);
+        let local_ms = positions.local_ms();
+        let least_ms = local_ms.min(positions.remote_ms);
+        if self.least_ms.swap(least_ms, Relaxed) < least_ms {
+            positions.members.iter().for_each(|(_, wake)| wake.wake());
+        }
+        if local_ms != before_ms
+            && let Some(request_report) = &self.request_report
+            && !std::mem::replace(&mut positions.is_report_requested, true)
+        {
+            request_report.wake();
+        }
+    }
+}
+
+impl AlignmentGroups {
+    /// The groups of a job's sources. An attempt with other workers gives `request_report`, which is called when
+    /// [`Self::take_report`] has something new. Its groups then wait for [`Self::set_remote`].
+    #[must_use]
+    pub fn new(sources: &[&WatermarkAlignment], request_report: Option<&Wake>) -> Self {
+        let group = |source: &&WatermarkAlignment| {
+            let members = sources.iter().filter(|other| other.group == source.group);
+            let drift_ms = members.map(|member| member.max_drift_ms).min().unwrap_or(0);
+            let remote_ms = request_report.map_or(END_WATERMARK, |_| NO_WATERMARK);
+            let group = AlignmentGroup {
+                step_ms: (drift_ms / POSITIONS_PER_DRIFT).max(1),
+                least_ms: AtomicI64::new(remote_ms),
+                positions: Mutex::new(GroupPositions {
+                    members: Vec::new(),
+                    remote_ms,
+                    is_report_requested: false,
+                }),
+                request_report: request_report.cloned(),
+            };
+            (source.group.clone(), Arc::new(group))
+        };
+        Self {
+            groups: sources.iter().map(group).collect(),
+        }
+    }
+
+    /// Adds a subtask of one of the sources. It holds its group back until it has a position.
+    #[must_use]
+    pub fn join(&self, source: &WatermarkAlignment, wake: Wake) -> Option<AlignedSubtask> {
+        let group = Arc::clone(self.groups.get(&source.group)?);
+        let mut member = 0;
+        group.update(|positions| {
+            member = positions.members.len();
+            positions.members.push((NO_WATERMARK, wake));
+        });
+        Some(AlignedSubtask {
+            group,
+            member,
+            max_drift_ms: Some(source.max_drift_ms),
+            position_ms: NO_WATERMARK,
+            started_ms: None,
+            awaits_first_rows: true,
+            batch_rows: BTreeMap::new(),
+            last_batch_rows: 1,
+        })
+    }
+
+    /// For the leader: the least position of each group here. It is empty if the attempt has no other worker.
+    #[must_use]
+    pub fn take_report(&self) -> BTreeMap<String, i64> {
+        let report = |(name, group): (&String, &Arc<AlignmentGroup>)| {
+            group.request_report.as_ref()?;
+            let mut positions = group.positions.lock();
+            positions.is_report_requested = false;
+            Some((name.clone(), positions.local_ms()))
+        };
+        self.groups.iter().filter_map(report).collect()
+    }
+
+    /// Sets the least positions of the other workers. A group that is left out is aligned only within this worker.
+    pub fn set_remote(&self, remote: &BTreeMap<String, i64>) {
+        for (name, group) in &self.groups {
+            let remote_ms = remote.get(name).copied().unwrap_or(END_WATERMARK);
+            group.update(|positions| positions.remote_ms = remote_ms);
+        }
+    }
+}
+
+/// One source subtask's membership of its group.
+pub struct AlignedSubtask {
+    group: Arc<AlignmentGroup>,
+    member: usize,
+    /// `None` if it is never paused.
+    max_drift_ms: Option<i64>,
+    position_ms: i64,
+    started_ms: Option<u64>,
+    awaits_first_rows: bool,
+    /// For each unfinished split that has been read, the rows that span about one drift. A full batch may span hours.
+    batch_rows: BTreeMap<usize, usize>,
+    /// Those of the split that was read last.
+    last_batch_rows: usize,
+}
+
+impl AlignedSubtask {
+    /// From now on the group waits for it, and it does not wait for the group.
+    pub fn never_pause(&mut self) {
+        self.max_drift_ms = None;
+    }
+
+    /// The group does not wait for it until its next [`Self::advance`].
+    pub fn leave(&mut self) {
+        self.publish(END_WATERMARK);
+    }
+
+    /// Publishes the subtask's position. Returns whether that has changed.
+    pub(super) fn advance(&mut self, marks: &SplitWatermarks, is_idle: bool, now_ms: u64) -> bool {
+        self.awaits_first_rows &= now_ms.abs_diff(*self.started_ms.get_or_insert(now_ms)) < FIRST_ROW_WAIT_MS;
+        let position_ms = match marks.least_ms(self.awaits_first_rows) {
+            _ if is_idle => END_WATERMARK,
+            NO_WATERMARK if !self.awaits_first_rows => END_WATERMARK,
+            least_ms => least_ms.saturating_sub(least_ms.rem_euclid(self.group.step_ms)),
+        };
+        self.publish(position_ms)
+    }
+
+    fn publish(&mut self, position_ms: i64) -> bool {
+        let has_changed = std::mem::replace(&mut self.position_ms, position_ms) != position_ms;
+        if has_changed {
+            self.group
+                .update(|positions| positions.members[self.member].0 = position_ms);
+        }
+        has_changed
+    }
+
+    /// The watermark beyond which a split is paused.
+    pub(super) fn limit_ms(&self) -> i64 {
+        let least_ms = self.group.least_ms.load(Relaxed);
+        self.max_drift_ms
+            .map_or(END_WATERMARK, |drift_ms| least_ms.saturating_add(drift_ms))
+    }
+
+    /// The rows that a poll may take of a split. A reader that cannot choose asks for its first split, even after its end.
+    pub(super) fn rows_max(&self, split: usize, is_finished: bool) -> usize {
+        match self.batch_rows.get(&split) {
+            _ if self.max_drift_ms.is_none() => usize::MAX,
+            Some(rows) => *rows,
+            None if is_finished => self.last_batch_rows,
+            None => 1,
+        }
+    }
+
+    /// A batch of so many rows has moved a split's watermark from one time to the other.
+    pub(super) fn on_batch(&mut self, split: usize, rows: usize, from_ms: i64, to_ms: i64) {
+        let Some(drift_ms) = self.max_drift_ms.filter(|_| rows > 0) else {
+            return;
+        };
+        let span_ms = if from_ms == NO_WATERMARK {
+            0
+        } else {
+            to_ms.abs_diff(from_ms)
+        };
+        let fitting = (rows as u64)
+            .saturating_mul(drift_ms.unsigned_abs())
+            .checked_div(span_ms)
+            .and_then(|fitting| usize::try_from(fitting).ok());
+        let allowed = self.batch_rows.entry(split).or_insert(1);
+        // A few rows say little of the next thousand.
+        let grown = (*allowed).max(rows.saturating_mul(2));
+        *allowed = fitting.unwrap_or(usize::MAX).clamp(1, grown);
+        self.last_batch_rows = *allowed;
+    }
+
+    /// A split has finished.
+    pub(super) fn on_finished(&mut self, split: usize) {
+        self.batch_rows.remove(&split);
+    }
+}
