@@ -204,7 +204,7 @@ pub const RESNAPSHOTS: u32 = 4;
 /// Jobs that are planned from this level on take few workers by default, and a narrow vertex may begin in any of their slots.
 pub const LOCAL_PLACEMENT: u32 = 4;
 
-/// Jobs that are planned from this level on find the keys inside an `OR`, avoid cross joins, and get the filters that joins imply.
+/// From this level on plans find the keys inside an `OR`, avoid cross joins, and have the filters that joins imply.
 pub const JOIN_REWRITES: u32 = 4;
 
 /// From this level on a comparison with `ANY` or `ALL` may be a part of an expression.

@@ -77,7 +77,7 @@ impl SessionSettings {
             TYPE_LENGTH if level.has_exact_expressions() => {
                 require(is(&["ignore", "trim_pad", "error"]), "IGNORE, TRIM_PAD or ERROR")?
             }
-            _ if name == options::PLAN_LEVEL.info.key => {
+            _ if name == options::PLAN_LEVEL.info.key || name == options::PLAN_REWRITES_JOINS.info.key => {
                 let text = format!("'{key}' is set by the cluster when a job is submitted: remove this SET");
                 return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
             }
@@ -192,6 +192,9 @@ pub(crate) fn job_settings(config: &Configuration, level: PlanLevel) -> BTreeMap
         .filter(|(key, _)| options::lookup(key).is_some_and(|info| info.scope == Scope::Job))
         // Builds of the level before do not know the key.
         .filter(|(key, _)| *key != options::PLAN_LEVEL.info.key || level.reached(features::PLAN_LEVELS))
+        .filter(|(key, _)| {
+            *key != options::PLAN_REWRITES_JOINS.info.key || level.reached(features::JOIN_REWRITES)
+        })
         .filter(|(key, _)| !key.starts_with(options::EMIT_PREFIX) || level.reached(features::EVENT_TIME_SQL))
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect()

@@ -1,4 +1,4 @@
-//! Warnings about a script: what Flink takes, and what has no effect although its author expects one.
+//! Warnings about a script: what has no effect although its author expects one, and what is far slower than expected.
 
 use crate::catalog::CatalogTable;
 use crate::error::Pos;
@@ -11,7 +11,7 @@ use std::fmt;
 pub struct PlanWarning {
     /// Where the script has it.
     pub pos: Pos,
-    /// What has no effect, and what to write instead.
+    /// What is wrong, and what to write instead.
     pub message: String,
 }
 

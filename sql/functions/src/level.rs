@@ -5,15 +5,24 @@
 
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::config::{Configuration, options};
-use holdfast_common::features::{EXACT_EXPRESSIONS, FEATURE_LEVEL, FIRST_LEVEL, PATTERNS_AND_FUNCTIONS};
+use holdfast_common::features::{
+    EXACT_EXPRESSIONS, FEATURE_LEVEL, FIRST_LEVEL, JOIN_REWRITES, PATTERNS_AND_FUNCTIONS,
+};
 
 /// The feature level whose rules a plan follows. The default is the level of this build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PlanLevel(u32);
+pub struct PlanLevel {
+    level: u32,
+    /// `pipeline.plan-rewrites-joins`
+    allows_join_rewrites: bool,
+}
 
 impl Default for PlanLevel {
     fn default() -> Self {
-        Self(FEATURE_LEVEL)
+        Self {
+            level: FEATURE_LEVEL,
+            allows_join_rewrites: true,
+        }
     }
 }
 
@@ -23,18 +32,28 @@ impl PlanLevel {
         let level = settings
             .get_optional(&options::PLAN_LEVEL)
             .map_err(PlanError::config)?;
-        // A cluster of the first release may have stored no level, which reads as 0.
-        Ok(Self(level.unwrap_or(FEATURE_LEVEL).max(FIRST_LEVEL)))
+        Ok(Self {
+            // A cluster of the first release may have stored no level, which reads as 0.
+            level: level.unwrap_or(FEATURE_LEVEL).max(FIRST_LEVEL),
+            allows_join_rewrites: settings
+                .get(&options::PLAN_REWRITES_JOINS)
+                .map_err(PlanError::config)?,
+        })
     }
 
     /// Whether this is `level` or a later one.
     pub fn reached(self, level: u32) -> bool {
-        self.0 >= level
+        self.level >= level
     }
 
     /// Whether the plan has the fixes of [`EXACT_EXPRESSIONS`].
     pub fn has_exact_expressions(self) -> bool {
         self.reached(EXACT_EXPRESSIONS)
+    }
+
+    /// Whether the plan has the rules of [`JOIN_REWRITES`]. They change no result, so a job may go without them.
+    pub fn rewrites_joins(self) -> bool {
+        self.allows_join_rewrites && self.reached(JOIN_REWRITES)
     }
 
     /// Rejects a feature while the cluster is at an earlier level: its older builds could not plan the job.

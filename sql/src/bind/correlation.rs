@@ -10,7 +10,7 @@ use crate::error::{self, PlanError, Pos, Result};
 use crate::level::PlanLevel;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
-use crate::plan::predicates::{Equality, conjuncts};
+use crate::plan::predicates::{Equality, conjuncts, factored};
 use crate::plan::{self, Decorrelation, ExtensionNode, KeyedNode, pushdown};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
@@ -197,9 +197,14 @@ impl Decorrelator<'_> {
     }
 
     fn filter(&self, mut input: Pulled, predicate: &Expr) -> Result<Pulled> {
-        let (correlated, local): (Vec<Expr>, _) = conjuncts(predicate.clone())
-            .into_iter()
-            .partition(Expr::contains_outer);
+        let split = |condition: Expr| match condition.contains_outer()
+            && self.binder.catalog.level().rewrites_joins()
+        {
+            true => factored(condition),
+            false => vec![condition],
+        };
+        let terms = conjuncts(predicate.clone()).into_iter().flat_map(split);
+        let (correlated, local): (Vec<Expr>, _) = terms.partition(Expr::contains_outer);
         let mut compared = Vec::new();
         for condition in correlated {
             let condition = condition.transform_down(|part| {

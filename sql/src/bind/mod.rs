@@ -29,7 +29,7 @@ mod subquery;
 pub(crate) mod table;
 mod temporal_join;
 pub(crate) mod user_function;
-mod values;
+pub(crate) mod values;
 pub(crate) mod window;
 
 use holdfast_functions::typing::Typed;

@@ -16,16 +16,16 @@ use crate::level::PlanLevel;
 use crate::parse::position::Locate;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
-use crate::plan::predicates::{self, conjuncts};
+use crate::plan::predicates::{self, conjuncts, is_non_deterministic};
 use crate::plan::{self, pushdown};
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
-use datafusion_common::tree_node::TreeNode;
+use datafusion_expr::utils::disjunction;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use holdfast_common::features::QUANTIFIED_VALUES;
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
 use holdfast_functions::aggregate::{AggregateInput, function_of};
 use holdfast_functions::internal;
-use holdfast_functions::nondeterministic::NonDeterministic;
 use holdfast_functions::typing;
 use sqlparser::ast::{self, BinaryOperator, NamedWindowDefinition, UnaryOperator};
 use std::cell::RefCell;
@@ -332,12 +332,14 @@ impl<'a> SubqueryPredicate<'a> {
             let cases = conditions.map(|condition| truth(condition, pos)).into();
             Ok(typing::case(cases, vec![yes, unknown], Some(no), pos, scope.level())?.negated(self.negated))
         };
-        let (value, column) = match (values.as_slice(), columns.as_slice(), self.comparison) {
+        let (value, column, op) = match (values.as_slice(), columns.as_slice(), self.comparison) {
             ([], ..) => {
                 let mark = pending.join(scope, distinct(Vec::new())?)?.remove(0);
                 return Ok(truth(mark.expr.is_not_null(), pos).negated(self.negated));
             }
-            ([value], [column], Some((_, Operator::Eq))) => (value, column),
+            ([value], [column], Some((_, op))) if op == Operator::Eq || !value.ty.is_nested() => {
+                (value, column, op)
+            }
             (_, _, Some((_, Operator::Eq)))
                 if values.len() == columns.len() && values.len() <= row_membership::COLUMNS_MAX =>
             {
@@ -350,7 +352,7 @@ impl<'a> SubqueryPredicate<'a> {
                 return answer(row_membership::conditions(&compared, exists)?);
             }
             _ => {
-                let feature = "ANY, ALL, or IN with more than three columns, inside of an expression";
+                let feature = "ANY or ALL with a nested type, or IN with more than three columns, inside of an expression";
                 return Err(PlanError::unsupported(
                     pos,
                     feature,
@@ -358,15 +360,28 @@ impl<'a> SubqueryPredicate<'a> {
                 ));
             }
         };
-        let is_found = exists(&[0], None)?;
-        let is_null = truth(column.expr.clone().is_null(), pos);
-        let mut has_null =
-            [AggregateInput::all(pos, scope.level()).aggregate(AggregateFunction::Max, Some(is_null))?];
-        let summary = selected(rows, &mut has_null, pending, pos)?;
-        let has_null = pending
-            .join(scope, pending.decorrelate(summary, true, pos)?)?
-            .remove(0)
-            .expr;
+        let (is_equal, column, mut aggregates) = match op {
+            Operator::Eq => (Some(exists(&[0], None)?), column.clone(), Vec::new()),
+            _ => {
+                let level = scope.level();
+                level.require(QUANTIFIED_VALUES, "ANY or ALL inside of an expression", pos)?;
+                // The types must suit the operator, and the extremes are those of the type in which they are compared.
+                self.compare(&values, &columns, pos, level)?;
+                let (_, column) = typing::orderable(value.clone(), column.clone(), pos, level)?;
+                let extremes = extremes(&column, op, pos, level)?;
+                (None, column, extremes)
+            }
+        };
+        let is_null = truth(column.expr.is_null(), pos);
+        aggregates.insert(
+            0,
+            AggregateInput::all(pos, scope.level()).aggregate(AggregateFunction::Max, Some(is_null))?,
+        );
+        let summary = selected(rows, aggregates, pending, pos)?;
+        let mut summary = pending.join(scope, pending.decorrelate(summary, true, pos)?)?;
+        let has_null = summary.remove(0).expr;
+        let compared = self.compare(&vec![value.clone(); summary.len()], &summary, pos, scope.level())?;
+        let is_found = disjunction(is_equal.into_iter().chain(compared)).unwrap_or_else(|| lit(false));
         let is_unknown = has_null
             .clone()
             .is_not_null()
@@ -375,23 +390,47 @@ impl<'a> SubqueryPredicate<'a> {
     }
 }
 
-/// One value that is made of aggregates over all rows of a plan.
+/// The aggregates of a column that stand for all its values: `x op` one of them holds if `x op` any value does.
+fn extremes(column: &Typed, op: Operator, pos: Pos, level: PlanLevel) -> Result<Vec<Typed>> {
+    let all = AggregateInput::all(pos, level);
+    let of = |rows: &AggregateInput, function| rows.aggregate(function, Some(column.clone()));
+    match op {
+        Operator::Lt | Operator::LtEq => Ok(vec![of(&all, AggregateFunction::Max)?]),
+        Operator::Gt | Operator::GtEq => Ok(vec![of(&all, AggregateFunction::Min)?]),
+        _ => {
+            let mut extremes = vec![
+                of(&all, AggregateFunction::Min)?,
+                of(&all, AggregateFunction::Max)?,
+            ];
+            // MIN and MAX prefer any number to NaN, which differs from every value.
+            if crate::types::is_float(&column.ty) {
+                let is_nan = typing::compared(column.clone(), Operator::NotEq, column.clone(), level);
+                extremes.push(of(&all.only(Some(is_nan)), AggregateFunction::Max)?);
+            }
+            Ok(extremes)
+        }
+    }
+}
+
+/// Values that are made of aggregates over all rows of a plan.
 fn selected(
     rows: LogicalPlan,
-    value: &mut [Typed; 1],
+    mut values: Vec<Typed>,
     pending: &SelectContext<'_>,
     pos: Pos,
 ) -> Result<LogicalPlan> {
     let plan = aggregate::aggregate(
         rows,
         Vec::new(),
-        value.iter_mut().collect(),
+        values.iter_mut().collect(),
         None,
         pos,
         pending.binder.catalog.level(),
     )?;
-    let value = value[0].expr.clone().alias(pending.binder.fresh_name());
-    plan::projection(vec![value], plan).map_err(error::at(pos))
+    let named = values
+        .into_iter()
+        .map(|value| value.expr.alias(pending.binder.fresh_name()));
+    plan::projection(named.collect(), plan).map_err(error::at(pos))
 }
 
 /// Binds an expression that is a subquery, or a test of one; `None` if it is neither.
@@ -437,7 +476,7 @@ fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query
         let single = internal::single_value(column.ty.clone());
         plan = selected(
             plan,
-            &mut [Typed::call(single, vec![value, rows], pos)],
+            vec![Typed::call(single, vec![value, rows], pos)],
             pending,
             pos,
         )?;
@@ -559,10 +598,6 @@ impl Binder<'_> {
             return pushdown::filter_above(plan.clone(), vec![condition.expr]).map_err(at);
         }
         // Conditions go into a join at once: they say whether time bounds it, and so what its columns are to the query around.
-        let is_non_deterministic = |c: &Expr| {
-            c.exists(|part| Ok(NonDeterministic::of(part).is_some()))
-                .unwrap_or(true)
-        };
         let (late, early) = conjuncts(condition.expr)
             .into_iter()
             .partition(|c| c.contains_outer() || is_non_deterministic(c));

@@ -17,7 +17,8 @@ use holdfast_functions::typing;
 use sqlparser::ast;
 use std::sync::Arc;
 
-const TABLE: &str = "$values";
+/// The name of the table that counts the rows.
+pub(crate) const TABLE: &str = "$values";
 const NUMBER: &str = "$row";
 
 /// A table of so many rows, at least one, numbered from 0.

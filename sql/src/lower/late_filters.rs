@@ -17,17 +17,31 @@ use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::compatibility::digest;
 
 /// A digest of the late filters of a bound plan, whatever their order and the names in them; empty if it has none.
-pub(super) fn of(plan: &LogicalPlan) -> DataFusionResult<String> {
+///
+/// If the optimizer `has_rewritten_joins`, the same filters reach other rows, and the keys of the joins decide which.
+pub(super) fn of(plan: &LogicalPlan, has_rewritten_joins: bool) -> DataFusionResult<String> {
     if !plan.exists(|node| Ok(is_stateful(node)))? {
         return Ok(String::new());
     }
-    let mut found = Vec::new();
-    visit(plan, "", false, &mut found)?;
+    let mut conditions = WrittenConditions::default();
+    visit(plan, "", false, &mut conditions)?;
+    let mut found = conditions.late_filters;
+    if has_rewritten_joins {
+        found.push("rewritten joins".to_owned());
+        found.extend(conditions.join_keys);
+    }
     found.sort_unstable();
     Ok(match found.is_empty() {
         true => String::new(),
         false => digest(found.iter().map(String::as_str)),
     })
+}
+
+/// Conditions of a plan, each as its place and how it is computed.
+#[derive(Default)]
+struct WrittenConditions {
+    late_filters: Vec<String>,
+    join_keys: Vec<String>,
 }
 
 /// A column or an expression.
@@ -65,7 +79,7 @@ fn visit<'a>(
     plan: &'a LogicalPlan,
     place: &str,
     is_in_join: bool,
-    found: &mut Vec<String>,
+    found: &mut WrittenConditions,
 ) -> DataFusionResult<Rows<'a>> {
     let (children, is_stateful) = (plan.inputs(), is_stateful(plan));
     let is_join = is_stateful && children.len() > 1;
@@ -95,7 +109,12 @@ fn visit<'a>(
             true => !is_join_key(&condition, &inputs),
             false => is_in_join || value.passes_state,
         };
-        found.extend(is_late.then(|| format!("{place} {}", value.id)));
+        let text = format!("{place} {}", value.id);
+        if is_late {
+            found.late_filters.push(text);
+        } else if is_join {
+            found.join_keys.push(text);
+        }
     }
     Ok(Rows {
         names: ColumnResolver::new(plan.schema()),

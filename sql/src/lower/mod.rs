@@ -9,6 +9,7 @@ mod exec_options;
 mod forwarded_deletes;
 mod graph;
 mod input;
+pub(crate) mod keyless_joins;
 mod late_filters;
 mod nodes;
 mod reads;
@@ -21,6 +22,7 @@ mod time_precision;
 use crate::bind::insert::BoundInsert;
 use crate::error::{self, PlanError, PlanErrorKind, Pos, Result};
 use crate::level::PlanLevel;
+use crate::plan::nodes::join::has_rewritten_join;
 use crate::settings;
 use crate::warning::PlanWarning;
 use dag::Dag;
@@ -57,7 +59,7 @@ struct Lowering<'a> {
     emits_final_rows: bool,
 }
 
-/// The job of a script's INSERTs. `warnings` gets the settings that have no effect on it.
+/// The job of a script's INSERTs. `warnings` gets the settings that have no effect on it, and its joins without a key.
 pub(crate) fn lower(
     inserts: Vec<BoundInsert>,
     config: &Configuration,
@@ -106,8 +108,10 @@ pub(crate) fn lower(
     let mut plans = Vec::new();
     let mut read = ReadColumns::new();
     for insert in inserts {
-        let late_filters = late_filters::of(&insert.plan).map_err(error::at(insert.pos))?;
-        let plan = rewrite::rewrite(insert.plan, zone, &mut known_calls, insert.pos, level)?;
+        let plan = rewrite::rewrite(insert.plan.clone(), zone, &mut known_calls, insert.pos, level)?;
+        let late_filters =
+            late_filters::of(&insert.plan, has_rewritten_join(&plan)).map_err(error::at(insert.pos))?;
+        warnings.extend(keyless_joins::warnings(&plan));
         reads::collect_reads(&mut read, &plan, insert.pos)?;
         plans.push((BoundInsert { plan, ..insert }, late_filters));
     }

@@ -1,10 +1,14 @@
-//! Analysis of conditions: their conjuncts, their equalities, and whether they reject NULL.
+//! Analysis of conditions: their conjuncts and branches, their equalities, and whether they reject NULL.
 
 use datafusion_common::ScalarValue;
+use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::expr::BinaryExpr;
-use datafusion_expr::utils::split_conjunction_owned;
+use datafusion_expr::utils::{conjunction, disjunction, split_binary, split_conjunction_owned};
 use datafusion_expr::{Expr, Operator};
-use holdfast_functions::BoundFunction;
+use holdfast_common::limits::SQL_DEPTH_MAX;
+use holdfast_functions::nondeterministic::NonDeterministic;
+use holdfast_functions::operators::logic;
+use holdfast_functions::{BoundFunction, typing};
 
 /// The conditions that AND joins. BETWEEN is two of them, and TRUE is none.
 pub(crate) fn conjuncts(condition: Expr) -> Vec<Expr> {
@@ -22,6 +26,91 @@ pub(crate) fn conjuncts(condition: Expr) -> Vec<Expr> {
         .into_iter()
         .flat_map(parts)
         .collect()
+}
+
+/// The conditions that OR joins.
+pub(super) fn branches(condition: &Expr) -> Vec<&Expr> {
+    match (condition, BoundFunction::of(condition).and_then(logic::is_and)) {
+        (Expr::ScalarFunction(call), Some(false)) => call.args.iter().collect(),
+        _ => split_binary(condition, Operator::Or),
+    }
+}
+
+/// OR of all branches, if there are any. A chain that would be too deep as a tree is one function.
+pub(super) fn any_branch(branches: Vec<Expr>) -> Option<Expr> {
+    match branches.len() > SQL_DEPTH_MAX {
+        true => Some(logic::all_or_any(false).call(branches)),
+        false => disjunction(branches),
+    }
+}
+
+/// As [`conjuncts`], and with the terms that all branches of an OR have taken out of it: `(a AND b) OR (a AND c)` is `a` and
+/// `b OR c`.
+pub(crate) fn factored(condition: Expr) -> Vec<Expr> {
+    conjuncts(condition)
+        .into_iter()
+        .flat_map(factored_branches)
+        .collect()
+}
+
+fn factored_branches(condition: Expr) -> Vec<Expr> {
+    let alternatives = branches(&condition);
+    if alternatives.len() == 1 {
+        return vec![condition];
+    }
+    let terms: Vec<Vec<Expr>> = alternatives.into_iter().cloned().map(factored).collect();
+    let has = |terms: &[Expr], wanted: &Expr| terms.iter().any(|term| is_same_condition(term, wanted));
+    let is_common = |term: &&Expr| terms.iter().all(|branch| has(branch, term)) && is_movable(term);
+    let mut common: Vec<Expr> = terms
+        .iter()
+        .take(1)
+        .flatten()
+        .filter(is_common)
+        .cloned()
+        .collect();
+    if common.is_empty() {
+        return vec![condition];
+    }
+    // A branch that has no other term makes the rest true.
+    let rest: Option<Vec<Expr>> = terms
+        .into_iter()
+        .map(|branch| conjunction(branch.into_iter().filter(|term| !has(&common, term))))
+        .collect();
+    common.extend(rest.and_then(any_branch));
+    common
+}
+
+fn is_same_condition(one: &Expr, other: &Expr) -> bool {
+    match (Equality::of(one), Equality::of(other)) {
+        (Some(one), Some(other)) => {
+            one.nulls_equal == other.nulls_equal
+                && one.either_way(|left, right| left == other.left && right == other.right)
+        }
+        _ => one == other,
+    }
+}
+
+/// Whether an expression has a call such as `RAND()`.
+pub(crate) fn is_non_deterministic(expr: &Expr) -> bool {
+    expr.exists(|part| Ok(NonDeterministic::of(part).is_some()))
+        .unwrap_or(true)
+}
+
+/// Whether a condition may be evaluated once more, and for rows that would not have reached it.
+pub(super) fn is_harmless(condition: &Expr) -> bool {
+    !typing::fallible(condition) && !is_non_deterministic(condition)
+}
+
+/// Whether a condition is an equality in which neither value is a constant.
+pub(super) fn is_key_candidate(condition: &Expr) -> bool {
+    let varies = |value: &Expr| value.any_column_refs() || value.contains_outer();
+    Equality::of(condition).is_some_and(|equality| varies(equality.left) && varies(equality.right))
+}
+
+/// Whether a condition may leave the OR that it is written in. One that can fail may rely on the terms beside it, and leaves
+/// only to become a key.
+pub(super) fn is_movable(condition: &Expr) -> bool {
+    is_harmless(condition) || is_key_candidate(condition) && !is_non_deterministic(condition)
 }
 
 /// A condition that two values are equal.

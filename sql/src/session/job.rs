@@ -121,10 +121,13 @@ impl BoundJob {
         warnings
     }
 
-    /// What has no effect on it, as far as the script alone tells. Its errors are reported when it is planned.
+    /// What has no effect on it, and its joins without a key, as far as the script alone tells. Its errors are reported when it
+    /// is planned.
     pub(super) fn warnings(self, registry: &dyn ConnectorRegistry) -> Vec<PlanWarning> {
         let mut warnings = self.option_warnings(registry, |_| true);
-        if self.settings.has_emit_strategy()
+        // The optimizer may still find a key.
+        let may_lack_key = |insert: &BoundInsert| !lower::keyless_joins::warnings(&insert.plan).is_empty();
+        if (self.settings.has_emit_strategy() || self.inserts.iter().any(may_lack_key))
             && let Ok(config) = self.settings.over(&Configuration::new())
         {
             let _ = lower::lower(self.inserts, &config, registry, &mut warnings, self.level);

@@ -9,6 +9,7 @@ mod examples;
 mod fuzz;
 mod golden;
 mod invariants;
+mod joins;
 mod kernels;
 mod levels;
 mod lines;

@@ -5,6 +5,7 @@ use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
 use crate::level::PlanLevel;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
+use crate::plan::nodes::join;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::{self, ExtensionNode};
 use datafusion_common::Column;
@@ -38,7 +39,7 @@ pub(super) fn optimize(plan: LogicalPlan, pos: Pos, level: PlanLevel) -> Result<
         .map_err(error::at(pos))
 }
 
-/// DataFusion's rule for filters, together with the pushdown rules of extension nodes.
+/// DataFusion's rule for filters, together with the pushdown rules of extension nodes and the rewrites of joins.
 #[derive(Debug)]
 struct PushDown {
     level: PlanLevel,
@@ -67,6 +68,10 @@ impl OptimizerRule for PushDown {
                 _ => PushDownFilter::new().rewrite(plan, config),
             })?
             .transform_data(push_into_extension)?
+            .transform_data(|plan| match self.level.rewrites_joins() {
+                true => join::rewrite(plan),
+                false => Ok(Transformed::no(plan)),
+            })?
             .transform_data(prune_added_columns)?
             .transform_data(project_inputs)
     }

@@ -30,8 +30,17 @@ impl<'a> JoinColumns<'a> {
     }
 
     /// The only side that an expression reads.
-    fn only(&self, expr: &Expr) -> Option<usize> {
+    pub(super) fn only(&self, expr: &Expr) -> Option<usize> {
         (0..2).find(|side| expr.any_column_refs() && self.is_within(expr, *side))
+    }
+
+    /// The left value and the right one, if an equality has one of each side.
+    pub(super) fn by_side(&self, equality: &Equality<'_>) -> Option<[Expr; 2]> {
+        match (self.only(equality.left)?, self.only(equality.right)?) {
+            (0, 1) => Some([equality.left.clone(), equality.right.clone()]),
+            (1, 0) => Some([equality.right.clone(), equality.left.clone()]),
+            _ => None,
+        }
     }
 
     /// The input column that an expression refers to.
@@ -44,7 +53,7 @@ impl<'a> JoinColumns<'a> {
         })
     }
 
-    fn type_of(&self, expr: &Expr, side: usize) -> Option<DataType> {
+    pub(super) fn type_of(&self, expr: &Expr, side: usize) -> Option<DataType> {
         expr.get_type(self.0[side].schema()).ok()
     }
 }
@@ -100,6 +109,9 @@ impl JoinInfo {
         let sides = JoinColumns::new(&join.inputs);
         let conditions: Vec<Expr> = join.conditions.iter().cloned().flat_map(conjuncts).collect();
         let mut info = JoinInfo::unbounded(&conditions, &sides);
+        if join.options.is_reordered {
+            return info;
+        }
         info.bound = window(&info.keys, &sides, attributes);
         // As in Flink, times do not bound IN and EXISTS.
         if info.bound.is_none()
@@ -116,24 +128,13 @@ impl JoinInfo {
         let mut keys = Vec::new();
         let mut rest = Vec::new();
         for condition in conditions {
-            let key = Equality::of(condition).and_then(
-                |Equality {
-                     left: a,
-                     right: b,
-                     nulls_equal,
-                 }| {
-                    let values = match (sides.only(a)?, sides.only(b)?) {
-                        (0, 1) => [a.clone(), b.clone()],
-                        (1, 0) => [b.clone(), a.clone()],
-                        _ => return None,
-                    };
-                    Some(EquiJoinKey {
-                        values,
-                        nulls_equal,
-                        condition: condition.clone(),
-                    })
-                },
-            );
+            let key = Equality::of(condition).and_then(|equality| {
+                Some(EquiJoinKey {
+                    values: sides.by_side(&equality)?,
+                    nulls_equal: equality.nulls_equal,
+                    condition: condition.clone(),
+                })
+            });
             // Two ROWs with NULL in a field are the same key, and not equal.
             let implies_condition = |key: &EquiJoinKey| {
                 match key.nulls_equal {

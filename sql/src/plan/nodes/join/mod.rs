@@ -1,9 +1,13 @@
 //! Joins of two streams: regular, interval and window joins. The output is the columns of both inputs, or those of the left one
-//! for a semi or anti join. `info` analyses the conditions.
+//! for a semi or anti join. `info` analyses the conditions, and `rewrite` gives a join its keys and filters.
 
+mod implied;
 mod info;
+mod order;
+mod rewrite;
 
 pub(crate) use info::{EquiJoinKey, JoinInfo, JoinTimeBound};
+pub(crate) use rewrite::{has_rewritten_join, rewrite};
 
 use crate::error::{DataFusionResult, Pos};
 use crate::plan::extension::exactly;
@@ -39,6 +43,10 @@ pub(crate) struct JoinOptions {
     pub as_of: Option<[usize; 2]>,
     /// For each side, from the hint `STATE_TTL`.
     pub ttl_ms: [Option<i64>; 2],
+    /// Whether the optimizer has chosen its inputs. It then stays a regular join, whatever it says of their times.
+    pub is_reordered: bool,
+    /// Whether the optimizer has moved or derived conditions of it, which it must not do twice.
+    pub is_rewritten: bool,
 }
 
 impl JoinOptions {
@@ -48,6 +56,8 @@ impl JoinOptions {
             is_lookup: false,
             as_of: None,
             ttl_ms: [None; 2],
+            is_reordered: false,
+            is_rewritten: false,
         }
     }
 
@@ -59,6 +69,16 @@ impl JoinOptions {
     /// Whether the join fills the columns of a side with NULL where a row of the other side has no match.
     pub(crate) fn pads(self, side: usize) -> bool {
         self.kind == JoinKind::Full || self.kind == [JoinKind::Right, JoinKind::Left][side]
+    }
+
+    /// Whether each emitted row has the values of a row of this side.
+    fn emits_unpadded(self, side: usize) -> bool {
+        !self.pads(side) && (side == 0 || self.emits_both_sides())
+    }
+
+    /// Whether the join emits the rows of a side that have no match.
+    fn emits_unmatched(self, side: usize) -> bool {
+        self.pads(1 - side) || (side == 0 && self.kind == JoinKind::Anti)
     }
 }
 
@@ -90,9 +110,7 @@ impl LogicalJoin {
         let mut remaining = Vec::new();
         // Without a version that fails a condition, the one before it would stay valid.
         let takes_filters = |side: usize| side == 0 || options.as_of.is_none();
-        let is_emitted_unpadded = |side: &usize| {
-            takes_filters(*side) && !options.pads(*side) && (*side == 0 || options.emits_both_sides())
-        };
+        let is_emitted_unpadded = |side: &usize| takes_filters(*side) && options.emits_unpadded(*side);
         for filter in filters {
             match (0..2)
                 .filter(is_emitted_unpadded)
@@ -104,10 +122,9 @@ impl LogicalJoin {
             }
         }
 
-        let emits_unmatched = [options.pads(1) || options.kind == JoinKind::Anti, options.pads(0)];
         let mut conditions = Vec::new();
         for condition in on {
-            let mut sides = (0..2).filter(|side| takes_filters(*side) && !emits_unmatched[*side]);
+            let mut sides = (0..2).filter(|side| takes_filters(*side) && !options.emits_unmatched(*side));
             match sides.find(|side| columns.is_within(&condition, *side)) {
                 Some(side) => below[side].push(condition),
                 None => conditions.push(condition),

@@ -1,0 +1,198 @@
+//! What the optimizer makes of joins: their keys, their order, the filters of their inputs, and the warning without a key.
+
+use super::FakeRegistry;
+use crate::{SqlSession, explain, plan};
+use holdfast_common::config::Configuration;
+
+const TABLES: &str = "
+CREATE TABLE a (k INT, x INT, s STRING, d DOUBLE, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'x');
+CREATE TABLE b (k INT, x INT, s STRING, d DOUBLE) WITH ('connector' = 'x');
+CREATE TABLE c (k INT, x INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'x');
+CREATE TABLE wide (k BIGINT, x INT) WITH ('connector' = 'x');
+";
+const UNLUCKY: &str = "SELECT a.x, b.x, c.x FROM a, b, c WHERE a.k = c.k AND b.k = c.x";
+const LEVEL_3: [(&str, &str); 1] = [("pipeline.plan-level", "3")];
+const AS_WRITTEN: [(&str, &str); 1] = [("pipeline.plan-rewrites-joins", "false")];
+
+fn plan_with(settings: &[(&str, &str)], query: &str) -> String {
+    let base = Configuration::from_pairs(settings.iter().copied()).unwrap();
+    let graph = plan(&format!("{TABLES}{query}"), &base, &FakeRegistry);
+    explain(&graph.unwrap_or_else(|error| panic!("{query}: {error}")))
+}
+
+fn joins_without_key(plan: &str) -> usize {
+    let joins = plan.lines().filter(|line| line.starts_with("  Join "));
+    joins.filter(|line| !line.contains(" on(")).count()
+}
+
+/// The tables whose rows are filtered in the vertex that reads them.
+fn filtered_tables(plan: &str) -> String {
+    let is_filtered = |table: &&str| {
+        let mut vertices = plan.split("\n\n");
+        vertices.any(|vertex| vertex.contains(&format!("  Source {table} ")) && vertex.contains(" where("))
+    };
+    let tables: Vec<&str> = ["a", "b", "c", "wide"].into_iter().filter(is_filtered).collect();
+    tables.join(" ")
+}
+
+fn warnings(query: &str) -> Vec<String> {
+    let script = SqlSession::default()
+        .read(&format!("{TABLES}{query}"), &FakeRegistry)
+        .unwrap();
+    script.warnings.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn every_join_gets_the_key_that_the_query_has() {
+    let many: Vec<String> = (0..300)
+        .map(|n| format!("(a.k = b.k AND a.x + b.x = {n})"))
+        .collect();
+    let long_or = format!("SELECT a.x FROM a, b WHERE {}", many.join(" OR "));
+    for query in [
+        UNLUCKY,
+        "SELECT * FROM a CROSS JOIN b JOIN c ON a.k = c.k AND b.k = c.x",
+        "SELECT * FROM a JOIN (b CROSS JOIN c) ON a.k = b.k AND a.x = c.x",
+        "SELECT * FROM (SELECT a.k AS p, b.k AS q, c.k AS r, c.x AS t FROM a, b, c) WHERE p = r AND q = t",
+        "SELECT * FROM a, b LEFT JOIN wide ON b.x = wide.x, c WHERE a.k = c.k AND b.k = c.x",
+        "SELECT a.x FROM a, b, c WHERE a.k = c.k AND b.k = c.x AND a.x IN (SELECT x FROM wide)",
+        "SELECT a.x FROM a, b, c WHERE (a.k = b.k AND a.x = c.k AND b.x = 1) OR (b.k = a.k AND c.k = a.x AND c.x = 2)",
+        "SELECT a.x FROM a, b, c WHERE (a.k = c.k AND b.k = c.x AND a.x = 1) OR (a.k = c.k AND b.k = c.x AND b.x = 2)",
+        "SELECT a.x FROM a LEFT JOIN b ON (a.k + 1 = b.k + 2 AND a.x = 1) OR (b.k + 2 = a.k + 1 AND b.x = 2)",
+        "SELECT x FROM a WHERE EXISTS (SELECT 1 FROM b WHERE (b.k = a.k AND b.x < 3) OR (a.k = b.k AND b.x > 97))",
+        "SELECT x FROM a WHERE NOT EXISTS (SELECT 1 FROM b WHERE (b.k = a.k AND b.x < a.x) OR (b.k = a.k AND b.s = a.s))",
+        "SELECT (SELECT COUNT(*) FROM b WHERE (b.k = a.k AND b.x < 3) OR (b.k = a.k AND b.x > 97)) FROM a",
+        long_or.as_str(),
+    ] {
+        let plan = plan_with(&[], query);
+        assert_eq!(joins_without_key(&plan), 0, "{query}\n{plan}");
+        assert_eq!(warnings(query), [""; 0], "{query}");
+        for settings in [LEVEL_3, AS_WRITTEN] {
+            let plan = plan_with(&settings, query);
+            assert!(joins_without_key(&plan) > 0, "{settings:?}: {query}\n{plan}");
+        }
+    }
+}
+
+#[test]
+fn filters_reach_the_inputs_that_they_are_implied_for() {
+    for (from, tables) in [
+        (
+            "a JOIN b ON a.k = b.k WHERE (a.x = 1 AND b.x = 2) OR (a.x = 3 AND b.x = 4)",
+            "a b",
+        ),
+        (
+            "a JOIN b ON a.k = b.k WHERE (a.x = 1 AND b.x = 2) OR a.x = 3",
+            "a",
+        ),
+        ("a JOIN b ON a.k = b.k WHERE a.x = 1 OR b.x = 2", ""),
+        ("a JOIN b ON a.k = b.k WHERE a.k = 1 OR b.k = 2", "a b"),
+        ("a JOIN b ON a.k = b.k WHERE b.k BETWEEN 1 AND 5", "a b"),
+        ("a JOIN b ON a.s = b.s WHERE a.s LIKE 'x%'", "a b"),
+        ("a JOIN b USING (k) WHERE k > 5", "a b"),
+        ("a JOIN b ON a.k = b.k AND a.k > 5 JOIN c ON c.k = b.k", "a b c"),
+        (
+            "a, b, c WHERE a.x = b.x AND a.k = c.k AND b.k = c.k AND c.k > 5",
+            "a b c",
+        ),
+        ("a JOIN wide ON a.k = wide.k WHERE wide.k > 5", "a wide"),
+        (
+            "a JOIN wide ON a.k = wide.k WHERE a.k IN (1, 2, 3, 4, 5)",
+            "a wide",
+        ),
+        ("a WHERE k > 5 AND k IN (SELECT k FROM b)", "a b"),
+        (
+            "a WHERE k > 5 AND NOT EXISTS (SELECT 1 FROM b WHERE b.k = a.k)",
+            "a b",
+        ),
+        // Rows that are emitted without a match are all needed.
+        ("a LEFT JOIN b ON a.k = b.k WHERE a.k > 5", "a b"),
+        ("a LEFT JOIN b ON a.k = b.k AND a.k > 5", "b"),
+        ("a LEFT JOIN b ON a.k = b.k AND b.k > 5", "b"),
+        ("a FULL JOIN b ON a.k = b.k AND a.k > 5", ""),
+        (
+            "a LEFT JOIN b ON a.x = b.x AND b.k > 5 JOIN c ON c.k IS NOT DISTINCT FROM b.k",
+            "b",
+        ),
+        // The two zeros are equal, and have different texts.
+        ("a JOIN b ON a.d = b.d WHERE CAST(a.d AS STRING) = '0.0'", "a"),
+        // The cast could fail for a row of `b` that has no match.
+        ("a JOIN b ON a.s = b.s WHERE CAST(a.s AS INT) > 5", "a"),
+        // An update may change this filter for new rows only.
+        ("(SELECT * FROM a WHERE k > 5) a JOIN b ON a.k = b.k", "a"),
+    ] {
+        let plan = plan_with(&[], &format!("SELECT a.x FROM {from}"));
+        assert_eq!(filtered_tables(&plan), tables, "{from}\n{plan}");
+    }
+}
+
+#[test]
+fn a_plan_that_needs_no_rewrite_stays_as_it_is() {
+    for query in [
+        "SELECT * FROM a, c, b WHERE a.k = c.k AND b.k = c.x AND a.x > 1 AND a.x < b.x",
+        "SELECT * FROM a, b, c WHERE a.k = c.k",
+        "SELECT * FROM a JOIN b ON a.k = b.k JOIN (c JOIN wide ON c.k = wide.k) ON b.x = wide.x",
+    ] {
+        let operators = |settings: &[(&str, &str)]| {
+            let plan = plan_with(settings, query);
+            plan.split_once("\n\n").unwrap().1.to_owned()
+        };
+        assert_eq!(operators(&[]), operators(&AS_WRITTEN), "{query}");
+    }
+}
+
+#[test]
+fn reordered_tables_keep_their_ttl_and_their_regular_joins() {
+    let hinted = UNLUCKY.replace(
+        "SELECT",
+        "SELECT /*+ STATE_TTL('a' = '1 h', 'b' = '2 h', 'c' = '3 h') */",
+    );
+    let plan = plan_with(
+        &[],
+        &format!("{hinted} AND c.ts BETWEEN a.ts AND a.ts + INTERVAL '1' MINUTE"),
+    );
+    let joins: Vec<&str> = plan.lines().filter(|line| line.starts_with("  Join ")).collect();
+    assert!(
+        matches!(joins[..], [first, second] if first.contains("ttl(1 h) ttl(3 h)") && second.contains("ttl(2 h)")),
+        "{plan}"
+    );
+}
+
+#[test]
+fn a_join_without_a_key_is_a_warning_unless_one_side_is_small() {
+    let found = warnings("SELECT a.x FROM a\nJOIN b ON a.k = b.k OR a.x = b.x");
+    assert!(
+        matches!(&found[..], [only] if only.starts_with("line 7, column 6: the join has no key")),
+        "{found:?}"
+    );
+    for (query, count) in [
+        ("SELECT * FROM a, b, c WHERE a.k = c.k", 1),
+        ("SELECT * FROM a WHERE k > ANY (SELECT k FROM b)", 1),
+        ("SELECT * FROM a WHERE k > (SELECT MAX(k) FROM b)", 0),
+        ("SELECT * FROM a WHERE k NOT IN (SELECT k FROM b)", 0),
+        (
+            "SELECT k > ALL (SELECT k FROM b), EXISTS (SELECT 1 FROM c) FROM a",
+            0,
+        ),
+        ("SELECT * FROM a, (VALUES (1), (2)) AS v (n)", 0),
+    ] {
+        assert_eq!(warnings(query).len(), count, "{query}");
+    }
+}
+
+#[test]
+fn a_quantifier_in_an_expression_waits_for_its_level() {
+    let script = format!("{TABLES}SELECT k FROM a WHERE k = 1 OR x > ALL (SELECT x FROM b)");
+    let error = plan(
+        &script,
+        &Configuration::from_pairs(LEVEL_3).unwrap(),
+        &FakeRegistry,
+    )
+    .unwrap_err();
+    assert!(error.message.contains("needs feature level 4"), "{error}");
+    plan(
+        &script,
+        &Configuration::from_pairs(AS_WRITTEN).unwrap(),
+        &FakeRegistry,
+    )
+    .unwrap();
+}
