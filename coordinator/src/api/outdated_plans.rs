@@ -29,6 +29,8 @@ async fn is_outdated(api: &Api, job: &Job) -> Option<bool> {
     config
         .set(options::PLAN_LEVEL.info.key, &FEATURE_LEVEL.to_string())
         .ok()?;
+    // The rewrites of joins correct no result.
+    config.set(options::PLAN_REWRITES_JOINS.info.key, "false").ok()?;
     let differs = match api.deps.planner.plan_script(job.sql.clone(), config).await {
         Ok(planned) => has_other_plan(&former, &planned.graph),
         Err(PlannerError::InvalidScript(_)) => true,

@@ -57,7 +57,7 @@ pub use description::{
 pub use history::{StateHistory, expired_by_ttl};
 pub use mapping::{OperatorMapping, PartsMapping, Recomputation, StateMapping};
 pub use matching::{Comparison, compare};
-pub use replanning::{has_other_plan, plan_level_of};
+pub use replanning::{has_other_plan, plan_level_of, settings_with_written_joins};
 pub use report::{ChangedSetting, StateEntry, StateOutcome, StateReport};
 pub use returning::on_return;
 pub use rewinding::{LaterOutput, rewind, shared_sinks};

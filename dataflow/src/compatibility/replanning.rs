@@ -1,17 +1,19 @@
 //! Plans of different feature levels: whether a level changes a script's plan, and what that change does to the state.
 
 use super::steps::operators;
-use super::{ChangedSetting, Comparison, JobDescription, StateOutcome, compare};
+use super::{ChangedSetting, Comparison, JobDescription, StateOutcome, StateReport, compare};
 use crate::graph::JobGraph;
 use crate::operator::{JoinKind, JoinSpec, OperatorSpec};
-use holdfast_common::config::options::PLAN_LEVEL;
-use holdfast_common::features::{NULL_JOIN_KEYS, PLAN_LEVELS};
+use holdfast_common::config::options::{PLAN_LEVEL, PLAN_REWRITES_JOINS};
+use holdfast_common::features::{JOIN_REWRITES, NULL_JOIN_KEYS, PLAN_LEVELS};
 use std::collections::BTreeMap;
 
 /// The level of the jobs that were submitted before jobs recorded one.
 const UNRECORDED_LEVEL: u32 = PLAN_LEVELS - 1;
 const NULL_KEYS: &str =
     "its former plan has not stored the rows with a NULL key, so their retractions will be missed";
+const WRITTEN_JOINS: &str = "the job keeps its joins as they are written, because its state does not fit the order and the \
+                             filters that a new job would have";
 
 /// The feature level at which a job with these settings is planned.
 #[must_use]
@@ -20,6 +22,28 @@ pub fn plan_level_of(settings: &BTreeMap<String, String>) -> u32 {
         .get(PLAN_LEVEL.info.key)
         .and_then(|level| level.parse().ok());
     level.unwrap_or(UNRECORDED_LEVEL)
+}
+
+/// Whether a plan's settings have turned the rewrites of joins off.
+fn keeps_written_joins(graph: &JobGraph) -> bool {
+    let value = graph.settings.get(PLAN_REWRITES_JOINS.info.key);
+    value.is_some_and(|value| value.eq_ignore_ascii_case("false"))
+}
+
+/// The settings with which to plan a script again, if the rewrites of its joins may be why its `report` has losses.
+#[must_use]
+pub fn settings_with_written_joins(
+    planned: &JobGraph,
+    report: &StateReport,
+) -> Option<BTreeMap<String, String>> {
+    let may_be_rewritten = plan_level_of(&planned.settings) >= JOIN_REWRITES
+        && !keeps_written_joins(planned)
+        && operators(planned).any(|node| matches!(node.spec, OperatorSpec::Join(_)));
+    (may_be_rewritten && report.loss_count() > 0).then(|| {
+        let mut settings = planned.settings.clone();
+        settings.insert(PLAN_REWRITES_JOINS.info.key.to_owned(), false.to_string());
+        settings
+    })
 }
 
 impl JobDescription {
@@ -56,10 +80,11 @@ fn sides_with_null_keys(graph: &JobGraph) -> usize {
         .sum()
 }
 
-/// Whether the plans of one script at two feature levels differ.
+/// Whether the plans of one script differ at two feature levels, or with and without the rewrites of joins.
 #[must_use]
 pub fn has_other_plan(former: &JobGraph, planned: &JobGraph) -> bool {
-    plan_level_of(&former.settings) != plan_level_of(&planned.settings)
+    let rules = |graph: &JobGraph| (plan_level_of(&graph.settings), keeps_written_joins(graph));
+    rules(former) != rules(planned)
         && (former.fingerprint() != planned.fingerprint()
             || sides_with_null_keys(former) != sides_with_null_keys(planned)
             || !compare(&JobDescription::of(former), planned, false).is_identical)
@@ -68,6 +93,9 @@ pub fn has_other_plan(former: &JobGraph, planned: &JobGraph) -> bool {
 /// Reports a change of the level, and the state that the new level needs and the former one has not stored.
 pub(super) fn mark(comparison: &mut Comparison, stored: &JobDescription, planned: &JobGraph) {
     let (from, to) = (stored.planned_level(), plan_level_of(&planned.settings));
+    if keeps_written_joins(planned) {
+        comparison.report.warnings.push(WRITTEN_JOINS.to_owned());
+    }
     if from == to {
         return;
     }

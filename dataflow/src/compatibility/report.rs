@@ -101,6 +101,12 @@ impl StateReport {
         }
     }
 
+    /// The number of its losses and refusals.
+    #[must_use]
+    pub fn loss_count(&self) -> usize {
+        self.refusals.len() + self.entries.iter().filter(|entry| entry.is_loss).count()
+    }
+
     /// Why the new script may not start from this state, if it may not.
     #[must_use]
     pub fn refusal(&self, allows_loss: bool) -> Option<String> {

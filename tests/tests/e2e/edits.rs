@@ -306,3 +306,30 @@ fn sql_reads_the_operators_of_a_savepoint() {
         Ok(())
     });
 }
+
+#[test]
+fn an_update_keeps_the_join_order_that_the_state_has() {
+    with_cluster("join-order", small(), |cluster| {
+        let query = "SELECT x.a, y.a, z.a FROM orders x, orders y, orders z WHERE x.k = z.k AND y.k = z.b";
+        let written = script(cluster, &[("triples", "x INT, y INT, z INT", query)]);
+        add_orders(cluster, "1", "1,10,2\n2,20,1\n")?;
+        // The plan of release 0.3.0.
+        let submission =
+            Call::new(Method::POST, "/v1/jobs?pipeline.plan-rewrites-joins=false").body(written.clone());
+        let answer = cluster.rest().call(&submission, SOON)?.ok()?.json()?;
+        let job = JobId(answer["jobid"].as_str().context("no job")?.to_owned());
+        wait_rows(cluster, "triples", &["x", "y", "z"], &["10 20 10", "20 10 20"])?;
+
+        let answer = post(cluster, &job, "updates", written.clone())?.ok()?.json()?;
+        ensure!(answer["unchanged"] == true, "{answer}");
+        let updated = operate(cluster, &job, "updates", written.replace("200 ms", "100 ms"))?;
+        ensure!(updated["status"] == "COMPLETED", "{updated}");
+        add_orders(cluster, "2", "3,30,1\n")?;
+        wait_rows(
+            cluster,
+            "triples",
+            &["x", "y", "z"],
+            &["10 20 10", "20 10 20", "30 10 30"],
+        )
+    });
+}

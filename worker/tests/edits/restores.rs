@@ -4,7 +4,7 @@ use crate::{TABLES, feed, output, restart, started, summary};
 use holdfast_common::JobId;
 use holdfast_dataflow::compatibility::{
     CompareOptions, Comparison, JobDescription, LaterOutput, StateReport, compare_with, has_other_plan,
-    rewind, shared_sinks,
+    rewind, settings_with_written_joins, shared_sinks,
 };
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_worker::testing::TestHarness;
@@ -259,5 +259,52 @@ fn only_a_plan_that_a_level_changes_is_outdated_and_the_report_decides_about_its
         .report;
         assert_eq!(report.refusal(false).is_some(), is_loss, "{report:?}");
         assert_eq!(report.settings[0].key, "pipeline.plan-level");
+    }
+}
+
+#[test]
+fn state_that_does_not_fit_the_rewritten_joins_fits_the_written_ones() {
+    let report = |former: &JobGraph, planned: &JobGraph| {
+        compare_with(
+            &JobDescription::of(former),
+            planned,
+            false,
+            &CompareOptions::default(),
+        )
+        .report
+    };
+    for (query, fits) in [
+        ("SELECT a, x FROM t JOIN u ON t.k = u.k WHERE a > 5", true),
+        (
+            "SELECT t.a, x, v.b FROM t, u, t v WHERE t.k = v.k AND u.k = v.a",
+            false,
+        ),
+        ("SELECT a, x FROM t JOIN u ON t.k = u.k WHERE t.k > 5", false),
+        // The stored rows of `t` have not passed `b = 1`, and the rewritten join does not test it.
+        (
+            "SELECT a, b, x FROM t JOIN u ON (t.k = u.k AND b = 1 AND a < x) OR (t.k = u.k AND b = 1 AND a + x = 9)",
+            false,
+        ),
+        (
+            "SELECT a FROM t WHERE EXISTS (SELECT 1 FROM u WHERE (u.k = t.k AND x < 3) OR (u.k = t.k AND x > 7))",
+            false,
+        ),
+    ] {
+        let (former, planned) = (plan_at("3", query), plan_at("4", query));
+        let settings = settings_with_written_joins(&planned, &report(&former, &planned));
+        assert_eq!(settings.is_none(), fits, "{query}");
+        let Some(settings) = settings else {
+            continue;
+        };
+        let mut job = TestHarness::new("", 0);
+        for (key, value) in &settings {
+            job.settings.set(key, value).unwrap();
+        }
+        let written = job.plan(&format!("{TABLES}{query}")).unwrap();
+        let kept = report(&former, &written);
+        assert_eq!((summary(&kept).as_str(), kept.loss_count()), ("", 0), "{query}");
+        assert!(kept.warnings.concat().contains("keeps its joins"), "{kept:?}");
+        assert_eq!(written.fingerprint(), former.fingerprint(), "{query}");
+        assert!(report(&planned, &written).loss_count() > 0, "{query}");
     }
 }

@@ -7,10 +7,14 @@ use crate::api::job_request::JobRequest;
 use crate::api::submit::{FixedPlanSettings, planned_with};
 use crate::api::{Api, ApiError};
 use crate::leader::operations::description_of;
+use axum::http::StatusCode;
 use bytes::Bytes;
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::{CheckpointId, JobId};
-use holdfast_dataflow::compatibility::{StateEntry, StateOutcome, StateReport, compare_with, rewind};
+use holdfast_dataflow::compatibility::{
+    CompareOptions, JobDescription, StateEntry, StateOutcome, StateReport, compare_with, plan_level_of,
+    rewind, settings_with_written_joins,
+};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::ancestry::StateOrigin;
 use holdfast_machine::operations::{
@@ -62,6 +66,39 @@ pub(super) fn require_key_groups(graph: &JobGraph, stored: u32) -> Result<(), Ap
     )))
 }
 
+/// `planned`, or the plan of its script with the joins as they are written if that loses less of the `stored` state.
+pub(super) async fn fitted_to_state(
+    api: &Api,
+    sql: &str,
+    planned: PlannedJob,
+    stored: &JobDescription,
+    is_drained: bool,
+    options: &CompareOptions,
+) -> Result<PlannedJob, ApiError> {
+    let report = compare_with(stored, &planned.graph, is_drained, options).report;
+    let Some(settings) = settings_with_written_joins(&planned.graph, &report) else {
+        return Ok(planned);
+    };
+    let fixed = FixedPlanSettings {
+        plan_level: Some(plan_level_of(&settings)),
+        ..FixedPlanSettings::default()
+    };
+    let written = match planned_with(api, sql.to_owned(), &settings, fixed).await {
+        Ok(written) => written,
+        // The script is valid only with the rewrites.
+        Err(error) if error.status() == StatusCode::BAD_REQUEST => return Ok(planned),
+        Err(error) => return Err(error),
+    };
+    let losses = compare_with(stored, &written.graph, is_drained, options)
+        .report
+        .loss_count();
+    Ok(if losses < report.loss_count() {
+        written
+    } else {
+        planned
+    })
+}
+
 /// Plans a script for the state in `source`. `resumed` is the ended job whose last state that is.
 pub(super) async fn restore(
     api: &Api,
@@ -94,6 +131,7 @@ pub(super) async fn restore(
         }
     };
     require_key_groups(&planned.graph, manifest.max_parallelism)?;
+    let planned = fitted_to_state(api, sql, planned, &stored, manifest.r#final, &request.options).await?;
     let origin = StateOrigin {
         job: JobId::from_bytes(&manifest.job_id).unwrap_or_default(),
         checkpoint: CheckpointId(manifest.checkpoint),

@@ -2,7 +2,7 @@
 
 use super::new_job::{plan_new_job, require_effective_security};
 use super::rescales::require_slots;
-use super::restore::{allows_loss, refusal, require_key_groups};
+use super::restore::{allows_loss, fitted_to_state, refusal, require_key_groups};
 use super::{
     ApiState, conflict, job_of, report_for_log, request, request_id, require_feature, require_level,
 };
@@ -58,6 +58,7 @@ impl UpdateDraft {
 fn changed_settings(from: &SettingsMap, to: &SettingsMap) -> Vec<ChangedSetting> {
     let ignored = [
         options::PLAN_LEVEL.info.key,
+        options::PLAN_REWRITES_JOINS.info.key,
         options::MAX_PARALLELISM.info.key,
         options::RECOVERY_PATH.info.key,
         options::RECOVERY_ALLOWS_LOSS.info.key,
@@ -176,8 +177,7 @@ async fn draft(
         api.deps.handle.state().feature_level,
     );
     let planned = planned_in_place_of(api, job, &sql, &asked.settings, level).await?;
-    let graph = &planned.graph;
-    require_key_groups(graph, job.max_parallelism)?;
+    require_key_groups(&planned.graph, job.max_parallelism)?;
     let mut current = current_state(&api.deps.planner, api.deps.snapshots.as_ref(), job).await;
     if current.is_err() {
         // Planning takes time, in which the job may have completed a checkpoint and deleted the one before.
@@ -186,6 +186,8 @@ async fn draft(
     }
     let (stored, is_drained) =
         current.map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
+    let planned = fitted_to_state(api, &sql, planned, &stored, is_drained, &asked.options).await?;
+    let graph = &planned.graph;
     let mut report = compare_with(&stored, graph, is_drained, &asked.options).report;
     report.set_sizes(&sizes(api, job).await.unwrap_or_default());
     let changed = changed_settings(&job.settings, &graph.settings);
