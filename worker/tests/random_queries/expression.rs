@@ -102,14 +102,30 @@ impl Condition {
         self.combined("AND", false, other)
     }
 
+    /// All conditions with `AND` or `OR` between them. Of none, `AND` is TRUE.
+    pub fn chain(word: &'static str, conditions: Vec<Self>) -> Self {
+        let texts: Vec<String> = conditions.iter().map(|term| format!("({})", term.sql)).collect();
+        let sql = match texts.is_empty() {
+            true => "TRUE".to_owned(),
+            false => texts.join(&format!(" {word} ")),
+        };
+        condition(sql, move |row| {
+            let truths: Vec<_> = conditions.iter().map(|term| (term.truth)(row)).collect();
+            Self::decided(&truths, word == "OR")
+        })
+    }
+
+    /// OR of the truths if TRUE is `decisive`, and otherwise AND.
+    pub fn decided(truths: &[Option<bool>], decisive: bool) -> Option<bool> {
+        match truths.contains(&Some(decisive)) {
+            true => Some(decisive),
+            false => (!truths.contains(&None)).then_some(!decisive),
+        }
+    }
+
     fn combined(self, word: &str, decisive: bool, other: Self) -> Self {
         condition(format!("(({}) {word} ({}))", self.sql, other.sql), move |row| {
-            let both = [(self.truth)(row), (other.truth)(row)];
-            if both.contains(&Some(decisive)) {
-                Some(decisive)
-            } else {
-                both[0].and(both[1])
-            }
+            Self::decided(&[(self.truth)(row), (other.truth)(row)], decisive)
         })
     }
 }

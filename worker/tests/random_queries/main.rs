@@ -8,6 +8,7 @@
 mod batch;
 mod edits;
 mod expression;
+mod joins;
 mod over;
 mod patterns;
 mod query;
@@ -86,13 +87,20 @@ fn case(random: &Random) -> Case {
 }
 
 fn case_in_mode(random: &Random, is_batch: bool) -> Case {
+    case_of(random, is_batch, |composer| {
+        composer.relation(1 + random.below(3))
+    })
+}
+
+/// A script that writes a query of `compose` to a sink.
+fn case_of(random: &Random, is_batch: bool, compose: impl Fn(&Composer<'_>) -> Relation) -> Case {
     let composer = Composer {
         random,
         is_batch,
         definitions: Default::default(),
         parts: Default::default(),
     };
-    let mut relations = std::iter::repeat_with(|| composer.relation(1 + random.below(3)));
+    let mut relations = std::iter::repeat_with(|| compose(&composer));
     let relation = relations
         .find(|relation| nesting(&relation.sql) <= NESTING_MAX)
         .unwrap();
@@ -197,10 +205,15 @@ fn seeds(cases: u64) -> (u64, u64) {
 
 #[test]
 fn random_queries_leave_the_rows_of_a_batch_evaluation() {
-    let (first, cases) = seeds(CASES);
+    judge(CASES, |seed| case_in_mode(&Random::new(seed), seed % 5 == 4));
+}
+
+/// Runs the case of each seed, and returns their number.
+fn judge(default_cases: u64, case_of_seed: impl Fn(u64) -> Case) -> u64 {
+    let (first, cases) = seeds(default_cases);
     let (mut failures, mut filled) = (0, 0);
     for seed in first..first + cases {
-        let case = case_in_mode(&Random::new(seed), seed % 5 == 4);
+        let case = case_of_seed(seed);
         filled += u64::from(!case.expected.is_empty());
         let outcome = std::panic::catch_unwind(|| {
             run(&case.script, seed)
@@ -218,7 +231,8 @@ fn random_queries_leave_the_rows_of_a_batch_evaluation() {
     }
     assert_eq!(failures, 0, "some of {cases} seeds fail");
     assert!(
-        cases < CASES || 3 * filled > 2 * cases,
+        cases < default_cases || 3 * filled > 2 * cases,
         "only {filled} of {cases} queries have rows"
     );
+    cases
 }
