@@ -1,0 +1,15 @@
+# shellcheck shell=bash disable=SC2154
+# The queries of TPC-H and TPC-DS give DuckDB's rows, and their joins have keys.
+
+prepare() {
+    local requirements
+    mapfile -t requirements <tests/tpc/requirements.txt
+    install_python "$tools/tpc" "${requirements[@]}"
+}
+
+tpc() { TMPDIR="$results" "$tools/tpc/bin/python" -B tests/tpc/run.py "$holdfast" "$@"; }
+
+# Queries whose joins are rewritten, and the one that has no key.
+slice() { step "tpc: some queries" tpc --scale 0.01 h2 h7 h8 h9 h19 ds13 ds18 ds41 ds64 ds65 ds77; }
+
+soak() { step "tpc: all queries" tpc --scale 0.1; }
