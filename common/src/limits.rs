@@ -53,6 +53,11 @@ pub const REST_BODY_BYTES_MAX: usize = 1 << 20;
 pub const EXCHANGE_FRAME_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a channel holds at most. Two full batches keep a sender busy for a round trip.
 pub const EXCHANGE_CREDIT_BYTES: usize = 1 << 20;
+/// Bytes that a task's channels of one edge share. A sender collects as many before it sends a batch to each receiver, which
+/// gives 16 receivers full batches of narrow rows. A slot's buffers thus take the same memory up to a parallelism of 64.
+pub const EXCHANGE_EDGE_BYTES: usize = 2 << 20;
+/// The least share of a channel in [`EXCHANGE_EDGE_BYTES`], so that batches stop shrinking. Flink's buffers have this size.
+pub const EXCHANGE_CHANNEL_BYTES_MIN: usize = 32 << 10;
 /// Rows that a batch aims at: large enough to amortise per-batch work, small enough to stay in cache.
 pub const BATCH_ROWS: usize = 4096;
 /// Keys that a window firing merges or sorts in one step: a millisecond's work, so that other tasks of the slot go on.
@@ -154,9 +159,6 @@ pub const TASK_MAIL_MAX: usize = 4096;
 pub const TASK_POLLS_PER_STEP: usize = 16;
 /// Longest time that an idle slot thread sleeps: bounds the harm of a connector that forgets to name its deadline.
 pub const SLOT_PARK_MAX: Duration = Duration::from_secs(1);
-/// Destinations' worth of full batches that a hash partitioner collects before it sends, so that memory stays bounded
-/// at high parallelism.
-pub const PARTITION_BATCHES_MAX: usize = 8;
 /// Committables that a sink subtask keeps for checkpoints that never complete; beyond it the attempt fails.
 pub const COMMITTABLES_PENDING_MAX: usize = 100_000;
 /// What one task's sinks may have waiting for a checkpoint to complete, encoded: it travels in one acknowledgement, so

@@ -193,7 +193,7 @@ options! {
     CDC_DUPLICATES: bool = "table.exec.source.cdc-events-duplicate", Some("false"), Job, "Whether CDC sources may deliver duplicate events. Each such source then needs a PRIMARY KEY, by which its events are deduplicated.";
     LOCAL_TIME_ZONE: String = "table.local-time-zone", Some("UTC"), Job, "The time zone in which a TIMESTAMP_LTZ has its date and time of day: a name like `Europe/Oslo` or an offset like `GMT+08:00`. Flink: the machine's.";
     CLIENT_TIMEOUT: Duration = "client.heartbeat.timeout", Some("30 s"), Job, "A `SELECT` whose client has not asked for rows for this long is cancelled. Flink: 3 min.";
-    BUFFER_TIMEOUT: Duration = "execution.buffer-timeout.interval", Some("10 ms"), Job, "Longest time that rows wait for a batch to fill before they are sent to the next worker. Flink: 100 ms.";
+    BUFFER_TIMEOUT: Duration = "execution.buffer-timeout.interval", Some("10 ms"), Job, "Longest time that rows wait for a batch to fill before they are sent to the next worker. A task that never runs out of input waits up to ten times as long. Flink: 100 ms.";
     DEBLOAT_ENABLED: bool = "taskmanager.network.memory.buffer-debloat.enabled", Some("true"), Job, "Buffer debloating: under backpressure, channels, batches and the buffers of sinks shrink, so that checkpoints stay short. Flink: false.";
     DEBLOAT_TARGET: Duration = "taskmanager.network.memory.buffer-debloat.target", None, Job, "Target time for consuming the rows that are buffered before a task or in a sink under backpressure. Unless it is set, a tenth of the checkpoint interval, between 100 and 500 ms. Flink: 1 s.";
 

@@ -31,6 +31,7 @@ pub struct AlignmentOutcome {
 #[derive(Debug, Clone)]
 pub struct BarrierAligner {
     channels: Vec<ChannelAlignment>,
+    open_count: usize,
     aligning: Option<CheckpointId>,
     /// Newest checkpoint that is over for this task.
     last: CheckpointId,
@@ -42,6 +43,7 @@ impl BarrierAligner {
     pub fn new(channels: usize, last: CheckpointId) -> Self {
         Self {
             channels: vec![ChannelAlignment::Open; channels],
+            open_count: channels,
             aligning: None,
             last,
         }
@@ -51,6 +53,12 @@ impl BarrierAligner {
     #[must_use]
     pub fn is_open(&self, channel: usize) -> bool {
         self.channels.get(channel) == Some(&ChannelAlignment::Open)
+    }
+
+    /// How many inputs may be read.
+    #[must_use]
+    pub fn open_count(&self) -> usize {
+        self.open_count
     }
 
     /// Whether an input has ended.
@@ -93,12 +101,14 @@ impl BarrierAligner {
         }
         self.aligning = Some(checkpoint);
         self.channels[channel] = ChannelAlignment::Blocked;
+        self.open_count -= 1;
         outcome.capture = self.complete();
         outcome
     }
 
     /// An input has ended: it counts as aligned from now on.
     pub fn on_end(&mut self, channel: usize) -> AlignmentOutcome {
+        self.open_count -= usize::from(self.is_open(channel));
         if let Some(state) = self.channels.get_mut(channel) {
             *state = ChannelAlignment::Ended;
         }
@@ -128,7 +138,7 @@ impl BarrierAligner {
 
     fn complete(&mut self) -> Option<CheckpointId> {
         let current = self.aligning?;
-        if self.channels.contains(&ChannelAlignment::Open) && !inject::bug(bugs::SKIP_ALIGNMENT) {
+        if self.open_count > 0 && !inject::bug(bugs::SKIP_ALIGNMENT) {
             return None;
         }
         self.give_up(current);
@@ -141,6 +151,7 @@ impl BarrierAligner {
         for channel in &mut self.channels {
             if *channel == ChannelAlignment::Blocked {
                 *channel = ChannelAlignment::Open;
+                self.open_count += 1;
             }
         }
     }

@@ -8,15 +8,16 @@ use super::api::Deployment;
 use super::debloating::debloating;
 use super::error::EngineError;
 use super::events::EventQueue;
-use super::input::InputGate;
 use super::rejections::TaskRejections;
 use super::restore::VertexState;
 use super::task::{StreamTask, TaskInput, TaskParts};
 use super::watermark_alignment::alignment_groups;
+use super::watermark_demand::WatermarkDemand;
 use crate::exchange::{InboundChannels, Peer, PeerConnection};
 use crate::flow::cell::{TaskCell, TaskId};
-use crate::flow::channel::{Credit, Inbox};
+use crate::flow::channel::Credit;
 use crate::flow::debloat::Debloating;
+use crate::flow::inbox::Inbox;
 use crate::flow::waker::Waker;
 use crate::memory::AttemptMemory;
 use crate::operators::{AlignmentGroups, Chain, ChainNode, NO_WATERMARK, operator_label};
@@ -25,7 +26,7 @@ use crate::state::retained::RetainedState;
 use crate::state::spill::SpillStoreFactory;
 use crate::state::table::ChunkSizes;
 use holdfast_common::clock::{SharedClock, SharedRandom};
-use holdfast_common::config::options::HEARTBEAT_TIMEOUT;
+use holdfast_common::config::options::{HEARTBEAT_TIMEOUT, WATERMARK_INTERVAL};
 use holdfast_common::{CheckpointId, Incarnation, VertexId};
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory};
 use holdfast_dataflow::connector::ConnectorRegistry;
@@ -111,6 +112,7 @@ struct TaskBuilder<'a> {
     first_channel: BTreeMap<u32, u32>,
     /// [`holdfast_dataflow::graph::JobGraph::marker_edges`].
     marker_edges: BTreeSet<u32>,
+    watermark_demand: WatermarkDemand,
     /// Silence after which a peer is gone.
     heartbeat_timeout: Duration,
     debloating: Option<Debloating>,
@@ -135,6 +137,10 @@ pub fn build(deployment: &Deployment, env: &BuildEnvironment) -> Result<BuiltTas
         local: BTreeMap::new(),
         first_channel: channels::number_channels(deployment)?,
         marker_edges: deployment.graph.marker_edges(),
+        watermark_demand: WatermarkDemand::of(
+            &deployment.graph,
+            deployment.settings.get(&WATERMARK_INTERVAL)?,
+        ),
         debloating: debloating(deployment, &*env.registry)?,
         heartbeat_timeout: deployment.settings.get(&HEARTBEAT_TIMEOUT)?,
     };
@@ -293,7 +299,7 @@ impl TaskBuilder<'_> {
                     .map_err(|e| e.at_operator(&node.name))?;
                 TaskInput::Source(node.uid.clone(), Box::new(head))
             }
-            None => TaskInput::Inputs(InputGate::new(self.inputs(vertex, subtask)?, last, watermark_ms)),
+            None => TaskInput::Inputs(self.gate(vertex, subtask, last, watermark_ms)?),
         };
         let mut nodes = Vec::new();
         for (node, inputs) in deployment

@@ -1,17 +1,22 @@
 //! The input gate of a task: reads its channels, combines their watermarks, and aligns barriers.
 
 use super::aligner::{AlignmentOutcome, BarrierAligner};
+use super::watermark_demand::WatermarkDemand;
 use crate::exchange::decode_rows;
-use crate::flow::channel::{Grant, Inbox, QueuedEvent};
-use crate::flow::event::{Barrier, StreamEvent, batch_bytes};
+use crate::flow::channel::Grant;
+use crate::flow::event::{Barrier, Signal, batch_bytes};
+use crate::flow::inbox::{ChannelQueues, Inbox, QueuedEvent, SharedQueues};
 use crate::flow::rounds::Rounds;
+use crate::flow::wake_condition::WakeCondition;
 use crate::operators::{END_WATERMARK, NO_WATERMARK, OperatorError};
 use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::graph::Edge;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// One channel into a task.
 pub struct InputChannel {
@@ -60,6 +65,11 @@ impl InputChannel {
             ..Self::new(inbox, edge.schema.clone())
         }
     }
+
+    /// Whether it is active, and has caught up since it was idle.
+    fn counts(&self) -> bool {
+        !self.idle && self.watermark_ms >= self.resume_ms
+    }
 }
 
 /// What the inputs brought.
@@ -88,15 +98,23 @@ pub enum InputPoll {
     Aligned(AlignmentOutcome),
     /// Something that changes nothing; ask again.
     Again,
-    /// Nothing can be read now.
-    Empty,
+    /// Nothing can be read before the task is woken, or before this time has passed.
+    Empty(Option<Duration>),
 }
 
 /// All input channels of one task.
 pub struct InputGate {
+    queues: Arc<SharedQueues>,
+    /// In the order of their queues.
     channels: Vec<InputChannel>,
     aligner: BarrierAligner,
-    next: usize,
+    /// The checkpoint that was being aligned at the last poll. The task may abort it between two polls.
+    aligning: Option<CheckpointId>,
+    demand: WatermarkDemand,
+    /// When the combined watermark last advanced, until the pause after that is over.
+    advanced_at_ms: Option<u64>,
+    /// Whether the queues have a [`WakeCondition`] that fits the signals so far.
+    has_condition: bool,
     combined_ms: i64,
     idle: bool,
     aligning_since_ms: u64,
@@ -107,14 +125,25 @@ pub struct InputGate {
 }
 
 impl InputGate {
-    /// Over the task's channels; checkpoints up to `last` are over and event time had reached `watermark_ms`.
+    /// Over all channels of `queues`; checkpoints up to `last` are over and event time had reached `watermark_ms`.
     #[must_use]
-    pub fn new(channels: Vec<InputChannel>, last: CheckpointId, watermark_ms: i64) -> Self {
+    pub fn new(
+        queues: Arc<SharedQueues>,
+        mut channels: Vec<InputChannel>,
+        last: CheckpointId,
+        watermark_ms: i64,
+        demand: WatermarkDemand,
+    ) -> Self {
+        channels.sort_by_key(|channel| channel.inbox.index());
         let aligner = BarrierAligner::new(channels.len(), last);
         Self {
+            queues,
             channels,
             aligner,
-            next: 0,
+            aligning: None,
+            demand,
+            advanced_at_ms: None,
+            has_condition: false,
             combined_ms: watermark_ms,
             idle: false,
             aligning_since_ms: 0,
@@ -182,109 +211,177 @@ impl InputGate {
         }
     }
 
-    /// Takes one event from the next open channel that has one.
+    /// Takes one event from the next open channel that has one. Signals that each channel repeats are taken together.
     ///
     /// # Errors
     /// If rows cannot be decoded.
     pub fn poll(&mut self, now_ms: u64) -> Result<InputPoll, OperatorError> {
-        let count = self.channels.len();
-        for step in 0..count {
-            let at = (self.next + step) % count;
-            if !self.aligner.is_open(at) {
-                continue;
-            }
-            let Some((payload, charge)) = self.channels[at].inbox.pop() else {
-                continue;
-            };
-            self.next = (at + 1) % count;
-            let event = match payload {
-                QueuedEvent::Event(event) => event,
-                QueuedEvent::Encoded(body) => {
-                    let channel = &self.channels[at];
-                    let schema = channel.packed.as_ref().unwrap_or(&channel.schema);
-                    StreamEvent::Data(decode_rows(&body, schema).map_err(OperatorError::exchange)?)
-                }
-            };
-            return self.take(at, event, charge, now_ms);
+        let shared = self.queues.clone();
+        let mut queues = shared.lock();
+        if self.aligning != self.aligner.aligning() {
+            self.aligning = self.aligner.aligning();
+            self.has_condition = false;
+            queues.unblock();
         }
-        Ok(InputPoll::Empty)
+        let mut has_signals = false;
+        while let Some((at, &QueuedEvent::Signal(signal))) = queues.peek(|at| self.aligner.is_open(at))
+            && self.can_accumulate(at, signal)
+        {
+            queues.pop();
+            self.take_signal(at, signal, now_ms);
+            has_signals = true;
+        }
+        if has_signals {
+            drop(queues);
+            return Ok(self.after_signals(now_ms));
+        }
+        let Some((at, event, charge)) = queues.pop() else {
+            return Ok(InputPoll::Empty(self.prepare_wait(&mut queues, now_ms)));
+        };
+        drop(queues);
+        match event {
+            QueuedEvent::Rows(batch) => self.take_rows(at, batch, charge),
+            QueuedEvent::Encoded(body) => {
+                let channel = &self.channels[at];
+                let schema = channel.packed.as_ref().unwrap_or(&channel.schema);
+                let batch = decode_rows(&body, schema).map_err(OperatorError::exchange)?;
+                self.take_rows(at, batch, charge)
+            }
+            QueuedEvent::Signal(signal) => {
+                let polled = self.take_signal(at, signal, now_ms);
+                Ok(polled.unwrap_or_else(|| self.after_signals(now_ms)))
+            }
+        }
     }
 
-    fn take(
-        &mut self,
-        at: usize,
-        event: StreamEvent,
-        charge: u32,
-        now_ms: u64,
-    ) -> Result<InputPoll, OperatorError> {
-        Ok(match event {
-            StreamEvent::Data(batch) => {
-                let bytes = batch_bytes(&batch);
-                let channel = &self.channels[at];
-                let rows = match channel.packed {
-                    Some(_) => RowBatch::unpack(&batch, &channel.schema)?,
-                    None => batch.into(),
-                };
-                InputPoll::Rows {
-                    rows,
-                    input: channel.input,
-                    bytes,
-                    channel: at,
-                    charge,
-                }
+    /// Whether the task need not act between this signal and the next one.
+    fn can_accumulate(&self, at: usize, signal: Signal) -> bool {
+        match signal {
+            Signal::Watermark(_) => !self.channels[at].idle,
+            Signal::Rounds(_) => true,
+            Signal::Barrier(barrier) => {
+                self.aligning == Some(barrier.checkpoint) && self.aligner.open_count() > 1
             }
+            Signal::Idle | Signal::Marker(_) | Signal::End => false,
+        }
+    }
+
+    /// Tells the queues which signals wake the task. Returns for how long no watermark does.
+    fn prepare_wait(&mut self, queues: &mut ChannelQueues, now_ms: u64) -> Option<Duration> {
+        let pause_ms = self.demand.pause_ms(self.channels.len());
+        let pause_left_ms = self
+            .advanced_at_ms
+            .map_or(0, |at_ms| pause_ms.saturating_sub(now_ms.abs_diff(at_ms)));
+        if pause_left_ms == 0 && self.advanced_at_ms.take().is_some() {
+            self.has_condition = false;
+        }
+        if !std::mem::replace(&mut self.has_condition, true) {
+            queues.wake_on(self.wake_condition(match pause_left_ms {
+                0 => self.demand.next_due_ms(self.combined_ms),
+                _ => END_WATERMARK,
+            }));
+        }
+        (pause_left_ms > 0).then(|| Duration::from_millis(pause_left_ms))
+    }
+
+    fn wake_condition(&self, watermark_ms: i64) -> WakeCondition {
+        let all = || 0..self.channels.len();
+        let goes_on = |at: usize| !self.aligner.has_ended(at);
+        let is_behind = |channel: &InputChannel| channel.counts() && channel.watermark_ms < watermark_ms;
+        let round = self.rounds.oldest;
+        WakeCondition {
+            watermark_ms,
+            behind: all()
+                .map(|at| goes_on(at) && is_behind(&self.channels[at]))
+                .collect(),
+            round,
+            in_round: all()
+                .map(|at| goes_on(at) && self.channels[at].oldest_round <= round)
+                .collect(),
+            aligning: self.aligning,
+            unaligned: all().map(|at| self.aligner.is_open(at)).collect(),
+        }
+    }
+
+    fn take_rows(&self, at: usize, batch: RecordBatch, charge: u32) -> Result<InputPoll, OperatorError> {
+        let bytes = batch_bytes(&batch);
+        let channel = &self.channels[at];
+        let rows = match channel.packed {
+            Some(_) => RowBatch::unpack(&batch, &channel.schema)?,
+            None => batch.into(),
+        };
+        Ok(InputPoll::Rows {
+            rows,
+            input: channel.input,
+            bytes,
+            channel: at,
+            charge,
+        })
+    }
+
+    /// Records a signal. `None` if [`Self::after_signals`] tells what follows from it.
+    fn take_signal(&mut self, at: usize, signal: Signal, now_ms: u64) -> Option<InputPoll> {
+        self.has_condition = false;
+        let channel = &mut self.channels[at];
+        match signal {
             // The input's end follows and counts instead: it knows whether others go on. If those are silent for now, every
             // row that they still bring would be late otherwise.
-            StreamEvent::Watermark(END_WATERMARK) => InputPoll::Again,
-            StreamEvent::Watermark(watermark_ms) => {
-                let channel = &mut self.channels[at];
+            Signal::Watermark(END_WATERMARK) => {}
+            Signal::Watermark(watermark_ms) => {
                 channel.watermark_ms = channel.watermark_ms.max(watermark_ms);
                 if std::mem::take(&mut channel.idle) {
                     let went_on = self.combined_ms > channel.silent_ms;
                     channel.resume_ms = if went_on { self.combined_ms } else { NO_WATERMARK };
                 }
-                self.combine()
             }
-            StreamEvent::Idle => {
-                let channel = &mut self.channels[at];
+            Signal::Idle => {
                 if !std::mem::replace(&mut channel.idle, true) {
                     channel.silent_ms = self.combined_ms;
                 }
-                self.combine()
             }
-            StreamEvent::Barrier(barrier) => {
-                if self.aligner.aligning().is_none() {
-                    self.aligning_since_ms = now_ms;
-                }
-                let outcome = self.aligner.on_barrier(at, barrier.checkpoint);
-                if outcome.declined.is_some() {
-                    self.aligning_since_ms = now_ms;
-                }
-                let newest = self
-                    .barrier
-                    .map_or(CheckpointId(0), |b| b.last_completed)
-                    .max(barrier.last_completed);
-                if self.barrier.is_none_or(|b| b.checkpoint <= barrier.checkpoint) {
-                    self.barrier = Some(Barrier {
-                        last_completed: newest,
-                        ..barrier
-                    });
-                }
-                self.on_alignment(outcome, now_ms)
-            }
-            StreamEvent::Rounds(rounds) => {
-                self.channels[at].oldest_round = rounds.oldest;
+            Signal::Rounds(rounds) => {
+                channel.oldest_round = rounds.oldest;
                 self.rounds.newest = self.rounds.newest.max(rounds.newest);
-                self.update_oldest_round();
-                InputPoll::Again
             }
-            StreamEvent::Marker(marker) => InputPoll::Marker(marker),
-            StreamEvent::End => {
+            Signal::Barrier(barrier) => return Some(self.take_barrier(at, barrier, now_ms)),
+            Signal::Marker(marker) => return Some(InputPoll::Marker(marker)),
+            Signal::End => {
                 let outcome = self.aligner.on_end(at);
                 self.update_oldest_round();
-                self.on_alignment(outcome, now_ms)
+                return Some(self.on_alignment(outcome, now_ms));
             }
-        })
+        }
+        None
+    }
+
+    fn after_signals(&mut self, now_ms: u64) -> InputPoll {
+        self.update_oldest_round();
+        let polled = self.combine();
+        if matches!(polled, InputPoll::Watermark(_)) {
+            self.advanced_at_ms = Some(now_ms);
+        }
+        polled
+    }
+
+    fn take_barrier(&mut self, at: usize, barrier: Barrier, now_ms: u64) -> InputPoll {
+        if self.aligner.aligning().is_none() {
+            self.aligning_since_ms = now_ms;
+        }
+        let outcome = self.aligner.on_barrier(at, barrier.checkpoint);
+        if outcome.declined.is_some() {
+            self.aligning_since_ms = now_ms;
+        }
+        let newest = self
+            .barrier
+            .map_or(CheckpointId(0), |b| b.last_completed)
+            .max(barrier.last_completed);
+        if self.barrier.is_none_or(|b| b.checkpoint <= barrier.checkpoint) {
+            self.barrier = Some(Barrier {
+                last_completed: newest,
+                ..barrier
+            });
+        }
+        self.on_alignment(outcome, now_ms)
     }
 
     fn on_alignment(&mut self, outcome: AlignmentOutcome, now_ms: u64) -> InputPoll {
@@ -300,10 +397,9 @@ impl InputGate {
     fn combine(&mut self) -> InputPoll {
         let open = (0..self.channels.len()).filter(|i| !self.aligner.has_ended(*i));
         let active = open.filter(|i| !self.channels[*i].idle);
-        let counts = |i: &usize| self.channels[*i].watermark_ms >= self.channels[*i].resume_ms;
         let least = active
             .clone()
-            .filter(counts)
+            .filter(|i| self.channels[*i].counts())
             .map(|i| self.channels[i].watermark_ms)
             .min();
         let Some(least) = least.or_else(|| active.map(|_| self.combined_ms).next()) else {
@@ -341,147 +437,4 @@ impl InputGate {
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::flow::channel::Credit;
-
-    /// A gate over `count` channels, and the channels' sending ends.
-    fn gate(count: usize, watermark_ms: i64) -> (InputGate, Vec<Arc<Inbox>>) {
-        let inboxes: Vec<Arc<Inbox>> = (0..count)
-            .map(|_| Arc::new(Inbox::new(Arc::default(), Arc::new(Credit::new(Arc::default())))))
-            .collect();
-        let schema = crate::testing::generator::GeneratedInput::schema();
-        let channels = inboxes
-            .iter()
-            .map(|i| InputChannel::new(i.clone(), schema.clone()))
-            .collect();
-        (InputGate::new(channels, CheckpointId(0), watermark_ms), inboxes)
-    }
-
-    fn send(gate: &mut InputGate, inbox: &Inbox, event: StreamEvent) -> String {
-        assert!(inbox.push(QueuedEvent::Event(event), 0));
-        match gate.poll(0).unwrap() {
-            InputPoll::Watermark(at) => format!("watermark {at}"),
-            InputPoll::Aligned(_) => match gate.after_end() {
-                InputPoll::Watermark(at) => format!("end, watermark {at}"),
-                InputPoll::Idle(at) => format!("end, idle at {at}"),
-                _ => "end".to_owned(),
-            },
-            other => format!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn an_input_that_resumes_with_old_rows_does_not_hold_back_the_watermark() {
-        let (mut gate, i) = gate(2, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(50)), "watermark 50");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "watermark 100");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(60)), "Again");
-        assert_eq!(
-            send(&mut gate, &i[0], StreamEvent::Watermark(120)),
-            "watermark 120"
-        );
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(130)), "Again");
-        assert_eq!(
-            send(&mut gate, &i[0], StreamEvent::Watermark(150)),
-            "watermark 130"
-        );
-        // Alone among silent ones it keeps event time where it is.
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Idle), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Idle(150)");
-        assert_eq!(
-            send(&mut gate, &i[1], StreamEvent::Watermark(140)),
-            "watermark 150"
-        );
-        assert_eq!(
-            send(&mut gate, &i[1], StreamEvent::Watermark(160)),
-            "watermark 160"
-        );
-    }
-
-    #[test]
-    fn inputs_that_return_together_wait_for_each_other() {
-        let (mut gate, i) = gate(2, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
-        assert_eq!(
-            send(&mut gate, &i[1], StreamEvent::Watermark(150)),
-            "watermark 100"
-        );
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Idle), "watermark 150");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Idle(150)");
-        assert_eq!(
-            send(&mut gate, &i[1], StreamEvent::Watermark(150)),
-            "watermark 150"
-        );
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(300)), "Again");
-        assert_eq!(
-            send(&mut gate, &i[0], StreamEvent::Watermark(250)),
-            "watermark 250"
-        );
-    }
-
-    #[test]
-    fn the_least_watermark_counts_and_never_goes_back() {
-        let (mut gate, i) = gate(2, 10);
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(50)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(5)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(20)), "watermark 20");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(7)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::End), "end, watermark 50");
-        assert_eq!(
-            send(&mut gate, &i[0], StreamEvent::End),
-            format!("end, watermark {END_WATERMARK}")
-        );
-    }
-
-    #[test]
-    fn idle_inputs_are_ignored_until_they_are_active_again() {
-        let (mut gate, i) = gate(3, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(50)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Again");
-        assert_eq!(send(&mut gate, &i[2], StreamEvent::Idle), "watermark 50");
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Idle), "Idle(50)");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(30)), "watermark 50");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::End), "end, idle at 50");
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(60)), "watermark 60");
-    }
-
-    /// The end of one input does not advance another that is idle.
-    #[test]
-    fn an_input_that_ends_beside_an_idle_one_does_not_end_event_time() {
-        let (mut gate, i) = gate(2, 10);
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(20)), "Again");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "watermark 20");
-        assert_eq!(
-            send(&mut gate, &i[0], StreamEvent::Watermark(END_WATERMARK)),
-            "Again"
-        );
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::End), "end, idle at 20");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(50)), "watermark 50");
-    }
-
-    #[test]
-    fn a_finished_input_counts_once_the_others_are_idle() {
-        let (mut gate, i) = gate(2, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(20)), "Again");
-        assert_eq!(send(&mut gate, &i[0], StreamEvent::End), "end");
-        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Idle(20)");
-    }
-
-    #[test]
-    fn the_furthest_input_counts_whichever_becomes_idle_last() {
-        for last in 0..2 {
-            let (mut gate, i) = gate(2, NO_WATERMARK);
-            send(&mut gate, &i[0], StreamEvent::Watermark(50));
-            assert_eq!(
-                send(&mut gate, &i[1], StreamEvent::Watermark(100)),
-                "watermark 50"
-            );
-            send(&mut gate, &i[1 - last], StreamEvent::Idle);
-            assert_eq!(send(&mut gate, &i[last], StreamEvent::Idle), "Idle(100)");
-        }
-    }
-}
+mod tests;

@@ -16,7 +16,10 @@
 //!   may be. Credit, rows and mail wake the slot's `Waker`. A seeded scheduler drives the same `step` in `tests.rs`.
 //! - **Credit** bounds every channel by bytes. A sender takes it, and the receiving task returns it when it has consumed the
 //!   rows. A batch larger than the window passes when the window is full-sized. Barriers, watermarks and ends need none: they
-//!   follow rows in order, and a task without credit does not run, so they are bounded too.
+//!   follow rows in order, and a task without credit does not run, so they are bounded too. A task's channels of one edge share
+//!   one budget of bytes.
+//! - **Signals** go to all receivers of an edge, in one frame for each worker. They wake a receiver only when they change
+//!   something for it (`flow/wake_condition.rs`), and `watermark_demand.rs` holds back the watermarks that close no window.
 //! - **Watermarks** wait in the chain until every operator has emitted what they make due. No input is read meanwhile, unless
 //!   a checkpoint is in progress and the first operator can pause, as between two windows. Then the task reads on to the barrier,
 //!   and the checkpoint records the time up to which all is emitted.
@@ -50,7 +53,10 @@ pub(crate) mod stepped;
 mod task;
 mod thread_loads;
 mod watermark_alignment;
+mod watermark_demand;
 
+#[cfg(test)]
+mod channels_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

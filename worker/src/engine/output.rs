@@ -2,20 +2,27 @@
 //! watermarks and barriers in each channel.
 
 use super::partition::RowPartitioner;
+use super::watermark_demand::{WatermarkDemand, WatermarkThrottle};
 use crate::exchange::RemoteOutput;
 use crate::flow::cell::TaskCell;
-use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, QueuedEvent};
-use crate::flow::event::{Barrier, StreamEvent, batch_bytes};
+use crate::flow::channel::{Credit, CreditReturn, Grant};
+use crate::flow::event::{Barrier, Signal, batch_bytes};
+use crate::flow::inbox::{Inbox, QueuedEvent};
 use crate::flow::rounds::Rounds;
-use crate::operators::{Collector, OperatorError, Recipients};
+use crate::operators::{Collector, END_WATERMARK, OperatorError, Recipients};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs};
+use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_dataflow::rows::RowBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// How many buffer timeouts rows may wait while their task does not run out of input. Such a task lags anyway, and catches up
+/// sooner with full batches.
+const BACKLOG_TIMEOUTS: u64 = 10;
 
 /// Where a channel leads.
 pub enum ChannelTarget {
@@ -25,66 +32,109 @@ pub enum ChannelTarget {
     Remote(RemoteOutput),
 }
 
+/// Rows that wait for credit, or a signal behind them.
+enum WaitingEvent {
+    Rows(RecordBatch),
+    Signal(Signal),
+}
+
 /// The sending end of a channel.
 pub struct OutputChannel {
     target: ChannelTarget,
-    /// Events that wait for credit, in order.
-    waiting: VecDeque<StreamEvent>,
+    /// The bytes that fill its window.
+    window_bytes: usize,
+    /// In order.
+    waiting: VecDeque<WaitingEvent>,
     /// Whether batches have the kinds of their rows as a last column.
     is_packed: bool,
 }
 
 impl OutputChannel {
-    /// Nothing sent yet.
+    /// Nothing sent yet. See [`crate::flow::channel::channel_bytes`] for `window_bytes`.
     #[must_use]
-    pub fn new(target: ChannelTarget) -> Self {
+    pub fn new(target: ChannelTarget, window_bytes: usize) -> Self {
         Self {
             target,
+            window_bytes,
             waiting: VecDeque::new(),
             is_packed: false,
         }
     }
 
-    fn send(&mut self, event: StreamEvent) -> Result<(), OperatorError> {
-        self.waiting.push_back(event);
-        self.flush().map(|_| ())
-    }
-
     /// Sends what credit allows; true if nothing waits any more.
     fn flush(&mut self) -> Result<bool, OperatorError> {
-        while let Some(mut event) = self.waiting.pop_front() {
-            let mut charge = 0;
-            if let StreamEvent::Data(batch) = &mut event {
-                let grant = self.credit().granted();
-                let rows = self.first_rows(batch, grant.batch_rows());
-                let rest_rows = batch.num_rows() - rows;
-                let part = (rest_rows > 0).then(|| batch.slice(0, rows));
-                let bytes = batch_bytes(part.as_ref().unwrap_or(batch));
-                charge = grant.charge(rows, bytes + COLUMN_BYTES * (1 + batch.num_columns()));
-                if !self.credit().take(charge) {
-                    self.waiting.push_front(event);
-                    return Ok(false);
-                }
-                if let Some(part) = part {
-                    self.waiting
-                        .push_front(StreamEvent::Data(batch.slice(rows, rest_rows)));
-                    *batch = part;
-                }
-            }
-            match &mut self.target {
-                ChannelTarget::Local(inbox, _) => {
-                    if !inbox.push(QueuedEvent::Event(event), charge) {
-                        return Err(OperatorError::internal(
-                            "a channel received more rows than its credit allows".to_owned(),
-                        ));
+        if self.credit().is_exhausted() {
+            return Ok(false);
+        }
+        while let Some(event) = self.waiting.pop_front() {
+            match event {
+                WaitingEvent::Signal(signal) => self.send_signal(signal)?,
+                WaitingEvent::Rows(batch) => {
+                    if !self.send_first_rows(batch)? {
+                        return Ok(false);
                     }
-                }
-                ChannelTarget::Remote(outlet) => {
-                    outlet.send(event, charge).map_err(OperatorError::exchange)?
                 }
             }
         }
         Ok(true)
+    }
+
+    /// Sends as many rows as the grant allows in one batch, and lets the rest wait. False if credit allows none.
+    fn send_first_rows(&mut self, mut batch: RecordBatch) -> Result<bool, OperatorError> {
+        let grant = self.credit().granted();
+        let rows = self.first_rows(&batch, grant.batch_rows());
+        let rest_rows = batch.num_rows() - rows;
+        let part = (rest_rows > 0).then(|| batch.slice(0, rows));
+        let bytes = batch_bytes(part.as_ref().unwrap_or(&batch)) + COLUMN_BYTES * (1 + batch.num_columns());
+        let charge = grant.charge(
+            rows,
+            bytes.saturating_mul(EXCHANGE_CREDIT_BYTES) / self.window_bytes,
+        );
+        if !self.credit().take(charge) {
+            self.waiting.push_front(WaitingEvent::Rows(batch));
+            return Ok(false);
+        }
+        if let Some(part) = part {
+            self.waiting
+                .push_front(WaitingEvent::Rows(batch.slice(rows, rest_rows)));
+            batch = part;
+        }
+        match &mut self.target {
+            ChannelTarget::Local(inbox, _) => push_local(inbox, QueuedEvent::Rows(batch), charge)?,
+            ChannelTarget::Remote(remote) => remote
+                .send_rows(&batch, charge)
+                .map_err(OperatorError::exchange)?,
+        }
+        Ok(true)
+    }
+
+    fn send_signal(&mut self, signal: Signal) -> Result<(), OperatorError> {
+        match &mut self.target {
+            ChannelTarget::Local(inbox, _) => push_local(inbox, QueuedEvent::Signal(signal), 0)?,
+            ChannelTarget::Remote(remote) => RemoteOutput::send_signal([remote], signal),
+        }
+        Ok(())
+    }
+
+    /// Whether one frame may carry a signal to both. It must not overtake rows that wait for credit.
+    fn can_share_signal(&self, other: &Self) -> bool {
+        let both = self.remote().zip(other.remote());
+        let is_same_worker = both.is_some_and(|(one, other)| one.shares_connection(other));
+        is_same_worker && self.waiting.is_empty() && other.waiting.is_empty()
+    }
+
+    fn remote(&self) -> Option<&RemoteOutput> {
+        match &self.target {
+            ChannelTarget::Local(..) => None,
+            ChannelTarget::Remote(remote) => Some(remote),
+        }
+    }
+
+    fn remote_mut(&mut self) -> Option<&mut RemoteOutput> {
+        match &mut self.target {
+            ChannelTarget::Local(..) => None,
+            ChannelTarget::Remote(remote) => Some(remote),
+        }
     }
 
     /// How many of a batch's rows go first. The halves of an update stay together: an aggregation makes one change of them.
@@ -103,6 +153,15 @@ impl OutputChannel {
     }
 }
 
+fn push_local(inbox: &Inbox, event: QueuedEvent, charge: u32) -> Result<(), OperatorError> {
+    match inbox.push(event, charge) {
+        true => Ok(()),
+        false => Err(OperatorError::internal(
+            "a channel received more rows than its credit allows".to_owned(),
+        )),
+    }
+}
+
 /// What a column costs beside its rows, in memory and on the way: a slow stream sends batches of one row, and the credit is to
 /// bound those, too.
 const COLUMN_BYTES: usize = 256;
@@ -110,26 +169,44 @@ const COLUMN_BYTES: usize = 256;
 /// One edge out of the task.
 pub struct OutEdge {
     partitioner: RowPartitioner,
+    /// By worker, and then by destination.
     outlets: Vec<OutputChannel>,
+    /// The index in `outlets` of each destination.
+    positions: Vec<usize>,
+    /// The indexes of the outlets whose rows wait for credit.
+    blocked: Vec<usize>,
     /// The schema in which changes travel, if it carries any.
     packed: Option<SchemaRef>,
+    /// See [`holdfast_common::features::SHARED_SIGNALS`].
+    shares_signals: bool,
 }
 
 impl OutEdge {
-    /// `outlets` in the order of the destinations that the partitioner names.
+    /// `outlets` in the order of the destinations that the partitioner names, which is that of their channel ids.
     #[must_use]
     pub fn new(
         partitioner: RowPartitioner,
-        mut outlets: Vec<OutputChannel>,
+        outlets: Vec<OutputChannel>,
         packed: Option<SchemaRef>,
+        shares_signals: bool,
     ) -> Self {
-        outlets
-            .iter_mut()
-            .for_each(|outlet| outlet.is_packed = packed.is_some());
+        let mut by_worker: Vec<_> = outlets.into_iter().enumerate().collect();
+        by_worker.sort_by(|(_, one), (_, other)| {
+            let peers = [one, other].map(|outlet| outlet.remote().map(RemoteOutput::peer));
+            peers[0].cmp(&peers[1])
+        });
+        let mut positions = vec![0; by_worker.len()];
+        for (position, (destination, outlet)) in by_worker.iter_mut().enumerate() {
+            positions[*destination] = position;
+            outlet.is_packed = packed.is_some();
+        }
         Self {
             partitioner,
-            outlets,
+            outlets: by_worker.into_iter().map(|(_, outlet)| outlet).collect(),
+            positions,
+            blocked: Vec::new(),
             packed,
+            shares_signals,
         }
     }
 
@@ -144,7 +221,9 @@ impl OutEdge {
             }
         };
         self.partitioner.push(batch)?;
-        if self.partitioner.open_rows() >= self.open_rows_max() {
+        // The limit is at least a row for each destination, so a slow stream does not look at all grants.
+        let open_rows = self.partitioner.open_rows();
+        if open_rows >= self.outlets.len() && open_rows >= self.open_rows_max() {
             self.partitioner.close()?;
         }
         self.send_full()
@@ -172,12 +251,28 @@ impl OutEdge {
     }
 
     fn send(&mut self, to: usize, batch: RecordBatch) -> Result<(), OperatorError> {
-        match self.outlets.get_mut(to) {
-            Some(outlet) => outlet.send(StreamEvent::Data(batch)),
-            None => Err(OperatorError::internal(format!(
+        let Some(&position) = self.positions.get(to) else {
+            return Err(OperatorError::internal(format!(
                 "an edge has no destination {to}"
-            ))),
+            )));
+        };
+        let outlet = &mut self.outlets[position];
+        let is_blocked = !outlet.waiting.is_empty();
+        outlet.waiting.push_back(WaitingEvent::Rows(batch));
+        if !is_blocked && !outlet.flush()? {
+            self.blocked.push(position);
         }
+        Ok(())
+    }
+
+    /// Sends what waits, as far as credit allows.
+    fn flush(&mut self) -> Result<(), OperatorError> {
+        for position in &self.blocked {
+            self.outlets[*position].flush()?;
+        }
+        self.blocked
+            .retain(|position| !self.outlets[*position].waiting.is_empty());
+        Ok(())
     }
 
     fn send_all(&mut self) -> Result<(), OperatorError> {
@@ -185,9 +280,28 @@ impl OutEdge {
         self.send_full()
     }
 
-    fn broadcast(&mut self, event: &StreamEvent) -> Result<(), OperatorError> {
+    /// Sends a signal to every destination, after all rows so far.
+    fn broadcast(&mut self, signal: Signal) -> Result<(), OperatorError> {
         self.send_all()?;
-        self.outlets.iter_mut().try_for_each(|o| o.send(event.clone()))
+        self.send_signal(signal)
+    }
+
+    /// A channel without credit delays the signal for no other, or an alignment could wait for itself.
+    fn send_signal(&mut self, signal: Signal) -> Result<(), OperatorError> {
+        let shares_signals = self.shares_signals;
+        for outlets in self
+            .outlets
+            .chunk_by_mut(|one, next| shares_signals && one.can_share_signal(next))
+        {
+            if outlets.len() > 1 {
+                RemoteOutput::send_signal(outlets.iter_mut().filter_map(OutputChannel::remote_mut), signal);
+            } else if outlets[0].waiting.is_empty() {
+                outlets[0].send_signal(signal)?;
+            } else {
+                outlets[0].waiting.push_back(WaitingEvent::Signal(signal));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -198,6 +312,9 @@ pub struct TaskOutput {
     linger_ms: u64,
     /// When the oldest rows that are being collected came.
     since_ms: Option<u64>,
+    /// Whether the task has emitted rows since it last ran out of work.
+    has_backlog: bool,
+    throttle: WatermarkThrottle,
     now_ms: u64,
     recipients: Recipients,
     /// The indexes of the edges of [`Recipients::Filled`].
@@ -211,12 +328,14 @@ pub struct TaskOutput {
 impl TaskOutput {
     /// Over the task's edges; rows wait at most `linger_ms` for a batch to fill.
     #[must_use]
-    pub fn new(edges: Vec<OutEdge>, cell: Arc<TaskCell>, linger_ms: u64) -> Self {
+    pub fn new(edges: Vec<OutEdge>, cell: Arc<TaskCell>, linger_ms: u64, demand: WatermarkDemand) -> Self {
         Self {
             edges,
             cell,
             linger_ms,
             since_ms: None,
+            has_backlog: false,
+            throttle: WatermarkThrottle::new(demand),
             now_ms: 0,
             recipients: Recipients::All,
             filled: Vec::new(),
@@ -241,24 +360,27 @@ impl TaskOutput {
     /// If a destination is gone.
     pub fn flush(&mut self, now_ms: u64) -> Result<bool, OperatorError> {
         self.now_ms = now_ms;
-        let mut room = true;
-        for edge in &mut self.edges {
-            for outlet in &mut edge.outlets {
-                room &= outlet.flush()?;
-            }
+        self.edges.iter_mut().try_for_each(OutEdge::flush)?;
+        if !self.has_room() {
+            return Ok(false);
         }
-        if room
-            && self
-                .since_ms
-                .is_some_and(|since| now_ms.abs_diff(since) >= self.linger_ms)
+        if self.throttle.is_overdue(now_ms) {
+            self.send_held_watermark()?;
+        }
+        let timeouts = if self.has_backlog { BACKLOG_TIMEOUTS } else { 1 };
+        let linger_ms = self.linger_ms.saturating_mul(timeouts);
+        if self
+            .since_ms
+            .is_some_and(|since| now_ms.abs_diff(since) >= linger_ms)
         {
             self.since_ms = None;
-            for edge in &mut self.edges {
-                edge.send_all()?;
-                room &= edge.outlets.iter().all(|o| o.waiting.is_empty());
-            }
+            self.edges.iter_mut().try_for_each(OutEdge::send_all)?;
         }
-        Ok(room)
+        Ok(self.has_room())
+    }
+
+    fn has_room(&self) -> bool {
+        self.edges.iter().all(|edge| edge.blocked.is_empty())
     }
 
     /// Has every channel wait for its receiver's first grant with a single row.
@@ -276,24 +398,34 @@ impl TaskOutput {
     /// Whether rows wait for a receiver that has backpressure.
     #[must_use]
     pub fn is_backpressured(&self) -> bool {
-        self.outlets()
-            .any(|outlet| !outlet.waiting.is_empty() && outlet.credit().granted().is_backpressured)
+        self.edges.iter().any(|edge| {
+            let mut blocked = edge.blocked.iter().map(|position| &edge.outlets[*position]);
+            blocked.any(|outlet| outlet.credit().granted().is_backpressured)
+        })
     }
 
     fn outlets(&self) -> impl Iterator<Item = &OutputChannel> {
         self.edges.iter().flat_map(|edge| &edge.outlets)
     }
 
-    /// Milliseconds until rows have lingered long enough; none if there are none.
-    #[must_use]
-    pub fn linger_left_ms(&self, now_ms: u64) -> Option<u64> {
+    /// The task has run out of work. Returns the milliseconds until rows have lingered long enough; none if there are none.
+    pub fn on_out_of_work(&mut self, now_ms: u64) -> Option<u64> {
+        self.has_backlog = false;
         self.since_ms
             .map(|since| self.linger_ms.saturating_sub(now_ms.abs_diff(since)))
     }
 
-    fn broadcast(&mut self, event: &StreamEvent) -> Result<(), OperatorError> {
+    fn broadcast(&mut self, signal: Signal) -> Result<(), OperatorError> {
         self.since_ms = None;
-        self.edges.iter_mut().try_for_each(|e| e.broadcast(event))
+        self.edges.iter_mut().try_for_each(|edge| edge.broadcast(signal))
+    }
+
+    /// Receivers need the exact watermark at a barrier, which stores it, and once no other follows.
+    fn send_held_watermark(&mut self) -> Result<(), OperatorError> {
+        match self.throttle.take_held(self.now_ms) {
+            Some(watermark_ms) => self.broadcast(Signal::Watermark(watermark_ms)),
+            None => Ok(()),
+        }
     }
 
     /// The task has become idle.
@@ -301,7 +433,9 @@ impl TaskOutput {
     /// # Errors
     /// If a destination is gone; so for the others.
     pub fn idle(&mut self) -> Result<(), OperatorError> {
-        self.broadcast(&StreamEvent::Idle)
+        self.send_held_watermark()?;
+        self.throttle.on_idle();
+        self.broadcast(Signal::Idle)
     }
 
     /// Announces the rounds of the rows that follow.
@@ -309,7 +443,7 @@ impl TaskOutput {
     /// # Errors
     /// If a destination is gone.
     pub fn rounds(&mut self, rounds: Rounds) -> Result<(), OperatorError> {
-        self.broadcast(&StreamEvent::Rounds(rounds))
+        self.broadcast(Signal::Rounds(rounds))
     }
 
     /// Passes a source's marker on to the operators that keep its rows.
@@ -318,7 +452,7 @@ impl TaskOutput {
     /// If a destination is gone.
     pub fn marker(&mut self, marker: SnapshotMarker) -> Result<(), OperatorError> {
         for index in &self.marked {
-            self.edges[*index].broadcast(&StreamEvent::Marker(marker))?;
+            self.edges[*index].broadcast(Signal::Marker(marker))?;
         }
         Ok(())
     }
@@ -328,12 +462,15 @@ impl TaskOutput {
     /// # Errors
     /// If a destination is gone.
     pub fn barrier(&mut self, barrier: Barrier) -> Result<(), OperatorError> {
-        let event = StreamEvent::Barrier(barrier);
+        let signal = Signal::Barrier(barrier);
         if inject::bug(bugs::BARRIER_OVERTAKES) {
-            let mut outlets = self.edges.iter_mut().flat_map(|e| &mut e.outlets);
-            return outlets.try_for_each(|o| o.send(event.clone()));
+            return self
+                .edges
+                .iter_mut()
+                .try_for_each(|edge| edge.send_signal(signal));
         }
-        self.broadcast(&event)
+        self.send_held_watermark()?;
+        self.broadcast(signal)
     }
 
     /// Nothing follows.
@@ -341,7 +478,8 @@ impl TaskOutput {
     /// # Errors
     /// If a destination is gone.
     pub fn end(&mut self) -> Result<(), OperatorError> {
-        self.broadcast(&StreamEvent::End)
+        self.send_held_watermark()?;
+        self.broadcast(Signal::End)
     }
 }
 
@@ -354,6 +492,7 @@ impl Collector for TaskOutput {
         counters
             .bytes_out
             .fetch_add(batch_bytes(&rows.batch) as u64, Ordering::Relaxed);
+        self.has_backlog = true;
         let mut collecting = false;
         for (index, edge) in self.edges.iter_mut().enumerate() {
             let is_recipient = match self.recipients {
@@ -378,7 +517,13 @@ impl Collector for TaskOutput {
             .counters
             .watermark_ms
             .store(watermark_ms, Ordering::Relaxed);
-        self.broadcast(&StreamEvent::Watermark(watermark_ms))
+        if watermark_ms == END_WATERMARK {
+            self.send_held_watermark()?;
+        }
+        if self.throttle.offer(watermark_ms, self.now_ms) {
+            self.broadcast(Signal::Watermark(watermark_ms))?;
+        }
+        Ok(())
     }
 
     fn address(&mut self, recipients: Recipients) {

@@ -6,11 +6,11 @@ use crate::operators::OperatorError;
 use arrow::compute::{concat_batches, interleave_record_batch};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::keygroup::{key_group, subtask_of};
-use holdfast_common::limits::{BATCH_ROWS, PARTITION_BATCHES_MAX};
+use holdfast_common::limits::{BATCH_ROWS, EXCHANGE_CHANNEL_BYTES_MIN, EXCHANGE_EDGE_BYTES};
 use std::collections::VecDeque;
 
-/// Bytes that wait for company at most.
-const OPEN_BYTES_MAX: usize = 32 << 20;
+/// The memory of a row's place in [`HashRule::rows`].
+const PLACE_BYTES: usize = size_of::<(usize, usize)>();
 
 /// Distributes the batches of one edge.
 pub struct RowPartitioner {
@@ -39,6 +39,7 @@ struct HashRule {
     /// Destination of every key group.
     owner: Vec<u32>,
     keys: KeyBatch,
+    batch_bytes_max: usize,
     /// By destination: batch and row of what is being collected.
     rows: Vec<Vec<(usize, usize)>>,
 }
@@ -61,9 +62,14 @@ impl RowPartitioner {
         )
     }
 
-    /// By key group of some columns.
+    /// By key group of some columns. `channel_bytes` fill the window of one destination.
     #[must_use]
-    pub fn hash(columns: Vec<usize>, max_parallelism: u32, destinations: usize) -> Self {
+    pub fn hash(
+        columns: Vec<usize>,
+        max_parallelism: u32,
+        destinations: usize,
+        channel_bytes: usize,
+    ) -> Self {
         if destinations <= 1 {
             return Self::single();
         }
@@ -75,6 +81,8 @@ impl RowPartitioner {
             max_parallelism,
             owner,
             keys: KeyBatch::default(),
+            // Any batch passes an empty channel, so a hot key's would exceed the receiver's budget many times.
+            batch_bytes_max: 2 * channel_bytes,
             rows: vec![Vec::new(); destinations],
         };
         Self::with(PartitionRule::Hash(Box::new(rule)), destinations)
@@ -108,10 +116,11 @@ impl RowPartitioner {
         self.open_rows += rows;
         // A hash splits the rows: collecting several batches' worth fills every destination's batch.
         let wanted = match self.rule {
-            PartitionRule::Hash(_) => BATCH_ROWS * self.destinations.min(PARTITION_BATCHES_MAX),
+            PartitionRule::Hash(_) => BATCH_ROWS * self.destinations,
             _ => BATCH_ROWS / 2,
         };
-        if self.open_rows >= wanted || self.open_bytes >= OPEN_BYTES_MAX {
+        let bytes_max = EXCHANGE_EDGE_BYTES.max(EXCHANGE_CHANNEL_BYTES_MIN * self.destinations);
+        if self.open_rows >= wanted || self.open_bytes + self.open_rows * PLACE_BYTES >= bytes_max {
             self.close()?;
         }
         Ok(())
@@ -123,12 +132,13 @@ impl RowPartitioner {
     /// If batches of one edge differ in their columns.
     pub fn close(&mut self) -> Result<(), OperatorError> {
         let open = std::mem::take(&mut self.open);
+        let row_bytes = self.open_bytes / self.open_rows.max(1);
         (self.open_rows, self.open_bytes) = (0, 0);
         let Some(first) = open.first() else {
             return Ok(());
         };
         match &mut self.rule {
-            PartitionRule::Hash(rule) => rule.gather(&open, &mut self.full)?,
+            PartitionRule::Hash(rule) => rule.gather(&open, row_bytes, &mut self.full)?,
             rule => {
                 let to = match rule {
                     PartitionRule::RoundRobin { next } => {
@@ -180,14 +190,19 @@ impl HashRule {
     fn gather(
         &mut self,
         open: &[RecordBatch],
+        row_bytes: usize,
         full: &mut VecDeque<(usize, RecordBatch)>,
     ) -> Result<(), OperatorError> {
         let batches: Vec<&RecordBatch> = open.iter().collect();
+        let rows_max = (self.batch_bytes_max / row_bytes.max(1)).clamp(1, BATCH_ROWS);
         for (to, rows) in self.rows.iter_mut().enumerate() {
-            for chunk in rows.chunks(BATCH_ROWS) {
+            for chunk in rows.chunks(rows_max) {
                 full.push_back((to, gather_rows(&batches, chunk)?));
             }
+            // A key that was hot once does not keep its memory.
+            let capacity_max = 4 * rows.len().max(64);
             rows.clear();
+            rows.shrink_to(capacity_max);
         }
         Ok(())
     }
@@ -208,11 +223,13 @@ fn gather_rows(batches: &[&RecordBatch], rows: &[(usize, usize)]) -> Result<Reco
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::flow::channel::channel_bytes;
     use crate::testing::generator::GeneratedInput;
-    use arrow::array::{Array, AsArray};
+    use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
     use arrow::datatypes::TimestampMillisecondType;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
+    use std::sync::Arc;
 
     fn texts(batch: &RecordBatch) -> Vec<(Option<String>, i64)> {
         let keys = batch.column(0).as_string::<i32>();
@@ -225,9 +242,13 @@ mod tests {
     proptest! {
         /// Every row arrives once, all rows of a key at one receiver and in their order.
         #[test]
-        fn hashing_keeps_keys_together_and_in_order(sizes in prop::collection::vec(0u64..900, 1..12), to in 1usize..5) {
+        fn hashing_keeps_keys_together_and_in_order(
+            sizes in prop::collection::vec(0u64..900, 1..12),
+            to in 1usize..5,
+            window in prop::sample::select(vec![1000_usize, 1 << 20]),
+        ) {
             let input = GeneratedInput { splits: 1, rows: 0, keys: 6, disorder_ms: 0 };
-            let mut partitioner = RowPartitioner::hash(vec![0], 16, to);
+            let mut partitioner = RowPartitioner::hash(vec![0], 16, to, window);
             let (mut sent, mut offset) = (Vec::new(), 0);
             let mut received: BTreeMap<usize, Vec<(Option<String>, i64)>> = BTreeMap::new();
             for size in sizes {
@@ -258,6 +279,46 @@ mod tests {
             }
             prop_assert_eq!(merged, by_key(&sent));
         }
+    }
+
+    /// The rows of each batch that a partitioner sends when it is full for the first time. A row has 16 bytes.
+    fn first_batches(parallelism: usize, key: impl Fn(i64) -> i64) -> Vec<usize> {
+        let mut partitioner = RowPartitioner::hash(vec![0], 1024, parallelism, channel_bytes(parallelism));
+        let mut numbers = 0_i64..;
+        while partitioner.full.is_empty() {
+            let keys = Int64Array::from_iter_values(numbers.by_ref().take(BATCH_ROWS).map(&key));
+            let keys: ArrayRef = Arc::new(keys);
+            let batch = RecordBatch::try_from_iter([("k", keys.clone()), ("v", keys)]).unwrap();
+            partitioner.push(batch).unwrap();
+        }
+        partitioner
+            .full
+            .iter()
+            .map(|(_, batch)| batch.num_rows())
+            .collect()
+    }
+
+    #[test]
+    fn a_full_batch_is_collected_for_each_receiver_within_the_memory_budget() {
+        let collected = [2, 8, 16, 64, 256].map(|to| first_batches(to, |n| n).iter().sum::<usize>() / to);
+        assert_eq!(collected, [BATCH_ROWS, BATCH_ROWS, BATCH_ROWS, 1024, 1024]);
+    }
+
+    #[test]
+    fn the_batches_of_a_hot_key_take_two_windows_at_most() {
+        assert_eq!(first_batches(64, |_| 7), [BATCH_ROWS; 16]);
+        let mut partitioner = RowPartitioner::hash(vec![0], 1024, 64, 800);
+        let keys: ArrayRef = Arc::new(Int64Array::from(vec![7; 500]));
+        partitioner
+            .push(RecordBatch::try_from_iter([("k", keys)]).unwrap())
+            .unwrap();
+        partitioner.close().unwrap();
+        let rows: Vec<usize> = partitioner
+            .full
+            .iter()
+            .map(|(_, batch)| batch.num_rows())
+            .collect();
+        assert_eq!(rows, [200, 200, 100]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use super::task::{StepOutcome, StreamTask};
 use crate::flow::waker::Waker;
 use crate::operators::OperatorFailure;
-use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_POLLS_PER_STEP};
+use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES};
 use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -104,10 +104,14 @@ impl SlotShared {
     fn step_once(&self, tasks: &mut Vec<ScheduledTask>) -> Option<Duration> {
         self.waker.reset();
         let arriving = std::mem::take(&mut *self.arriving.lock());
-        tasks.extend(arriving.into_iter().map(|task| ScheduledTask {
-            task,
-            blocked_since: None,
-        }));
+        if !arriving.is_empty() {
+            tasks.extend(arriving.into_iter().map(|task| ScheduledTask {
+                task,
+                blocked_since: None,
+            }));
+            // Receivers go first: they free memory, and return the credit that other slots wait for.
+            tasks.sort_by_key(|scheduled| scheduled.task.is_source());
+        }
         self.drop_cancelled(tasks);
         let mut busy = false;
         let mut sleep = SLOT_PARK_MAX;
@@ -132,7 +136,7 @@ impl SlotShared {
                 i += 1;
                 continue;
             }
-            let task = tasks.swap_remove(i).task;
+            let task = tasks.remove(i).task;
             let cell = task.cell().clone();
             // A connector's destructor is foreign code too.
             if catch_unwind(AssertUnwindSafe(move || task.close())).is_err() {
@@ -155,7 +159,8 @@ impl ScheduledTask {
             task.watch().blocked(waited);
         }
         task.watch().start(began);
-        let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_POLLS_PER_STEP))) {
+        let polls_max = task.polls_per_step();
+        let progress = match catch_unwind(AssertUnwindSafe(|| task.step(polls_max))) {
             Ok(progress) => progress,
             Err(panic) => {
                 task.fail(OperatorFailure::Panic(panic_text(panic.as_ref()).to_string()).into());

@@ -16,6 +16,7 @@ use crate::flow::rounds::Rounds;
 use crate::operators::{Chain, Collector, OperatorError, OperatorFailure, Recipients, SourceHead};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
+use holdfast_common::limits::TASK_POLLS_PER_STEP;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::resnapshot::SnapshotMarker;
 use holdfast_proto::control::TaskStatus;
@@ -193,6 +194,21 @@ impl StreamTask {
         self.chain.watch()
     }
 
+    /// Whether it reads a source rather than channels.
+    #[must_use]
+    pub fn is_source(&self) -> bool {
+        matches!(self.head, TaskInput::Source(..))
+    }
+
+    /// The units of work in one of its turns. Each channel gets one, because their batches are smaller than a source's.
+    #[must_use]
+    pub fn polls_per_step(&self) -> usize {
+        match &self.head {
+            TaskInput::Source(..) => TASK_POLLS_PER_STEP,
+            TaskInput::Inputs(gate) => TASK_POLLS_PER_STEP.max(gate.channel_count()),
+        }
+    }
+
     /// Does at most `polls_max` units of work.
     pub fn step(&mut self, polls_max: usize) -> StepOutcome {
         if self.phase == TaskPhase::Failed {
@@ -253,7 +269,7 @@ impl StreamTask {
             };
             let activity = self.poll(now_ms)?;
             if activity != Activity::Worked {
-                let linger = self.output.linger_left_ms(now_ms);
+                let linger = self.output.on_out_of_work(now_ms);
                 let linger = linger.map(|l| Duration::from_millis(l.max(1)));
                 let wait = [
                     activity.timeout(),
@@ -423,9 +439,7 @@ impl StreamTask {
 
     /// When a running source begins its next round.
     fn next_round_in(&self, now_ms: u64) -> Option<Duration> {
-        let begins_rounds = self.rounds.is_some()
-            && self.phase == TaskPhase::Running
-            && matches!(self.head, TaskInput::Source(..));
+        let begins_rounds = self.rounds.is_some() && self.phase == TaskPhase::Running && self.is_source();
         begins_rounds.then(|| Duration::from_millis(Rounds::next_in_ms(now_ms)))
     }
 }

@@ -3,11 +3,12 @@
 
 use super::codec::encode_rows;
 use super::error::ExchangeError;
-use super::frame::{Frame, FrameError, Signal};
+use super::frame::{Frame, FrameError};
 use super::liveness::{DelayMeter, LastActivity};
 use crate::flow::cell::{Mail, TaskCell};
-use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, QueuedEvent};
-use crate::flow::event::{StreamEvent, batch_bytes};
+use crate::flow::channel::{Credit, CreditReturn, Grant};
+use crate::flow::event::{Signal, batch_bytes};
+use crate::flow::inbox::{Inbox, QueuedEvent};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use holdfast_common::limits::EXCHANGE_FRAME_BYTES_MAX;
@@ -114,30 +115,45 @@ impl RemoteOutput {
         &self.credit
     }
 
-    /// Queues an event; rows have taken `charge` of credit.
-    ///
-    /// # Errors
-    /// If the rows cannot be encoded.
-    pub fn send(&mut self, event: StreamEvent, charge: u32) -> Result<(), ExchangeError> {
-        let signal = match event {
-            StreamEvent::Data(rows) => return self.send_rows(&rows, charge),
-            StreamEvent::Watermark(at) => Signal::Watermark(at),
-            StreamEvent::Idle => Signal::Idle,
-            StreamEvent::Barrier(barrier) => Signal::Barrier(barrier),
-            StreamEvent::Rounds(rounds) => Signal::Rounds(rounds),
-            StreamEvent::Marker(marker) => Signal::Marker(marker),
-            StreamEvent::End => Signal::End,
+    /// The address of the receiver's worker.
+    #[must_use]
+    pub fn peer(&self) -> &str {
+        &self.connection.peer
+    }
+
+    /// Whether both channels go over the same connection.
+    #[must_use]
+    pub fn shares_connection(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.connection, &other.connection)
+    }
+
+    /// Queues one frame with a signal for all these channels. They must follow each other among the ids of one connection.
+    pub fn send_signal<'a>(outputs: impl IntoIterator<Item = &'a mut Self>, event: Signal) {
+        let mut outputs = outputs.into_iter();
+        let Some(first) = outputs.next() else {
+            return;
         };
-        let frame = Frame::Event {
-            channel: self.channel,
-            seq: self.take_seq(),
-            event: signal,
-        };
-        self.connection.queue(frame.encode());
-        if signal == Signal::End {
-            self.connection.set_ended(self.channel);
+        let channel = first.channel;
+        let mut seq = first.take_seq();
+        let mut count = 1;
+        for output in outputs {
+            debug_assert!(output.shares_connection(first));
+            seq = seq.wrapping_add(output.take_seq());
+            count += 1;
         }
-        Ok(())
+        let frame = match count {
+            1 => Frame::Event { channel, seq, event },
+            _ => Frame::SharedEvent {
+                channel,
+                count,
+                seq,
+                event,
+            },
+        };
+        first.connection.queue(frame.encode());
+        if event == Signal::End {
+            first.connection.set_ended(channel, count);
+        }
     }
 
     fn take_seq(&mut self) -> u64 {
@@ -145,7 +161,11 @@ impl RemoteOutput {
         self.seq - 1
     }
 
-    fn send_rows(&mut self, rows: &RecordBatch, charge: u32) -> Result<(), ExchangeError> {
+    /// Queues rows that have taken `charge` of credit.
+    ///
+    /// # Errors
+    /// If the rows cannot be encoded.
+    pub fn send_rows(&mut self, rows: &RecordBatch, charge: u32) -> Result<(), ExchangeError> {
         // Half of the limit leaves space for what the estimate does not see: message, padding, validity.
         if batch_bytes(rows) > EXCHANGE_FRAME_BYTES_MAX / 2 && rows.num_rows() > 1 {
             let half = rows.num_rows() / 2;
@@ -211,8 +231,8 @@ impl PeerConnection {
         self.notify.notify_one();
     }
 
-    fn set_ended(&self, channel: u32) {
-        if let Some(state) = self.channels.lock().get_mut(&channel) {
+    fn set_ended(&self, first: u32, count: u32) {
+        for (_, state) in self.channels.lock().range_mut(first..).take(count as usize) {
             state.ended = true;
         }
     }
@@ -310,7 +330,7 @@ impl PeerConnection {
 
     fn take(&self, frame: Frame) -> Result<(), FrameError> {
         let mut channels = self.channels.lock();
-        let (channel, seq, payload, charge) = match frame {
+        let (first, count, seq, event, charge) = match frame {
             Frame::Credit { channel, bytes } => {
                 let Some(ConnectionChannel::Out { credit, .. }) = channels.get(&channel).map(|s| &s.channel)
                 else {
@@ -340,8 +360,14 @@ impl PeerConnection {
                 seq,
                 charge,
                 body,
-            } => (channel, seq, QueuedEvent::Encoded(body), charge),
-            Frame::Event { channel, seq, event } => (channel, seq, QueuedEvent::Event(event.into()), 0),
+            } => (channel, 1, seq, QueuedEvent::Encoded(body), charge),
+            Frame::Event { channel, seq, event } => (channel, 1, seq, QueuedEvent::Signal(event), 0),
+            Frame::SharedEvent {
+                channel,
+                count,
+                seq,
+                event,
+            } => (channel, count as usize, seq, QueuedEvent::Signal(event), 0),
             Frame::Alive => return Ok(()),
             other => {
                 return Err(FrameError::Damaged(format!(
@@ -349,33 +375,51 @@ impl PeerConnection {
                 )));
             }
         };
-        let Some(state) = channels.get_mut(&channel) else {
-            return Err(FrameError::Damaged(format!(
-                "rows for channel {channel}, which does not exist"
-            )));
-        };
-        let ConnectionChannel::In { inbox, .. } = &state.channel else {
-            return Err(FrameError::Damaged(format!(
-                "rows for channel {channel}, which is not an input channel"
-            )));
-        };
-        if seq != state.next_seq || state.ended {
-            return Err(FrameError::Damaged(format!(
-                "unexpected frame {seq} of channel {channel}; expected {}",
-                if state.ended {
-                    "none".to_owned()
-                } else {
-                    state.next_seq.to_string()
-                }
-            )));
-        }
-        state.next_seq += 1;
-        state.ended = matches!(payload, QueuedEvent::Event(StreamEvent::End));
-        if !inbox.push(payload, charge) {
-            return Err(FrameError::Damaged(format!(
-                "more rows for channel {channel} than it had credit for"
-            )));
+        check_sequence(&channels, first, count, seq)?;
+        for (channel, state) in channels.range_mut(first..).take(count) {
+            let ConnectionChannel::In { inbox, .. } = &state.channel else {
+                return Err(FrameError::Damaged(format!(
+                    "rows for channel {channel}, which is not an input channel"
+                )));
+            };
+            state.next_seq += 1;
+            state.ended = matches!(event, QueuedEvent::Signal(Signal::End));
+            if !inbox.push(event.clone(), charge) {
+                return Err(FrameError::Damaged(format!(
+                    "more rows for channel {channel} than it had credit for"
+                )));
+            }
         }
         Ok(())
     }
+}
+
+/// Checks that a frame is the next one of `count` channels from `first` on.
+fn check_sequence(
+    channels: &BTreeMap<u32, ChannelState>,
+    first: u32,
+    count: usize,
+    seq: u64,
+) -> Result<(), FrameError> {
+    let states = || channels.range(first..).take(count).map(|(_, state)| state);
+    if !channels.contains_key(&first) {
+        return Err(FrameError::Damaged(format!(
+            "rows for channel {first}, which does not exist"
+        )));
+    }
+    if states().count() != count {
+        return Err(FrameError::Damaged(format!(
+            "a signal for {count} channels from channel {first} on, which do not all exist"
+        )));
+    }
+    let next_seq = states().try_fold(0_u64, |sum, state| {
+        (!state.ended).then_some(sum.wrapping_add(state.next_seq))
+    });
+    if next_seq == Some(seq) {
+        return Ok(());
+    }
+    let expected = next_seq.map_or("none".to_owned(), |next_seq| next_seq.to_string());
+    Err(FrameError::Damaged(format!(
+        "unexpected frame {seq} of channel {first}; expected {expected}"
+    )))
 }

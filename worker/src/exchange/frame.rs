@@ -2,7 +2,7 @@
 //! over type, channel, sequence and payload; then the payload.
 
 use crate::flow::channel::Grant;
-use crate::flow::event::{Barrier, StreamEvent};
+use crate::flow::event::{Barrier, Signal};
 use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
@@ -27,6 +27,7 @@ const ALIVE: u8 = 10;
 const ROUNDS: u8 = 11;
 const GRANT: u8 = 12;
 const MARKER: u8 = 13;
+const SHARED: u8 = 14;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +78,17 @@ pub enum Frame {
         /// What flows.
         event: Signal,
     },
+    /// One signal for several channels. It needs [`holdfast_common::features::SHARED_SIGNALS`].
+    SharedEvent {
+        /// The first channel.
+        channel: u32,
+        /// The number of channels. They follow each other among the ids of the connection.
+        count: u32,
+        /// The wrapping sum of its sequence numbers in them.
+        seq: u64,
+        /// What flows.
+        event: Signal,
+    },
     /// Credit that is returned to the sender.
     Credit {
         /// The channel.
@@ -93,36 +105,6 @@ pub enum Frame {
     },
     /// A keepalive.
     Alive,
-}
-
-/// An event without rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Signal {
-    /// See [`StreamEvent::Watermark`].
-    Watermark(i64),
-    /// See [`StreamEvent::Idle`].
-    Idle,
-    /// See [`StreamEvent::Barrier`].
-    Barrier(Barrier),
-    /// See [`StreamEvent::Rounds`].
-    Rounds(Rounds),
-    /// See [`StreamEvent::Marker`].
-    Marker(SnapshotMarker),
-    /// See [`StreamEvent::End`].
-    End,
-}
-
-impl From<Signal> for StreamEvent {
-    fn from(signal: Signal) -> Self {
-        match signal {
-            Signal::Watermark(at) => Self::Watermark(at),
-            Signal::Idle => Self::Idle,
-            Signal::Barrier(barrier) => Self::Barrier(barrier),
-            Signal::Rounds(rounds) => Self::Rounds(rounds),
-            Signal::Marker(marker) => Self::Marker(marker),
-            Signal::End => Self::End,
-        }
-    }
 }
 
 /// Why no frame could be read.
@@ -185,22 +167,21 @@ impl Frame {
                 charge,
                 body,
             } => finish_two(DATA, *channel, *seq, &charge.to_le_bytes(), body),
-            Self::Event { channel, seq, event } => match event {
-                Signal::Watermark(at) => finish(WATERMARK, *channel, *seq, &at.to_le_bytes()),
-                Signal::Idle => finish(IDLE, *channel, *seq, &[]),
-                Signal::Barrier(barrier) => {
-                    p.put_u64_le(barrier.checkpoint.0);
-                    p.put_u64_le(barrier.last_completed.0);
-                    finish(BARRIER, *channel, *seq, &p)
-                }
-                Signal::Rounds(rounds) => {
-                    p.put_u64_le(rounds.oldest);
-                    p.put_u64_le(rounds.newest);
-                    finish(ROUNDS, *channel, *seq, &p)
-                }
-                Signal::Marker(marker) => finish(MARKER, *channel, *seq, &[*marker as u8]),
-                Signal::End => finish(END, *channel, *seq, &[]),
-            },
+            Self::Event { channel, seq, event } => {
+                let kind = put_signal(&mut p, *event);
+                finish(kind, *channel, *seq, &p)
+            }
+            Self::SharedEvent {
+                channel,
+                count,
+                seq,
+                event,
+            } => {
+                let mut signal = BytesMut::new();
+                p.put_u32_le(*count);
+                p.put_u8(put_signal(&mut signal, *event));
+                finish_two(SHARED, *channel, *seq, &p, &signal)
+            }
             Self::Credit { channel, bytes } => finish(CREDIT, *channel, 0, &bytes.to_le_bytes()),
             Self::Grant { channel, grant } => {
                 p.put_u32_le(grant.rows);
@@ -262,7 +243,6 @@ impl Frame {
 
 fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Result<Frame, FrameError> {
     let mut rest = &payload[..];
-    let event = |event| Frame::Event { channel, seq, event };
     let frame = match kind {
         HELLO => return decode_hello(rest),
         WELCOME => match take_u32(&mut rest)? {
@@ -284,24 +264,16 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
                 body: payload,
             });
         }
-        WATERMARK => event(Signal::Watermark(take_u64(&mut rest)? as i64)),
-        IDLE => event(Signal::Idle),
-        BARRIER => event(Signal::Barrier(Barrier {
-            checkpoint: CheckpointId(take_u64(&mut rest)?),
-            last_completed: CheckpointId(take_u64(&mut rest)?),
-        })),
-        ROUNDS => event(Signal::Rounds(Rounds {
-            oldest: take_u64(&mut rest)?,
-            newest: take_u64(&mut rest)?,
-        })),
-        MARKER => {
-            let [number] = take::<1>(&mut rest)?;
-            let unknown = || FrameError::Damaged(format!("unknown snapshot marker {number}"));
-            event(Signal::Marker(
-                SnapshotMarker::from_number(number).ok_or_else(unknown)?,
-            ))
+        SHARED => {
+            let count = take_u32(&mut rest)?;
+            let [signal_kind] = take::<1>(&mut rest)?;
+            Frame::SharedEvent {
+                channel,
+                count,
+                seq,
+                event: take_signal(signal_kind, &mut rest)?,
+            }
         }
-        END => event(Signal::End),
         CREDIT => Frame::Credit {
             channel,
             bytes: take_u64(&mut rest)?,
@@ -314,13 +286,65 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
             },
         },
         ALIVE => Frame::Alive,
-        other => return Err(FrameError::Damaged(format!("unknown type {other}"))),
+        _ => Frame::Event {
+            channel,
+            seq,
+            event: take_signal(kind, &mut rest)?,
+        },
     };
     if rest.is_empty() {
         Ok(frame)
     } else {
         Err(FrameError::Damaged(format!("{} trailing bytes", rest.len())))
     }
+}
+
+/// Writes a signal's payload, and returns its type.
+fn put_signal(payload: &mut BytesMut, signal: Signal) -> u8 {
+    match signal {
+        Signal::Watermark(at_ms) => {
+            payload.put_i64_le(at_ms);
+            WATERMARK
+        }
+        Signal::Idle => IDLE,
+        Signal::Barrier(barrier) => {
+            payload.put_u64_le(barrier.checkpoint.0);
+            payload.put_u64_le(barrier.last_completed.0);
+            BARRIER
+        }
+        Signal::Rounds(rounds) => {
+            payload.put_u64_le(rounds.oldest);
+            payload.put_u64_le(rounds.newest);
+            ROUNDS
+        }
+        Signal::Marker(marker) => {
+            payload.put_u8(marker as u8);
+            MARKER
+        }
+        Signal::End => END,
+    }
+}
+
+fn take_signal(kind: u8, rest: &mut &[u8]) -> Result<Signal, FrameError> {
+    Ok(match kind {
+        WATERMARK => Signal::Watermark(take_u64(rest)? as i64),
+        IDLE => Signal::Idle,
+        BARRIER => Signal::Barrier(Barrier {
+            checkpoint: CheckpointId(take_u64(rest)?),
+            last_completed: CheckpointId(take_u64(rest)?),
+        }),
+        ROUNDS => Signal::Rounds(Rounds {
+            oldest: take_u64(rest)?,
+            newest: take_u64(rest)?,
+        }),
+        MARKER => {
+            let [number] = take::<1>(rest)?;
+            let unknown = || FrameError::Damaged(format!("unknown snapshot marker {number}"));
+            Signal::Marker(SnapshotMarker::from_number(number).ok_or_else(unknown)?)
+        }
+        END => Signal::End,
+        other => return Err(FrameError::Damaged(format!("unknown type {other}"))),
+    })
 }
 
 fn decode_hello(mut rest: &[u8]) -> Result<Frame, FrameError> {
@@ -415,6 +439,12 @@ mod tests {
                 seq: 9,
                 event,
             });
+            all.push(Frame::SharedEvent {
+                channel: 8,
+                count: 16,
+                seq: 9,
+                event,
+            });
         }
         all
     }
@@ -433,7 +463,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_byte_is_noticed(which in 0usize..10, at: prop::sample::Index, bit in 0u8..8) {
+        fn a_changed_byte_is_noticed(which in 0..frames().len(), at: prop::sample::Index, bit in 0u8..8) {
             let mut bytes = frames()[which].encode().to_vec();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;

@@ -3,11 +3,12 @@
 
 use super::codec::decode_rows;
 use super::connection::{ConnectionChannel, PeerConnection, RemoteOutput};
-use super::frame::{Frame, Handshake, Signal};
+use super::frame::{Frame, Handshake};
 use super::manager::{ConnectionManager, Peer};
 use crate::flow::cell::{Mail, TaskCell, TaskId};
-use crate::flow::channel::{Credit, Grant, Inbox, QueuedEvent, charge_of};
-use crate::flow::event::{StreamEvent, batch_bytes};
+use crate::flow::channel::{Credit, Grant, charge_of};
+use crate::flow::event::{Signal, batch_bytes};
+use crate::flow::inbox::{Inbox, QueuedEvent};
 use crate::testing::generator::GeneratedInput;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
@@ -57,11 +58,17 @@ struct Receiver {
     stop: CancellationToken,
 }
 
+impl Receiver {
+    fn pop(&self) -> Option<(usize, QueuedEvent, u32)> {
+        self.task.queues.lock().pop()
+    }
+}
+
 async fn receiver() -> Receiver {
     let (manager, peer) = manager(2).await;
     let (task, stop) = (cell(0), CancellationToken::new());
     let connection = PeerConnection::new("the-sender:1".to_owned(), SILENCE, stop.clone());
-    let inbox = Arc::new(Inbox::new(task.waker.clone(), connection.credit_return(CHANNEL)));
+    let inbox = Arc::new(Inbox::new(task.queues.clone(), connection.credit_return(CHANNEL)));
     connection.add(
         CHANNEL,
         ConnectionChannel::In {
@@ -162,15 +169,15 @@ fn rows_and_events_arrive_in_order_and_credit_returns() {
         // A slow consumer: the sender gets exactly one window in.
         let mut sent = 0;
         while outlet.credit().take(charge) {
-            outlet.send(StreamEvent::Data(batch.clone()), charge).unwrap();
+            outlet.send_rows(&batch, charge).unwrap();
             sent += 1;
         }
         assert_eq!(sent, EXCHANGE_CREDIT_BYTES / charge as usize);
         // What needs no credit passes nevertheless.
-        outlet.send(StreamEvent::Watermark(5), 0).unwrap();
-        outlet.send(StreamEvent::End, 0).unwrap();
+        RemoteOutput::send_signal([&mut outlet], Signal::Watermark(5));
+        RemoteOutput::send_signal([&mut outlet], Signal::End);
         for _ in 0..sent {
-            let (payload, taken) = eventually(|| receiver.inbox.pop()).await;
+            let (_, payload, taken) = eventually(|| receiver.pop()).await;
             let QueuedEvent::Encoded(body) = payload else {
                 panic!("not rows")
             };
@@ -179,9 +186,9 @@ fn rows_and_events_arrive_in_order_and_credit_returns() {
             receiver.inbox.release(taken);
         }
         for expected in ["Watermark(5)", "End"] {
-            let (payload, _) = eventually(|| receiver.inbox.pop()).await;
+            let (_, payload, _) = eventually(|| receiver.pop()).await;
             assert!(
-                matches!(&payload, QueuedEvent::Event(e) if format!("{e:?}") == expected),
+                matches!(&payload, QueuedEvent::Signal(e) if format!("{e:?}") == expected),
                 "{payload:?}"
             );
         }
@@ -287,7 +294,7 @@ fn a_damaged_frame_fails_the_task() {
             reason.contains("corrupt") && reason.contains("the-sender:1"),
             "{reason}"
         );
-        assert!(receiver.inbox.is_empty());
+        assert!(receiver.pop().is_none());
     });
 }
 
@@ -302,6 +309,12 @@ fn a_lost_frame_and_a_flood_fail_the_task() {
             }],
             vec![Frame::Event {
                 channel: 55,
+                seq: 0,
+                event: Signal::Idle,
+            }],
+            vec![Frame::SharedEvent {
+                channel: CHANNEL,
+                count: 2,
                 seq: 0,
                 event: Signal::Idle,
             }],
@@ -356,8 +369,8 @@ fn a_dead_peer_fails_tasks_that_still_need_it() {
     run(async {
         let receiver = receiver().await;
         let (_hub, mut outlet, _, stop) = sender(&receiver.peer).await;
-        outlet.send(StreamEvent::End, 0).unwrap();
-        eventually(|| receiver.inbox.pop()).await;
+        RemoteOutput::send_signal([&mut outlet], Signal::End);
+        eventually(|| receiver.pop()).await;
         stop.cancel();
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(receiver.task.receive().is_empty());
@@ -372,7 +385,7 @@ fn a_peer_times_out_unless_it_sends_keepalives() {
         let ends = || {
             let task = cell(0);
             let connection = PeerConnection::new("the-peer:1".to_owned(), silence, CancellationToken::new());
-            let inbox = Arc::new(Inbox::new(task.waker.clone(), connection.credit_return(CHANNEL)));
+            let inbox = Arc::new(Inbox::new(task.queues.clone(), connection.credit_return(CHANNEL)));
             let channel = ConnectionChannel::In {
                 inbox,
                 task: task.clone(),

@@ -1,6 +1,7 @@
 //! What a task shares with the rest of the engine: its mailbox, its status and its counters. Independent of what the task
 //! does.
 
+use super::inbox::SharedQueues;
 use super::meter::{Meter, Meters, meters};
 pub use super::rates::LeaderEvent;
 use super::rates::RateTracker;
@@ -153,6 +154,8 @@ pub struct TaskCell {
     pub checkpoints: Arc<CheckpointProgress>,
     /// Rings the task's slot.
     pub waker: Arc<Waker>,
+    /// The events that wait in its input channels.
+    pub queues: Arc<SharedQueues>,
     started_ms: u64,
     rates: RateTracker,
     status: AtomicI32,
@@ -176,6 +179,7 @@ impl TaskCell {
             counters,
             meters: meters(operators),
             checkpoints: Arc::default(),
+            queues: Arc::new(SharedQueues::new(waker.clone())),
             waker,
             started_ms: now_ms,
             rates: RateTracker::new(now_ms, is_sink),

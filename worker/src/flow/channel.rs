@@ -1,16 +1,19 @@
-//! Channels with credit-based flow control. The exchange pushes a remote channel's frames into its inbox, and its credit goes
-//! back through a [`CreditReturn`].
+//! Credit-based flow control of channels. The sender takes credit for a batch, and the receiver gives it back through a
+//! [`CreditReturn`].
 //!
-//! The window is a constant number of bytes. A receiver that wants fewer rows sends a [`Grant`], which makes each row cost more.
+//! The window is a constant number of credits, so a batch always passes an empty channel. Rows cost more credit if the channel is
+//! one of many ([`channel_bytes`]), or if the receiver wants fewer rows and sends a [`Grant`].
 
-use super::event::StreamEvent;
 use super::waker::Waker;
-use bytes::Bytes;
-use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
-use parking_lot::Mutex;
-use std::collections::VecDeque;
+use holdfast_common::limits::{EXCHANGE_CHANNEL_BYTES_MIN, EXCHANGE_CREDIT_BYTES, EXCHANGE_EDGE_BYTES};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+
+/// The bytes that fill a channel's window, if its receiver has so many channels of the same edge.
+#[must_use]
+pub fn channel_bytes(channels: usize) -> usize {
+    (EXCHANGE_EDGE_BYTES / channels.max(1)).clamp(EXCHANGE_CHANNEL_BYTES_MIN, EXCHANGE_CREDIT_BYTES)
+}
 
 /// What a batch of `bytes` is charged: an oversized one takes the whole window, so that it passes when the channel is
 /// empty.
@@ -109,6 +112,12 @@ impl Credit {
         false
     }
 
+    /// Whether the last [`Self::take`] has failed, and no credit has returned since.
+    #[must_use]
+    pub fn is_exhausted(&self) -> bool {
+        self.waiting.load(Ordering::SeqCst)
+    }
+
     /// Returns credit. False if more comes back than was taken: the peer is wrong.
     #[must_use]
     pub fn give(&self, charge: usize) -> bool {
@@ -152,114 +161,9 @@ impl CreditReturn for Credit {
     }
 }
 
-/// An event in a channel's queue.
-#[derive(Debug)]
-pub enum QueuedEvent {
-    /// From a task of this process.
-    Event(StreamEvent),
-    /// Rows from another process, still encoded: the task decodes them on its own thread.
-    Encoded(Bytes),
-}
-
-#[derive(Default)]
-struct InboxQueue {
-    events: VecDeque<(QueuedEvent, u32)>,
-    /// Sum of the events' charges.
-    charged: usize,
-}
-
-/// The receiving end of a channel.
-pub struct Inbox {
-    queue: Mutex<InboxQueue>,
-    receiver: Arc<Waker>,
-    credit: Arc<dyn CreditReturn>,
-}
-
-impl Inbox {
-    /// An empty channel.
-    #[must_use]
-    pub fn new(receiver: Arc<Waker>, credit: Arc<dyn CreditReturn>) -> Self {
-        Self {
-            queue: Mutex::default(),
-            receiver,
-            credit,
-        }
-    }
-
-    /// Puts an event in; rows have taken their credit before, so that the window bounds the queue. False, and nothing
-    /// is put in, if a sender ignores its credit.
-    #[must_use]
-    pub fn push(&self, payload: QueuedEvent, charge: u32) -> bool {
-        let mut queue = self.queue.lock();
-        let charged = queue.charged + charge as usize;
-        if charged > EXCHANGE_CREDIT_BYTES {
-            return false;
-        }
-        queue.charged = charged;
-        // Rounds need no credit, and an idle source announces them for as long as the receiver is blocked.
-        let is_rounds = |payload: &QueuedEvent| matches!(payload, QueuedEvent::Event(StreamEvent::Rounds(_)));
-        if is_rounds(&payload) {
-            queue.events.pop_back_if(|(last, _)| is_rounds(last));
-        }
-        queue.events.push_back((payload, charge));
-        drop(queue);
-        self.receiver.wake();
-        true
-    }
-
-    /// Takes the next event with its charge, which the caller gives back by [`Self::release`] once it is consumed.
-    #[must_use]
-    pub fn pop(&self) -> Option<(QueuedEvent, u32)> {
-        let mut queue = self.queue.lock();
-        let event = queue.events.pop_front()?;
-        queue.charged -= event.1 as usize;
-        Some(event)
-    }
-
-    /// Gives credit back.
-    pub fn release(&self, charge: u32) {
-        if charge > 0 {
-            self.credit.give_back(charge);
-        }
-    }
-
-    /// Sends the sender a new grant.
-    pub fn grant(&self, grant: Grant) {
-        self.credit.grant(grant);
-    }
-
-    /// Whether nothing waits.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.queue.lock().events.is_empty()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flow::rounds::Rounds;
-
-    #[test]
-    fn rounds_do_not_pile_up_before_a_blocked_receiver() {
-        let inbox = Inbox::new(Arc::default(), Arc::new(Credit::new(Arc::default())));
-        for round in 1..=100 {
-            let rounds = Rounds {
-                oldest: round,
-                newest: round,
-            };
-            assert!(inbox.push(QueuedEvent::Event(StreamEvent::Rounds(rounds)), 0));
-        }
-        let newest = inbox.pop();
-        assert!(matches!(
-            newest,
-            Some((
-                QueuedEvent::Event(StreamEvent::Rounds(Rounds { oldest: 100, .. })),
-                _
-            ))
-        ));
-        assert!(inbox.pop().is_none());
-    }
 
     #[test]
     fn an_oversized_batch_passes_only_through_an_empty_channel() {

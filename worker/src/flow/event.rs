@@ -15,11 +15,9 @@ pub struct Barrier {
     pub last_completed: CheckpointId,
 }
 
-/// One event of a channel.
-#[derive(Debug, Clone)]
-pub enum StreamEvent {
-    /// Rows.
-    Data(RecordBatch),
+/// An event without rows. It needs no credit, and keeps its place among the rows of its channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Signal {
     /// Event time in milliseconds. It also marks an idle sender active.
     Watermark(i64),
     /// The sender is silent: it no longer holds event time back.

@@ -52,6 +52,13 @@ impl Waker {
         );
     }
 
+    /// Whether there was a wake-up since the last reset.
+    #[cfg(test)]
+    #[must_use]
+    pub fn is_woken(&self) -> bool {
+        *self.flag()
+    }
+
     fn flag(&self) -> MutexGuard<'_, bool> {
         self.is_woken.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -3,15 +3,17 @@
 use super::TaskBuilder;
 use crate::engine::api::Deployment;
 use crate::engine::error::EngineError;
-use crate::engine::input::InputChannel;
+use crate::engine::input::{InputChannel, InputGate};
 use crate::engine::output::{ChannelTarget, OutEdge, OutputChannel, TaskOutput};
 use crate::engine::partition::RowPartitioner;
 use crate::exchange::{ConnectionChannel, Peer, PeerConnection, RemoteOutput};
 use crate::flow::cell::TaskCell;
-use crate::flow::channel::{Credit, Inbox};
+use crate::flow::channel::{Credit, channel_bytes};
+use crate::flow::inbox::Inbox;
 use crate::flow::waker::Waker;
-use holdfast_common::VertexId;
 use holdfast_common::config::options::BUFFER_TIMEOUT;
+use holdfast_common::features::SHARED_SIGNALS;
+use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::graph::{Edge, Partitioning, Vertex};
 use holdfast_dataflow::rows::RowBatch;
 use std::collections::BTreeMap;
@@ -48,7 +50,13 @@ impl TaskBuilder<'_> {
         }
     }
 
-    pub(super) fn inputs(&mut self, vertex: &Vertex, subtask: u32) -> Result<Vec<InputChannel>, EngineError> {
+    pub(super) fn gate(
+        &mut self,
+        vertex: &Vertex,
+        subtask: u32,
+        last: CheckpointId,
+        watermark_ms: i64,
+    ) -> Result<InputGate, EngineError> {
         let cell = self.cell(vertex.id, subtask)?;
         let edges: Vec<Edge> = self.deployment.graph.inputs(vertex.id).cloned().collect();
         let mut channels = Vec::new();
@@ -63,7 +71,14 @@ impl TaskBuilder<'_> {
                 channels.push(InputChannel::of(inbox, edge));
             }
         }
-        Ok(channels)
+        let demand = self.watermark_demand.clone();
+        Ok(InputGate::new(
+            cell.queues.clone(),
+            channels,
+            last,
+            watermark_ms,
+            demand,
+        ))
     }
 
     /// Both ends of a channel in this process, made by whichever end is built first.
@@ -78,7 +93,7 @@ impl TaskBuilder<'_> {
             .or_insert_with(|| {
                 let credit = Arc::new(Credit::new(sender));
                 (
-                    Arc::new(Inbox::new(receiver.waker.clone(), credit.clone())),
+                    Arc::new(Inbox::new(receiver.queues.clone(), credit.clone())),
                     credit,
                 )
             })
@@ -91,7 +106,7 @@ impl TaskBuilder<'_> {
             .inbound
             .entry(peer.incarnation)
             .or_insert_with(|| PeerConnection::new(peer.addr, heartbeat_timeout, stop.clone()));
-        let inbox = Arc::new(Inbox::new(task.waker.clone(), connection.credit_return(id)));
+        let inbox = Arc::new(Inbox::new(task.queues.clone(), connection.credit_return(id)));
         connection.add(
             id,
             ConnectionChannel::In {
@@ -112,6 +127,7 @@ impl TaskBuilder<'_> {
         let mut out = Vec::new();
         for edge in &edges {
             let width = self.deployment.graph.vertex(edge.to).map_or(0, |v| v.parallelism);
+            let window_bytes = channel_bytes(self.senders(edge, subtask).len());
             let (partitioner, receivers) = match &edge.partitioning {
                 Partitioning::Forward => (RowPartitioner::single(), vec![subtask]),
                 Partitioning::Rebalance => (
@@ -123,20 +139,23 @@ impl TaskBuilder<'_> {
                         columns.clone(),
                         self.deployment.graph.max_parallelism,
                         width as usize,
+                        window_bytes,
                     ),
                     (0..width).collect(),
                 ),
             };
             let outlets = receivers
                 .into_iter()
-                .map(|to| self.outlet(edge, subtask, to, cell).map(OutputChannel::new))
+                .map(|to| self.outlet(edge, subtask, to, cell))
+                .map(|target| target.map(|target| OutputChannel::new(target, window_bytes)))
                 .collect::<Result<Vec<_>, _>>()?;
             let packed = edge.changes.then(|| RowBatch::packed_schema(&edge.schema));
-            out.push(OutEdge::new(partitioner, outlets, packed));
+            let shares_signals = self.deployment.feature_level >= SHARED_SIGNALS;
+            out.push(OutEdge::new(partitioner, outlets, packed, shares_signals));
         }
         let linger = self.deployment.settings.get(&BUFFER_TIMEOUT)?;
         let linger_ms = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
-        let mut output = TaskOutput::new(out, cell.clone(), linger_ms);
+        let mut output = TaskOutput::new(out, cell.clone(), linger_ms, self.watermark_demand.clone());
         let marked = (0..edges.len()).filter(|index| self.marker_edges.contains(&edges[*index].id));
         output.set_marker_edges(marked.collect());
         Ok(output)

@@ -150,7 +150,7 @@ impl StreamTask {
             }
             InputPoll::Marker(marker) => self.marker = Some(marker),
             InputPoll::Again => {}
-            InputPoll::Empty => return Ok(Activity::AwaitsWake),
+            InputPoll::Empty(timeout) => return Ok(timeout.map_or(Activity::AwaitsWake, Activity::WaitsFor)),
         }
         Ok(Activity::Worked)
     }

@@ -9,6 +9,7 @@
 //! job that calls `CURRENT_WATERMARK`, where the watermark also follows every row of a small batch.
 
 use super::bounds::WindowBounds;
+use crate::operators::END_WATERMARK;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::{EventTimeRole, WindowKind};
 use holdfast_dataflow::zone::Zone;
@@ -28,6 +29,8 @@ pub struct WindowEnds {
     has_deduplication: bool,
     /// See [`EventTimeRole::OrdersRows`].
     has_time_order: bool,
+    /// See [`EventTimeRole::CleansUp`].
+    has_cleanup: bool,
     /// An expression calls `CURRENT_WATERMARK`.
     reads_watermark: bool,
     /// The watermark interval is 0, so `CURRENT_WATERMARK` follows every row of large batches too.
@@ -68,10 +71,10 @@ impl WindowEnds {
                 EventTimeRole::DropsBehind => ends.has_deduplication = true,
                 EventTimeRole::DropsReached => drops_reached = true,
                 EventTimeRole::OrdersRows => ends.has_time_order = true,
+                EventTimeRole::CleansUp { .. } => ends.has_cleanup = true,
                 EventTimeRole::Ignores
                 | EventTimeRole::AssignsWindows(..)
-                | EventTimeRole::ClosesAssignedWindows
-                | EventTimeRole::CleansUp { .. } => {}
+                | EventTimeRole::ClosesAssignedWindows => {}
             }
         }
         if ends.has_sessions {
@@ -104,6 +107,34 @@ impl WindowEnds {
             is_row_by_row: interval.is_zero(),
             ..self
         }
+    }
+
+    /// Whether nothing in the job happens at a watermark that reaches no end of a regular window.
+    #[must_use]
+    pub fn only_ends_matter(&self) -> bool {
+        let drops_rows = self.has_sessions || self.has_deduplication || self.has_time_order;
+        !(drops_rows || self.has_cleanup || self.reads_watermark)
+    }
+
+    /// A watermark after this one, such that none between them closes a regular window. It is the one that closes the next
+    /// window, unless clocks are about to change.
+    #[must_use]
+    pub fn next_closing_ms(&self, watermark_ms: i64) -> i64 {
+        let next_ms = watermark_ms.saturating_add(1);
+        let closing_ms = |windows: &WindowBounds| {
+            let closed_end = windows.closed_end(watermark_ms)?;
+            let next_end = closed_end.checked_add(windows.slide_ms)?;
+            let open_ms = next_end.checked_sub(windows.passed(watermark_ms))? - 1;
+            let at_ms = watermark_ms
+                .checked_add(open_ms)
+                .filter(|at_ms| *at_ms > watermark_ms)?;
+            (windows.closed_end(at_ms - 1) == Some(closed_end)).then_some(at_ms)
+        };
+        let closings = self
+            .regular
+            .iter()
+            .map(|windows| closing_ms(windows).unwrap_or(next_ms));
+        closings.min().unwrap_or(END_WATERMARK)
     }
 
     /// The last end that a watermark reaches, of each kind of window.
@@ -190,6 +221,34 @@ mod tests {
         WindowEnds {
             regular: vec![WindowBounds::new(kind).unwrap()],
             ..WindowEnds::default()
+        }
+    }
+
+    #[test]
+    fn the_next_closing_watermark_is_the_last_millisecond_of_a_window() {
+        let next = [NO_WATERMARK, -2, -1, 8, 9, END_WATERMARK].map(|at_ms| ends(10).next_closing_ms(at_ms));
+        assert_eq!(next, [NO_WATERMARK + 1, -1, 9, 9, 19, END_WATERMARK]);
+        assert_eq!(WindowEnds::default().next_closing_ms(5), END_WATERMARK);
+    }
+
+    proptest! {
+        /// Around the days on which Oslo's clocks changed in 2024.
+        #[test]
+        fn no_window_closes_before_the_next_closing_watermark(
+            change_ms in prop::sample::select(vec![1_711_846_800_000_i64, 1_729_990_800_000]),
+            minutes in -1500_i64..200,
+            size_minutes in prop::sample::select(vec![1_i64, 45, 120, 1440]),
+            lateness_minutes in 0_i64..3,
+        ) {
+            let kind = WindowKind::Tumble { size_ms: size_minutes * 60_000, offset_ms: 0 };
+            let mut ends = WindowEnds::default();
+            ends.add(kind, Zone::parse("Europe/Oslo").unwrap(), lateness_minutes * 60_000);
+            let watermark_ms = change_ms + minutes * 60_000;
+            let next_ms = ends.next_closing_ms(watermark_ms);
+            prop_assert!(next_ms > watermark_ms);
+            for between_ms in (watermark_ms..next_ms).rev().step_by(600_000) {
+                prop_assert!(ends.reached(between_ms).eq(ends.reached(watermark_ms)));
+            }
         }
     }
 
