@@ -14,6 +14,7 @@ slice() {
     step "faults: control" faults run --seed 1 --seconds 5 --faults none --workloads register,jobs,eos,catalogue,control
     step "faults: keys, jobs and rows" faults run --seed 100 --seconds 20
     step "faults: bank, files and attempts" faults run --seed 200 --seconds 15 --workloads bank,files,attempts
+    step "faults: a wide job" faults run --seed 700 --seconds 10 --workloads eos --parallelism 16
     step "faults: coordinators only, without root" faults run --seed 500 --seconds 10 --loopback --workloads register,eos \
         --faults "$of_coordinators"
     step "faults: ZooKeeper's clients" faults run --seed 600 --seconds 10 --workloads zookeeper --faults "$of_zookeeper"
@@ -30,6 +31,7 @@ soak() {
     for workloads in register,jobs,eos,catalogue register,bank,catalogue,attempts register,jobs,files,zookeeper; do
         step "faults: $workloads" faults run --seed "$((seed += 10))" --runs 4 --workloads "$workloads"
     done
+    step "faults: wide jobs" faults run --seed "$seed" --runs 4 --workloads eos,bank,files --parallelism 16
     step "faults: without root" faults run --seed "$seed" --loopback
     step "faults: coordinators only" faults run --seed "$seed" --workloads register,jobs,eos,files \
         --faults "$of_coordinators,kill-follower,kill-majority,pause-follower,freeze-leader"

@@ -121,6 +121,9 @@ struct RunArgs {
     /// The state backend of the stateful queries.
     #[arg(long, default_value = "hashmap")]
     backend: StateBackend,
+    /// The parallelism of the stream and stateful workloads' jobs, if not 2 or 3. The workers get enough slots.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
+    parallelism: Option<u32>,
     /// Voters, if not by the seed.
     #[arg(long)]
     voters: Option<u32>,
@@ -321,6 +324,10 @@ fn run(args: &RunArgs) -> Result<Verdict> {
         }
         let mut plan = generate::draw(first.wrapping_add(n.into()), &plan_options);
         plan.swarm.state_backend = args.backend;
+        if let Some(parallelism) = args.parallelism {
+            let jobs = u32::try_from(args.workloads.len())?;
+            plan.swarm.set_parallelism(parallelism, jobs);
+        }
         if let Some(voters) = args.voters {
             ensure!((1..=9).contains(&voters), "1 to 9 voters");
             plan.swarm.voters = voters;

@@ -73,6 +73,8 @@ pub struct RunContextSpec {
     pub is_slow: bool,
     /// Slots of all workers together.
     pub slots: u32,
+    /// The parallelism that jobs shall ask for, unless each workload chooses its own.
+    pub parallelism: Option<u32>,
     /// Kafka's tools, if the run has brokers.
     pub kafka: Option<Toolbox>,
     /// The backend that stateful jobs shall ask for.
@@ -296,6 +298,12 @@ impl RunContext {
     #[must_use]
     pub fn slots(&self) -> u32 {
         self.inner.spec.slots
+    }
+
+    /// The parallelism that jobs shall ask for, unless each workload chooses its own.
+    #[must_use]
+    pub fn parallelism(&self) -> Option<u32> {
+        self.inner.spec.parallelism
     }
 
     /// The backend that stateful jobs shall ask for.

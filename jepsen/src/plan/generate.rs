@@ -161,6 +161,7 @@ fn draw_swarm(seed: u64, faults: &[&str], plan_options: &PlanOptions) -> Swarm {
         clients: 2,
         brokers: 0,
         state_backend: StateBackend::default(),
+        parallelism: None,
         inline_threshold_kb: None,
         standby: false,
         zookeeper: plan_options.workloads.iter().any(|name| name == "zookeeper"),

@@ -187,6 +187,9 @@ pub struct Swarm {
     /// Of the stateful workloads.
     #[serde(default)]
     pub state_backend: StateBackend,
+    /// Of the jobs of the stream and stateful workloads, unless each chooses its own.
+    #[serde(default)]
+    pub parallelism: Option<u32>,
     /// `execution.checkpointing.data-inline-threshold` in KiB, if not the default.
     #[serde(default)]
     pub inline_threshold_kb: Option<u64>,
@@ -203,6 +206,13 @@ pub struct Swarm {
 }
 
 impl Swarm {
+    /// Runs so many jobs at this parallelism, on enough slots to lose a worker.
+    pub fn set_parallelism(&mut self, parallelism: u32, jobs: u32) {
+        self.parallelism = Some(parallelism);
+        let surviving = self.workers.saturating_sub(1).max(1);
+        self.slots = self.slots.max((parallelism * jobs).div_ceil(surviving));
+    }
+
     /// Gives jobs warm standbys, each of which takes a slot.
     pub fn add_standbys(&mut self) {
         self.standby = true;

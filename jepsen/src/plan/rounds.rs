@@ -183,6 +183,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         clients: 1,
         brokers,
         state_backend: StateBackend::default(),
+        parallelism: None,
         inline_threshold_kb: None,
         standby: false,
         zookeeper: false,

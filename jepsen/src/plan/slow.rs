@@ -190,6 +190,7 @@ fn swarm(workloads: &[String]) -> Swarm {
         clients: 2,
         brokers: 0,
         state_backend: StateBackend::default(),
+        parallelism: None,
         inline_threshold_kb: None,
         standby: false,
         zookeeper: workloads.iter().any(|name| name == "zookeeper"),

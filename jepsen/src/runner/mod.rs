@@ -523,6 +523,7 @@ fn world_spec(env: &Env, plan: &Plan) -> RunContextSpec {
         session_timeout_ms: crate::plan::generate::session_timeout_ms(&plan.swarm),
         is_slow: plan.swarm.slow,
         slots: plan.swarm.workers * plan.swarm.slots,
+        parallelism: plan.swarm.parallelism,
         kafka: env.brokers().map(|brokers| brokers.toolbox()),
         state_backend: plan.swarm.state_backend,
         worker_dirs: of_role(Role::Worker)

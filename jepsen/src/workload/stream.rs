@@ -152,11 +152,12 @@ impl StreamWorkload {
         self.jobs += 1;
         let (rows, out) = (self.rows(), self.out(context));
         let cancel_at = self.cancel_at(rows);
+        let usual_parallelism = if context.slots() >= 4 { 2 } else { 1 };
         let shape = Shape {
             name: format!("{}-{}", self.kind.name(), self.jobs),
             rows,
             rate: RATE,
-            parallelism: if context.slots() >= 4 { 2 } else { 1 },
+            parallelism: context.parallelism().unwrap_or(usual_parallelism),
             checkpoint_ms: context.checkpoint_ms(),
         };
         let input = context.dir().join(INPUTS).join(&shape.name);

@@ -75,7 +75,8 @@ pub(super) struct StatefulWorkload<P> {
 
 fn script(context: &RunContext, name: &str, statements: &str, edits: &'static [Edit]) -> Result<Script> {
     let drawn = Stream::new(context.seed(), name).between(2, 3);
-    let parallelism = drawn.min(u64::from(context.slots() / 4).max(1));
+    let usual_parallelism = drawn.min(u64::from(context.slots() / 4).max(1));
+    let parallelism = context.parallelism().map_or(usual_parallelism, u64::from);
     let statements = format!(
         "SET 'pipeline.name' = '{name}';
 SET 'state.backend.type' = '{}';
