@@ -66,8 +66,6 @@ final class AggregateEvaluator extends Evaluator {
                     accumulators[group] = withViews(deserialize(columns[ACCUMULATOR].getBytes(row)));
                 }
                 apply(action, accumulators[group], columns, row);
-            } catch (RunnerException failure) {
-                throw failure;
             } catch (Throwable failure) {
                 fail(row, failure);
                 truncate(0);

@@ -91,7 +91,7 @@ final class BoundCall {
         }
         parameters = List.copyOf(cast.getArgumentDataTypes());
         output = TypeInferenceUtil.inferOutputType(cast, inference.getOutputTypeStrategy());
-        result = function.getKind() == FunctionKind.TABLE ? columnsOf(output.getLogicalType()) : output.getLogicalType();
+        result = resultOf(CheckedKryo.within(output).getLogicalType());
         boolean aggregates = function.getKind() == FunctionKind.AGGREGATE;
         accumulator = aggregates ? accumulatorOf(inference, cast) : null;
 
@@ -106,7 +106,7 @@ final class BoundCall {
         description = new Json()
             .with("kind", function.getKind().name().toLowerCase(Locale.ROOT))
             .with("arguments", castTypes(given.size()))
-            .with("result", SqlTypes.column(result, "the result"))
+            .with("result", SqlTypes.column(resultOf(output.getLogicalType()), "the result"))
             .with("accumulator", aggregates ? SqlTypes.accumulator(accumulator.getLogicalType(), function.getClass()) : null)
             .with("is_deterministic", definition.isDeterministic())
             .with("can_retract", retract != null)
@@ -180,6 +180,10 @@ final class BoundCall {
             least = accepts(inference, restored) ? restored : least;
         }
         return least;
+    }
+
+    private LogicalType resultOf(LogicalType returned) {
+        return function.getKind() == FunctionKind.TABLE ? columnsOf(returned) : returned;
     }
 
     private static LogicalType columnsOf(LogicalType collected) {

@@ -80,7 +80,8 @@ abstract class Evaluator {
         if (isString(type)) {
             return null;
         }
-        DataStructureConverter<Object, Object> converter = DataStructureConverters.getConverter(type);
+        boolean transcodes = RawTranscoder.isNeeded(type);
+        var converter = DataStructureConverters.getConverter(transcodes ? type : CheckedKryo.within(type));
         if (LogicalTypeChecks.hasNested(type.getLogicalType(), inner -> inner.is(LogicalTypeRoot.RAW))) {
             // A function may keep its types in static fields, and a serializer must not be shared among threads.
             try {
@@ -90,6 +91,9 @@ abstract class Evaluator {
             }
         }
         converter.open(loader);
+        if (transcodes) {
+            return new RawTranscoder(type.getLogicalType(), converter);
+        }
         return converter.isIdentityConversion() ? null : converter;
     }
 
@@ -128,7 +132,11 @@ abstract class Evaluator {
         return internal;
     }
 
+    /** Fails the row, or the connection if the failure is the runner's own. */
     final void fail(int row, Throwable failure) {
+        if (failure instanceof RunnerException fatal) {
+            throw fatal;
+        }
         String message = Failures.stackTrace(failure);
         failures.add(new Json().with("row", row).with("message", message));
         failureBytes += message.length();

@@ -40,7 +40,7 @@ final class Parameter {
         }
         if (!isString) {
             Object internal = columns[column].get(row);
-            return converter == null ? internal : converter.toExternal(internal);
+            return converter == null ? internal : toExternal(internal);
         }
         if (!isLiteral) {
             return columns[column].getString(row);
@@ -49,5 +49,17 @@ final class Parameter {
             literal = columns[column].getString(row);
         }
         return literal;
+    }
+
+    private Object toExternal(Object internal) {
+        try {
+            return converter.toExternal(internal);
+        } catch (RuntimeException failure) {
+            if (!CheckedKryo.appliesWithin(type.getLogicalType())) {
+                throw failure;
+            }
+            throw RunnerException.invalid("an argument with a RAW value cannot be read. If an update has changed its class,"
+                + " restore the jar that has written it, or start without the state: " + Failures.stackTrace(failure));
+        }
     }
 }

@@ -83,7 +83,7 @@ final class Client implements AutoCloseable {
             ((DecimalVector) vector).setSafe(row, number);
         } else if (vector instanceof StructVector wrapper && value != null) {
             wrapper.setIndexDefined(row);
-            set(wrapper.getChildrenFromFields().get(0), row, value);
+            wrapper.getChildrenFromFields().forEach(child -> set(child, row, value));
         } else if (value instanceof String text) {
             set(vector, row, text.getBytes(StandardCharsets.UTF_8));
         } else if (value instanceof byte[] bytes) {

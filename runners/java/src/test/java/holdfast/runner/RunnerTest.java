@@ -1,5 +1,6 @@
 package holdfast.runner;
 
+import static org.junit.Assert.assertArrayEquals;
 import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertNotEquals;
@@ -17,6 +18,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.FutureTask;
@@ -285,25 +287,35 @@ public class RunnerTest {
     /** A request for an aggregate function in a new jar. The code sees the accumulator as a, and the argument as s. */
     private static Json compiled(String hint, String type, String create, String accumulate, String value, String members)
         throws IOException {
-        Path folder = FOLDER.newFolder().toPath();
-        Path source = Files.writeString(folder.resolve("F.java"), """
-            package user;
-            import java.util.*;
-            import org.apache.flink.table.annotation.*;
-            import org.apache.flink.table.api.dataview.*;
-            import org.apache.flink.table.api.DataTypes;
-            import org.apache.flink.table.types.inference.*;
-            import org.apache.flink.types.Row;
-            @SuppressWarnings({"unchecked", "deprecation"})
-            %1$s public class F extends org.apache.flink.table.functions.AggregateFunction<String, %2$s> {
+        return request("user.F", "STRING").with("files", jarOf("""
+            %1$s public class F extends AggregateFunction<String, %2$s> {
                 public %2$s createAccumulator() { return %3$s; }
                 public void accumulate(%2$s a, String s) throws Exception { %4$s; }
                 public String getValue(%2$s a) { return "" + %5$s; }
                 %6$s
-            }""".formatted(hint, type, create, accumulate, value, members));
+            }""".formatted(hint, type, create, accumulate, value, members)));
+    }
+
+    /** Compiles the class F, and returns the files of a request. */
+    private static List<Json> jarOf(String code) throws IOException {
+        Path folder = FOLDER.newFolder().toPath();
+        Path source = Files.writeString(folder.resolve("F.java"), """
+            package user;
+            import java.util.*;
+            import org.apache.flink.api.common.serialization.SerializerConfigImpl;
+            import org.apache.flink.api.java.typeutils.runtime.kryo.KryoSerializer;
+            import org.apache.flink.table.annotation.*;
+            import org.apache.flink.table.api.dataview.*;
+            import org.apache.flink.table.api.DataTypes;
+            import org.apache.flink.table.data.*;
+            import org.apache.flink.table.functions.*;
+            import org.apache.flink.table.types.inference.*;
+            import org.apache.flink.types.Row;
+            @SuppressWarnings({"unchecked", "deprecation"})
+            """ + code);
         runTool("javac", "-proc:none", "-cp", System.getProperty("java.class.path"), "-d", folder.toString(), source.toString());
         runTool("jar", "cf", folder + ".jar", "-C", folder.toString(), "user");
-        return request("user.F", "STRING").with("files", List.of(new Json().with("kind", "jar").with("path", folder + ".jar")));
+        return List.of(new Json().with("kind", "jar").with("path", folder + ".jar"));
     }
 
     private static void runTool(String name, String... arguments) {
@@ -361,6 +373,26 @@ public class RunnerTest {
                 + " @DataTypeHint(\"RAW\") public Object nested = EnumSet.of(E.a); }"));
         }
         assertEquals("[null, a[a]]", acrossUpdate(versions.get(0), versions.get(1)).text(0));
+    }
+
+    private static void assertSurvivesEnumChanges(String value, String expected) throws IOException {
+        String holder = " public record R(E one, E none, List<E> list) {}";
+        Json first = withRawField("A", "Object", value, "public enum E { a {}, b }" + holder);
+        Json second = withRawField("A", "Object", value, "public enum E { c, b, a }" + holder);
+        Reply reply = acrossUpdate(first, second);
+        assertEquals(null, reply.header().get("message"));
+        assertEquals("[null, " + Collections.nCopies(4, expected) + "]", reply.text(0));
+    }
+
+    @Test
+    public void anEnumConstantMayLoseItsBody() throws IOException {
+        assertSurvivesEnumChanges("List.of(EnumSet.of(E.a, E.b), EnumSet.noneOf(E.class), E.a, new R(E.a, null, List.of(E.a)))",
+            "[[b, a], [], a, R[one=a, none=null, list=[a]]]");
+    }
+
+    @Test
+    public void anEnumMapKeepsItsEntries() throws IOException {
+        assertSurvivesEnumChanges("List.of(new EnumMap<>(Map.of(E.a, 1, E.b, 2)), new EnumMap<>(E.class))", "[{b=2, a=1}, {}]");
     }
 
     @Test
@@ -430,6 +462,107 @@ public class RunnerTest {
         try (Client client = open(request("FromRaw", "ARRAY<" + type + ">"), STRING)) {
             Field array = field("array", ArrowType.List.INSTANCE, rawField(type));
             assertEquals("[a+b]", client.call(List.of(array), row(values)).text(0));
+        }
+    }
+
+    /** A type with one RAW value, the code that wraps the object v in it, and the code that unwraps it from x. */
+    private record Shape(String type, String javaClass, String wrap, String unwrap) {}
+
+    private static final List<Shape> SHAPES = List.of(
+        new Shape("RAW", "Object", "v", "x"),
+        new Shape("RAW", "RawValueData", "RawValueData.fromObject(v)", "x.toObject(OWN)"),
+        new Shape("RAW", "RawValueData", "plain(v)", "RawValueData.fromBytes(x.toBytes(OWN)).toObject(OWN)"),
+        new Shape("RAW", "byte[]", "plain(v).toBytes(OWN)", "RawValueData.fromBytes(x).toObject(OWN)"),
+        new Shape("DataTypes.ARRAY(RAW)", "List", "List.of(v)", "x.get(0)"),
+        new Shape("DataTypes.ARRAY(RAW)", "ArrayData", "new GenericArrayData(new Object[] {plain(v), null})",
+            "x.getRawValue(0).toObject(OWN)"),
+        new Shape("DataTypes.MAP(RAW, RAW)", "Map", "Map.of(v, v)", "x.values().iterator().next()"),
+        new Shape("DataTypes.MAP(RAW, RAW)", "MapData", "new GenericMapData(Map.of(plain(v), plain(v)))",
+            "x.keyArray().getRawValue(0).toObject(OWN)"),
+        new Shape("DataTypes.ROW(RAW)", "Row", "Row.of(v)", "x.getField(0)"),
+        new Shape("DataTypes.ROW(RAW)", "RowData", "GenericRowData.of(plain(v))", "x.getRawValue(0).toObject(OWN)"),
+        new Shape("DataTypes.STRUCTURED(P.class, DataTypes.FIELD(\"v\", RAW))", "P", "new P(v)", "x.v()"));
+
+    /** A jar whose functions To0, To1 and so on return the value in each shape. From0, From1 and so on print it. */
+    private static List<Json> shapesJar(String value, String members) throws IOException {
+        StringBuilder code = new StringBuilder("""
+            public class F {
+                static final KryoSerializer<Object> OWN = new KryoSerializer<>(Object.class, new SerializerConfigImpl());
+                static final org.apache.flink.table.types.DataType RAW = DataTypes.RAW(Object.class, OWN);
+                static RawValueData plain(Object v) { return RawValueData.fromBytes(RawValueData.fromObject(v).toBytes(OWN)); }
+                public record P(Object v) {}""");
+        String function = """
+            public static class %s extends ScalarFunction {
+                public %s
+                public TypeInference getTypeInference(org.apache.flink.table.catalog.DataTypeFactory factory) {
+                    return TypeInference.newBuilder().typedArguments(%s).outputTypeStrategy(TypeStrategies.explicit(%s)).build();
+                }
+            }""";
+        for (int i = 0; i < SHAPES.size(); i++) {
+            Shape shape = SHAPES.get(i);
+            String type = shape.type() + ".bridgedTo(" + shape.javaClass() + ".class)";
+            String to = "Object eval(String s) { Object v = " + value + "; return " + shape.wrap() + "; }";
+            String from = "String eval(" + shape.javaClass() + " x) { try { return " + shape.unwrap() + ".toString(); }"
+                + " catch (Exception e) { return null; } }";
+            code.append(function.formatted("To" + i, to, "DataTypes.STRING()", type));
+            code.append(function.formatted("From" + i, from, type, "DataTypes.STRING()"));
+        }
+        return jarOf(code + members + "}");
+    }
+
+    private static Field shapeField(String type) {
+        Field raw = rawField(type.substring(type.indexOf("`$raw")));
+        if (type.startsWith("MAP")) {
+            FieldType required = FieldType.notNullable(ArrowType.Struct.INSTANCE);
+            Field key = new Field("key", required, raw.getChildren());
+            return field("map", new ArrowType.Map(false), new Field("entries", required, List.of(key, raw)));
+        }
+        ArrowType outer = type.startsWith("ARRAY") ? ArrowType.List.INSTANCE : ArrowType.Struct.INSTANCE;
+        return type.startsWith("ROW<`$raw") ? raw : field("outer", outer, raw);
+    }
+
+    private static byte[] writeShape(List<Json> jar, int shape) throws IOException {
+        Json to = request("user.F$To" + shape, "STRING").with("files", jar);
+        try (Client client = open(to, shapeField(describe(to).text("result")))) {
+            Reply reply = client.call(List.of(STRING), row("a"));
+            assertEquals(List.of(), reply.failures().stream().map(failure -> failure.get("message")).toList());
+            Object value = reply.columns();
+            while (!(value instanceof byte[])) {
+                value = (value instanceof Map<?, ?> struct ? struct.values() : (List<?>) value).iterator().next();
+            }
+            return (byte[]) value;
+        }
+    }
+
+    private static Reply readShape(List<Json> jar, int shape, byte[] bytes) throws IOException {
+        String type = describe(request("user.F$To" + shape, "STRING").with("files", jar)).text("result");
+        try (Client client = open(request("user.F$From" + shape, type).with("files", jar), STRING)) {
+            return client.call(List.of(shapeField(type)), row(type.matches("(ARRAY|MAP).*") ? List.of(bytes) : bytes));
+        }
+    }
+
+    @Test
+    public void rawValuesKeepTheirEnumsAndBytesAcrossAnUpdate() throws IOException {
+        String value = "List.of(E.a, EnumSet.of(E.a, E.b))";
+        byte[] stored = writeShape(shapesJar(value, "enum E { a, b }"), 0);
+        List<Json> updated = shapesJar(value, "enum E { c, b, a {} }");
+        for (int shape = 0; shape < SHAPES.size(); shape++) {
+            assertEquals("shape " + shape, "[[a, [b, a]]]", readShape(updated, shape, stored).text(0));
+            assertArrayEquals("shape " + shape, stored, writeShape(updated, shape));
+        }
+    }
+
+    @Test
+    public void aRawValueOfAChangedClassFailsBeforeTheFunctionRuns() throws IOException {
+        String state = "static class St { int low = 1, max = 2; public String toString() { return low + \"-\" + max; } }";
+        List<Json> first = shapesJar("new St()", state);
+        List<Json> updated = shapesJar("new St()", state.replace("low", "min"));
+        for (int shape = 0; shape < SHAPES.size(); shape++) {
+            byte[] stored = writeShape(first, shape);
+            assertEquals("[1-2]", readShape(first, shape, stored).text(0));
+            Reply reply = readShape(updated, shape, stored);
+            assertEquals(List.of(), reply.columns());
+            assertError(reply.header(), "invalid", "the fields of class 'user.F$St' have changed");
         }
     }
 
