@@ -9,6 +9,7 @@ use crate::features::too_new;
 use crate::leader::blocklist::BlocklistSettings;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
+use crate::leader::warm_plans::warm_plans;
 use crate::live::LiveView;
 use crate::recovery::periodic_backup::{self, BackupSettings};
 use crate::results::ResultRelay;
@@ -162,7 +163,7 @@ async fn run_until(
     let (backup_failures, backup_failures_reader) = watch::channel(None);
     let api_deps = ApiDeps {
         handle: handle.clone(),
-        planner,
+        planner: planner.clone(),
         snapshots: snapshots.clone(),
         live: live_reader,
         backup_failures: backup_failures_reader,
@@ -189,6 +190,7 @@ async fn run_until(
         notice = crate::recovery::takeover::noticed(snapshots.as_ref(), &handle) => Err(CoordinatorError::TakenOver(notice)),
         error = zookeeper.failure() => Err(error.into()),
         never = periodic_backup::run(snapshots.as_ref(), &handle, settings.backups, backup_failures) => match never {},
+        never = warm_plans(&handle, &planner) => match never {},
         never = watch_clock(&handle, clock, incarnation) => match never {},
     };
     // During the leadership transfer this coordinator forwards requests to the next leader.

@@ -42,6 +42,7 @@ pub mod supervisor;
 mod time;
 pub mod topology;
 pub mod tracker;
+pub mod warm_plans;
 pub mod watermark_alignment;
 pub mod wire;
 

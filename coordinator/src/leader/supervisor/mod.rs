@@ -135,7 +135,10 @@ impl JobSupervisor {
         }
         self.ensure_plan(ctx, job);
         self.drive_commit(ctx, job);
-        self.drive_cleanup(ctx, job);
+        // Nearly every job has a checkpoint that the previous leader deleted but the log still lists. That can wait.
+        if !matches!(self.phase, JobPhase::Adopting) {
+            self.drive_cleanup(ctx, job);
+        }
         self.drive_copies(ctx, job);
         self.drive_audit(ctx, job);
         if !may_propose || self.record_damage(ctx, job) || self.record_operations(ctx, job) {

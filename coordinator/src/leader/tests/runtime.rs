@@ -3,12 +3,15 @@
 use super::fakes::{FixedPlan, LAST_COUNT, MemLog, MemStore, RemoteWorker};
 use crate::control::{ControlEvent, ControlHub, VERSION};
 use crate::leader::core::CoreConfig;
+use crate::leader::error::JobPlanError;
 use crate::leader::input::{FromWorker, LeaderInput, Registration};
 use crate::leader::io::LeaderIo;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::log::ReplicatedLog;
-use crate::leader::ports::TcpDialer;
+use crate::leader::ports::{TcpDialer, TopologyPlanner};
 use crate::leader::services::Services;
+use crate::leader::topology::JobTopology;
+use crate::leader::warm_plans::warm_plans;
 use crate::live::{LiveReceiver, LiveTasks, LiveView, tasks_from_log};
 use holdfast_common::clock::{Random, SystemClock};
 use holdfast_common::{ClusterId, Incarnation, JobId, NodeId};
@@ -470,4 +473,36 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
         assert!(matches!(greeting.body, Some(Body::Welcome(_))), "{greeting:?}");
         assert!(messages.recv().await.is_none(), "the stream ends behind it");
     }
+}
+
+#[derive(Default)]
+struct CountingPlanner(AtomicU64);
+
+#[async_trait::async_trait]
+impl TopologyPlanner for CountingPlanner {
+    async fn shape(&self, job: &Job) -> Result<JobTopology, JobPlanError> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        FixedPlan.shape(job).await
+    }
+
+    async fn obstacles(&self, job: &Job, rewind: holdfast_dataflow::replay::Rewind) -> Vec<String> {
+        FixedPlan.obstacles(job, rewind).await
+    }
+}
+
+#[tokio::test]
+async fn a_follower_plans_a_running_job_once() {
+    let cluster = Cluster::start().await;
+    let _worker = cluster.worker(1).await;
+    cluster.workers_attached(1).await;
+    cluster.submit(2).await;
+    cluster
+        .until("it runs", |job| job.status == JobStatus::Running)
+        .await;
+    cluster.log.lead(false);
+    tokio::time::pause();
+    let planner = CountingPlanner::default();
+    let warming = warm_plans(cluster.log.as_ref(), &planner);
+    let Err(_) = tokio::time::timeout(Duration::from_secs(5), warming).await;
+    assert_eq!(planner.0.into_inner(), 1);
 }

@@ -146,6 +146,24 @@ fn a_new_leader_adopts_and_restarts_nothing() {
 }
 
 #[test]
+fn a_new_leader_deletes_objects_only_after_the_adoption() {
+    let mut harness = running(2, 1, 2);
+    harness.until(5_000, "a retired checkpoint", |w| {
+        w.job().checkpoints.values().any(|c| c.retired)
+    });
+    let retired = harness.job().checkpoints.values().find(|c| c.retired);
+    let path = retired.unwrap().manifest_path.clone();
+    harness.manifests.insert(path.clone(), Default::default());
+    harness.workers[1].frozen = true;
+    harness.lead();
+    harness.advance(100);
+    assert!(harness.manifests.contains_key(&path));
+    harness.workers[1].frozen = false;
+    harness.until(500, "the deletion", |w| !w.manifests.contains_key(&path));
+    assert_eq!(harness.job().attempts, 1);
+}
+
+#[test]
 fn a_new_leader_commits_what_the_log_calls_complete() {
     let mut harness = running(2, 1, 2);
     harness.hold_commits = true;

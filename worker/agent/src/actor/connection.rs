@@ -52,6 +52,9 @@ impl Agent {
     fn make_register(&self) -> MakeRegister {
         let (config, engine) = (Arc::clone(&self.config), self.engine.clone());
         let (registration, started) = (Arc::clone(&self.registration), self.started);
+        // These read files of the control group. A search retries often, and must leave the CPU to an election on this host.
+        let cpu_cores = host::cpu_cores();
+        let memory_bytes = holdfast_worker::memory::limit_bytes(&config.settings);
         Arc::new(move || {
             let mut attempts = engine.report();
             ReportedWarnings::default().retain_changed(&mut attempts);
@@ -73,8 +76,8 @@ impl Agent {
                 pid: std::process::id(),
                 attempts,
                 leader_epoch_seen: epoch.0,
-                cpu_cores: host::cpu_cores(),
-                memory_bytes: holdfast_worker::memory::limit_bytes(&config.settings),
+                cpu_cores,
+                memory_bytes,
                 age_ms: u64::try_from(started.elapsed().as_millis())
                     .unwrap_or(u64::MAX)
                     .max(1),
