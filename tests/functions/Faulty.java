@@ -42,6 +42,23 @@ public final class Faulty {
     }
   }
 
+  /** Has the mishap that its last row has named when it is closed. */
+  public static class Flushing extends ScalarFunction {
+    private String last;
+
+    public String eval(String mishap) {
+      last = mishap;
+      return mishap;
+    }
+
+    @Override
+    public void close() throws InterruptedException {
+      if (last != null) {
+        misbehave(last);
+      }
+    }
+  }
+
   /** Returns its argument. It has one mishap for each file such as "java-exit" in the job parameter "mishaps", a directory. */
   public static class Unreliable extends ScalarFunction {
     private transient File directory;

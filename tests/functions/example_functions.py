@@ -62,6 +62,17 @@ class Unreliable(ScalarFunction):
         return args[0]
 
 
+class Flushing(ScalarFunction):
+    mishap = ""
+
+    def eval(self, *args: Any) -> Any:
+        self.mishap = args[0]
+        return args[0]
+
+    def close(self) -> None:
+        misbehave(self.mishap)
+
+
 class Total(AggregateFunction):
     def create_accumulator(self) -> list[int]:
         return [0]
@@ -84,6 +95,7 @@ salted = udf(lambda number: f"{number}:{random.getrandbits(63)}", result_type="S
 below = udtf(numbers_below, result_types=["BIGINT"])
 total = udaf(Total(), result_type="BIGINT", accumulator_type="ARRAY<BIGINT>")
 broken = udf(misbehave, result_type="STRING")
+flushing = udf(Flushing(), result_type="STRING")
 unreliable = udf(Unreliable(), result_type="BIGINT")
 # A Series has `clip`, and a number does not.
 clipped = udf(lambda numbers: numbers.clip(2, 3), result_type="BIGINT", func_type="pandas")

@@ -58,6 +58,12 @@ pub trait FunctionChannel: Send {
     /// # Errors
     /// If the function cannot be opened, or its runner has crashed or timed out. The channel stays failed.
     fn poll(&mut self) -> Result<Option<CallReply>, UdfError>;
+
+    /// Closes the instance after the last reply. Returns whether that is done; the task is woken when it is.
+    ///
+    /// # Errors
+    /// If the channel has failed, or the function's `close` does.
+    fn poll_close(&mut self) -> Result<bool, UdfError>;
 }
 
 /// A part of the answer to a request.

@@ -84,4 +84,6 @@ def run(connection: Connection, function: Function, request: dict[str, Any], sch
             # An earlier failure is the one to report.
             if isinstance(cause, Disconnected):
                 raise RunnerError("exception", f"close() failed: {stack_trace(error)}") from error
+        if isinstance(cause, Disconnected):
+            connection.send({"type": "closed"})
         raise

@@ -273,7 +273,8 @@ class RunnerTest(unittest.TestCase):
         settings = {key: "a:it's, 'b:\"x,y\"', c: 'http://h,i'", f"{key}.d": "4"}
         client = self.runner.open("parameter", ["STRING"], pa.string(), settings=settings)
         self.assertEqual(client.call(list("abcde")), ["it's", "x,y", "http://h,i", "4", "none"])
-        client.close()
+        client.socket.shutdown(socket.SHUT_WR)
+        self.assertEqual(client.receive()[0], {"type": "closed"})
         wait_until(lambda: "closed" in self.runner.log())
 
     def test_table_functions(self) -> None:

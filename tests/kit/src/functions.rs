@@ -13,7 +13,7 @@ const JAVA_FILES: [&str; 3] = ["Plain.java", "Faulty.java", "Measured.java"];
 const PYTHON_MODULE: &str = "example_functions";
 
 /// The Java functions: each one's name after `java_`, and its class.
-const JAVA_CLASSES: [(&str, &str); 14] = [
+const JAVA_CLASSES: [(&str, &str); 15] = [
     ("echo", "Plain$Echo"),
     ("render", "Plain$Render"),
     ("to_miles", "Plain$ToMiles"),
@@ -23,6 +23,7 @@ const JAVA_CLASSES: [(&str, &str); 14] = [
     ("below", "Plain$Below"),
     ("total", "Plain$Total"),
     ("broken", "Faulty$Broken"),
+    ("flushing", "Faulty$Flushing"),
     ("unreliable", "Faulty$Unreliable"),
     ("count_char", "Measured$CountChar"),
     ("edit_distance", "Measured$EditDistance"),

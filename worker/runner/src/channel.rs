@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::OwnedReadHalf;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::mpsc::{self, Receiver, Sender, UnboundedReceiver, UnboundedSender};
 
@@ -30,7 +31,9 @@ pub(crate) struct RunnerChannel {
     /// The operator limits how many are pending.
     requests: UnboundedSender<EncodedCall>,
     replies: Receiver<CallReply>,
-    failure: Arc<OnceLock<UdfError>>,
+    closing: Arc<Notify>,
+    /// How the task has ended.
+    outcome: Arc<OnceLock<Result<(), UdfError>>>,
     _lease: Arc<dyn Send + Sync>,
 }
 
@@ -45,13 +48,14 @@ impl RunnerChannel {
     ) -> Self {
         let (requests, queued) = mpsc::unbounded_channel();
         let (answers, replies) = mpsc::channel(RUNNER_REPLIES_MAX);
-        let failure = Arc::new(OnceLock::new());
+        let (closing, outcome) = (Arc::new(Notify::new()), Arc::new(OnceLock::new()));
         let task = RunnerChannelTask {
             runner,
             kind: call.description.kind,
             schema: call.reply_schema(),
             replies: answers,
-            failure: Arc::clone(&failure),
+            closing: Arc::clone(&closing),
+            outcome: Arc::clone(&outcome),
             wake,
         };
         io_pool::spawn(move || task.run(header, queued));
@@ -59,30 +63,27 @@ impl RunnerChannel {
             name: call.function.name.clone(),
             requests,
             replies,
-            failure,
+            closing,
+            outcome,
             _lease: lease,
         }
     }
 
     /// Why the task has ended.
     fn error(&self) -> UdfError {
-        let panicked = || {
-            UdfError::new(
-                UdfErrorKind::Crashed,
-                "the worker's task for its runner has panicked",
-            )
+        let message = match self.outcome.get() {
+            Some(Err(error)) => return error.clone(),
+            Some(Ok(())) => "it was called after the end of its input",
+            None => "the worker's task for its runner has panicked",
         };
-        self.failure
-            .get()
-            .cloned()
-            .unwrap_or_else(|| of_function(&self.name, &panicked()))
+        of_function(&self.name, &UdfError::new(UdfErrorKind::Crashed, message))
     }
 }
 
 impl FunctionChannel for RunnerChannel {
     fn send(&mut self, request: RecordBatch) -> Result<(), UdfError> {
-        if let Some(error) = self.failure.get() {
-            return Err(error.clone());
+        if self.outcome.get().is_some() {
+            return Err(self.error());
         }
         let rows = request.num_rows();
         let schema = (request.num_columns() > 0).then_some(request.schema_ref().as_ref());
@@ -94,11 +95,17 @@ impl FunctionChannel for RunnerChannel {
     }
 
     fn poll(&mut self) -> Result<Option<CallReply>, UdfError> {
-        match self.replies.try_recv() {
-            Ok(reply) => Ok(Some(reply)),
-            Err(TryRecvError::Empty) if self.failure.get().is_none() => Ok(None),
-            Err(_) => Err(self.error()),
+        match (self.replies.try_recv(), self.outcome.get()) {
+            (Ok(reply), _) => Ok(Some(reply)),
+            (Err(TryRecvError::Empty), None) | (_, Some(Ok(()))) => Ok(None),
+            _ => Err(self.error()),
         }
+    }
+
+    fn poll_close(&mut self) -> Result<bool, UdfError> {
+        self.closing.notify_one();
+        self.poll()?;
+        Ok(matches!(self.outcome.get(), Some(Ok(()))))
     }
 }
 
@@ -112,12 +119,14 @@ struct RunnerChannelTask {
     kind: FunctionKind,
     schema: SchemaRef,
     replies: Sender<CallReply>,
-    failure: Arc<OnceLock<UdfError>>,
+    closing: Arc<Notify>,
+    outcome: Arc<OnceLock<Result<(), UdfError>>>,
     wake: Wake,
 }
 
 impl RunnerChannelTask {
     async fn run(self, header: Value, requests: UnboundedReceiver<EncodedCall>) {
+        let mut outcome = Ok(());
         if let Err(fault) = self.serve(header, requests).await {
             // A failed `open` may have left static fields half set.
             self.runner.process.is_reusable.store(false, Ordering::Relaxed);
@@ -126,12 +135,13 @@ impl RunnerChannelTask {
             if error.kind == UdfErrorKind::MissingRuntime {
                 error.kind = UdfErrorKind::Unavailable;
             }
-            let _ = self.failure.set(error);
-            self.wake.wake();
+            outcome = Err(error);
         }
+        let _ = self.outcome.set(outcome);
+        self.wake.wake();
     }
 
-    /// Returns without a fault when the operator has dropped the channel.
+    /// Returns without a fault when the operator has closed or dropped the channel.
     async fn serve(
         &self,
         header: Value,
@@ -141,13 +151,10 @@ impl RunnerChannelTask {
         tokio::select! {
             biased;
             () = self.replies.closed() => {}
-            exchanged = self.exchange(&mut connection, header, requests) => {
-                let Err(fault) = exchanged;
-                return Err(fault);
-            }
+            exchanged = self.exchange(&mut connection, header, requests) => return exchanged,
             error = self.runner.process.ended() => return Err(error.into()),
         }
-        self.runner.close(connection).await;
+        self.runner.cancel(connection).await;
         Ok(())
     }
 
@@ -156,7 +163,7 @@ impl RunnerChannelTask {
         connection: &mut RunnerConnection,
         header: Value,
         mut requests: UnboundedReceiver<EncodedCall>,
-    ) -> Result<Infallible, RunnerFault> {
+    ) -> Result<(), RunnerFault> {
         match self
             .runner
             .begin(connection, header, Some(self.schema.as_ref()))
@@ -175,13 +182,15 @@ impl RunnerChannelTask {
                     break;
                 }
             }
-            std::future::pending::<Result<Infallible, RunnerFault>>().await
+            std::future::pending::<Infallible>().await
         };
         tokio::select! {
             biased;
-            never = writing => never,
-            fault = self.read_replies(reader, pending) => fault,
+            never = writing => match never {},
+            fault = self.read_replies(reader, pending) => match fault? {},
+            () = self.closing.notified() => {}
         }
+        self.runner.close(connection).await
     }
 
     /// `pending` has the number of rows of each request that is written.

@@ -169,9 +169,20 @@ impl RunnerCall {
         }
     }
 
-    /// Has the runner close the function. A function that does not come to an end would hold a thread for ever, so it costs the
-    /// runner its life.
-    pub(crate) async fn close(&self, mut connection: RunnerConnection) {
+    /// Closes a function that has answered all requests, and reports its failure.
+    pub(crate) async fn close(&self, connection: &mut RunnerConnection) -> Result<(), RunnerFault> {
+        let _ = connection.writer.shutdown().await;
+        let limit = self.setup_timeout();
+        let answer = within(limit, read_frame(&mut connection.reader)).await;
+        match answer.ok_or(RunnerFault::Silent(limit))??.0 {
+            RunnerHeader::Closed {} => Ok(()),
+            other => Err(other.into_fault()),
+        }
+    }
+
+    /// Closes the function of an attempt that has ended. One that does not return would hold a thread for ever, so its runner
+    /// is killed.
+    pub(crate) async fn cancel(&self, mut connection: RunnerConnection) {
         let _closing = self.process.count_closing();
         let _ = connection.writer.shutdown().await;
         let mut discarded = tokio::io::sink();

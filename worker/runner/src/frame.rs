@@ -62,6 +62,7 @@ pub(crate) enum RunnerHeader {
         description: CallDescription,
     },
     Opened {},
+    Closed {},
     Result {
         rows_done: usize,
         #[serde(default)]

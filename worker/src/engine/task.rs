@@ -416,6 +416,10 @@ impl StreamTask {
         }
         match self.phase {
             TaskPhase::Ending => {
+                // A function may flush in `close`, so its failure must precede the job's final checkpoint.
+                if !self.chain.poll_close()? {
+                    return Ok(Activity::AwaitsWake);
+                }
                 self.output.end()?;
                 self.phase = TaskPhase::Ended;
                 if self.cell.set_status(TaskStatus::Finished) {

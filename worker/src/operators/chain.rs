@@ -229,6 +229,20 @@ impl Chain {
         self.is_function_full
     }
 
+    /// See [`Operator::poll_close`]. As in Flink, the functions of one task close one after the other.
+    ///
+    /// # Errors
+    /// The attempt fails.
+    pub fn poll_close(&mut self) -> Result<bool, OperatorError> {
+        self.nodes.iter_mut().try_fold(true, |is_done, node| {
+            Ok(is_done
+                && node
+                    .operator
+                    .poll_close()
+                    .map_err(|e| e.in_operator(&node.label))?)
+        })
+    }
+
     /// See [`Operator::on_rounds`].
     pub fn on_rounds(&mut self, rounds: Rounds) {
         self.nodes

@@ -130,6 +130,10 @@ impl Operator for FunctionCallOperator {
         })
     }
 
+    fn poll_close(&mut self) -> Result<bool, OperatorError> {
+        Ok(self.channel.poll_close()?)
+    }
+
     fn waits_for_each_row(&self) -> bool {
         true
     }

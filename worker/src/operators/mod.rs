@@ -272,6 +272,11 @@ pub trait Operator: Send {
         self.on_watermark(watermark_ms)
     }
 
+    /// The input has ended, and all output is emitted. Closes its user-defined functions, and returns whether that is done.
+    fn poll_close(&mut self) -> Result<bool, OperatorError> {
+        Ok(true)
+    }
+
     /// A checkpoint is complete in the log.
     fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}
 

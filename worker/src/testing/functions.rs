@@ -323,6 +323,14 @@ impl FunctionChannel for TestFunctionChannel {
         Ok(())
     }
 
+    fn poll_close(&mut self) -> Result<bool, UdfError> {
+        assert!(
+            self.answers.is_empty(),
+            "a function is closed before its last reply"
+        );
+        Ok(true)
+    }
+
     fn poll(&mut self) -> Result<Option<CallReply>, UdfError> {
         if self.call.function.class == "test.Exit" {
             return Err(UdfError::new(UdfErrorKind::Crashed, "the runner has exited"));

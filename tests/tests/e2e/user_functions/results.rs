@@ -134,6 +134,20 @@ fn exceptions_name_their_function(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+fn a_failed_close_fails_the_job(cluster: &Cluster) -> Result<()> {
+    for language in LANGUAGES {
+        for (mishap, cause) in [("throw", "thrown on purpose"), ("exit", "exit code 7")] {
+            let query =
+                format!("SET 'restart-strategy.type' = 'none'; SELECT {language}_flushing('{mishap}');");
+            let said = run_sql(cluster, &with_local_files(&query))?;
+            ensure!(said.code != Some(0), "{said}");
+            said.expect_text(&format!("function '{language}_flushing'"))?;
+            said.expect_text(cause)?;
+        }
+    }
+    Ok(())
+}
+
 fn the_examples_run(cluster: &Cluster) -> Result<()> {
     binary::run(cluster.home(), &["example"], JVM_DEADLINE)?.expect_code(0)?;
     let mut build = Command::new("sh");
@@ -167,6 +181,7 @@ fn uploaded_functions_give_exact_rows() {
             a_structured_value_keeps_its_class(cluster)?;
             each_kind_gives_its_rows(cluster)?;
             exceptions_name_their_function(cluster)?;
+            a_failed_close_fails_the_job(cluster)?;
             the_examples_run(cluster)
         },
     );

@@ -99,6 +99,10 @@ impl FunctionChannel for ListChannel {
         self.channel.send(request)
     }
 
+    fn poll_close(&mut self) -> Result<bool, UdfError> {
+        self.channel.poll_close()
+    }
+
     fn poll(&mut self) -> Result<Option<CallReply>, UdfError> {
         while let Some(mut reply) = self.channel.poll()? {
             let mismatch = || reply_mismatch(&self.function);

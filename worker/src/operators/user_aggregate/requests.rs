@@ -325,6 +325,12 @@ impl UserCalls {
         Ok(())
     }
 
+    /// See [`FunctionChannel::poll_close`].
+    pub fn poll_close(&mut self) -> Result<bool, OperatorError> {
+        let mut calls = self.calls.iter_mut();
+        calls.try_fold(true, |is_done, call| Ok(is_done && call.channel.poll_close()?))
+    }
+
     /// Collects the replies that have arrived. It also notices a runner that fails between two steps.
     pub fn poll(&mut self) -> Result<(), OperatorError> {
         for call in &mut self.calls {

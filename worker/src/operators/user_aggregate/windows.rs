@@ -297,6 +297,10 @@ impl Operator for UserWindowAggregate {
         }
     }
 
+    fn poll_close(&mut self) -> Result<bool, OperatorError> {
+        self.calls.poll_close()
+    }
+
     fn waits_for_each_row(&self) -> bool {
         true
     }

@@ -2,6 +2,7 @@ package holdfast.runner;
 
 import holdfast.runner.arrow.Column;
 import holdfast.runner.arrow.StreamReader;
+import java.io.EOFException;
 import java.io.IOException;
 import java.util.List;
 import java.util.Objects;
@@ -24,6 +25,13 @@ final class Connection implements Runnable {
         try (wire) {
             try {
                 serve();
+            } catch (EOFException ended) {
+                RunnerException failure = closeFunction();
+                if (failure == null) {
+                    wire.send(new Json().with("type", "closed"), null);
+                } else {
+                    sendError(failure);
+                }
             } catch (RunnerException failure) {
                 sendError(failure);
             } catch (RuntimeException | Error failure) {
@@ -33,7 +41,7 @@ final class Connection implements Runnable {
                 closeFunction();
             }
         } catch (IOException ended) {
-            // The worker has shut the connection down, so it expects no answer.
+            // The worker has closed the connection, so it expects no answer.
         }
     }
 
@@ -87,13 +95,18 @@ final class Connection implements Runnable {
         return evaluator;
     }
 
-    private void closeFunction() {
+    /** Closes the function once. Returns its failure, or null. */
+    private RunnerException closeFunction() {
         try {
             if (opened != null) {
                 opened.close();
             }
+            return null;
         } catch (Exception | Error failure) {
             System.err.println(opened.getClass().getName() + ".close() threw " + Failures.stackTrace(failure));
+            return RunnerException.thrown("close()", failure);
+        } finally {
+            opened = null;
         }
     }
 }
