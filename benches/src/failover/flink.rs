@@ -24,6 +24,8 @@ const PARALLELISM: u64 = 2;
 const SECOND: Duration = Duration::from_secs(1);
 /// The job has rows for this many seconds per failure.
 const FAILURE_SECONDS_MAX: usize = 120;
+/// Rows for each number of Flink's sequence.
+const BLOCK_ROWS: usize = 100;
 /// The job restarts at once, so that only Flink's own time is measured.
 const SETTINGS: &str = "taskmanager.numberOfTaskSlots: 2
 restart-strategy.fixed-delay.delay: 0 s
@@ -38,24 +40,27 @@ high-availability.zookeeper.client.connection-timeout: 2000
 high-availability.zookeeper.client.retry-wait: 500
 high-availability.zookeeper.client.tolerate-suspended-connections: true";
 
-/// The job of `holdfast drill`, with its rows numbered up to an end: Flink's sequence holds what is still to come in its
-/// state, so it must not be endless.
+/// The job of `holdfast drill`. Flink's sequence holds each number that is still to come in its state, and restoring those
+/// would dominate a failover. So the sequence numbers blocks of rows. Flink emits a second's rows at once either way.
 fn script(rows: usize, committed: &Path) -> String {
+    let numbers = (0..BLOCK_ROWS as u64).map(|row| format!("base + {}", row * PARALLELISM));
+    let numbers = numbers.collect::<Vec<_>>().join(", ");
     format!(
         "SET 'pipeline.name' = 'failover';
 SET 'parallelism.default' = '{PARALLELISM}';
-CREATE TABLE numbers (
-  n BIGINT,
-  k AS MOD(n, 1000),
-  ts AS TO_TIMESTAMP_LTZ(n, 3),
+CREATE TABLE blocks (
+  b BIGINT,
+  base AS (b - MOD(b, {PARALLELISM})) * {BLOCK_ROWS} + MOD(b, {PARALLELISM}),
+  ts AS TO_TIMESTAMP_LTZ(b * {BLOCK_ROWS}, 3),
   WATERMARK FOR ts AS ts - INTERVAL '1' SECOND
 ) WITH (
   'connector' = 'datagen',
-  'rows-per-second' = '{LOAD}',
-  'fields.n.kind' = 'sequence',
-  'fields.n.start' = '0',
-  'fields.n.end' = '{}'
+  'rows-per-second' = '{}',
+  'fields.b.kind' = 'sequence',
+  'fields.b.start' = '0',
+  'fields.b.end' = '{}'
 );
+CREATE TEMPORARY VIEW numbers AS SELECT n, MOD(n, 1000) AS k, ts FROM blocks CROSS JOIN UNNEST(ARRAY[{numbers}]) AS t (n);
 CREATE TABLE committed (n BIGINT) WITH ('connector' = 'filesystem', 'path' = 'file://{}', 'format' = 'csv');
 CREATE TABLE emitted (n BIGINT) WITH ('connector' = 'print', 'print-identifier' = 'drill');
 CREATE TABLE counts (w TIMESTAMP(3), k BIGINT, c BIGINT) WITH ('connector' = 'blackhole');
@@ -68,7 +73,8 @@ BEGIN
     FROM TABLE(TUMBLE(TABLE numbers, DESCRIPTOR(ts), INTERVAL '10' SECOND))
     GROUP BY window_start, window_end, k;
 END",
-        rows - 1,
+        LOAD / BLOCK_ROWS,
+        rows / BLOCK_ROWS - 1,
         committed.display()
     )
 }
@@ -201,8 +207,11 @@ impl WatchedJob {
         let caught_up = wait::until("output that has caught up", JVM_DEADLINE, || {
             sleep(SECOND / 4);
             Ok(self.watch.with(|seen| {
-                rows::first_output(seen.emissions.rows(), PARALLELISM, running)?;
-                rows::caught_up(seen.emissions.rows(), at)
+                let emitted = seen.emissions.rows();
+                let resumed = rows::first_output(emitted, PARALLELISM, running)?;
+                // Tasks outlive their JobManager for seconds, and fall behind only when they restart.
+                let (stopped, _) = rows::output_gap(emitted, PARALLELISM, at, resumed);
+                rows::caught_up(emitted, if after == before { at } else { stopped.max(at) })
             }))
         })?;
         let end = self.since.now();
