@@ -1,5 +1,5 @@
-//! Keeps the plans of running jobs in every coordinator's cache. A new leader would otherwise plan all jobs before it adopts them,
-//! and take the processors from the writes that have waited for its election.
+//! Keeps the plans of running jobs in every coordinator's cache. A new leader would otherwise plan all jobs before it adopts
+//! them, and take the processors from the writes that have waited for its election.
 
 use super::log::ReplicatedLog;
 use super::ports::TopologyPlanner;
