@@ -5,6 +5,7 @@ use super::input::StoredCheckpoint;
 use super::inventory::{ObjectFault, ObjectInventory, list, verify};
 use super::io::{LeaderIo, ManifestCache};
 use super::ports::Snapshots;
+use super::topology::JobTopology;
 use holdfast_common::{CheckpointId, JobId, layout};
 use holdfast_dataflow::connector::{Replay, SplitState};
 use holdfast_dataflow::replay::Rewind;
@@ -178,11 +179,13 @@ async fn obstacles(
         ..Rewind::default()
     };
     let manifest_of = |id: CheckpointId| inventory.manifests.get(&id)?.as_ref().ok().cloned();
+    // The planner's obstacles name a script that cannot be planned.
+    let plan = io.planner.shape(job).await.unwrap_or_default();
     for uid in io.planner.source_uids(job).await {
         let store = io.snapshots.as_ref();
         let replay = Replay {
-            from: splits(store, restorable.and_then(manifest_of), &uid).await?,
-            to: splits(store, manifest_of(search.newest), &uid).await?,
+            from: splits(store, restorable.and_then(manifest_of), &plan, &uid).await?,
+            to: splits(store, manifest_of(search.newest), &plan, &uid).await?,
         };
         if replay.from.is_some() == restorable.is_some() {
             rewind.sources.insert(uid, replay);
@@ -191,14 +194,20 @@ async fn obstacles(
     Ok(io.planner.obstacles(job, rewind).await)
 }
 
-/// The splits of all subtasks of a source; `None` if some cannot be read.
+/// The splits of all subtasks of a source of `plan`; `None` if some cannot be read.
 async fn splits(
     store: &dyn Snapshots,
     manifest: Option<Arc<Manifest>>,
+    plan: &JobTopology,
     uid: &str,
 ) -> Result<Option<Vec<SplitState>>, StorageError> {
-    let vertices = manifest.as_ref().map_or(&[][..], |manifest| &manifest.vertices);
-    let Some(vertex) = vertices
+    let Some(manifest) = manifest else {
+        return Ok(None);
+    };
+    let stored_uid = plan.stored_uid(&manifest, uid);
+    let uid = stored_uid.as_deref().unwrap_or(uid);
+    let Some(vertex) = manifest
+        .vertices
         .iter()
         .find(|vertex| vertex.operator_uids.iter().any(|known| known == uid))
     else {

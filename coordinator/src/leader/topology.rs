@@ -161,6 +161,18 @@ impl JobTopology {
         Ok(self)
     }
 
+    /// The uid that a checkpoint has for an operator of this plan. It differs if another version planned the job first.
+    #[must_use]
+    pub fn stored_uid(&self, manifest: &Manifest, uid: &str) -> Option<String> {
+        let position = self.uids().iter().position(|planned| planned == uid)?;
+        self.clone()
+            .adopting(manifest)
+            .ok()?
+            .uids()
+            .into_iter()
+            .nth(position)
+    }
+
     /// Every operator's uid, by vertex and in chain order, as sent to workers.
     #[must_use]
     pub fn uids(&self) -> Vec<String> {

@@ -54,6 +54,10 @@ pub const FULL: &[(u64, &str)] = &[
          registered: its job waited for slots for ever",
     ),
     (281, "the same"),
+    (
+        36,
+        "after an upgrade that changed its sources' uids, a job did not fall back from a damaged checkpoint",
+    ),
 ];
 
 /// A seed of `sim --zookeeper`, and what it covers or once found.
