@@ -5,6 +5,7 @@ use super::{CLIENT, LinkCut, LinkEnd, RelayNetwork};
 use crate::{IoContext, LocalError, Result};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,12 @@ const DONE: &str = "done";
 
 fn socket(dir: &Path) -> PathBuf {
     dir.join("links.sock")
+}
+
+/// Calls `open` with a short name of the socket, because a socket's address holds only 107 bytes.
+fn open_socket<T>(dir: &Path, open: impl FnOnce(PathBuf) -> std::io::Result<T>) -> std::io::Result<T> {
+    let dir = std::fs::File::open(dir)?;
+    open(socket(Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd()))))
 }
 
 /// The relays of a cluster and who listens for orders; dropped, all links end.
@@ -48,7 +55,7 @@ fn inode(path: &Path) -> Option<u64> {
 /// Lets others cut the links of the cluster in `dir`, whose directory this process must hold.
 ///
 /// # Errors
-/// If the socket cannot be made, as in a directory with a very long path.
+/// If the socket cannot be made.
 pub fn serve(dir: &Path, net: RelayNetwork) -> Result<RelayServer> {
     let path = socket(dir);
     // Of an earlier start that was killed.
@@ -58,8 +65,8 @@ pub fn serve(dir: &Path, net: RelayNetwork) -> Result<RelayServer> {
         }
         _ => {}
     }
-    let listener =
-        UnixListener::bind(&path).io_context(|| format!("failed to listen on {}", path.display()))?;
+    let listener = open_socket(dir, UnixListener::bind)
+        .io_context(|| format!("failed to listen on {}", path.display()))?;
     let net = Arc::new(net);
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
@@ -155,7 +162,7 @@ impl RelayClient {
     /// If there is something that cannot be talked to.
     pub fn of_directory(dir: &Path) -> Result<Option<Self>> {
         let path = socket(dir);
-        let stream = match UnixStream::connect(&path) {
+        let stream = match open_socket(dir, UnixStream::connect) {
             Ok(stream) => stream,
             // The second: left behind by a start that was killed.
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
@@ -231,6 +238,16 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         false
+    }
+
+    #[tokio::test]
+    async fn the_directory_may_be_longer_than_a_socket_address() {
+        let dir = tempfile::TempDir::with_prefix("d".repeat(200)).unwrap();
+        assert!(RelayClient::of_directory(dir.path()).unwrap().is_none());
+        let served = serve(dir.path(), RelayNetwork::default()).unwrap();
+        assert!(RelayClient::of_directory(dir.path()).unwrap().is_some());
+        drop(served);
+        assert!(!socket(dir.path()).exists());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
