@@ -8,6 +8,7 @@ use anyhow::Result;
 use holdfast_drill::stats::Samples;
 use holdfast_tree::wire::{ClientRequest, CreateMode, CreateRequest, WriteRequest};
 use std::collections::VecDeque;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 use test_kit::zookeeper::client::{ZooKeeperClient, get_data, set_data};
 
@@ -17,6 +18,7 @@ const NODES: usize = 1024;
 const OUTSTANDING: usize = 256;
 /// The sessions that share them, evenly spread over the servers.
 const SESSIONS: usize = 6;
+const PING_INTERVAL: Duration = Duration::from_millis(100);
 const VALUE: [u8; VALUE_BYTES] = [b'v'; _];
 
 /// Makes the request for a node.
@@ -40,6 +42,27 @@ pub fn write(node: usize) -> ClientRequest {
 
 pub fn read(node: usize) -> ClientRequest {
     get_data(&path(node))
+}
+
+/// Runs `work` while one more session pings each server. ZooKeeper 3.8.0 can overlook a committed write until its next request
+/// arrives (ZOOKEEPER-4537), and a closed loop sends none.
+pub fn with_pings<T>(ensemble: &dyn Ensemble, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let addresses = ensemble.client_addresses()?;
+    let clients = addresses.iter().map(|address| ZooKeeperClient::connect(address));
+    let mut clients = clients.collect::<Result<Vec<_>>>()?;
+    std::thread::scope(|scope| {
+        let (running, ended) = channel::<()>();
+        let pings = scope.spawn(move || {
+            while ended.recv_timeout(PING_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                clients.iter_mut().try_for_each(ZooKeeperClient::ping)?;
+            }
+            clients.into_iter().try_for_each(ZooKeeperClient::close)
+        });
+        let result = work();
+        drop(running);
+        let pinged = join(vec![pings]);
+        result.and_then(|value| pinged.map(|_| value))
+    })
 }
 
 pub fn create_nodes(ensemble: &dyn Ensemble) -> Result<()> {

@@ -9,7 +9,7 @@ use crate::rounds::{Bench, HOLDFAST};
 use crate::usage::memory_mb;
 use anyhow::Result;
 use ensemble::{Ensemble, start_coordinators, start_zookeeper, zookeeper_defaults};
-use load::{Request, Target, read, write};
+use load::{Request, Target, read, with_pings, write};
 use std::time::Duration;
 
 /// Each load with its share of the time.
@@ -37,14 +37,18 @@ pub fn measure(bench: &mut Bench, args: &Args) -> Result<()> {
     ];
     let time = Duration::from_secs(args.seconds);
     for system in &systems {
-        load::create_nodes(*system)?;
+        with_pings(*system, || load::create_nodes(*system))?;
         for (_, request, target, share) in LOADS {
-            load::measure(*system, request, target, time.mul_f64(3.0 * share))?;
+            with_pings(*system, || {
+                load::measure(*system, request, target, time.mul_f64(3.0 * share))
+            })?;
         }
     }
     for (case, request, target, share) in LOADS {
         bench.in_turns(case, &names, |at| {
-            load::measure(systems[at], request, target, time.mul_f64(share))
+            with_pings(systems[at], || {
+                load::measure(systems[at], request, target, time.mul_f64(share))
+            })
         })?;
     }
     bench.repeat(1, "Largest server", &names, &mut |at, _| {
