@@ -127,8 +127,9 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
         true => &["join", "aggregates"],
         false => &["register", "jobs", "eos", "catalogue"],
     };
-    // The log is purged in batches of hundreds of entries, which a slow machine does not write in the usual time.
-    let time = match combination.point.name.contains("purge") {
+    // A purge or a fifth snapshot takes hundreds of entries, which a slow machine does not write in the usual time.
+    let name = combination.point.name;
+    let time = match name.starts_with("raft.purge") || name.starts_with("raft.snapshot") {
         true => 3 * time,
         false => time,
     };
@@ -176,7 +177,11 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
         let environment = BTreeMap::from([("HOLDFAST_INJECT".to_owned(), inject.clone())]);
         plan.first_start.insert((*name).to_owned(), environment);
     }
-    plan.steps = stir(combination, &mut Stream::new(seed, "stir"));
+    plan.steps = stir(
+        combination,
+        plan_options.fault_phase_ms,
+        &mut Stream::new(seed, "stir"),
+    );
     if let Some((_, operations)) = operations {
         // On both jobs in turn. Each new leader is armed too, and meets the operation that its predecessor has left.
         for (turn, operation) in (0..6).zip(operations.iter().cycle()) {
@@ -203,7 +208,7 @@ fn armed(point: &Point) -> &'static [&'static str] {
 }
 
 /// What makes the point be passed.
-fn stir(combination: &Combination, random: &mut Stream) -> Vec<Step> {
+fn stir(combination: &Combination, phase_ms: u64, random: &mut Stream) -> Vec<Step> {
     let step = |id: u32, name: &str, at_ms: u64, for_ms: u64, fault: Fault| Step {
         id,
         name: name.to_owned(),
@@ -228,7 +233,14 @@ fn stir(combination: &Combination, random: &mut Stream) -> Vec<Step> {
         return vec![step(1, "partition-leader", at, 3_000, cut(Target::Leader))];
     }
     if name.contains("snapshot.install") {
-        return vec![step(1, "partition-follower", at, 4_000, cut(Target::Follower(0)))];
+        // Until the leader has purged the entries that the follower lacks.
+        return vec![step(
+            1,
+            "partition-follower",
+            at,
+            phase_ms * 3 / 4,
+            cut(Target::Follower(0)),
+        )];
     }
     let mut steps = vec![step(1, "transfer-leader", at, 300, Fault::Transfer)];
     if name.contains("membership") {
