@@ -11,11 +11,12 @@ use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{CoordinatorMessage, Register, Welcome, WorkerMessage};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
@@ -30,6 +31,10 @@ const WARN_AFTER: u32 = 100;
 const HINT_DELAY: Duration = Duration::from_secs(1);
 /// Coordinators that hints may add to those configured.
 const COORDINATORS_MAX: usize = 32;
+
+/// Runs the connections to coordinators. On the main runtime, a heartbeat would queue behind all uploads of a wide job's
+/// checkpoint. The heartbeat's timer stays there, so that a worker whose main runtime hangs still times out.
+static CONTROL_THREAD: LazyLock<LocalPoolHandle> = LazyLock::new(|| LocalPoolHandle::new(1));
 
 /// Makes the registration that fits the moment.
 pub type MakeRegister = Arc<dyn Fn() -> Register + Send + Sync>;
@@ -73,6 +78,22 @@ enum DiscoveryUpdate {
 /// Searches until there is a leader that is not older than `seen`, at the coordinators that were configured and at the `others`
 /// that a leader has named. The coordinator `except` is not asked.
 pub async fn discover(
+    [coordinators, others]: [Vec<(u64, String)>; 2],
+    register: MakeRegister,
+    seen: LeaderEpoch,
+    except: Option<u64>,
+    random: SharedRandom,
+) -> DiscoveryResult {
+    let search = search([coordinators, others], register, seen, except, random);
+    if holdfast_runtime::is_simulated() {
+        return search.await;
+    }
+    // A connection stays on the runtime that opened it.
+    let found = AbortOnDropHandle::new(CONTROL_THREAD.spawn_pinned(|| search)).await;
+    found.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+async fn search(
     [coordinators, others]: [Vec<(u64, String)>; 2],
     register: MakeRegister,
     seen: LeaderEpoch,
@@ -231,4 +252,85 @@ pub(super) fn channel(addr: &str) -> Option<Channel> {
         .http2_keep_alive_interval(RPC_DEADLINE)
         .keep_alive_timeout(RPC_DEADLINE);
     Some(holdfast_runtime::channel(&endpoint))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use futures::stream::{self, BoxStream, StreamExt};
+    use holdfast_common::clock::Random;
+    use holdfast_proto::control::Heartbeat;
+    use holdfast_proto::control::control_server::{Control, ControlServer};
+    use tokio::runtime::{Builder, Runtime};
+    use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::{Request, Response, Status};
+
+    #[derive(Debug)]
+    struct NoJitter;
+
+    impl Random for NoJitter {
+        fn next_u64(&self) -> u64 {
+            0
+        }
+    }
+
+    /// Welcomes every worker, and passes on its messages.
+    struct Leader(std::sync::mpsc::Sender<WorkerMessage>);
+
+    #[tonic::async_trait]
+    impl Control for Leader {
+        type AttachStream = BoxStream<'static, Result<CoordinatorMessage, Status>>;
+
+        async fn attach(
+            &self,
+            request: Request<Streaming<WorkerMessage>>,
+        ) -> Result<Response<Self::AttachStream>, Status> {
+            let (mut messages, received) = (request.into_inner(), self.0.clone());
+            tokio::spawn(async move {
+                while let Ok(Some(message)) = messages.message().await {
+                    received.send(message).unwrap();
+                }
+            });
+            let body = Some(Body::Welcome(Welcome::default()));
+            let replies = stream::iter([Ok(CoordinatorMessage { body })]).chain(stream::pending());
+            Ok(Response::new(replies.boxed()))
+        }
+    }
+
+    #[test]
+    fn a_heartbeat_does_not_wait_for_the_main_runtime() {
+        let coordinator = Runtime::new().unwrap();
+        let listener = coordinator
+            .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+            .unwrap();
+        let known = [vec![(1, listener.local_addr().unwrap().to_string())], Vec::new()];
+        let (sender, received) = std::sync::mpsc::channel();
+        let server = tonic::transport::Server::builder().add_service(ControlServer::new(Leader(sender)));
+        coordinator.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+
+        // It runs no task after `block_on` has returned.
+        let main = Builder::new_current_thread().enable_all().build().unwrap();
+        let search = discover(
+            known,
+            Arc::new(Register::default),
+            LeaderEpoch(0),
+            None,
+            Arc::new(NoJitter),
+        );
+        let DiscoveryResult::Leader(leader) = main.block_on(search) else {
+            panic!("the worker was refused");
+        };
+        let heartbeat = Some(WorkerBody::Heartbeat(Heartbeat::default()));
+        leader
+            .outgoing
+            .try_send(WorkerMessage {
+                body: heartbeat.clone(),
+            })
+            .unwrap();
+
+        let next = || received.recv_timeout(Duration::from_secs(30)).unwrap().body;
+        assert_eq!(next(), Some(WorkerBody::Register(Register::default())));
+        assert_eq!(next(), heartbeat);
+    }
 }
