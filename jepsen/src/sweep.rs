@@ -19,6 +19,8 @@ use std::time::Duration;
 const ACTIONS: [&str; 4] = ["abort", "power", "delay", "error"];
 /// How long a point stalls its process, in milliseconds: longer than any lease.
 const DELAY_MS: u64 = 3_000;
+/// How much longer the second run is, after a point did not fire in the first.
+const RETRY_FACTOR: u32 = 4;
 /// Which passage fires.
 const HITS: [u64; 3] = [1, 2, 5];
 /// Parts of the names of points that a process passes once, or a few times in a run: they fire at the first passage.
@@ -259,20 +261,22 @@ fn stir(combination: &Combination, phase_ms: u64, random: &mut Stream) -> Vec<St
     steps
 }
 
-/// Carries out a plan, once more if no process passed the point: on a machine with much to do a process may come to it too late.
-fn meet(runner: &Runner, plan: &Plan) -> Result<(Outcome, bool)> {
-    let run = || -> Result<(Outcome, bool)> {
-        let outcome = runner.run(plan)?;
-        let fires = inject::fired(plan, &outcome.dir.join("logs")).unwrap_or(0);
+/// Runs a combination, and repeats it with a longer fault phase if its point did not fire. On a busy machine, a process may
+/// not reach its fifth commit or compaction in the usual time.
+fn meet(runner: &Runner, combination: &Combination, time: Duration) -> Result<(Outcome, bool)> {
+    let run = |time| -> Result<(Outcome, bool)> {
+        let plan = plan(runner, combination, time);
+        let outcome = runner.run(&plan)?;
+        let fires = inject::fired(&plan, &outcome.dir.join("logs")).unwrap_or(0);
         print_outcome(&outcome);
         Ok((outcome, fires > 0))
     };
-    let (outcome, did_fire) = run()?;
+    let (outcome, did_fire) = run(time)?;
     let is_vacuous =
         !did_fire && outcome.info.verdict == Verdict::Unknown && outcome.info.harness_error.is_none();
     if is_vacuous && !runner.interrupted.load(Ordering::SeqCst) {
-        println!("  it did not fire: once more");
-        return run();
+        println!("  it did not fire: once more, {RETRY_FACTOR} times as long");
+        return run(RETRY_FACTOR * time);
     }
     Ok((outcome, did_fire))
 }
@@ -299,7 +303,7 @@ pub fn sweep(runner: &Runner, chosen: &[Combination], time: Duration) -> Result<
             combination.action,
             combination.hit
         );
-        let (outcome, fired) = meet(runner, &plan(runner, combination, time))?;
+        let (outcome, fired) = meet(runner, combination, time)?;
         did_fire += usize::from(fired);
         total.add(&outcome);
         let run = outcome
