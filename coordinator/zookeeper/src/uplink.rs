@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-/// Attaching takes at most five round trips. While it lasts, a further connection is tried at each interval: the first may be
+/// Attaching takes at most six round trips. While it lasts, a further connection is tried at each interval: the first may be
 /// dead, or only slow.
-const ATTACH_DEADLINE: Duration = Duration::from_secs(12);
+const ATTACH_DEADLINE: Duration = Duration::from_secs(14);
 const DIAL_INTERVAL: Duration = Duration::from_secs(2);
 /// At which a silent stream is looked at.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,6 +1,7 @@
 //! ZooKeeper's protocol on real processes: what clients see of dying coordinators, of a gateway, of limits and of SASL.
 
 use anyhow::{Context, Result, bail, ensure};
+use holdfast_local::links::RelayNetwork;
 use holdfast_tree::wire::{
     ClientRequest, CreateMode, CreateRequest, ErrorCode, EventKind, FRAME_BYTES_MAX, Reply, ReplyResult,
     WriteRequest,
@@ -236,6 +237,30 @@ fn a_gateway_keeps_its_clients_when_the_leader_freezes() {
             cluster.signal(&leader, Signal::SIGCONT)?;
             served
         })
+    });
+}
+
+#[test]
+fn a_gateway_leaves_a_leader_that_is_cut_off_although_it_is_the_nearest() {
+    with_cluster("zookeeper-gateway-zone", ensemble().with_relays(), |cluster| {
+        let leader = cluster.leader()?;
+        let runtime = tokio::runtime::Runtime::new()?;
+        let mut other_zones = RelayNetwork::default();
+        other_zones.set_round_trip(Duration::from_millis(100));
+        let mut peers = Vec::new();
+        for coordinator in cluster.coordinators()? {
+            let id = coordinator.id();
+            let mut address = coordinator.rpc.clone().context("no RPC address")?;
+            if id != leader.id() {
+                address = runtime.block_on(other_zones.link("gateway", &id, address))?;
+            }
+            peers.push(format!("{id}@{address}"));
+        }
+        let gateway = GatewayProcess::start_with_peers(cluster, &peers.join(","))?;
+        while_writing(std::slice::from_ref(&gateway.address), 8, |wait_for_writes| {
+            during_fault(cluster, &leader, CoordinatorFault::CutOff, wait_for_writes)
+        })
+        .inspect_err(|_| gateway.report())
     });
 }
 

@@ -85,6 +85,12 @@ impl EnsembleService {
                 .rpc;
             return send(outgoing, Body::Redirect(pb::Redirect { leader_rpc })).await;
         };
+        let is_gateway = hello.subscription.is_some();
+        if is_gateway {
+            // A gateway follows the first coordinator that accepts it, so a replaced leader must not. The gateway's tree may
+            // also be ahead of what a new leader has applied so far.
+            confirm_leadership(context).await?;
+        }
         send(outgoing, Body::Attached(pb::Attached { epoch: term.epoch.0 })).await?;
         // Both hold all that a server has under way, so that its heartbeats never wait behind writes to a slow log.
         let (heartbeats, unanswered) = mpsc::channel(UNANSWERED_MAX);
@@ -94,7 +100,6 @@ impl EnsembleService {
                 && term.submissions.send(submission).await.is_ok()
             {}
         };
-        let is_gateway = hello.subscription.is_some();
         let forwarding = async {
             while let Some(message) = incoming.next().await {
                 let is_accepted = match message.body {
@@ -163,7 +168,7 @@ impl EnsembleService {
         }
     }
 
-    /// Keeps a gateway's tree up to date.
+    /// Keeps a gateway's tree up to date. The caller has confirmed the leadership since the hello.
     async fn send_batches(
         &self,
         context: &LeaderContext,
@@ -173,12 +178,6 @@ impl EnsembleService {
         let Some(subscription) = hello.subscription else {
             return std::future::pending().await;
         };
-        // The gateway may be ahead of what a new leader has applied so far, and of a leader that has been replaced.
-        context
-            .raft
-            .read_index()
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
         let committed = context.raft.state().zookeeper.position();
         let mut history = self.history.subscribe();
         let caught_up = history
@@ -211,6 +210,14 @@ impl EnsembleService {
                 }
             }
         }
+    }
+}
+
+/// Returns when a quorum has confirmed that this coordinator leads, and it has applied all that was committed before the call.
+async fn confirm_leadership(context: &LeaderContext) -> Result<(), Status> {
+    match context.raft.read_index().await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Status::unavailable(error.to_string())),
     }
 }
 
@@ -260,11 +267,7 @@ async fn answer_heartbeat(
     let refused = term
         .sessions
         .renew(&context.raft.state().zookeeper, &heartbeat.sessions);
-    context
-        .raft
-        .read_index()
-        .await
-        .map_err(|error| Status::unavailable(error.to_string()))?;
+    confirm_leadership(context).await?;
     let state = context.raft.state();
     if state.epoch() != term.epoch {
         return Err(Status::unavailable("the leader has changed"));
