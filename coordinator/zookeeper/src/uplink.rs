@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-/// Attaching takes at most six round trips. While it lasts, a further connection is tried at each interval: the first may be
+/// Attaching takes at most five round trips. While it lasts, a further connection is tried at each interval: the first may be
 /// dead, or only slow.
-const ATTACH_DEADLINE: Duration = Duration::from_secs(14);
+const ATTACH_DEADLINE: Duration = Duration::from_secs(12);
 const DIAL_INTERVAL: Duration = Duration::from_secs(2);
 /// At which a silent stream is looked at.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,7 +32,7 @@ pub(crate) type LeaderMessages = BoxStream<'static, Result<pb::FromLeader, Statu
 /// Why a coordinator has not accepted a stream.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttachError {
-    #[error("no leader is known; a majority of the coordinators must run")]
+    #[error("no leader is known")]
     NoLeader,
     #[error("it is not the leader")]
     NotLeader { leader_rpc: Option<String> },
@@ -173,6 +173,12 @@ impl AttachRetries {
         }
     }
 
+    pub(crate) fn on_success(&self) {
+        if self.has_warned {
+            tracing::info!("ZooKeeper clients are served again");
+        }
+    }
+
     pub(crate) fn on_failure(&mut self, coordinator: &str, error: &AttachError) {
         if Instant::now() >= self.due {
             self.due = Instant::now() + WARN_INTERVAL;
@@ -180,7 +186,8 @@ impl AttachRetries {
             tracing::warn!(
                 coordinator,
                 %error,
-                "ZooKeeper clients are not served: failed to attach to the leader at a coordinator's RPC port; retrying"
+                "ZooKeeper clients are not served: failed to attach to the leader at a coordinator's RPC port; retrying. \
+                 A majority of the coordinators must run and reach each other"
             );
         }
     }

@@ -183,7 +183,10 @@ impl GatewayUplink {
         let mut retries = AttachRetries::new();
         while let Some((result, address)) = attempts.next().await {
             let error = match result {
-                Ok(link) => return Ok((address, link)),
+                Ok(link) => {
+                    retries.on_success();
+                    return Ok((address, link));
+                }
                 Err(error) => error,
             };
             match &error {

@@ -86,10 +86,10 @@ impl EnsembleService {
             return send(outgoing, Body::Redirect(pb::Redirect { leader_rpc })).await;
         };
         let is_gateway = hello.subscription.is_some();
-        if is_gateway {
-            // A gateway follows the first coordinator that accepts it, so a replaced leader must not. The gateway's tree may
-            // also be ahead of what a new leader has applied so far.
-            confirm_leadership(context).await?;
+        // A gateway follows the first coordinator that accepts it, so a partitioned leader must not. Asking the quorum here
+        // would add a round trip to every failover.
+        if is_gateway && !context.raft.watch_leadership().borrow().quorum_ok {
+            return Err(Status::unavailable("the leader has lost its quorum"));
         }
         send(outgoing, Body::Attached(pb::Attached { epoch: term.epoch.0 })).await?;
         // Both hold all that a server has under way, so that its heartbeats never wait behind writes to a slow log.
@@ -168,7 +168,7 @@ impl EnsembleService {
         }
     }
 
-    /// Keeps a gateway's tree up to date. The caller has confirmed the leadership since the hello.
+    /// Keeps a gateway's tree up to date.
     async fn send_batches(
         &self,
         context: &LeaderContext,
@@ -178,6 +178,12 @@ impl EnsembleService {
         let Some(subscription) = hello.subscription else {
             return std::future::pending().await;
         };
+        // The gateway may be ahead of what a new leader has applied so far, and of a leader that has been replaced.
+        context
+            .raft
+            .read_index()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let committed = context.raft.state().zookeeper.position();
         let mut history = self.history.subscribe();
         let caught_up = history
@@ -210,14 +216,6 @@ impl EnsembleService {
                 }
             }
         }
-    }
-}
-
-/// Returns when a quorum has confirmed that this coordinator leads, and it has applied all that was committed before the call.
-async fn confirm_leadership(context: &LeaderContext) -> Result<(), Status> {
-    match context.raft.read_index().await {
-        Ok(_) => Ok(()),
-        Err(error) => Err(Status::unavailable(error.to_string())),
     }
 }
 
@@ -267,7 +265,11 @@ async fn answer_heartbeat(
     let refused = term
         .sessions
         .renew(&context.raft.state().zookeeper, &heartbeat.sessions);
-    confirm_leadership(context).await?;
+    context
+        .raft
+        .read_index()
+        .await
+        .map_err(|error| Status::unavailable(error.to_string()))?;
     let state = context.raft.state();
     if state.epoch() != term.epoch {
         return Err(Status::unavailable("the leader has changed"));
