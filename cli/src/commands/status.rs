@@ -9,13 +9,13 @@ use crate::output::{TerminalTable, bytes, colours, count, or_dash, plural, span}
 use holdfast_local::exit::Exit;
 use holdfast_rest::client::RestRequest;
 use holdfast_rest::model::{BlockInfo, BlocklistInfo, ClusterInfo, ZooKeeperInfo};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fmt::Write;
 
 /// `status`. Fails (code 1) if no coordinator answers; problems change the exit code only with `--check`.
 pub async fn status(StatusArgs { check, target: args }: &StatusArgs) -> Result<Exit, CliError> {
     let client = connect::connect(args)?;
-    let mut value = client.call(&RestRequest::get("/v1/cluster")).await?;
+    let mut value: Value = client.cluster().await?;
     let cluster: ClusterInfo = serde_json::from_value(value.clone())
         .map_err(|e| CliError::failed(e).context("unexpected response to /v1/cluster"))?;
     // Older coordinators do not have this route.

@@ -147,7 +147,7 @@ struct ClusterActivity {
 
 impl ClusterActivity {
     async fn fetch(client: &RestClient, only: Option<&str>) -> Result<Self, CliError> {
-        let cluster: ClusterInfo = client.read(&RestRequest::get("/v1/cluster")).await?;
+        let cluster: ClusterInfo = client.cluster().await?;
         let problems = problems::fetch(client, &cluster).await?;
         let stale = if cluster.leader.is_none() {
             "?stale=true"

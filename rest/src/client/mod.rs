@@ -42,6 +42,8 @@ const WARN_AFTER: Duration = Duration::from_millis(600);
 const CONNECT_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of the health check before a write: a hanging coordinator still accepts connections.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of asking a further coordinator for the leader. Each one that hangs delays `status` by it during an outage.
+const OTHER_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No coordinator accepts connections, and the client keeps retrying.
 #[derive(Debug, Clone, Copy)]
@@ -233,6 +235,36 @@ impl RestClient {
     pub async fn read<T: DeserializeOwned>(&self, call: &RestRequest) -> Result<T, RestError> {
         let value = self.call(call).await?;
         Ok(serde_json::from_value(value)?)
+    }
+
+    /// `GET /v1/cluster`. A partitioned coordinator responds with its own view, so the others are then asked for the
+    /// leader's. Later requests go first to the coordinator whose response is returned.
+    ///
+    /// # Errors
+    /// See [`RestError`].
+    pub async fn cluster<T: DeserializeOwned>(&self) -> Result<T, RestError> {
+        let is_from_leader = |view: &Value| view["leader"].is_u64() && view["leader"] == view["answered_by"];
+        let request = RestRequest::get("/v1/cluster");
+        let mut view = self.call(&request).await?;
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut others = self
+            .endpoints
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| *index != first);
+        while !is_from_leader(&view)
+            && let Some((index, endpoint)) = others.next()
+        {
+            let outcome = self.send_once(endpoint, &request, OTHER_VIEW_TIMEOUT).await;
+            if let AttemptOutcome::Response { status, body, .. } = outcome
+                && let Ok(other) = parse_response(status, &body)
+                && is_from_leader(&other)
+            {
+                self.preferred.store(index, Ordering::Relaxed);
+                view = other;
+            }
+        }
+        Ok(serde_json::from_value(view)?)
     }
 
     /// Sends the request to one coordinator, without retries.

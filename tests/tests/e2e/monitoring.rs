@@ -3,7 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use test_kit::binary;
 use test_kit::cluster::{Cluster, Options, with_cluster};
+use test_kit::flink::ensemble::{CoordinatorFault, during_fault};
 use test_kit::wait::{self, SOON};
 
 const JOB: &str = "SET 'pipeline.name' = 'counts'; SET 'execution.checkpointing.interval' = '200 ms';
@@ -35,6 +37,30 @@ fn status_marks_dead_coordinators_and_its_check_follows_the_problems() {
         )?;
         cluster.kill_9(&followers[1])?;
         wait_status(cluster, 8, 2, "ERROR: there is no leader")
+    });
+}
+
+#[test]
+fn status_reports_the_majority_when_its_first_address_is_cut_off() {
+    with_cluster("status-cut-off", Options::sized(3, 1).with_relays(), |cluster| {
+        let leader = cluster.leader()?;
+        let coordinators = [vec![leader.clone()], cluster.followers()?].concat();
+        let addresses: Vec<String> = coordinators
+            .into_iter()
+            .filter_map(|process| process.rest)
+            .collect();
+        let home = cluster.home().to_owned();
+        let wait_check = |rest: &str, code: i32, text: &str| {
+            wait::until_true(text, SOON, || {
+                let said = binary::run(&home, &["status", "--check", "--rest", rest], SOON)?;
+                said.expect_code(code)?.expect_text(text).map(|()| true)
+            })
+        };
+        during_fault(cluster, &leader, CoordinatorFault::CutOff, || {
+            wait_check(&addresses[0], 8, "ERROR: there is no leader")?;
+            let warning = format!("WARNING: coordinator {} is not responding", leader.id());
+            wait_check(&addresses.join(","), 9, &warning)
+        })
     });
 }
 
