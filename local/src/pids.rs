@@ -35,10 +35,12 @@ fn parse_stat(text: &str) -> Option<ProcStat> {
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();
     let state = fields.next()?;
-    // The state is field 3, the start time field 22.
-    let started = fields.nth(18)?.parse().ok()?;
+    // The state is field 3, the number of threads field 20, the start time field 22.
+    let threads: u64 = fields.nth(16)?.parse().ok()?;
+    let started = fields.nth(1)?.parse().ok()?;
     Some(ProcStat {
-        zombie: matches!(state, "Z" | "X"),
+        // The state is the main thread's. The process holds its ports and locks until its last thread has exited.
+        zombie: matches!(state, "Z" | "X") && threads <= 1,
         started,
     })
 }
@@ -143,6 +145,13 @@ mod tests {
         assert_eq!(stat.started, 22);
         assert!(!stat.zombie);
         assert!(parse_stat("nonsense").is_none());
+    }
+
+    #[test]
+    fn a_process_is_gone_only_with_its_last_thread() {
+        let stat = |threads| parse_stat(&format!("12 (a) Z {}{threads} 0 22", "0 ".repeat(16))).unwrap();
+        assert!(!stat(2).zombie);
+        assert!(stat(1).zombie);
     }
 
     #[test]
