@@ -41,7 +41,7 @@ fn status_marks_dead_coordinators_and_its_check_follows_the_problems() {
 }
 
 #[test]
-fn status_reports_the_majority_when_its_first_address_is_cut_off() {
+fn status_and_top_report_the_majority_when_their_first_address_is_cut_off() {
     with_cluster("status-cut-off", Options::sized(3, 1).with_relays(), |cluster| {
         let leader = cluster.leader()?;
         let coordinators = [vec![leader.clone()], cluster.followers()?].concat();
@@ -50,16 +50,19 @@ fn status_reports_the_majority_when_its_first_address_is_cut_off() {
             .filter_map(|process| process.rest)
             .collect();
         let home = cluster.home().to_owned();
-        let wait_check = |rest: &str, code: i32, text: &str| {
+        let wait_output = |args: &[&str], code: i32, text: &str| {
             wait::until_true(text, SOON, || {
-                let said = binary::run(&home, &["status", "--check", "--rest", rest], SOON)?;
+                let said = binary::run(&home, args, SOON)?;
                 said.expect_code(code)?.expect_text(text).map(|()| true)
             })
         };
+        let (first, all) = (&addresses[0], &addresses.join(","));
+        let error = "ERROR: there is no leader";
+        let warning = format!("WARNING: coordinator {} is not responding", leader.id());
         during_fault(cluster, &leader, CoordinatorFault::CutOff, || {
-            wait_check(&addresses[0], 8, "ERROR: there is no leader")?;
-            let warning = format!("WARNING: coordinator {} is not responding", leader.id());
-            wait_check(&addresses.join(","), 9, &warning)
+            wait_output(&["status", "--check", "--rest", first], 8, error)?;
+            wait_output(&["top", "--rest", all], 0, &warning)?;
+            wait_output(&["status", "--check", "--rest", all], 9, &warning)
         })
     });
 }
