@@ -15,6 +15,8 @@ pub use request::{RestRequest, encode};
 pub use retry::{AttemptOutcome, Idempotency};
 
 use bytes::Bytes;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use holdfast_runtime::HttpDialer;
 use holdfast_runtime::tls::is_certificate_rejection;
 use http_body_util::{BodyExt, Full, Limited};
@@ -42,7 +44,7 @@ const WARN_AFTER: Duration = Duration::from_millis(600);
 const CONNECT_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout of the health check before a write: a hanging coordinator still accepts connections.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of asking a further coordinator for the leader. Each one that hangs delays `status` by it during an outage.
+/// Timeout of asking the other coordinators for the leader. One that hangs delays `status` by it during an outage.
 const OTHER_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No coordinator accepts connections, and the client keeps retrying.
@@ -247,18 +249,24 @@ impl RestClient {
         let request = RestRequest::get("/v1/cluster");
         let mut view = self.call(&request).await?;
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut others = self
+        let mut others: FuturesUnordered<_> = self
             .endpoints
             .iter()
             .enumerate()
-            .filter(|(index, _)| *index != first);
+            .filter(|(index, _)| *index != first)
+            .map(|(index, endpoint)| {
+                self.send_once(endpoint, &request, OTHER_VIEW_TIMEOUT)
+                    .map(move |outcome| (index, outcome))
+            })
+            .collect();
         while !is_from_leader(&view)
-            && let Some((index, endpoint)) = others.next()
+            && let Some((index, outcome)) = others.next().await
         {
-            let outcome = self.send_once(endpoint, &request, OTHER_VIEW_TIMEOUT).await;
             if let AttemptOutcome::Response { status, body, .. } = outcome
                 && let Ok(other) = parse_response(status, &body)
                 && is_from_leader(&other)
+                // Another cluster may have taken over an address. A coordinator that has not joined yet has no id.
+                && (view["cluster_id"].is_null() || view["cluster_id"] == other["cluster_id"])
             {
                 self.preferred.store(index, Ordering::Relaxed);
                 view = other;

@@ -146,3 +146,36 @@ fn a_non_idempotent_request_gets_the_whole_deadline() {
 fn paths_are_encoded() {
     assert_eq!(encode("a b/ü&"), "a%20b%2F%C3%BC%26");
 }
+
+/// A coordinator that responds with its view of the cluster.
+async fn coordinator(cluster_id: Option<&str>, id: u64, leader: Option<u64>) -> String {
+    let view = serde_json::json!({"cluster_id": cluster_id, "answered_by": id, "leader": leader});
+    server(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{view}").leak())
+        .await
+        .0
+}
+
+#[tokio::test]
+async fn the_leader_of_another_cluster_does_not_hide_an_outage() {
+    let leader = coordinator(Some("a"), 2, Some(2)).await;
+    for (cluster_id, answered_by) in [(Some("a"), 2), (Some("b"), 1), (None, 2)] {
+        let endpoints = vec![coordinator(cluster_id, 1, None).await, leader.clone()];
+        let client = RestClient::new(endpoints, RestCredentials::default());
+        let view: Value = client.cluster().await.unwrap();
+        assert_eq!(view["answered_by"], answered_by, "{cluster_id:?}");
+    }
+}
+
+#[tokio::test]
+async fn hanging_coordinators_do_not_delay_the_leaders_view() {
+    let (hanging_address, _open) = hanging().await;
+    let mut endpoints = vec![coordinator(Some("a"), 1, None).await];
+    endpoints.extend(vec![hanging_address; 20]);
+    endpoints.push(coordinator(Some("a"), 2, Some(2)).await);
+    let client = RestClient::new(endpoints, RestCredentials::default());
+    let view: Value = timeout(10 * OTHER_VIEW_TIMEOUT, client.cluster())
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(view["leader"], 2);
+}
