@@ -10,6 +10,11 @@ use holdfast_rest::model::JobsOverview;
 /// # Errors
 /// With exit code 2 if the text means no job, or several.
 pub async fn resolve(client: &RestClient, text: &str) -> Result<String, CliError> {
+    resolve_in(client, &RestRequest::get("/v1/jobs/overview"), text).await
+}
+
+/// [`resolve`] among the jobs that the request `overview` lists.
+pub async fn resolve_in(client: &RestClient, overview: &RestRequest, text: &str) -> Result<String, CliError> {
     let text = text.trim();
     if text.is_empty() {
         return Err(CliError::usage(
@@ -19,6 +24,6 @@ pub async fn resolve(client: &RestClient, text: &str) -> Result<String, CliError
     if text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(text.to_lowercase());
     }
-    let known: JobsOverview = client.read(&RestRequest::get("/v1/jobs/overview")).await?;
+    let known: JobsOverview = client.read(overview).await?;
     choose(text, &known.jobs).map_err(CliError::invalid)
 }

@@ -3,7 +3,7 @@
 use super::problems;
 use crate::args::{OutputFormat, TopArgs};
 use crate::client::connect;
-use crate::client::resolve::resolve;
+use crate::client::resolve::resolve_in;
 use crate::error::CliError;
 use crate::output::console::{print, print_json};
 use crate::output::{TerminalTable, bytes, count, or_dash, plural, printable, shortened, span, time_share};
@@ -146,7 +146,8 @@ struct ClusterActivity {
 }
 
 impl ClusterActivity {
-    async fn fetch(client: &RestClient, only: Option<&str>) -> Result<Self, CliError> {
+    /// Replaces a job's name in `only` with its id, so that later updates show the same job.
+    async fn fetch(client: &RestClient, only: &mut Option<String>) -> Result<Self, CliError> {
         let cluster: ClusterInfo = client.cluster().await?;
         let problems = problems::fetch(client, &cluster).await?;
         let stale = if cluster.leader.is_none() {
@@ -155,10 +156,14 @@ impl ClusterActivity {
             ""
         };
         let get = |path: String| RestRequest::get(path + stale);
+        let overview = get("/v1/jobs/overview".to_owned());
         let ids = match only {
-            Some(id) => vec![id.to_owned()],
+            Some(job) => {
+                *job = resolve_in(client, &overview, job).await?;
+                vec![job.clone()]
+            }
             None => {
-                let mut overview: JobsOverview = client.read(&get("/v1/jobs/overview".to_owned())).await?;
+                let mut overview: JobsOverview = client.read(&overview).await?;
                 overview.jobs.sort_by(|a, b| a.name.cmp(&b.name));
                 let running = overview.jobs.into_iter().filter(|job| !has_ended(job));
                 running.map(|job| job.jid).collect()
@@ -222,11 +227,8 @@ impl ClusterActivity {
 /// `top`.
 pub async fn top(args: &TopArgs) -> Result<Exit, CliError> {
     let client = connect::connect(&args.target)?;
-    let only = match &args.job {
-        Some(job) => Some(resolve(&client, job).await?),
-        None => None,
-    };
-    let first = ClusterActivity::fetch(&client, only.as_deref()).await?;
+    let mut only = args.job.clone();
+    let first = ClusterActivity::fetch(&client, &mut only).await?;
     if args.target.output == OutputFormat::Json {
         print_json(&json!({ "jobs": first.jobs, "vertices": first.vertices, "problems": first.problems }))?;
         return Ok(Exit::Ok);
@@ -242,7 +244,7 @@ pub async fn top(args: &TopArgs) -> Result<Exit, CliError> {
         print(&screen.frame(&format!("{text}\nCtrl-C exits"), AlternateScreen::size()));
         let next = async {
             tokio::time::sleep(Duration::from_secs(args.interval)).await;
-            ClusterActivity::fetch(&client, only.as_deref()).await
+            ClusterActivity::fetch(&client, &mut only).await
         };
         text = tokio::select! {
             () = &mut stopped => return Ok(Exit::Ok),

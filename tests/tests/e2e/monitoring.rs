@@ -43,6 +43,7 @@ fn status_marks_dead_coordinators_and_its_check_follows_the_problems() {
 #[test]
 fn status_and_top_report_the_majority_when_their_first_address_is_cut_off() {
     with_cluster("status-cut-off", Options::sized(3, 1).with_relays(), |cluster| {
+        cluster.submit_running(JOB)?;
         let leader = cluster.leader()?;
         let coordinators = [vec![leader.clone()], cluster.followers()?].concat();
         let addresses: Vec<String> = coordinators
@@ -61,6 +62,7 @@ fn status_and_top_report_the_majority_when_their_first_address_is_cut_off() {
         let warning = format!("WARNING: coordinator {} is not responding", leader.id());
         during_fault(cluster, &leader, CoordinatorFault::CutOff, || {
             wait_output(&["status", "--check", "--rest", first], 8, error)?;
+            wait_output(&["top", "counts", "--rest", first], 0, "counts")?;
             wait_output(&["top", "--rest", all], 0, &warning)?;
             wait_output(&["status", "--check", "--rest", all], 9, &warning)
         })
