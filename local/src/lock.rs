@@ -58,6 +58,21 @@ impl DirectoryLock {
         }
     }
 
+    /// Takes the directory, waiting for a supervisor that was just killed. Unlike [`Self::acquire_within`], it does not
+    /// wait for another `up` that is handing the directory over to its supervisor.
+    ///
+    /// # Errors
+    /// As [`Self::acquire`].
+    pub async fn acquire_after_exit(dir: &Path, timeout: Duration) -> Result<Self> {
+        match Self::acquire(dir) {
+            Err(LocalError::Locked { supervisor, .. }) => {
+                pids::wait_gone(supervisor.as_slice(), timeout).await;
+                Self::acquire(dir)
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Takes the directory, waiting for another process that is just letting go.
     ///
     /// # Errors
@@ -125,8 +140,8 @@ mod tests {
     use super::*;
     use crate::files::write_json;
 
-    #[test]
-    fn a_directory_has_one_supervisor() {
+    #[tokio::test]
+    async fn a_directory_has_one_supervisor() {
         let dir = tempfile::tempdir().unwrap();
         let lock = DirectoryLock::acquire(dir.path()).unwrap();
         assert!(matches!(
@@ -135,13 +150,39 @@ mod tests {
         ));
         drop(lock);
         let before = lock_inode(dir.path()).unwrap();
-        assert!(DirectoryLock::acquire(dir.path()).is_ok());
+        // A child that another test is spawning shares the lock until its `exec`.
+        DirectoryLock::acquire_within(dir.path(), Duration::from_secs(30))
+            .await
+            .unwrap();
         assert_eq!(lock_inode(dir.path()).unwrap(), before);
         // Another file under the same name, while the first one is still there.
         std::fs::rename(dir.path().join(LOCK_FILE), dir.path().join("old")).unwrap();
         assert_eq!(lock_inode(dir.path()).unwrap(), None);
         assert!(DirectoryLock::acquire(dir.path()).is_ok());
         assert_ne!(lock_inode(dir.path()).unwrap(), before);
+    }
+
+    #[tokio::test]
+    async fn a_supervisor_is_replaced_only_if_it_exits() {
+        let dir = tempfile::tempdir().unwrap();
+        let DirectoryLock { _lock: held } = DirectoryLock::acquire(dir.path()).unwrap();
+        let mut holder = std::process::Command::new("sleep")
+            .arg("60")
+            .stdout(held)
+            .spawn()
+            .unwrap();
+        let file = SupervisorFile {
+            supervisor: pids::identify(holder.id()),
+            children: Vec::new(),
+            lock: None,
+            given_up: Vec::new(),
+        };
+        write_json(&supervisor_path(dir.path()), &file).unwrap();
+        let acquire = |millis| DirectoryLock::acquire_after_exit(dir.path(), Duration::from_millis(millis));
+        assert!(matches!(acquire(500).await, Err(LocalError::Locked { .. })));
+        let (lock, ()) = tokio::join!(acquire(30_000), async { holder.kill().unwrap() });
+        holder.wait().unwrap();
+        lock.unwrap();
     }
 
     #[tokio::test]

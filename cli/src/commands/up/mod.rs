@@ -37,6 +37,8 @@ use tokio::sync::watch;
 
 /// A supervisor in the background takes the directory over from the command that started it.
 const LOCK_HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A killed supervisor holds the directory until it has exited. One that runs delays the error by this time.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Three stages of ten seconds, and the kills.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -48,7 +50,7 @@ pub async fn up(args: &UpArgs) -> Result<Exit, CliError> {
     // A wrong script is rejected before anything is started.
     let scripts = scripts(&args.jobs)?;
     let dir = launcher::create_dir(&args.dir)?;
-    let dir_lock = DirectoryLock::acquire(&dir)?;
+    let dir_lock = DirectoryLock::acquire_after_exit(&dir, KILL_TIMEOUT).await?;
     let left = lock::stop_orphans(&dir).await;
     if left > 0 {
         print(&format!(
