@@ -21,7 +21,7 @@ def main() -> int:
     selections = [f"--features={feature}" for feature in FEATURES] + ["--workspace"]
     changed = [(selection, crate) for selection in selections for crate in sorted(default - crates(selection))]
     for selection, crate in changed:
-        print(f"{selection} changes the features of {crate}: enable them for every build, in runtime/Cargo.toml")
+        print(f"{selection} changes the features of {crate}: enable them for every build, in common/runtime/Cargo.toml")
     print(f"{len(default)} crates, {len(changed)} changes")
     return 1 if changed or not default else 0
 

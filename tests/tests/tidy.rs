@@ -34,12 +34,12 @@ const FORBIDDEN: &[Forbidden] = &[
     Forbidden {
         calls: &["thread::spawn", "thread::Builder"],
         allowed_in: &[
-            "local/src/probe.rs",
+            "cli/local/src/probe.rs",
             "worker/src/engine/",
             "worker/src/exchange/",
             "worker/src/state/",
             "worker/agent/src/inspect/",
-            "runtime/src/blocking.rs",
+            "common/runtime/src/blocking.rs",
             "sql/src/stack.rs",
             "coordinator/zookeeper/src/shared.rs",
             "coordinator/raft/src/",
@@ -48,7 +48,7 @@ const FORBIDDEN: &[Forbidden] = &[
     },
     Forbidden {
         calls: &["rand::random"],
-        allowed_in: &["local/src/random.rs"],
+        allowed_in: &["cli/local/src/random.rs"],
         instead: "take a `holdfast_common::clock::SharedRandom`, so that a seed replays a run",
     },
     Forbidden {
@@ -122,7 +122,6 @@ fn collect(dir: &Path, found: &mut BTreeMap<String, String>) {
 fn is_test_code(path: &str) -> bool {
     path.starts_with("tests/")
         || path.starts_with("benches/")
-        || path.starts_with("fuzz/")
         || path.starts_with("jepsen/")
         || path.contains("/tests/")
         || path.contains("_tests/")
@@ -135,7 +134,6 @@ fn is_test_code(path: &str) -> bool {
         || path.ends_with("_tests.rs")
         || path.contains("/testing/")
         || path.ends_with("/fixture.rs")
-        || path.starts_with("fuzz/")
         || (path.ends_with("/build.rs") && !path.contains("/src/"))
 }
 

@@ -14,9 +14,9 @@ const BINARY_FILES: [&str; 6] = [
     "file/detect",
 ];
 
-/// Each file of `formats/src` by its path in there, with its text.
+/// Each file of `connectors/formats/src` by its path in there, with its text.
 pub fn sources() -> Vec<(String, String)> {
-    let root = test_kit::binary::workspace().join("formats/src");
+    let root = test_kit::binary::workspace().join("connectors/formats/src");
     let mut found = Vec::new();
     collect(&root, &root, &mut found);
     found

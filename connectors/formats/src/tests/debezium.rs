@@ -74,7 +74,7 @@ fn decode(table: &TableSpec, messages: &[Vec<u8>]) -> Outcome {
 /// The options' keys lack the format's name.
 fn replay(recording: &str, form: &str, table: &TableSpec, options: &[(&str, &str)]) -> Outcome {
     let file = |ending: &str| {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/debezium/recorded");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/debezium/recorded");
         std::fs::read_to_string(format!("{folder}/{recording}.{ending}")).unwrap()
     };
     let name = match form {

@@ -214,6 +214,6 @@ mod tests {
     /// The messages are shared constants, but the name of a field cannot be one.
     #[test]
     fn the_coordinator_logs_the_field_that_is_matched() {
-        assert!(include_str!("../../coordinator/raft/src/leadership.rs").contains("mine = "));
+        assert!(include_str!("../../../coordinator/raft/src/leadership.rs").contains("mine = "));
     }
 }

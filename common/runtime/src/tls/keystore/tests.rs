@@ -1,4 +1,4 @@
-//! Stores of OpenSSL and Java, made by `runtime/testdata/make.sh`.
+//! Stores of OpenSSL and Java, made by `common/runtime/testdata/make.sh`.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

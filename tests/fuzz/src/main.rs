@@ -1,4 +1,4 @@
-//! Fuzz targets for the parsers of untrusted and stored bytes. `fuzz/run` runs one under libFuzzer.
+//! Fuzz targets for the parsers of untrusted and stored bytes. `tests/fuzz/run` runs one under libFuzzer.
 //!
 //! `FUZZ_TARGET` names the target. Without the feature `libfuzzer` the program passes the files that its arguments name
 //! to that target once. The test replays all seeds.

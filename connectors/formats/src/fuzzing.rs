@@ -1,4 +1,4 @@
-//! Fuzz targets for the CSV and JSON decoders: properties that hold for any input. `fuzz/` runs them.
+//! Fuzz targets for the CSV and JSON decoders: properties that hold for any input. `tests/fuzz/` runs them.
 //!
 //! The first two bytes choose the table's options, its columns, and the window size.
 #![allow(clippy::unwrap_used)]
