@@ -2,7 +2,7 @@
 //! `proto/proto/*.proto`. The result is committed, so that a build needs no protobuf compiler.
 //!
 //! This crate has only the message types. Receivers interpret and validate them.
-#![allow(missing_docs, clippy::doc_markdown, clippy::large_enum_variant)]
+#![allow(clippy::doc_markdown, clippy::large_enum_variant)]
 
 /// Between coordinators and workers.
 pub mod control {

@@ -20,7 +20,6 @@ const QUOTED_BYTES_MAX: usize = 60;
 
 /// Why the rows of a database do not fit the declared table.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "each variant has its message")]
 pub enum JdbcDecodeError {
     #[error("invalid {sql_type} value {text:?}; {advice}")]
     InvalidValue {

@@ -4,7 +4,6 @@ use crate::model::{JobSummary, is_terminal_state};
 
 /// Why a name or an id prefix does not select exactly one job.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum JobLookupError {
     #[error("no job is named '{0}', and no job id starts with it; `holdfast jobs` lists the jobs")]
     NotFound(String),

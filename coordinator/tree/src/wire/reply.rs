@@ -41,7 +41,6 @@ pub struct Stat {
 
 /// The body of a successful reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Reply {
     /// Of every operation that has no result.
     Empty,
@@ -76,7 +75,6 @@ pub type ReplyResult = Result<Reply, ErrorCode>;
 
 /// The outcome of one part of a `multi` or `multiRead`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum MultiResult {
     /// Of `create`.
     Path(String),

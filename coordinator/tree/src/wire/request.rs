@@ -10,7 +10,6 @@ use super::{WireError, invalid, opcode};
 
 /// A request, without its xid.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum ClientRequest {
     /// Goes through the log.
     Write(WriteRequest),
@@ -34,7 +33,6 @@ pub enum ClientRequest {
 
 /// A request that goes through the log. A `version` of -1 matches every version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum WriteRequest {
     /// Creates a node.
     Create(CreateRequest),
@@ -109,7 +107,6 @@ pub enum CreateMode {
 
 /// A request that a server answers by itself. `watch` sets a one-shot watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum ReadRequest {
     /// A node's `Stat`. It alone can watch a missing node.
     Exists { path: String, watch: bool },

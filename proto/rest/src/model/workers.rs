@@ -156,7 +156,6 @@ pub struct MemoryConfiguration {
 /// Memory of a worker's process in Flink's format: all of it counts as heap, and the other fields are 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[expect(missing_docs, reason = "names of a JVM's parts, as Flink has them")]
 pub struct ProcessMetrics {
     pub heap_used: u64,
     pub heap_committed: u64,

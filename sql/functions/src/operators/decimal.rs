@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 /// The arithmetic operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the variants are SQL's own words")]
 pub enum ArithmeticOp {
     Add,
     Subtract,

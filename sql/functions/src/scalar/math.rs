@@ -123,7 +123,6 @@ pub(crate) const CATEGORY: Category = Category {
 
 /// The direction of FLOOR and CEIL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(missing_docs, reason = "the variants are SQL's own words")]
 pub enum Rounding {
     Floor,
     Ceil,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 /// A field of a date or time, which is also a time unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(missing_docs, reason = "the variants are SQL's own words")]
 pub enum TimeField {
     Year,
     Quarter,
