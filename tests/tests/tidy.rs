@@ -505,8 +505,9 @@ fn the_harness_sees_what_users_see() {
     ];
     let mut findings = Vec::new();
     for (path, text) in sources() {
-        // Only the simulators and the tests without processes link the product; the cluster harness goes by processes and REST.
+        // Only simulators, fuzz targets and tests without processes link the product; the cluster harness uses REST.
         let links_product = [
+            "tests/fuzz/",
             "tests/src/sim/",
             "tests/tests/advice/",
             "tests/tests/collection/",
