@@ -1,13 +1,17 @@
 //! Writes a subtask's flushes to the database, and deals with the rows that it rejects. The client retries lost transactions.
 
 use super::json;
+use super::location;
 use super::replay::ReplayConflicts;
 use super::table::JdbcTable;
 use holdfast_base::async_sink::{self, FlushQueue, Flusher, WriteObstacle, WriteReport};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected};
-use holdfast_sql_client::{ChangeBuffer, Error, Reporter, TableWarning, TableWriter, WriterFence};
+use holdfast_sql_client::{
+    ChangeBuffer, Error, Reporter, TableLocation, TableWarning, TableWriter, WriterFence,
+};
 use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,11 +22,14 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 const PENDING_BYTES_MAX: usize = 32 << 20;
 const SUPERSEDED: &str =
     "changes skipped because they conflict with another row and a later change replaces them";
+const OTHER_TABLE: &str = "table names that lead to another schema than when the job began";
 const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
 
 struct WarningReporter<'a> {
     table: &'a JdbcTable,
     context: &'a SinkContext,
+    /// The encoded [`TableLocation`] that the sink has found first, in any attempt.
+    first_location: Arc<OnceLock<Vec<u8>>>,
 }
 
 impl Reporter for WarningReporter<'_> {
@@ -38,6 +45,21 @@ impl Reporter for WarningReporter<'_> {
         let example = || format!("{}: {}", self.table, warning.example);
         self.context.warnings.report(warning.what, rows, example);
     }
+
+    fn locate(&self, current: &TableLocation) {
+        let first = location::decode(self.first_location.get_or_init(|| location::encode(current)));
+        if let Some(first) = first
+            && !location::is_same_table(&first, current)
+        {
+            self.context.warnings.set(OTHER_TABLE, 1, || {
+                format!(
+                    "{}: the search path now leads to schema {}, and the job's earlier rows are in schema {}; put the schema \
+                     into 'table-name' with `holdfast update`, which backfills the table where it can",
+                    self.table, current.schema, first.schema
+                )
+            });
+        }
+    }
 }
 
 pub(super) async fn run(
@@ -52,7 +74,11 @@ pub(super) async fn run(
         id: xxhash_rust::xxh3::xxh3_64(name.as_bytes()),
         attempt: context.attempt.0,
     };
-    let reporter = WarningReporter { table, context };
+    let reporter = WarningReporter {
+        table,
+        context,
+        first_location: queue.state(),
+    };
     let flusher = JdbcFlusher {
         table,
         context,

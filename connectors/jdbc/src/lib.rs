@@ -10,6 +10,7 @@ mod fetcher;
 mod flusher;
 mod json;
 pub mod key_hash;
+mod location;
 mod lookup;
 mod option_tables;
 mod replay;

@@ -33,4 +33,4 @@ pub use table::{ColumnDefinition, DeclaredType, TableDefinition};
 pub use truncate::ExpectedRows;
 pub use url::{DatabaseUrl, JdbcUrlError};
 pub use wire::{RowPoll, WireConnection, WireWriter};
-pub use write::{ChangeBuffer, Reporter, TableWarning, TableWriter};
+pub use write::{ChangeBuffer, Reporter, TableLocation, TableWarning, TableWriter};

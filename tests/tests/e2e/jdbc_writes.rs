@@ -4,7 +4,9 @@ use crate::jdbc_steps::{context, put, refused, rows, run, table};
 use anyhow::Result;
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{self, Delete, Insert, UpdateAfter};
-use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    ConnectorError, ConnectorErrorKind, RestoredSink, SinkContext, SinkWriter,
+};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use holdfast_dataflow::resnapshot::{KeyChecksum, WrittenRows};
@@ -38,6 +40,7 @@ fn jdbc_writes_lose_no_change() -> Result<()> {
             keys_that_collate_equal_overwrite_nothing,
             keys_that_are_rounded_are_reported_and_deleted,
             tables_of_mariadb_without_index_or_transactions,
+            a_changed_default_search_path_is_reported,
             a_table_with_another_writer_is_not_truncated,
             a_table_with_as_many_rows_of_other_keys_is_not_truncated,
             a_referenced_table_is_truncated_after_the_referring_rows,
@@ -130,6 +133,53 @@ impl Sink {
 fn contents(server: &Server, name: &str) -> Result<String> {
     let rows = server.sql(&format!("SELECT id, word FROM {name} ORDER BY id"))?;
     Ok(rows.replace('\t', "=").replace('\n', " "))
+}
+
+fn a_changed_default_search_path_is_reported(server: &mut Server) -> Result<()> {
+    if server.product != Product::Postgres {
+        return Ok(());
+    }
+    let columns = "(id BIGINT PRIMARY KEY, word TEXT)";
+    server.sql(&format!(
+        "CREATE SCHEMA blue; CREATE SCHEMA green; CREATE TABLE blue.moving {columns}"
+    ))?;
+    // Runs an attempt whose sessions have this default, and returns its state and its warnings.
+    let attempt = |search_path: &str, states: &[Vec<u8>]| -> Result<(Vec<u8>, String)> {
+        let url = format!("{}?options=-c%20search_path={search_path}", server.url());
+        let spec = table(server, &[("url", &url), ("table-name", "moving")]);
+        let context = SinkContext {
+            uid: "moving".to_owned(),
+            restored: Some(RestoredSink {
+                states: states.into(),
+                ..RestoredSink::default()
+            }),
+            ..context(JobId(1), 1)
+        };
+        let writer = holdfast_connectors::registry()
+            .sink(&spec)?
+            .writer(context.clone())?;
+        let mut sink = Sink { writer, context };
+        sink.apply(&[(Insert, 1, "a")])?;
+        Ok((sink.writer.state().unwrap()(), sink.warnings()))
+    };
+    let (state, warnings) = attempt("blue", &[])?;
+    assert_eq!(warnings, "");
+    let states = [state];
+
+    server.sql("ALTER TABLE blue.moving SET SCHEMA green")?;
+    assert_eq!(attempt("green", &states)?.1, "", "the same table");
+    server.sql(&format!(
+        "DROP TABLE green.moving; CREATE TABLE blue.moving {columns}; CREATE TABLE green.moving {columns}"
+    ))?;
+    assert_eq!(attempt("blue", &states)?.1, "", "a restored dump");
+
+    let (state, warnings) = attempt("green", &states)?;
+    assert!(
+        warnings.contains("leads to schema green") && warnings.contains("rows are in schema blue"),
+        "{warnings}"
+    );
+    assert_eq!(state, states[0], "later attempts warn too");
+    Ok(())
 }
 
 fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {

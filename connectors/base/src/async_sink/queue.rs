@@ -111,6 +111,8 @@ pub(super) struct FlushProgress {
     pub failure: OnceLock<ConnectorError>,
     /// The rows of a flush, if they are bounded by time.
     limit: Mutex<Option<BufferLimit>>,
+    /// See [`FlushQueue::state`].
+    pub state: Arc<OnceLock<Vec<u8>>>,
 }
 
 impl FlushProgress {
@@ -143,6 +145,12 @@ impl<B> FlushQueue<B> {
             barriers: VecDeque::new(),
             progress,
         }
+    }
+
+    /// What checkpoints store of the subtask. It is the restored state, if there is one, and else can be set once.
+    #[must_use]
+    pub fn state(&self) -> Arc<OnceLock<Vec<u8>>> {
+        self.progress.state.clone()
     }
 
     /// Runs until the writer is dropped or the attempt has to fail.

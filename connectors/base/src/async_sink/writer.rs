@@ -6,7 +6,10 @@ use crate::buffer_limit::BufferLimit;
 use crate::lease::while_leased;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter};
+use holdfast_common::features::CONNECTOR_IDENTITY;
+use holdfast_dataflow::connector::{
+    ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkState, SinkWriter,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,6 +41,14 @@ fn failure<T: AsyncTable>(table: &T, progress: &FlushProgress) -> ConnectorError
 impl<T: AsyncTable> AsyncWriter<T> {
     pub(super) fn start(table: Arc<T>, context: SinkContext) -> Self {
         let progress = Arc::new(FlushProgress::default());
+        if let Some(state) = context
+            .restored
+            .iter()
+            .flat_map(|restored| &*restored.states)
+            .next()
+        {
+            progress.state.get_or_init(|| state.clone());
+        }
         let (flushes, waiting) = mpsc::unbounded_channel();
         let mut queue = FlushQueue::new(table.to_string(), context.clone(), waiting, progress.clone());
         Self {
@@ -153,6 +164,11 @@ impl<T: AsyncTable> SinkWriter for AsyncWriter<T> {
             .encode(&mut self.buffer, rows, kinds, self.rows, &self.context)?;
         self.rows += rows.num_rows() as u64;
         Ok(())
+    }
+
+    fn state(&self) -> Option<SinkState> {
+        let state = self.progress.state.get()?.clone();
+        (self.context.feature_level >= CONNECTOR_IDENTITY).then(|| Box::new(move || state) as SinkState)
     }
 
     fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {

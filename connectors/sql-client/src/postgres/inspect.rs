@@ -4,7 +4,7 @@ use super::{Postgres, literal};
 use crate::sql::Sql;
 use crate::stored::StoredColumn;
 use crate::table::Parameter;
-use crate::write::target::{TargetTable, UniqueIndex};
+use crate::write::target::{TableLocation, TargetTable, UniqueIndex};
 use crate::{DeclaredType, Error, JdbcErrorKind, SqlDialect, TableDefinition};
 
 /// Name, type and nondeterministic collation of each column. A domain counts as its base type, and the collation may be that
@@ -33,14 +33,15 @@ const INDEXES: &str =
         AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = i.indexrelid)
     ORDER BY 1, k";
 
-/// Whether changes have side effects, constraints can be deferred, and the table refers to itself. A foreign key that points
-/// to another table only reads that table, so it cannot observe an order.
+/// Whether changes have side effects, constraints can be deferred, and the table refers to itself; then its object id and
+/// schema. A foreign key that points to another table only reads that table, so it cannot observe an order.
 const EFFECTS: &str = "SELECT (EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT id FROM tree)
                 AND (relkind NOT IN ('r', 'p') OR relhasrules))
             OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND NOT tgisinternal)
             OR EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (SELECT id FROM tree)))::text,
         EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND tgdeferrable)::text,
-        EXISTS (SELECT FROM pg_constraint WHERE conrelid IN (SELECT id FROM tree) AND confrelid IN (SELECT id FROM tree))::text";
+        EXISTS (SELECT FROM pg_constraint WHERE conrelid IN (SELECT id FROM tree) AND confrelid IN (SELECT id FROM tree))::text,
+        oid::text, relnamespace::regnamespace::text FROM pg_class WHERE oid = (SELECT id FROM root)";
 
 impl Postgres {
     /// The rows of a query; NULL is empty.
@@ -112,9 +113,13 @@ impl Postgres {
             }
             target.unique_indexes.extend((!is_generated).then_some(index));
         }
-        if let [has_side_effects, has_deferrable, has_self_reference] =
+        if let [has_side_effects, has_deferrable, has_self_reference, oid, schema] =
             &self.texts(&format!("{with} {EFFECTS}")).await?.concat()[..]
         {
+            target.location = oid.parse().ok().map(|oid| TableLocation {
+                oid,
+                schema: schema.clone(),
+            });
             target.has_side_effects = has_side_effects == "true";
             target.has_self_reference = has_self_reference == "true";
             target.has_deferrable_constraints = has_deferrable == "true";

@@ -6,7 +6,7 @@ pub(crate) mod target;
 mod transaction;
 
 pub use plan::ChangeBuffer;
-pub use target::TableWarning;
+pub use target::{TableLocation, TableWarning};
 
 use crate::connection::{SqlConnection, with_timeout};
 use crate::stored::ValueFit;
@@ -35,6 +35,8 @@ pub trait Reporter {
     fn warn(&self, warning: &TableWarning);
     /// So many written rows have this flaw.
     fn count(&self, warning: &TableWarning, rows: u64);
+    /// The table's name leads to this table of PostgreSQL. Called at each inspection.
+    fn locate(&self, location: &TableLocation);
 }
 
 struct WriteSession {
@@ -327,6 +329,9 @@ impl<'a> TableWriter<'a> {
             SqlConnection::MySql(mysql) => with_timeout(self.deadline, mysql.inspect(self.table)).await?,
         };
         session.inspected = Some(Instant::now());
+        if let Some(location) = &session.target.location {
+            self.reporter.locate(location);
+        }
         for warning in session.target.warnings(self.table, self.parallelism) {
             if !self.warned.contains(&warning) {
                 self.reporter.warn(&warning);

@@ -13,6 +13,13 @@ pub struct TableWarning {
     pub example: String,
 }
 
+/// The table of PostgreSQL that a name leads to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableLocation {
+    pub oid: u32,
+    pub schema: String,
+}
+
 /// A unique index or an exclusion constraint.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UniqueIndex {
@@ -26,6 +33,8 @@ pub(crate) struct UniqueIndex {
 /// The database's side of a sink.
 #[derive(Debug, Clone)]
 pub(crate) struct TargetTable {
+    /// `None` in MySQL, which has no search path.
+    pub location: Option<TableLocation>,
     /// One for each declared column.
     pub columns: Vec<StoredColumn>,
     /// Without those on a generated number that the job does not write.
@@ -61,6 +70,7 @@ impl TargetTable {
     /// What is assumed of a table whose definition cannot be read.
     pub(crate) fn unknown(table: &TableDefinition) -> Self {
         Self {
+            location: None,
             columns: vec![StoredColumn::default(); table.columns.len()],
             unique_indexes: Vec::new(),
             has_side_effects: true,
