@@ -43,7 +43,7 @@ impl CommitCrashes {
 }
 
 /// Whether a manifest is missing or corrupt, so that reading it again cannot help.
-pub(super) fn is_damage(error: &StorageError) -> bool {
+pub(super) fn is_corruption(error: &StorageError) -> bool {
     matches!(error, StorageError::NotFound(_) | StorageError::Damaged { .. })
 }
 
@@ -214,7 +214,7 @@ impl CommitTask {
                 self.slices = Some(slices_of(sinks));
                 Ok(())
             }
-            Err(error) if is_damage(&error) => Err(error),
+            Err(error) if is_corruption(&error) => Err(error),
             Err(error) => {
                 self.delay(now_ms, error.to_string());
                 Ok(())

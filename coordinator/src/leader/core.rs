@@ -17,7 +17,7 @@ use super::invariants::assert_effects;
 use super::pacer::CheckpointPacer;
 use super::registry::{LostWorker, RegistryChange, WorkerEntry, WorkerRegistry};
 use super::schedule::JobSchedule;
-use super::supervisor::{JobSupervisor, Purpose, Slots, Tickets};
+use super::supervisor::{JobEvent, JobSupervisor, Purpose, Slots, Tickets};
 use holdfast_common::markers::WORKER_LOST;
 use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
@@ -112,7 +112,7 @@ impl LeaderCore {
             core.carry_out(now, state, changes, &mut out);
         }
         core.reconcile_blocklist(now, state, &mut out);
-        core.supervise_all(now, state);
+        core.supervise_all(now, state, &mut out);
         core.reconcile_marked(now, state, &mut out);
         assert_effects(state, &out);
         (core, out)
@@ -147,46 +147,45 @@ impl LeaderCore {
             }
             LeaderInput::Listens { incarnation } => self.registry.listens(incarnation),
             LeaderInput::Answered { ticket, response } => {
-                self.answered(now, state, ticket, &response, &mut out)
+                self.answered(now, state, ticket, response, &mut out)
             }
             LeaderInput::Planned { job, planned } => {
-                self.with_job(now, state, job, &mut out, |s, ctx| s.planned(ctx, *planned));
+                self.notify_job(now, state, job, &mut out, JobEvent::Planned(planned));
             }
             LeaderInput::ManifestWritten {
                 job,
                 checkpoint,
                 result,
             } => {
-                let is_significant = self.with_supervisor(now, state, job, &mut out, |s, ctx| {
-                    s.manifest_written(ctx, checkpoint, result);
-                    !s.awaits_checkpoint()
-                });
-                if is_significant == Some(true) {
-                    self.schedule.mark(job);
-                }
+                let event = JobEvent::ManifestWritten(checkpoint, result);
+                self.notify_job(now, state, job, &mut out, event);
             }
             LeaderInput::ManifestRead {
                 job,
                 checkpoint,
                 result,
-            } => self.with_job(now, state, job, &mut out, |s, ctx| {
-                s.manifest_read(ctx, checkpoint, result);
-            }),
+            } => self.notify_job(
+                now,
+                state,
+                job,
+                &mut out,
+                JobEvent::ManifestRead(checkpoint, result),
+            ),
             LeaderInput::RecordWritten { job, result } => {
-                self.with_job(now, state, job, &mut out, |s, ctx| s.record_written(ctx, result));
+                self.notify_job(now, state, job, &mut out, JobEvent::RecordWritten(result));
             }
             LeaderInput::Collected { job, result } => {
-                self.with_job(now, state, job, &mut out, |s, ctx| s.collected(ctx, result));
+                self.notify_job(now, state, job, &mut out, JobEvent::Collected(result));
             }
             LeaderInput::Inspected { job, result } => {
-                self.with_job(now, state, job, &mut out, |s, ctx| s.inspected(ctx, *result));
+                self.notify_job(now, state, job, &mut out, JobEvent::Inspected(*result));
             }
             LeaderInput::Operated {
                 job,
                 operation,
                 outcome,
             } => {
-                self.with_job(now, state, job, &mut out, |s, _| s.operated(operation, *outcome));
+                self.notify_job(now, state, job, &mut out, JobEvent::Operated(operation, outcome));
             }
             // Every step follows the log.
             LeaderInput::Applied => {}
@@ -268,6 +267,7 @@ impl LeaderCore {
     }
 
     /// The first effects that only a full pass has found. They show a bug: a job should have been marked, or have had a deadline.
+    /// The leader also logs a warning.
     #[must_use]
     pub fn missed_work(&self) -> Option<&str> {
         self.missed_work.as_deref()
@@ -320,7 +320,7 @@ impl LeaderCore {
         let slots = self.registry.get(worker).map_or(0, |entry| entry.slots);
         self.slots.offer(worker, slots);
         for job in self.schedule.jobs_of(worker) {
-            self.with_job(now, state, job, out, |s, ctx| s.attached(ctx, worker));
+            self.notify_job(now, state, job, out, JobEvent::Attached(worker));
         }
         self.schedule.mark_waiting_for_slots();
     }
@@ -334,7 +334,7 @@ impl LeaderCore {
         self.log_message(out, level, message);
         self.slots.offer(lost.incarnation, 0);
         for job in self.schedule.jobs_of(lost.incarnation) {
-            self.with_job(now, state, job, out, |s, ctx| s.lost(ctx, &lost));
+            self.notify_job(now, state, job, out, JobEvent::Lost(lost.clone()));
         }
         let was_blocked = self.blocklist.get(&lost.resource_id, lost.incarnation).is_some();
         self.remove_worker(state, lost, out);
@@ -343,8 +343,8 @@ impl LeaderCore {
         }
     }
 
-    fn answered(&mut self, now: Now, state: &State, ticket: u64, response: &Response, out: &mut Vec<Effect>) {
-        if let Response::Rejected(Rejection::StaleEpoch { current, .. }) = response
+    fn answered(&mut self, now: Now, state: &State, ticket: u64, response: Response, out: &mut Vec<Effect>) {
+        if let Response::Rejected(Rejection::StaleEpoch { current, .. }) = &response
             && *current > self.config.epoch
         {
             self.deposed = true;
@@ -356,7 +356,7 @@ impl LeaderCore {
         }
         match self.tickets.take(ticket) {
             Some((Some(job), purpose)) => {
-                self.with_job(now, state, job, out, |s, ctx| s.answered(ctx, purpose, response));
+                self.notify_job(now, state, job, out, JobEvent::Answered(purpose, response));
             }
             Some((None, purpose)) => {
                 if let Response::Rejected(rejection) = response {

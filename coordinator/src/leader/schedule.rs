@@ -5,8 +5,9 @@
 use holdfast_common::{Incarnation, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a job depends on beside its own log entries, its deadline, and the events of its own workers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// What a job depends on beside its own log entries, its deadline, and the events of its own workers. Each includes the
+/// one before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dependence {
     /// Nothing: the job is *steady*.
     #[default]

@@ -124,7 +124,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
         Body::DeployFailed(m) => FromWorker::DeployFailed {
             job: job(&m.job_id)?,
             attempt: AttemptId(m.attempt),
-            plan_mismatch: m.plan_mismatch || is_first_release_plan_mismatch(&m.reason),
+            plan_mismatch: m.plan_mismatch,
             reason: m.reason,
             damaged: m.checkpoint_damaged,
             missing_directory: m.missing_directory,
@@ -180,7 +180,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
                 recover: m.recover,
             },
             loss: m.loss(),
-            plan_mismatch: m.plan_mismatch || is_first_release_plan_mismatch(&m.reason),
+            plan_mismatch: m.plan_mismatch,
             reason: m.reason,
             retryable: m.retryable,
         },
@@ -198,11 +198,6 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError>
         },
         Body::Leaving(m) => FromWorker::Leaving { reason: m.reason },
     })
-}
-
-/// Workers of the first release do not set `plan_mismatch`. The text is that of the released binary, so it never changes.
-fn is_first_release_plan_mismatch(reason: &str) -> bool {
-    reason.starts_with("this worker plans the script differently")
 }
 
 fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<ReportedAttempt>, WorkerMessageError> {

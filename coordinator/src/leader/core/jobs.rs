@@ -2,8 +2,8 @@
 
 use super::LeaderCore;
 use crate::leader::blocklist::BlocklistStep;
-use crate::leader::input::{Effect, Now};
-use crate::leader::supervisor::{Ctx, JobSupervisor};
+use crate::leader::input::{Effect, LogLevel, Now};
+use crate::leader::supervisor::{Ctx, JobEvent, JobParts, JobSupervisor};
 use holdfast_common::JobId;
 use holdfast_machine::changes::StateChange;
 use holdfast_machine::state::State;
@@ -19,12 +19,12 @@ impl LeaderCore {
         let mut have_blocks_changed = false;
         for change in state.changes.since(seen) {
             match change {
-                StateChange::Job(id) => self.supervise(now, state, id),
+                StateChange::Job(id) => self.supervise(now, state, id, out),
                 StateChange::Workers => self.schedule.mark_waiting_for_slots(),
                 StateChange::Blocks => have_blocks_changed = true,
                 StateChange::Everything => {
                     have_blocks_changed = true;
-                    self.supervise_all(now, state);
+                    self.supervise_all(now, state, out);
                 }
             }
         }
@@ -34,64 +34,68 @@ impl LeaderCore {
     }
 
     /// Marks all jobs of the log, and those that have left it.
-    pub(super) fn supervise_all(&mut self, now: Now, state: &State) {
+    pub(super) fn supervise_all(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
         self.done.retain(|id| state.jobs.contains_key(id));
         for id in self.jobs.keys().filter(|id| !state.jobs.contains_key(*id)) {
             self.schedule.mark(*id);
         }
         for id in state.jobs.keys() {
-            self.supervise(now, state, *id);
+            self.supervise(now, state, *id, out);
         }
     }
 
     /// Marks a job unless it is done, and gives it a supervisor if it has none.
-    pub(super) fn supervise(&mut self, now: Now, state: &State, id: JobId) {
+    pub(super) fn supervise(&mut self, now: Now, state: &State, id: JobId, out: &mut Vec<Effect>) {
         match state.jobs.get(&id) {
             None => {
                 self.done.remove(&id);
             }
             Some(_) if self.done.contains(&id) => return,
+            Some(_) if self.jobs.contains_key(&id) => self.notify_job(now, state, id, out, JobEvent::Changed),
             Some(job) => {
-                let supervisor = self.jobs.entry(id).or_insert_with(|| {
-                    let supervisor = JobSupervisor::new(job, now);
-                    // Jobs that are reconciled before this one must not get the slots of its attempt.
-                    self.slots.record(id, supervisor.held(job));
-                    supervisor
-                });
-                supervisor.job_changed();
+                self.jobs.insert(id, JobSupervisor::new(job, now));
+                // Jobs that are reconciled before this one must not get the slots of its attempt.
+                let held = self.with_supervisor(now, state, id, out, |parts, ctx| parts.slots(ctx));
+                self.slots.record(id, held.unwrap_or_default());
             }
         }
         self.schedule.mark(id);
     }
 
-    /// Hands an event to a job's supervisor, and marks the job.
-    pub(super) fn with_job(
+    /// Hands an event to a job's supervisor, and marks the job if the event calls for that.
+    pub(super) fn notify_job(
         &mut self,
         now: Now,
         state: &State,
         job: JobId,
         out: &mut Vec<Effect>,
-        event: impl FnOnce(&mut JobSupervisor, &mut Ctx<'_>),
+        event: JobEvent,
     ) {
-        if self.with_supervisor(now, state, job, out, event).is_some() {
+        let is_significant = self.with_supervisor(now, state, job, out, |parts, ctx| {
+            parts.handle(ctx, &event);
+            event.is_significant(ctx)
+        });
+        if is_significant == Some(true) {
             self.schedule.mark(job);
         }
     }
 
-    /// Calls a job's supervisor, if it has one, without marking the job.
-    pub(super) fn with_supervisor<T>(
+    /// Calls a job's supervisor, if it has one and is still in the log.
+    fn with_supervisor<T>(
         &mut self,
         now: Now,
         state: &State,
         job: JobId,
         out: &mut Vec<Effect>,
-        call: impl FnOnce(&mut JobSupervisor, &mut Ctx<'_>) -> T,
+        call: impl FnOnce(&mut JobParts, &mut Ctx<'_>) -> T,
     ) -> Option<T> {
-        let supervisor = self.jobs.get_mut(&job)?;
+        let JobSupervisor { parts, shared } = self.jobs.get_mut(&job)?;
         self.stale.jobs.insert(job);
         let mut ctx = Ctx {
             now,
             state,
+            job: state.jobs.get(&job)?,
+            shared,
             registry: &mut self.registry,
             blocklist: &mut self.blocklist,
             slots: &self.slots,
@@ -101,7 +105,7 @@ impl LeaderCore {
             epoch: self.config.epoch,
             cluster: self.config.cluster,
         };
-        Some(call(supervisor, &mut ctx))
+        Some(call(parts, &mut ctx))
     }
 
     pub(super) fn reconcile_blocklist(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
@@ -135,7 +139,7 @@ impl LeaderCore {
     /// Reconciles the jobs that nothing has marked, after those that something has. It bounds the harm of a missing mark or
     /// deadline, and records that one is missing.
     pub(super) fn full_pass(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
-        self.supervise_all(now, state);
+        self.supervise_all(now, state, out);
         for id in self.schedule.take_marked().unwrap_or_default() {
             // The polled ones have just been reconciled.
             if self.schedule.is_polled(id) {
@@ -145,6 +149,13 @@ impl LeaderCore {
             self.reconcile_job(now, state, id, out);
             if self.missed_work.is_none() && out.len() > effects {
                 self.missed_work = Some(format!("job {id}: {:?}", &out[effects..]));
+                // The effects are not logged, because they may hold a script with passwords.
+                let message = "the leader has noticed work for the job up to a second late; this is a bug, please report it";
+                out.push(Effect::Log {
+                    level: LogLevel::Warn,
+                    job: Some(id),
+                    message: message.to_owned(),
+                });
             }
         }
         self.reconcile_marked(now, state, out);
@@ -157,12 +168,7 @@ impl LeaderCore {
         self.reconciliations += 1;
         let (free, reserved) = (self.slots.free(), self.slots.reserved());
         let was_steady = self.schedule.is_steady(id);
-        let settled = state.jobs.get(&id).and_then(|job| {
-            self.with_supervisor(now, state, id, out, |supervisor, ctx| {
-                let watch = supervisor.settle(ctx, job, was_steady);
-                (!supervisor.is_done()).then(|| (watch, supervisor.held(job)))
-            })
-        });
+        let settled = self.with_supervisor(now, state, id, out, |parts, ctx| parts.settle(ctx, was_steady));
         match settled.flatten() {
             Some((watch, held)) => {
                 self.schedule.set(id, watch);

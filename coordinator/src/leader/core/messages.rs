@@ -4,7 +4,7 @@ use super::LeaderCore;
 use crate::leader::input::{Effect, FromWorker, Now, SessionId};
 use crate::leader::registration::is_registered;
 use crate::leader::registry::WorkerEntry;
-use crate::leader::supervisor::Purpose;
+use crate::leader::supervisor::{JobEvent, Purpose};
 use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::state::State;
 use holdfast_proto::control::coordinator_message::Body;
@@ -87,30 +87,18 @@ impl LeaderCore {
                 self.registry.forget_attempt(worker, job, attempt);
                 // If the job was done, what the worker has written meanwhile has to go.
                 if self.done.remove(&job) {
-                    self.supervise(now, state, job);
+                    self.supervise(now, state, job, out);
                 }
                 job
             }
-            FromWorker::Watermarks { job, .. } => {
-                // They are only passed on, so the job needs no reconciliation.
-                self.with_supervisor(now, state, job, out, |s, ctx| s.on_message(ctx, worker, message));
-                return;
-            }
-            FromWorker::DeployFailed { job, .. }
+            FromWorker::Watermarks { job, .. }
+            | FromWorker::DeployFailed { job, .. }
             | FromWorker::Ack { job, .. }
             | FromWorker::Declined { job, .. }
             | FromWorker::CommitDone { job, .. }
             | FromWorker::CommitFailed { job, .. } => job,
         };
-        let is_ack = matches!(message, FromWorker::Ack { .. });
-        let is_significant = self.with_supervisor(now, state, job, out, |supervisor, ctx| {
-            supervisor.on_message(ctx, worker, message);
-            // A reconciliation visits all tasks of the job, and each of them acknowledges.
-            !(is_ack && supervisor.awaits_checkpoint())
-        });
-        if is_significant == Some(true) {
-            self.schedule.mark(job);
-        }
+        self.notify_job(now, state, job, out, JobEvent::Message(worker, message));
     }
 
     /// Follows a heartbeat. Now and then it repeats the commands that the worker may have missed while it was away.

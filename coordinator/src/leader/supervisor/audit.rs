@@ -1,17 +1,16 @@
-//! Audits a running job's checkpoints against a listing of snapshot storage. If the newest lacks an object, a checkpoint is
-//! triggered at once and rewrites that state. Older checkpoints with missing objects are then retired.
+//! Audits a running job's checkpoints against a listing of snapshot storage. If the newest is missing an object, a checkpoint
+//! is triggered at once and rewrites that state. Older checkpoints with missing objects are then retired.
 
-use super::phase::JobPhase;
-use super::{Ctx, JobSupervisor};
+use super::{Ctx, JobEvent, JobPart, PartWatch};
 use crate::leader::cleaner::stored;
-use crate::leader::independent::{independent, rewrite_before};
-use crate::leader::input::{Effect, LogLevel};
+use crate::leader::independent::independent;
+use crate::leader::input::{Effect, LogLevel, Now};
 use crate::leader::inspect::{Audit, Inspection, InspectionResult};
+use crate::live::LiveJob;
 use holdfast_common::CheckpointId;
 use holdfast_common::features::DAMAGE_RECOVERY;
-use holdfast_machine::operations::OperationKind;
 use holdfast_machine::state::Job;
-use holdfast_proto::control::{RepairedObject, Trigger};
+use holdfast_proto::control::RepairedObject;
 use std::collections::BTreeSet;
 
 /// Leaves half of 30 s for the checkpoint that repairs.
@@ -20,135 +19,116 @@ const AUDIT_EVERY_MS: u64 = 15_000;
 const AUDIT_AGAIN_MS: u64 = 3_000;
 /// A job whose checkpoints are all younger replaces its objects sooner than an audit would.
 const AUDITED_AGE_MS: u64 = 5_000;
-/// Paths in one trigger. With more missing, everything is written again.
-const MISSING_MAX: usize = 1_000;
 
-/// The audits of one job.
+/// What the last audit has found.
 #[derive(Debug, Default)]
-pub(super) struct Audits {
-    /// `None` while one is under way.
-    next_at_ms: Option<u64>,
-    /// The objects that the newest checkpoint lacks.
+pub(super) struct AuditFindings {
     missing: Vec<String>,
-    /// Older checkpoints that lack objects.
-    broken: BTreeSet<CheckpointId>,
-    /// The last object that was found missing.
-    pub(super) last_fault: Option<RepairedObject>,
+    /// Older checkpoints with missing objects.
+    corrupt: BTreeSet<CheckpointId>,
 }
 
-impl Audits {
-    pub(super) fn new(now_ms: u64) -> Self {
-        Self {
-            next_at_ms: Some(now_ms.saturating_add(AUDIT_EVERY_MS)),
-            ..Self::default()
-        }
+impl AuditFindings {
+    /// The paths of the newest checkpoint's missing objects.
+    pub(super) fn missing(&self) -> &[String] {
+        &self.missing
     }
 
-    /// The broken checkpoints that a whole one has replaced.
+    /// The corrupt checkpoints that an intact one has replaced.
     pub(super) fn to_retire(&self, job: &Job) -> Vec<CheckpointId> {
         let newest = job.latest_restorable().filter(|c| c.committed).map(|c| c.id);
-        let broken = self.broken.iter().filter_map(|id| job.checkpoints.get(id));
-        let replaced = broken.filter(|c| !c.retired && c.committed && Some(c.id) < newest);
+        let corrupt = self.corrupt.iter().filter_map(|id| job.checkpoints.get(id));
+        let replaced = corrupt.filter(|c| !c.retired && c.committed && Some(c.id) < newest);
         replaced.map(|c| c.id).filter(|id| !job.is_pinned(*id)).collect()
     }
 }
 
-impl JobSupervisor {
-    pub(super) fn audit_deadline(&self) -> Option<u64> {
-        self.audits
-            .next_at_ms
-            .filter(|_| matches!(self.phase, JobPhase::Running(_)))
-    }
+/// The audits of one job.
+#[derive(Debug)]
+pub(super) struct Audits {
+    /// `None` while an audit is under way.
+    next_at_ms: Option<u64>,
+    /// The last object that was found missing.
+    last_fault: Option<RepairedObject>,
+}
 
-    pub(super) fn drive_audit(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if self.audit_deadline().is_none_or(|at_ms| ctx.now.mono_ms < at_ms) {
+impl JobPart for Audits {
+    fn maintain(&mut self, ctx: &mut Ctx<'_>) {
+        if !ctx.shared.is_running() || self.next_at_ms.is_none_or(|at_ms| ctx.now.mono_ms < at_ms) {
             return;
         }
+        let job = ctx.job;
         let retained = || job.checkpoints.values().filter(|c| !c.retired && !c.damaged);
         let has_old = retained().any(|c| c.completed_ms.saturating_add(AUDITED_AGE_MS) <= ctx.now.wall_ms);
         if ctx.state.feature_level < DAMAGE_RECOVERY || !has_old {
-            self.audits.missing.clear();
-            self.audits.next_at_ms = Some(ctx.now.mono_ms.saturating_add(AUDITED_AGE_MS));
+            ctx.shared.audit.missing.clear();
+            self.next_at_ms = Some(ctx.after(AUDITED_AGE_MS));
             return;
         }
-        self.audits.next_at_ms = None;
+        self.next_at_ms = None;
         ctx.out.push(Effect::Inspect {
             job: job.id,
             inspection: Box::new(Inspection::Audit(retained().map(stored).collect())),
         });
     }
 
-    /// An inspection has ended.
-    pub fn inspected(&mut self, ctx: &mut Ctx<'_>, result: InspectionResult) {
-        let Some(job) = ctx.state.jobs.get(&self.job) else {
-            return;
-        };
-        match result {
-            InspectionResult::Search(result) => self.searched(ctx, result),
-            InspectionResult::Audit(result) => {
-                self.audits.next_at_ms = Some(ctx.now.mono_ms.saturating_add(AUDIT_EVERY_MS));
-                // Storage that does not answer shows in failed checkpoints.
-                if let Ok(audit) = result
-                    && matches!(self.phase, JobPhase::Running(_))
-                {
-                    self.audited(ctx, job, audit);
-                }
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        if let JobEvent::Inspected(InspectionResult::Audit(result)) = event {
+            self.next_at_ms = Some(ctx.after(AUDIT_EVERY_MS));
+            // Storage that does not answer shows in failed checkpoints.
+            if let Some(audit) = result.as_ref().ok().filter(|_| ctx.shared.is_running()) {
+                self.audited(ctx, audit.clone());
             }
         }
     }
 
-    fn audited(&mut self, ctx: &mut Ctx<'_>, job: &Job, mut audit: Audit) {
-        if audit.has_orphans {
-            self.cleanup.request_sweep();
-        }
-        let of_newest = audit.faults.values().next_back().cloned().unwrap_or_default();
-        // What was retired meanwhile may have been collected.
-        audit
-            .faults
-            .retain(|id, _| job.checkpoints.get(id).is_some_and(|c| !c.retired));
-        let fault = audit.faults.values().flatten().next_back();
-        if let Some(fault) = fault {
-            let text = format!("a retained checkpoint is damaged and is being replaced: {fault}");
-            ctx.log(LogLevel::Error, job.id, text);
-            self.audits.last_fault = Some(RepairedObject {
-                error: fault.to_string(),
-                at_ms: ctx.now.wall_ms,
-            });
-            self.audits.next_at_ms = Some(ctx.now.mono_ms.saturating_add(AUDIT_AGAIN_MS));
-        }
-        let confirmed: BTreeSet<_> = audit.faults.values().flatten().collect();
-        let missing = of_newest.iter().filter(|fault| confirmed.contains(fault));
-        self.audits.missing = missing.map(|fault| fault.path.clone()).collect();
-        if !self.audits.missing.is_empty() {
-            return self.tracker.request();
-        }
-        audit.faults.retain(|_, faults| !faults.is_empty());
-        self.audits.broken = audit.faults.into_keys().collect();
-        if audit.has_keyed_objects && independent(job).is_none() && self.settings.tracker.interval_ms > 0 {
-            self.tracker.request();
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        PartWatch::until(self.next_at_ms.filter(|_| ctx.shared.is_running()))
+    }
+
+    fn describe(&self, live: &mut LiveJob) {
+        live.missing_object.clone_from(&self.last_fault);
+    }
+}
+
+impl Audits {
+    pub(super) fn new(now: Now) -> Self {
+        Self {
+            next_at_ms: Some(now.mono_ms.saturating_add(AUDIT_EVERY_MS)),
+            last_fault: None,
         }
     }
 
-    /// A trigger that contains only the objects that the checkpoint must not reference again.
-    pub(super) fn exclusions(&self, ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId) -> Trigger {
-        if ctx.state.feature_level < DAMAGE_RECOVERY {
-            return Trigger::default();
+    fn audited(&mut self, ctx: &mut Ctx<'_>, mut audit: Audit) {
+        let job = ctx.job;
+        if audit.has_orphans {
+            ctx.emit(JobEvent::OrphansPossible);
         }
-        let kind = self
-            .operation_of(job, checkpoint)
-            .map(|operation| &operation.request.kind);
-        if self.audits.missing.len() > MISSING_MAX
-            || kind == Some(&OperationKind::Checkpoint { is_full: true })
-        {
-            return Trigger {
-                rewrite_before: job.checkpoint_stats.newest_completed.0 + 1,
-                ..Trigger::default()
-            };
+        let of_newest = audit.faults.values().next_back().cloned().unwrap_or_default();
+        // What was retired meanwhile may have been collected.
+        let is_retained = |id: &CheckpointId| job.checkpoints.get(id).is_some_and(|c| !c.retired);
+        audit
+            .faults
+            .retain(|id, faults| is_retained(id) && !faults.is_empty());
+        if let Some(fault) = audit.faults.values().flatten().next_back() {
+            let text = format!("a retained checkpoint is damaged and is being replaced: {fault}");
+            ctx.log(LogLevel::Error, text);
+            self.last_fault = Some(RepairedObject {
+                error: fault.to_string(),
+                at_ms: ctx.now.wall_ms,
+            });
+            self.next_at_ms = Some(ctx.after(AUDIT_AGAIN_MS));
         }
-        Trigger {
-            rewrite_before: rewrite_before(job).0,
-            missing_objects: self.audits.missing.clone(),
-            ..Trigger::default()
+        let confirmed: BTreeSet<_> = audit.faults.values().flatten().collect();
+        let missing = of_newest.iter().filter(|fault| confirmed.contains(fault));
+        let shared = &mut *ctx.shared;
+        shared.audit.missing = missing.map(|fault| fault.path.clone()).collect();
+        if !shared.audit.missing.is_empty() {
+            return shared.tracker.request();
+        }
+        shared.audit.corrupt = audit.faults.into_keys().collect();
+        if audit.has_keyed_objects && independent(job).is_none() && shared.settings.tracker.interval_ms > 0 {
+            shared.tracker.request();
         }
     }
 }

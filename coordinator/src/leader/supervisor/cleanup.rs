@@ -4,16 +4,17 @@
 //! As a rule, checkpoints are retired and forgotten within the entry that completes a newer one. What that leaves gets entries
 //! of its own.
 
-use super::phase::{EndedPhase, JobPhase};
-use super::{Ctx, JobSupervisor, Purpose, millis};
+use super::phase::JobPhase;
+use super::{Ctx, JobEvent, JobPart, PartWatch, Purpose, millis};
 use crate::leader::cleaner::{to_collect, to_retire};
-use crate::leader::input::{EVERYTHING, Effect, LogLevel};
+use crate::leader::input::{EVERYTHING, Effect, FromWorker, LogLevel};
+use crate::live::LiveJob;
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::COMBINED_RETENTION;
 use holdfast_common::limits::LATE_SWEEP_AFTER;
-use holdfast_machine::command::{CheckpointDetails, Command};
-use holdfast_machine::state::{Checkpoint, Job};
+use holdfast_machine::command::{CheckpointDetails, Command, Response};
+use holdfast_machine::state::Checkpoint;
 use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 
@@ -24,34 +25,143 @@ const COLLECT_BACKOFF: Backoff = Backoff::from_millis(1_000, 60_000);
 /// Deleted checkpoints that wait for the next checkpoint's entry. More would look like a backlog of deletions in the log.
 const UNFORGOTTEN_MAX: usize = 8;
 
-/// What is under way of retention and collection.
+/// Checkpoints whose objects are deleted, and which the log has yet to forget.
+#[derive(Debug, Default)]
+pub(super) struct DeletedCheckpoints(BTreeSet<CheckpointId>);
+
+/// What the entry that completes `checkpoint` retires and forgets.
+pub(super) fn retention_with(ctx: &Ctx<'_>, checkpoint: &Checkpoint) -> CheckpointDetails {
+    if ctx.state.feature_level < COMBINED_RETENTION {
+        return CheckpointDetails::default();
+    }
+    let mut retired = Vec::new();
+    // Nothing is retired before the newest checkpoint is committed.
+    if checkpoint.committed && may_clean_up(ctx) {
+        let mut completed = ctx.job.clone();
+        completed.checkpoints.insert(checkpoint.id, checkpoint.clone());
+        retired = to_retire(&completed, ctx.shared.settings.retention);
+    }
+    CheckpointDetails {
+        retired,
+        forgotten: ctx.shared.deleted.0.iter().copied().collect(),
+        ..CheckpointDetails::default()
+    }
+}
+
+/// The collector would not keep what only corrupt checkpoints name, and those may become restorable again.
+fn may_clean_up(ctx: &Ctx<'_>) -> bool {
+    let shared = &ctx.shared;
+    shared.record.is_current(ctx) && ctx.job.damage.is_none() && !shared.commit.is_owed_after_cancel(ctx.job)
+}
+
+/// Keeps retention and collection going.
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
     proposing: bool,
     collecting: bool,
     /// [`to_retire`] has found nothing, and the log has not changed the job since.
     is_retention_met: bool,
-    /// Checkpoints whose objects are deleted, and which the log has yet to forget.
-    deleted: BTreeSet<CheckpointId>,
     /// Manifests on their way to storage: each is an orphan if its checkpoint is given up meanwhile.
     writing: u32,
-    /// Below which number the collection under way takes orphans.
+    /// The current collection deletes orphans below this number.
     sweeping: Option<CheckpointId>,
     sweep_wanted: bool,
     swept_at_ms: Option<u64>,
     /// When the sweep after the job's end finished. Any task that was still writing has ended by the following sweep.
     end_swept_at_ms: Option<u64>,
+    /// That following sweep has finished too, so the ended job has no unreferenced objects.
+    is_swept_for_good: bool,
     retry_at_ms: u64,
     tries: u32,
 }
 
-impl Cleanup {
-    pub(super) fn request_sweep(&mut self) {
-        self.sweep_wanted = true;
+impl JobPart for Cleanup {
+    fn maintain(&mut self, ctx: &mut Ctx<'_>) {
+        // Nearly every job has a checkpoint that the previous leader deleted but the log still lists. That can wait.
+        if ctx.phase() == JobPhase::Adopting || !self.is_idle() {
+            return;
+        }
+        self.forget_deleted(ctx);
+        if self.proposing || ctx.now.mono_ms < self.retry_at_ms || !may_clean_up(ctx) {
+            return;
+        }
+        let job = ctx.job;
+        let mut retire = match self.is_retention_met {
+            true => Vec::new(),
+            false => to_retire(job, ctx.shared.settings.retention),
+        };
+        self.is_retention_met = retire.is_empty();
+        if retire.is_empty() && ctx.shared.is_running() {
+            retire = ctx.shared.audit.to_retire(job);
+        }
+        if !retire.is_empty() {
+            self.proposing = true;
+            let command = Command::RetireCheckpoints {
+                epoch: ctx.epoch,
+                job: job.id,
+                checkpoints: retire,
+            };
+            return ctx.propose(Purpose::Cleanup, command);
+        }
+        let floor = self.sweep_floor(ctx);
+        let Some(work) = to_collect(job, &ctx.shared.deleted.0, floor).map(Box::new) else {
+            return;
+        };
+        self.collecting = true;
+        self.sweeping = floor;
+        // A sweep that is requested from now on may come too late for this collection.
+        self.sweep_wanted &= floor.is_none();
+        ctx.out.push(Effect::Collect { job: job.id, work });
     }
 
-    /// Whether a sweep is asked for or under way, so that objects of aborted checkpoints may still be there.
-    pub(super) fn is_sweep_due(&self) -> bool {
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        match event {
+            JobEvent::Changed => self.is_retention_met = false,
+            JobEvent::Entered(JobPhase::Ended) => self.is_swept_for_good = false,
+            JobEvent::OrphansPossible => self.sweep_wanted = true,
+            JobEvent::ManifestBegun(..) => self.writing = self.writing.saturating_add(1),
+            JobEvent::ManifestWritten(..) => self.writing = self.writing.saturating_sub(1),
+            JobEvent::Collected(result) => self.collected(ctx, result),
+            // The worker begins no more uploads for the attempt. Those that it had begun may have come after the last
+            // sweep listed the objects, and end within the storage's deadline.
+            JobEvent::Message(_, FromWorker::Cancelled { .. }) => {
+                self.sweep_wanted = true;
+                if ctx.phase() == JobPhase::Ended {
+                    self.is_swept_for_good = false;
+                    self.end_swept_at_ms = None;
+                    self.sweeping = None;
+                }
+            }
+            JobEvent::Answered(Purpose::Cleanup, response) => {
+                self.proposing = false;
+                if matches!(response, Response::Rejected(_)) {
+                    self.tries += 1;
+                    self.retry_at_ms = ctx.after(COLLECT_BACKOFF.delay_ms(0));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        let deadline_ms = match self.tries {
+            0 => self.late_sweep_at_ms(),
+            _ => Some(self.retry_at_ms),
+        };
+        PartWatch::until(deadline_ms.filter(|_| self.is_idle()))
+            .polled_if(self.is_sweep_due())
+            .busy_if(!self.is_idle() || self.tries > 0 || self.writing > 0)
+            .busy_if(!self.is_swept_for_good || !ctx.shared.deleted.0.is_empty())
+    }
+
+    fn describe(&self, live: &mut LiveJob) {
+        live.is_sweep_due = self.is_sweep_due();
+    }
+}
+
+impl Cleanup {
+    /// Whether a sweep is requested or under way, so that objects of aborted checkpoints may still be there.
+    fn is_sweep_due(&self) -> bool {
         self.sweep_wanted || self.sweeping.is_some()
     }
 
@@ -59,218 +169,72 @@ impl Cleanup {
         !self.proposing && !self.collecting
     }
 
-    /// Nothing is under way, and nothing has failed that would have to be done again.
-    pub(super) fn is_done(&self) -> bool {
-        self.is_idle() && self.tries == 0 && self.writing == 0 && self.deleted.is_empty()
-    }
-
-    pub(super) fn manifest_begun(&mut self) {
-        self.writing = self.writing.saturating_add(1);
-    }
-
-    pub(super) fn manifest_ended(&mut self) {
-        self.writing = self.writing.saturating_sub(1);
-    }
-
-    /// A task may have written objects since the last or current sweep after the job's end listed them.
-    fn restart_sweep(&mut self) {
-        self.end_swept_at_ms = None;
-        self.sweeping = None;
-    }
-
     fn late_sweep_at_ms(&self) -> Option<u64> {
         Some(self.end_swept_at_ms?.saturating_add(millis(LATE_SWEEP_AFTER)))
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        if !self.is_idle() {
-            return None;
-        }
-        if self.tries > 0 {
-            return Some(self.retry_at_ms);
-        }
-        self.late_sweep_at_ms()
-    }
-}
-
-impl JobSupervisor {
-    /// The log may have changed the job.
-    pub fn job_changed(&mut self) {
-        self.cleanup.is_retention_met = false;
-    }
-
-    /// What the entry that completes `checkpoint` retires and forgets.
-    pub(super) fn retention_with(
-        &self,
-        ctx: &Ctx<'_>,
-        job: &Job,
-        checkpoint: &Checkpoint,
-    ) -> CheckpointDetails {
-        if ctx.state.feature_level < COMBINED_RETENTION {
-            return CheckpointDetails::default();
-        }
-        let mut retired = Vec::new();
-        // Nothing is retired before the newest checkpoint is committed.
-        if checkpoint.committed && self.may_clean_up(ctx, job) {
-            let mut completed = job.clone();
-            completed.checkpoints.insert(checkpoint.id, checkpoint.clone());
-            retired = to_retire(&completed, self.settings.retention);
-        }
-        CheckpointDetails {
-            retired,
-            forgotten: self.cleanup.deleted.iter().copied().collect(),
-            ..CheckpointDetails::default()
-        }
-    }
-
-    /// The collector would not keep what only damaged checkpoints name, and those may become restorable again.
-    fn may_clean_up(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
-        self.records.is_current(ctx, job) && job.damage.is_none() && !self.owes_cancelled_commit(job)
-    }
-
     /// Proposes to forget the deleted checkpoints, unless the entry of a later checkpoint will.
-    fn forget_deleted(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let deleted = &mut self.cleanup.deleted;
-        deleted.retain(|id| job.checkpoints.contains_key(id));
+    fn forget_deleted(&mut self, ctx: &mut Ctx<'_>) {
+        let deleted = &mut ctx.shared.deleted.0;
+        deleted.retain(|id| ctx.job.checkpoints.contains_key(id));
         let may_wait = ctx.state.feature_level >= COMBINED_RETENTION
-            && !job.status.is_terminal()
+            && !ctx.job.status.is_terminal()
             && deleted.len() <= UNFORGOTTEN_MAX;
         if deleted.is_empty() || may_wait {
             return;
         }
         let command = Command::ForgetCheckpoints {
             epoch: ctx.epoch,
-            job: job.id,
+            job: ctx.job.id,
             checkpoints: std::mem::take(deleted).into_iter().collect(),
         };
-        self.cleanup.proposing = true;
-        self.propose(ctx, Purpose::Cleanup, command);
-    }
-
-    /// Keeps retention and collection going.
-    pub(super) fn drive_cleanup(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if self.cleanup.is_idle() {
-            self.forget_deleted(ctx, job);
-        }
-        if !self.cleanup.is_idle()
-            || ctx.now.mono_ms < self.cleanup.retry_at_ms
-            || !self.may_clean_up(ctx, job)
-        {
-            return;
-        }
-        let mut retire = match self.cleanup.is_retention_met {
-            true => Vec::new(),
-            false => to_retire(job, self.settings.retention),
-        };
-        self.cleanup.is_retention_met = retire.is_empty();
-        if retire.is_empty() && matches!(self.phase, JobPhase::Running(_)) {
-            retire = self.audits.to_retire(job);
-        }
-        if !retire.is_empty() {
-            self.cleanup.proposing = true;
-            let command = Command::RetireCheckpoints {
-                epoch: ctx.epoch,
-                job: job.id,
-                checkpoints: retire,
-            };
-            return self.propose(ctx, Purpose::Cleanup, command);
-        }
-        let floor = self.sweep_floor(ctx, job);
-        let Some(work) = to_collect(job, &self.cleanup.deleted, floor) else {
-            return;
-        };
-        self.cleanup.collecting = true;
-        self.cleanup.sweeping = floor;
-        if floor.is_some() {
-            // What is asked for from now on may come too late for this one.
-            self.cleanup.sweep_wanted = false;
-        }
-        ctx.out.push(Effect::Collect {
-            job: job.id,
-            work: Box::new(work),
-        });
+        self.proposing = true;
+        ctx.propose(Purpose::Cleanup, command);
     }
 
     /// Below which number orphans may be collected, if it is time.
-    fn sweep_floor(&self, ctx: &Ctx<'_>, job: &Job) -> Option<CheckpointId> {
-        if let JobPhase::Ended(EndedPhase { swept, .. }) = self.phase {
-            let quiet = self.stale_tasks.is_empty() && self.cleanup.writing == 0 && self.operations.is_idle();
-            let due = self
-                .cleanup
-                .late_sweep_at_ms()
-                .is_none_or(|at| ctx.now.mono_ms >= at);
-            return (!swept && quiet && due).then_some(EVERYTHING);
+    fn sweep_floor(&self, ctx: &Ctx<'_>) -> Option<CheckpointId> {
+        let (shared, now_ms) = (&ctx.shared, ctx.now.mono_ms);
+        if ctx.phase() == JobPhase::Ended {
+            let is_quiet = shared.stale_tasks.is_empty() && self.writing == 0 && shared.operations.is_idle();
+            let is_due = self.late_sweep_at_ms().is_none_or(|at_ms| now_ms >= at_ms);
+            return (!self.is_swept_for_good && is_quiet && is_due).then_some(EVERYTHING);
         }
-        let rested = self
-            .cleanup
-            .swept_at_ms
-            .is_none_or(|at| ctx.now.mono_ms >= at.saturating_add(SWEEP_PAUSE_MS));
-        if !self.cleanup.sweep_wanted || !rested || job.attempt.is_none() {
-            return None;
-        }
-        self.tracker.floor()
+        let has_paused = |at_ms: u64| now_ms >= at_ms.saturating_add(SWEEP_PAUSE_MS);
+        let is_due = self.sweep_wanted && self.swept_at_ms.is_none_or(has_paused);
+        shared
+            .tracker
+            .floor()
+            .filter(|_| is_due && ctx.job.attempt.is_some())
     }
 
-    /// A collection has ended.
-    pub fn collected(&mut self, ctx: &mut Ctx<'_>, result: Result<BTreeSet<CheckpointId>, StorageError>) {
-        self.cleanup.collecting = false;
+    fn collected(&mut self, ctx: &mut Ctx<'_>, result: &Result<BTreeSet<CheckpointId>, StorageError>) {
+        self.collecting = false;
+        let floor = self.sweeping.take();
         match result {
             Ok(gone) => {
-                self.cleanup.tries = 0;
-                self.cleanup.retry_at_ms = 0;
-                self.swept(ctx);
-                self.cleanup.deleted.extend(gone);
+                self.tries = 0;
+                self.retry_at_ms = 0;
+                ctx.shared.deleted.0.extend(gone);
+                if floor.is_some() {
+                    self.swept_at_ms = Some(ctx.now.mono_ms);
+                }
+                // A sweep that began before the job's end may have missed objects, and does not count.
+                if floor == Some(EVERYTHING) && ctx.phase() == JobPhase::Ended {
+                    self.is_swept_for_good = self.end_swept_at_ms.is_some();
+                    self.end_swept_at_ms = (!self.is_swept_for_good).then_some(ctx.now.mono_ms);
+                }
             }
             Err(reason) => {
-                self.cleanup.sweep_wanted |= self.cleanup.sweeping.is_some();
-                let wait = COLLECT_BACKOFF.delay_ms(self.cleanup.tries);
-                self.cleanup.tries += 1;
-                self.cleanup.retry_at_ms = ctx.now.mono_ms.saturating_add(wait);
-                ctx.log(
-                    LogLevel::Warn,
-                    self.job,
-                    format!(
-                        "failed to delete objects of retired checkpoints; retrying in {wait} ms: {reason}"
-                    ),
+                self.sweep_wanted |= floor.is_some();
+                let wait = COLLECT_BACKOFF.delay_ms(self.tries);
+                self.tries += 1;
+                self.retry_at_ms = ctx.after(wait);
+                let text = format!(
+                    "failed to delete objects of retired checkpoints; retrying in {wait} ms: {reason}"
                 );
+                ctx.log(LogLevel::Warn, text);
             }
-        }
-        self.cleanup.sweeping = None;
-    }
-
-    /// Records that orphans are deleted, if the finished collection swept them. A sweep that began before the job's end may
-    /// have missed objects, and does not count as the final one.
-    fn swept(&mut self, ctx: &Ctx<'_>) {
-        let Some(floor) = self.cleanup.sweeping else {
-            return;
-        };
-        self.cleanup.swept_at_ms = Some(ctx.now.mono_ms);
-        let JobPhase::Ended(EndedPhase { swept, .. }) = &mut self.phase else {
-            return;
-        };
-        if floor != EVERYTHING {
-            return;
-        }
-        *swept = self.cleanup.end_swept_at_ms.is_some();
-        self.cleanup.end_swept_at_ms = (!*swept).then_some(ctx.now.mono_ms);
-    }
-
-    /// A worker has stopped an attempt of this job, and begins no more uploads for it. What it had begun may have come
-    /// after the last search for orphans, and ends within the storage's deadline.
-    pub(super) fn writer_stopped(&mut self) {
-        self.cleanup.request_sweep();
-        if let JobPhase::Ended(EndedPhase { swept, .. }) = &mut self.phase {
-            *swept = false;
-            self.cleanup.restart_sweep();
-        }
-    }
-
-    /// A proposal to retire or forget was answered.
-    pub(super) fn cleanup_answered(&mut self, ctx: &Ctx<'_>, refused: bool) {
-        self.cleanup.proposing = false;
-        if refused {
-            self.cleanup.tries += 1;
-            self.cleanup.retry_at_ms = ctx.now.mono_ms.saturating_add(COLLECT_BACKOFF.delay_ms(0));
         }
     }
 }

@@ -3,15 +3,13 @@
 //! The workers of the first attempt must agree on each directory before their tasks start. The log then records its identity,
 //! and every later deployment and commit carries that, so that a worker without the mount refuses.
 
-use super::commits::cancelled_want;
 use super::failures::DetectedFailure;
-use super::{Ctx, JobSupervisor, Purpose, final_checkpoint, name_in, workers_of};
-use crate::leader::commit::CommitTask;
+use super::{Ctx, Flow, JobEvent, JobPart, PartWatch, Purpose, worker_name, workers_of};
 use holdfast_common::Incarnation;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::CONNECTOR_IDENTITY;
 use holdfast_machine::command::Command;
-use holdfast_machine::state::{Attempt, Job};
+use holdfast_machine::state::Attempt;
 use holdfast_proto::snapshot::OutputDirectory;
 use std::collections::BTreeMap;
 
@@ -25,8 +23,6 @@ pub(super) struct DirectoryReports {
     views: BTreeMap<String, BTreeMap<Incarnation, OutputDirectory>>,
     /// Attempts that have not started because of a directory.
     refusals: u32,
-    /// `RecordDirectories` has no answer yet.
-    is_recording: bool,
 }
 
 /// A worker whose directory is not clearly the job's.
@@ -59,11 +55,6 @@ fn dispute(views: &BTreeMap<Incarnation, OutputDirectory>, worker: Incarnation) 
 }
 
 impl DirectoryReports {
-    /// The log has answered `RecordDirectories`.
-    pub(super) fn answered(&mut self) {
-        self.is_recording = false;
-    }
-
     fn add(&mut self, worker: Incarnation, view: &OutputDirectory) {
         let views = self.views.entry(view.path.clone()).or_default();
         // A second report finds the directory that the first deployment has created.
@@ -71,54 +62,40 @@ impl DirectoryReports {
             views.insert(worker, view.clone());
         }
     }
-}
 
-impl JobSupervisor {
     /// Ends an attempt because `worker` does not see a directory. The job is not at fault, so its restart strategy is not asked.
-    pub(super) fn leave_unmounted(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        job: &Job,
-        worker: Incarnation,
-        reason: &str,
-    ) {
-        ctx.blocklist.avoid(job.id, worker);
-        let name = name_in(job, worker);
-        self.fail(DetectedFailure {
-            message: format!("deployment failed on worker '{name}': {reason}"),
-            worker: name,
-            immediate: true,
-            restart_after_ms: REFUSAL_BACKOFF.delay_ms(self.directories.refusals),
-            ..DetectedFailure::default()
+    pub(super) fn leave_unmounted(&mut self, ctx: &mut Ctx<'_>, worker: Incarnation, reason: &str) {
+        ctx.blocklist.avoid(ctx.job.id, worker);
+        let name = worker_name(ctx.job, worker);
+        ctx.fail(DetectedFailure {
+            restart_after_ms: REFUSAL_BACKOFF.delay_ms(self.refusals),
+            ..DetectedFailure::exempt(format!("deployment failed on worker '{name}': {reason}")).on(name)
         });
-        self.directories.refusals = self.directories.refusals.saturating_add(1);
+        self.refusals = self.refusals.saturating_add(1);
     }
 
     /// Whether the deployed tasks may start, because their workers agree on the directories that are new to the job.
-    pub(super) fn check_directories(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) -> bool {
+    /// Otherwise the attempt fails.
+    pub(super) fn check(&mut self, ctx: &mut Ctx<'_>, attempt: &Attempt) -> bool {
+        let job = ctx.job;
         if ctx.state.feature_level_of(attempt.id) < CONNECTOR_IDENTITY {
             return true;
         }
-        let workers = workers_of(&attempt.assignment);
         let is_new =
             |view: &&OutputDirectory| job.output_directories.iter().all(|known| known.path != view.path);
         let mut writers = Vec::new();
-        for worker in workers {
-            let report = ctx.registry.report(worker, job.id, attempt.id);
-            for view in report
-                .into_iter()
-                .flat_map(|report| &report.directories)
-                .filter(is_new)
-            {
-                self.directories.add(worker, view);
+        for worker in workers_of(&attempt.assignment) {
+            let views = ctx.report(worker).into_iter().flat_map(|r| &r.directories);
+            for view in views.filter(is_new) {
+                self.add(worker, view);
                 writers.push((view.path.clone(), worker));
             }
         }
-        for views in self.directories.views.values_mut() {
+        for views in self.views.values_mut() {
             views.retain(|worker, _| ctx.registry.get(*worker).is_some());
         }
         let disputed = writers.iter().rev().find_map(|(path, worker)| {
-            let views = self.directories.views.get(path)?;
+            let views = self.views.get(path)?;
             let found = dispute(views, *worker)?;
             let other = &ctx.registry.get(found.other)?.resource_id;
             let reason = format!(
@@ -130,67 +107,74 @@ impl JobSupervisor {
             Some((found, reason))
         });
         let Some((found, reason)) = disputed else {
-            self.directories.views.clear();
-            self.directories.refusals = 0;
+            *self = Self::default();
             return true;
         };
         if !found.is_tie {
             // A tie has counted against workers that were right.
-            let views = self.directories.views.values();
+            let views = self.views.values();
             let losers = views.flat_map(|views| views.keys().filter_map(|worker| dispute(views, *worker)));
             ctx.blocklist.forget_deployments(job.id);
             losers.for_each(|loser| ctx.blocklist.avoid(job.id, loser.worker));
         }
-        self.leave_unmounted(ctx, job, found.worker, &reason);
+        self.leave_unmounted(ctx, found.worker, &reason);
         false
-    }
-
-    /// Proposes the directories that a running attempt writes, if the log has others. The entry precedes the attempt's first
-    /// checkpoint. It also adopts the directories of a job that ran before the feature level was raised.
-    pub(super) fn record_directories(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
-        if ctx.state.feature_level < CONNECTOR_IDENTITY || self.directories.is_recording {
-            return;
-        }
-        let mut by_path = BTreeMap::new();
-        for worker in workers_of(&attempt.assignment) {
-            let report = ctx.registry.report(worker, job.id, attempt.id);
-            let Some(report) = report.filter(|report| !report.tasks.is_empty()) else {
-                return;
-            };
-            for view in &report.directories {
-                by_path.entry(&view.path).or_insert(view);
-            }
-        }
-        if job.replaced.is_some() {
-            // The job may still return to the former script.
-            for known in &job.output_directories {
-                by_path.entry(&known.path).or_insert(known);
-            }
-        }
-        let recorded = by_path.into_values().map(|view| OutputDirectory {
-            existed: false,
-            ..view.clone()
-        });
-        let directories: Vec<OutputDirectory> = recorded.collect();
-        if directories != job.output_directories {
-            self.directories.is_recording = true;
-            let command = Command::RecordDirectories {
-                epoch: ctx.epoch,
-                job: job.id,
-                directories,
-            };
-            self.propose(ctx, Purpose::Directories, command);
-        }
     }
 }
 
-/// Whether the current slice of `task` is the last work in the job's directories.
-pub(super) fn removes_markers(ctx: &Ctx<'_>, job: &Job, task: &CommitTask) -> bool {
-    let is_final = final_checkpoint(job).is_some_and(|last| task.want.checkpoint == Some(last.id));
-    let is_stopped = job
-        .attempt
-        .as_ref()
-        .is_some_and(|attempt| task.want == cancelled_want(job, attempt));
-    let part = task.slice().0;
-    ctx.state.feature_level >= CONNECTOR_IDENTITY && (is_final || is_stopped) && part.slice + 1 >= part.slices
+/// Proposes the directories that a running attempt writes, if the log has others. The entry precedes the attempt's first
+/// checkpoint. It also adopts the directories of a job that ran before the feature level was raised.
+#[derive(Debug, Default)]
+pub(super) struct DirectoryRecorder {
+    /// `RecordDirectories` has no answer yet.
+    is_recording: bool,
+}
+
+impl JobPart for DirectoryRecorder {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        if ctx.state.feature_level >= CONNECTOR_IDENTITY
+            && !self.is_recording
+            && let Some(directories) = written_directories(ctx)
+            && directories != ctx.job.output_directories
+        {
+            self.is_recording = true;
+            let command = Command::RecordDirectories {
+                epoch: ctx.epoch,
+                job: ctx.job.id,
+                directories,
+            };
+            ctx.propose(Purpose::Directories, command);
+        }
+        Flow::Continue
+    }
+
+    fn on_event(&mut self, _: &mut Ctx<'_>, event: &JobEvent) {
+        self.is_recording &= !matches!(event, JobEvent::Answered(Purpose::Directories, _));
+    }
+
+    fn watch(&self, _: &Ctx<'_>) -> PartWatch {
+        PartWatch::default()
+    }
+}
+
+/// `None` unless an attempt runs and all its workers have reported their tasks.
+fn written_directories(ctx: &Ctx<'_>) -> Option<Vec<OutputDirectory>> {
+    let mut by_path = BTreeMap::new();
+    for worker in workers_of(&ctx.running_attempt()?.assignment) {
+        let report = ctx.report(worker).filter(|report| !report.tasks.is_empty())?;
+        for view in &report.directories {
+            by_path.entry(&view.path).or_insert(view);
+        }
+    }
+    if ctx.job.replaced.is_some() {
+        // The job may still return to the former script.
+        for known in &ctx.job.output_directories {
+            by_path.entry(&known.path).or_insert(known);
+        }
+    }
+    let recorded = by_path.into_values().map(|view| OutputDirectory {
+        existed: false,
+        ..view.clone()
+    });
+    Some(recorded.collect())
 }

@@ -2,7 +2,8 @@
 //! No trial attempt is needed: workers report their available memory, and the log records what each slot needs.
 
 use super::failures::DetectedFailure;
-use super::{Ctx, JobPhase, JobSupervisor, worker_name, workers_of};
+use super::phase::JobPhase;
+use super::{Ctx, worker_name, workers_of};
 use crate::leader::registry::{LostWorker, WorkerEntry};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::MEMORY_FAILURES;
@@ -22,7 +23,8 @@ fn stop_of<'a>(memory: &'a MemoryReport, job: &Job, attempt: &Attempt) -> Option
 }
 
 /// Whether a worker that has died was at its memory limit, and this job is the likely cause.
-pub(super) fn has_filled(ctx: &Ctx<'_>, job: &Job, lost: &LostWorker) -> bool {
+pub(super) fn has_filled(ctx: &Ctx<'_>, lost: &LostWorker) -> bool {
+    let job = ctx.job;
     let (Some(memory), Some(attempt)) = (&lost.memory, &job.attempt) else {
         return false;
     };
@@ -59,22 +61,21 @@ pub(super) fn limit_to_available_memory(job: &Job, workers: &mut [(&WorkerEntry,
     }
 }
 
-impl JobSupervisor {
+/// How often in a row workers have stopped the job for lack of memory.
+#[derive(Debug, Default)]
+pub(super) struct MemoryStops(u32);
+
+impl MemoryStops {
     /// Applies what workers report of their memory to a failure that is about to be recorded. Whatever failed first, an attempt
     /// that a worker has stopped has failed for that reason.
-    pub(super) fn with_memory(
-        &mut self,
-        ctx: &Ctx<'_>,
-        job: &Job,
-        mut detected: DetectedFailure,
-    ) -> DetectedFailure {
+    pub(super) fn explain(&mut self, ctx: &Ctx<'_>, mut detected: DetectedFailure) -> DetectedFailure {
+        let job = ctx.job;
         let is_logged = ctx.state.feature_level >= MEMORY_FAILURES;
-        if is_logged && detected.worker_lost && !detected.immediate {
+        if is_logged && detected.worker_lost && !detected.is_exempt {
             let was_full = detected.worker_was_full;
             detected.cause = FailureCause::WorkerDied { was_full };
         }
-        let is_open =
-            !detected.terminal && !detected.worker_lost && !matches!(self.phase, JobPhase::Waiting(_));
+        let is_open = !detected.terminal && !detected.worker_lost && ctx.phase() != JobPhase::Waiting;
         let Some(attempt) = job.attempt.as_ref().filter(|_| is_open) else {
             return detected;
         };
@@ -91,18 +92,18 @@ impl JobSupervisor {
             return detected;
         };
         if ctx.now.wall_ms.saturating_sub(attempt.started_ms) > RESTART_BACKOFF.max_ms() {
-            self.memory_stops = 0;
+            self.0 = 0;
         }
-        let pause_ms = RESTART_BACKOFF.delay_ms(self.memory_stops);
-        self.memory_stops += 1;
+        let pause_ms = RESTART_BACKOFF.delay_ms(self.0);
+        self.0 += 1;
         DetectedFailure {
-            worker: worker_name(&attempt.assignment, worker),
+            worker: worker_name(job, worker),
             message: stop.error.clone(),
             cause: match is_logged {
                 true => FailureCause::OutOfMemory { slot_bytes },
                 false => FailureCause::Other,
             },
-            immediate: self.settings.has_default_restarts,
+            is_exempt: ctx.shared.settings.has_default_restarts,
             restart_after_ms: pause_ms,
             ..DetectedFailure::default()
         }

@@ -1,25 +1,27 @@
-//! The supervisor of one job: compares what the log says with what workers report and decides what to do next.
+//! The supervisor of one job: compares what the log says with what workers report, and decides what to do next.
 //!
-//! Level-triggered: [`JobSupervisor::reconcile`] may be called at any time and does whatever is missing. Events only record what
-//! has changed. Nothing here does IO or reads a clock, and all state that must survive a leader change is in the log.
+//! The supervisor itself has no rules. It runs the *parts* that `parts.rs` lists, each of which owns its state. A part sees
+//! the job only through [`Ctx`], and learns of other parts' work through a [`JobEvent`].
 //!
-//! `watch.rs` decides when the job is reconciled again. `phase/` has the logic of single phases. The files beside it have the
-//! logic and data that span phases.
+//! Level-triggered: a job may be reconciled at any time, and its parts then do whatever is missing. Nothing here does IO or
+//! reads a clock, and all state that must survive a leader change is in the log.
 
 mod audit;
 mod checkpoint;
 mod cleanup;
 mod commits;
 mod context;
-mod damage;
+mod corruption;
 mod directories;
+mod dry_runs;
 mod events;
 mod failures;
 mod isolation;
 mod local_recovery;
-mod lost_transactions;
+mod manifest;
 mod memory;
 mod operations;
+mod parts;
 mod phase;
 mod placing;
 mod plans;
@@ -29,231 +31,124 @@ mod relocation;
 mod settings;
 mod slots;
 mod stale_tasks;
-mod standstill;
+mod tickets;
 mod view;
-mod watch;
 mod watermarks;
 
 use super::input::{Effect, Now};
-use super::tracker::CheckpointTracker;
-use super::watermark_alignment::WatermarkReports;
-use audit::Audits;
-use cleanup::Cleanup;
-use commits::Commits;
-pub use context::{Ctx, Purpose, Tickets};
-use damage::Searches;
-use directories::DirectoryReports;
-use failures::PendingFailures;
-use holdfast_common::{AttemptId, Incarnation, JobId, assert_invariant};
-use holdfast_machine::command::Command;
-use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
-use local_recovery::LocalRecovery;
-use operations::OperationQueue;
-use phase::JobPhase;
-use plans::Plans;
-use records::JobRecordWriter;
-use relocation::Relocation;
-use settings::{JobSettings, job_settings};
+use super::schedule::{Dependence, JobWatch};
+pub use context::{Ctx, SharedJobState};
+pub use events::JobEvent;
+use holdfast_common::Incarnation;
+use holdfast_machine::state::{Checkpoint, Job, SlotAssignment};
+use holdfast_proto::control::Restore;
+use parts::{Flow, JobPart, PartWatch};
 pub use slots::{JobSlots, Slots};
-use stale_tasks::StaleTasks;
-use standstill::DryRuns;
 use std::collections::BTreeSet;
+pub use tickets::{Purpose, Tickets};
 
-/// Wait before something that the log refused is tried again.
-const RETRY_MS: u64 = 100;
+/// Reconciliations of a job in one step. More than one phase rarely passes without an answer from outside.
+const ROUNDS_MAX: usize = 8;
+/// The delay before a deadline that has passed without effect is checked again, so that it causes no busy loop.
+const OVERDUE_RETRY_MS: u64 = 50;
 
 /// The supervisor of one job under one leader.
 pub struct JobSupervisor {
-    job: JobId,
-    settings: JobSettings,
-    phase: JobPhase,
-    /// A proposal that moves the job to another phase has no answer yet.
-    pending: bool,
-    /// The log has refused one: none is made before this.
-    backoff_until_ms: u64,
-    plans: Plans,
-    tracker: CheckpointTracker,
-    commits: Commits,
-    pending_failures: PendingFailures,
-    dry_runs: DryRuns,
-    stale_tasks: StaleTasks,
-    cleanup: Cleanup,
-    copies: LocalRecovery,
-    audits: Audits,
-    searches: Searches,
-    records: JobRecordWriter,
-    operations: OperationQueue,
-    relocation: Relocation,
-    directories: DirectoryReports,
-    /// Of the attempt's alignment groups, if it has any.
-    watermarks: Option<(AttemptId, WatermarkReports)>,
-    /// How often in a row workers have stopped the job for lack of memory.
-    memory_stops: u32,
+    pub(super) parts: JobParts,
+    pub(super) shared: SharedJobState,
 }
 
 impl JobSupervisor {
     /// For a job that this leader sees for the first time.
     #[must_use]
     pub fn new(job: &Job, now: Now) -> Self {
-        let settings = job_settings(job);
         Self {
-            job: job.id,
-            phase: JobPhase::first(job, now),
-            pending: false,
-            backoff_until_ms: 0,
-            plans: Plans::new(),
-            tracker: CheckpointTracker::new(settings.tracker, now.mono_ms),
-            commits: Commits::default(),
-            pending_failures: PendingFailures::default(),
-            dry_runs: DryRuns::default(),
-            stale_tasks: StaleTasks::default(),
-            cleanup: Cleanup::default(),
-            copies: LocalRecovery::default(),
-            audits: Audits::new(now.mono_ms),
-            searches: Searches::default(),
-            records: JobRecordWriter::new(job),
-            operations: OperationQueue::new(job),
-            relocation: Relocation::default(),
-            directories: DirectoryReports::default(),
-            watermarks: None,
-            memory_stops: 0,
-            settings,
+            parts: JobParts(parts::by_priority(now)),
+            shared: SharedJobState::new(job, now),
+        }
+    }
+}
+
+/// The parts of one job's supervisor, in the order of their priority.
+pub struct JobParts(Vec<Box<dyn JobPart>>);
+
+impl JobParts {
+    /// Hands an event to every part.
+    pub fn handle(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        if let JobEvent::Answered(purpose, response) = event {
+            ctx.answered(purpose, response);
+        }
+        for part in &mut self.0 {
+            part.on_event(ctx, event);
+        }
+        self.handle_emitted(ctx);
+    }
+
+    fn handle_emitted(&mut self, ctx: &mut Ctx<'_>) {
+        for event in ctx.take_emitted() {
+            self.handle(ctx, &event);
         }
     }
 
-    /// Does what is missing.
-    pub fn reconcile(&mut self, ctx: &mut Ctx<'_>) {
-        let state = ctx.state;
-        let Some(job) = state.jobs.get(&self.job) else {
-            return;
+    /// Reconciles until nothing more follows, because a part may enable one of a higher priority. `was_steady` is from the
+    /// job's last watch. Returns the next watch and the job's slots, or `None` if the job has ended and all parts are idle.
+    pub fn settle(&mut self, ctx: &mut Ctx<'_>, was_steady: bool) -> Option<(JobWatch, JobSlots)> {
+        let status = |ctx: &Ctx<'_>, is_steady| (ctx.phase(), ctx.shared.failures.has_failure(), is_steady);
+        let mut before = status(ctx, was_steady);
+        let mut watch = PartWatch::default();
+        for _ in 0..ROUNDS_MAX {
+            let effects = ctx.out.len();
+            self.reconcile(ctx);
+            watch = self.watch(ctx);
+            let after = status(ctx, watch.dependence == Dependence::Nothing);
+            let is_work = |effect: &Effect| !matches!(effect, Effect::Log { .. });
+            if before == after && !ctx.out[effects..].iter().any(is_work) {
+                break;
+            }
+            before = after;
+        }
+        if ctx.phase() == phase::JobPhase::Ended && !watch.is_busy {
+            return None;
+        }
+        if watch.deadline_ms.is_some_and(|at_ms| at_ms <= ctx.now.mono_ms) {
+            watch.deadline_ms = Some(ctx.now.mono_ms.saturating_add(OVERDUE_RETRY_MS));
+            watch = watch.polled_if(true);
+        }
+        let next = JobWatch {
+            deadline_ms: watch.deadline_ms,
+            workers: watch.workers.into_iter().collect(),
+            dependence: watch.dependence,
         };
-        self.sync_revision(job);
-        self.drive_record(ctx, job);
-        self.sync_tracker(ctx, job);
-        self.drive_savepoints(ctx, job);
-        let may_propose = !self.pending && ctx.now.mono_ms >= self.backoff_until_ms;
-        if may_propose && self.record_lost_transaction(ctx) {
-            return;
-        }
-        if job.status.is_terminal() {
-            if may_propose {
-                self.record_operations(ctx, job);
-            }
-            return self.clean_up_ended(ctx, job);
-        }
-        self.ensure_plan(ctx, job);
-        self.drive_commit(ctx, job);
-        // Nearly every job has a checkpoint that the previous leader deleted but the log still lists. That can wait.
-        if !matches!(self.phase, JobPhase::Adopting) {
-            self.drive_cleanup(ctx, job);
-        }
-        self.drive_copies(ctx, job);
-        self.drive_audit(ctx, job);
-        if !may_propose || self.record_damage(ctx, job) || self.record_operations(ctx, job) {
-            return;
-        }
-        if job.status == JobStatus::Cancelling || job.stopping().is_some() {
-            return self.drive_cancel(ctx, job);
-        }
-        if let Some(last) = final_checkpoint(job) {
-            // Whatever fails now, the result is complete; unless its output can never become visible.
-            self.pending_failures
-                .failure
-                .take_if(|detected| last.committed || !detected.terminal);
-            if last.committed {
-                self.propose_end(ctx, JobStatus::Finished);
-            } else {
-                self.propose_pending_failures(ctx, job);
-            }
-            return;
-        }
-        if self.propose_pending_failures(ctx, job)
-            || job.pending_restore().is_some()
-            || self.drive_change(ctx, job)
-        {
-            return;
-        }
-        self.drive_phase(ctx, job);
+        Some((next, watch.slots))
     }
 
-    /// The job is over and everything about it is done.
+    /// The slots that the job holds or is owed.
     #[must_use]
-    pub fn is_done(&self) -> bool {
-        matches!(&self.phase, JobPhase::Ended(ended) if ended.swept)
-            && self.stale_tasks.is_empty()
-            && self.commits.is_idle()
-            && self.cleanup.is_done()
-            && self.records.is_idle()
-            && self.operations.is_done()
+    pub fn slots(&self, ctx: &Ctx<'_>) -> JobSlots {
+        self.watch(ctx).slots
     }
 
-    /// When [`Self::reconcile`] has something to do next, if nothing happens before.
-    #[must_use]
-    pub fn next_deadline(&self, job: &Job, now: Now) -> Option<u64> {
-        let deadlines = [
-            Some(self.backoff_until_ms).filter(|until_ms| *until_ms > now.mono_ms),
-            self.pending_failures
-                .failure
-                .as_ref()
-                .map(|detected| detected.not_before_ms),
-            // An ended job is planned only for a commit, and is polled during that.
-            self.plans.next_deadline().filter(|_| !job.status.is_terminal()),
-            self.commits.next_deadline(),
-            self.stale_tasks.next_deadline(),
-            self.cleanup.next_deadline(),
-            self.records.next_deadline(),
-            self.audit_deadline(),
-            self.operations.next_deadline(job, now),
-            self.search_deadline(job),
-            self.phase_deadline(job, now),
-        ];
-        deadlines.into_iter().flatten().min()
-    }
-
-    /// Slots of this job.
-    #[must_use]
-    pub fn held(&self, job: &Job) -> JobSlots {
-        let assigned = job
-            .attempt
-            .iter()
-            .flat_map(|a| &a.assignment)
-            .map(|slot| slot.incarnation);
-        let (workers, owed) = match &self.phase {
-            JobPhase::Waiting(waiting) => (Vec::new(), self.slots_owed(waiting, job)),
-            JobPhase::Starting(starting) => (
-                starting.assignment.iter().map(|slot| slot.incarnation).collect(),
-                0,
-            ),
-            // A cancelled job needs only the slots of tasks that have not stopped yet.
-            JobPhase::Ended(_) | JobPhase::Cancelling(_) => {
-                (assigned.filter(|w| self.stale_tasks.are_on(*w)).collect(), 0)
+    fn reconcile(&mut self, ctx: &mut Ctx<'_>) {
+        for index in 0..self.0.len() {
+            self.0[index].maintain(ctx);
+            self.handle_emitted(ctx);
+        }
+        if !ctx.may_propose() || ctx.job.status.is_terminal() {
+            return;
+        }
+        for index in 0..self.0.len() {
+            let flow = self.0[index].decide(ctx);
+            self.handle_emitted(ctx);
+            if flow == Flow::Stop {
+                return;
             }
-            _ => (assigned.collect(), self.relocation.slots_owed()),
-        };
-        JobSlots { workers, owed }
+        }
     }
 
-    /// Begins the checkpoints of an attempt that has been started or adopted.
-    fn restart_tracker(&mut self, ctx: &mut Ctx<'_>) {
-        let (now_ms, interval_ms) = (ctx.now.mono_ms, self.settings.tracker.interval_ms);
-        self.tracker.restart(now_ms);
-        self.tracker.postpone(
-            ctx.pacer
-                .delay_ms(now_ms, interval_ms, ctx.slots.jobs_with_slots()),
-        );
-    }
-
-    fn propose(&mut self, ctx: &mut Ctx<'_>, purpose: Purpose, command: Command) {
-        assert_invariant!(
-            !(self.pending && purpose.is_lifecycle()),
-            "a job changes its phase by one proposal at a time: {command:?}"
-        );
-        self.pending |= purpose.is_lifecycle();
-        let ticket = ctx.tickets.issue(Some(self.job), purpose);
-        ctx.out.push(Effect::Propose {
-            ticket,
-            command: Box::new(command),
-        });
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        let proposals = PartWatch::until(ctx.backoff_until_ms()).polled_if(!ctx.may_propose());
+        let watches = self.0.iter().map(|part| part.watch(ctx));
+        watches.fold(proposals, PartWatch::merge)
     }
 }
 
@@ -265,12 +160,9 @@ fn final_checkpoint(job: &Job) -> Option<&Checkpoint> {
         .find(|c| c.is_final && !c.damaged && !c.retired)
 }
 
-/// A slot of an attempt whose worker waits to leave.
-fn leaving_slot<'a>(ctx: &Ctx<'_>, attempt: &'a Attempt) -> Option<&'a SlotAssignment> {
-    attempt
-        .assignment
-        .iter()
-        .find(|slot| ctx.registry.is_leaving(slot.incarnation))
+/// The slots of the job's current attempt; none if it has no attempt.
+fn assignment(job: &Job) -> &[SlotAssignment] {
+    job.attempt.as_ref().map_or(&[], |attempt| &attempt.assignment)
 }
 
 /// Every worker of an assignment, once.
@@ -278,19 +170,20 @@ fn workers_of(assignment: &[SlotAssignment]) -> BTreeSet<Incarnation> {
     assignment.iter().map(|slot| slot.incarnation).collect()
 }
 
-/// A worker's name in an assignment.
-fn worker_name(assignment: &[SlotAssignment], worker: Incarnation) -> String {
-    assignment
-        .iter()
-        .find(|slot| slot.incarnation == worker)
-        .map_or_else(|| worker.to_string(), |slot| slot.resource_id.clone())
+/// A worker's name in the job's current attempt.
+fn worker_name(job: &Job, worker: Incarnation) -> String {
+    let slot = assignment(job).iter().find(|slot| slot.incarnation == worker);
+    slot.map_or_else(|| worker.to_string(), |slot| slot.resource_id.clone())
 }
 
-/// A worker's name in a job's current attempt.
-fn name_in(job: &Job, worker: Incarnation) -> String {
-    job.attempt
-        .as_ref()
-        .map_or_else(|| worker.to_string(), |a| worker_name(&a.assignment, worker))
+/// A checkpoint as commands to workers name it.
+fn restore_of(checkpoint: &Checkpoint) -> Restore {
+    Restore {
+        checkpoint: checkpoint.id.0,
+        attempt: checkpoint.attempt.0,
+        manifest_path: checkpoint.manifest_path.clone(),
+        manifest_sha256: checkpoint.manifest_sha256.to_vec().into(),
+    }
 }
 
 fn millis(duration: std::time::Duration) -> u64 {

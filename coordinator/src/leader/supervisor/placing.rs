@@ -1,10 +1,8 @@
 //! Applies the pure placement to a job: with its settings, the size of its state, and the copies of that state on workers.
 
 use super::Ctx;
-use super::local_recovery::LocalRecovery;
-use super::phase::preference;
+use super::memory::limit_to_available_memory;
 use super::preloading::is_worth_preloading;
-use super::settings::JobSettings;
 use crate::leader::placement::{
     LoadBalance, PlacementCandidate, PlacementPolicy, Prefer, SlotShortage, place,
 };
@@ -37,10 +35,57 @@ pub(super) fn candidate(entry: &WorkerEntry, job: &Job, free_slots: u32) -> Plac
     }
 }
 
+/// Workers that may take slots of the job, each with the number of slots that no other job holds.
+pub(super) fn fit<'c>(ctx: &'c Ctx<'_>) -> Vec<(&'c WorkerEntry, u32)> {
+    let entries = ctx.registry.iter().filter(|entry| {
+        let logged = ctx.state.workers.get(&entry.resource_id);
+        ctx.registry.is_fit(entry, ctx.now.mono_ms)
+            && !entry.leaving
+            && may_run(entry, ctx.job)
+            && logged.is_some_and(|w| w.incarnation == entry.incarnation)
+    });
+    let with_free_slots = |entry: &'c WorkerEntry| {
+        let used = ctx.slots.used_beside(ctx.job.id, entry.incarnation);
+        (entry, entry.slots.saturating_sub(used))
+    };
+    let mut workers: Vec<_> = entries.map(with_free_slots).collect();
+    limit_to_available_memory(ctx.job, &mut workers);
+    workers
+}
+
+pub(super) fn candidates(ctx: &Ctx<'_>) -> Vec<PlacementCandidate> {
+    let workers = fit(ctx).into_iter();
+    workers
+        .map(|(entry, free)| candidate(entry, ctx.job, free))
+        .collect()
+}
+
+/// The [`candidates`] with the fewest faults that together have `needed` free slots.
+pub(super) fn healthiest(ctx: &Ctx<'_>, needed: u32) -> Vec<PlacementCandidate> {
+    ctx.blocklist.healthiest(ctx.job.id, &candidates(ctx), needed)
+}
+
+/// The slots that an attempt would probably get now; none if there are too few.
+pub(super) fn predict_slots(ctx: &Ctx<'_>, previous: &[SlotAssignment]) -> Vec<SlotAssignment> {
+    let needed = ctx.job.parallelism;
+    let placed = SlotRequest { needed, previous }.place_attempt(ctx, healthiest(ctx, needed));
+    placed.unwrap_or_default()
+}
+
+/// A worker that is stopped is often the first of its generation to go, so its jobs move to the next generation: to workers
+/// that are less than half its age.
+fn preference(ctx: &Ctx<'_>) -> Prefer {
+    match ctx
+        .leaving_slot()
+        .and_then(|slot| ctx.registry.get(slot.incarnation))
+    {
+        Some(leaving) => Prefer::StartedAfter(leaving.started_ms.midpoint(ctx.now.wall_ms)),
+        None => Prefer::Previous,
+    }
+}
+
 /// The slots that a job asks for.
 pub(super) struct SlotRequest<'a> {
-    pub(super) job: &'a Job,
-    pub(super) settings: &'a JobSettings,
     pub(super) needed: u32,
     /// Where their state is.
     pub(super) previous: &'a [SlotAssignment],
@@ -51,11 +96,10 @@ impl SlotRequest<'_> {
     pub(super) fn place_attempt(
         &self,
         ctx: &Ctx<'_>,
-        copies: &LocalRecovery,
         candidates: Vec<PlacementCandidate>,
     ) -> Result<Vec<SlotAssignment>, SlotShortage> {
-        let (candidates, policy) = self.prepare(ctx, candidates, preference(ctx, self.job));
-        let warm = copies.warm_slots(ctx, self.job, self.settings.recovery);
+        let (candidates, policy) = self.prepare(ctx, candidates, preference(ctx));
+        let warm = ctx.shared.copies.warm_slots(ctx);
         match warm.filter(|warm| warm.len() == self.needed as usize) {
             Some(warm) => place_warm(&warm, &candidates, policy),
             None => place(self.needed, &candidates, self.previous, policy),
@@ -81,11 +125,11 @@ impl SlotRequest<'_> {
         prefer: Prefer,
     ) -> (Vec<PlacementCandidate>, PlacementPolicy) {
         let mut policy = PlacementPolicy {
-            balance: self.settings.balance,
+            balance: ctx.shared.settings.balance,
             prefer,
-            has_large_state: is_worth_preloading(self.job),
+            has_large_state: is_worth_preloading(ctx.job),
         };
-        let backend = self.job.settings.get(STATE_BACKEND.info.key);
+        let backend = ctx.job.settings.get(STATE_BACKEND.info.key);
         let is_in_memory = backend.is_none_or(|backend| backend == "hashmap");
         if policy.balance == LoadBalance::Spread || !policy.has_large_state || !is_in_memory {
             return (candidates, policy);
@@ -101,7 +145,7 @@ impl SlotRequest<'_> {
 
     /// The state of the slots that a worker held is in its memory already.
     fn within_memory(&self, ctx: &Ctx<'_>, worker: &PlacementCandidate) -> PlacementCandidate {
-        let state_bytes = self.job.latest_restorable().map_or(0, |c| c.state_bytes);
+        let state_bytes = ctx.job.latest_restorable().map_or(0, |c| c.state_bytes);
         let memory_bytes = state_bytes.saturating_mul(MEMORY_PER_STORED_BYTE);
         let slot_bytes = (memory_bytes / u64::from(self.needed.max(1))).max(1);
         let entry = ctx.registry.get(worker.incarnation);

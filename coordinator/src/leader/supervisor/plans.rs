@@ -2,7 +2,7 @@
 
 use super::failures::DetectedFailure;
 use super::phase::JobPhase;
-use super::{Ctx, JobSupervisor, workers_of};
+use super::{Ctx, JobEvent, JobPart, PartWatch, workers_of};
 use crate::leader::input::{Effect, LogLevel, TaskKey};
 use crate::leader::topology::{JobTopology, PlannedTopology};
 use holdfast_common::AttemptId;
@@ -17,28 +17,28 @@ const PLAN_RETRY_MS: u64 = 2_000;
 pub(super) const UNKNOWN_PLAN: &str =
     "the attempt runs another version's plan of the script, which has no checkpoint yet";
 
-/// What is known of the job's plan.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum PlanStatus {
-    Unknown {
-        retry_at_ms: u64,
-        last_error: Option<String>,
-    },
+/// What is known of this version's plan of the job.
+#[derive(Debug, Default)]
+enum PlanStatus {
+    #[default]
+    Unknown,
     Asked,
+    Failed {
+        retry_at_ms: u64,
+    },
     Known(JobTopology),
 }
 
 /// This version's plan of a job, and the plan of an earlier version if that is still needed.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Plans {
-    /// This version's.
-    pub(super) own: PlanStatus,
-    /// Why there was none the last time, and whether the job waited for it.
+    own: PlanStatus,
+    /// The last error of planning that was logged, and whether the job was waiting for the plan then.
     reported_error: Option<(bool, String)>,
     /// The plan of the newest checkpoint, if another version made it.
-    pub(super) former: Option<JobTopology>,
+    former: Option<JobTopology>,
     /// The same, while the attempt of that version runs.
-    pub(super) running: Option<JobTopology>,
+    running: Option<JobTopology>,
     description: Option<EncodedDescription>,
 }
 
@@ -52,46 +52,56 @@ struct EncodedDescription {
 }
 
 impl Plans {
-    pub(super) fn new() -> Self {
-        Self {
-            own: PlanStatus::Unknown {
-                retry_at_ms: 0,
-                last_error: None,
-            },
-            reported_error: None,
-            former: None,
-            running: None,
-            description: None,
+    /// The job has another script or parallelism, whose plan is this one, or is not known yet.
+    pub(super) fn replace(&mut self, planned: Option<PlannedTopology>) {
+        *self = Self::default();
+        if let Some(planned) = planned
+            && let Ok(shape) = planned.shape
+        {
+            (self.own, self.former) = (PlanStatus::Known(shape), planned.former);
         }
     }
 
-    /// The job has another script or parallelism, whose plan is this one, or is not known yet.
-    pub(super) fn replace(&mut self, planned: Option<PlannedTopology>) {
-        *self = Self::new();
-        if let Some(PlannedTopology {
-            shape: Ok(shape),
-            former,
-        }) = planned
-        {
-            (self.own, self.former) = (PlanStatus::Known(shape), former);
+    /// This version's plan.
+    pub(super) fn own(&self) -> Option<&JobTopology> {
+        match &self.own {
+            PlanStatus::Known(shape) => Some(shape),
+            _ => None,
         }
+    }
+
+    /// The plan of the newest checkpoint, if another version made it.
+    pub(super) fn former(&self) -> Option<&JobTopology> {
+        self.former.as_ref()
     }
 
     /// The plan that runs, or the one that will.
     pub(super) fn shape(&self) -> Option<&JobTopology> {
-        match &self.own {
-            _ if self.running.is_some() => self.running.as_ref(),
-            PlanStatus::Known(shape) => Some(shape),
-            PlanStatus::Unknown { .. } | PlanStatus::Asked => None,
+        self.running.as_ref().or(self.own())
+    }
+
+    /// Whether the script is being planned.
+    pub(super) fn is_planning(&self) -> bool {
+        matches!(self.own, PlanStatus::Asked)
+    }
+
+    /// Whether this version could not plan the script, and waits to try again.
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.own, PlanStatus::Failed { .. })
+    }
+
+    /// When the script is planned next.
+    fn due_ms(&self) -> Option<u64> {
+        match self.own {
+            PlanStatus::Unknown => Some(0),
+            PlanStatus::Failed { retry_at_ms } => Some(retry_at_ms),
+            PlanStatus::Asked | PlanStatus::Known(_) => None,
         }
     }
 
     /// The description of [`Self::shape`] for an attempt's manifests; empty if it has none. It is encoded once.
     pub(super) fn encoded_description(&mut self, job: &Job, attempt: AttemptId) -> Bytes {
-        let Some(shape) = self
-            .shape()
-            .filter(|shape| !shape.description.operators.is_empty())
-        else {
+        let Some(shape) = self.shape().filter(|s| !s.description.operators.is_empty()) else {
             return Bytes::new();
         };
         if let Some(known) = &self.description
@@ -120,89 +130,92 @@ impl Plans {
     /// The plan that a worker reports to run.
     pub(super) fn reported(&self, plan: &str, job: &Job) -> Option<&JobTopology> {
         let fingerprint = if plan.is_empty() { &job.fingerprint } else { plan };
-        let known = match &self.own {
-            PlanStatus::Known(shape) => Some(shape),
-            PlanStatus::Unknown { .. } | PlanStatus::Asked => None,
-        };
-        let mut shapes = known.into_iter().chain(&self.former);
+        let mut shapes = self.own().into_iter().chain(&self.former);
         shapes.find(|shape| shape.fingerprint == fingerprint)
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        match self.own {
-            PlanStatus::Unknown { retry_at_ms, .. } => Some(retry_at_ms),
-            PlanStatus::Asked | PlanStatus::Known(_) => None,
-        }
     }
 }
 
-impl JobSupervisor {
-    pub(super) fn ensure_plan(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if matches!(self.plans.own, PlanStatus::Unknown { retry_at_ms, .. } if ctx.now.mono_ms >= retry_at_ms)
-        {
-            self.plans.own = PlanStatus::Asked;
-            ctx.out.push(Effect::Plan { job: job.id });
+/// Has the script planned, unless this version's plan is known or the last try has failed just now.
+pub(super) fn ensure_plan(ctx: &mut Ctx<'_>) {
+    let plans = &mut ctx.shared.plans;
+    if plans.due_ms().is_some_and(|at_ms| ctx.now.mono_ms >= at_ms) {
+        plans.own = PlanStatus::Asked;
+        ctx.out.push(Effect::Plan { job: ctx.job.id });
+    }
+}
+
+/// Finds out which plan the tasks run that an earlier leader has started: it may have been of another version, as its
+/// workers still are.
+pub(super) fn compare_running(ctx: &mut Ctx<'_>) {
+    let workers = ctx
+        .running_attempt()
+        .map(|attempt| workers_of(&attempt.assignment));
+    let Some(report) = workers
+        .into_iter()
+        .flatten()
+        .find_map(|worker| ctx.report(worker))
+    else {
+        return;
+    };
+    let plans = &ctx.shared.plans;
+    let shape = plans.reported(&report.plan, ctx.job);
+    if shape.is_none() && plans.own().is_some() {
+        return ctx.fail(DetectedFailure::exempt(UNKNOWN_PLAN));
+    }
+    ctx.shared.plans.running = shape.filter(|shape| plans.former() == Some(*shape)).cloned();
+}
+
+/// Keeps [`Plans`] up to date. An ended job is planned only for a commit, and is polled during that.
+pub(super) struct JobPlanning;
+
+impl JobPart for JobPlanning {
+    fn maintain(&mut self, ctx: &mut Ctx<'_>) {
+        if !ctx.job.status.is_terminal() {
+            ensure_plan(ctx);
         }
     }
 
-    /// Handles the result of planning. Without a plan a running job keeps running and any other waits. The version that
-    /// accepted the job could plan it, so its restart strategy does not apply.
-    pub fn planned(&mut self, ctx: &mut Ctx<'_>, planned: PlannedTopology) {
-        self.plans.former = planned.former;
-        self.plans.description = None;
-        let last_error = match planned.shape {
-            Ok(shape) => {
-                self.plans.own = PlanStatus::Known(shape);
-                return self.compare_running(ctx);
-            }
-            Err(error) => error.to_string(),
-        };
-        // It is reported once, and once more when the job starts to wait for it.
-        let reported_error = (matches!(self.phase, JobPhase::Waiting(_)), last_error.clone());
-        if self.plans.reported_error.as_ref() != Some(&reported_error) {
-            ctx.log(LogLevel::Error, self.job, last_error.clone());
-            if reported_error.0 {
-                self.fail(DetectedFailure {
-                    message: last_error.clone(),
-                    immediate: true,
-                    ..DetectedFailure::default()
-                });
-            }
-            self.plans.reported_error = Some(reported_error);
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        match event {
+            JobEvent::Planned(result) => planned(ctx, result),
+            JobEvent::AttemptEnded | JobEvent::Entered(JobPhase::Stopping) => ctx.shared.plans.running = None,
+            _ => {}
         }
-        self.plans.own = PlanStatus::Unknown {
-            retry_at_ms: ctx.now.mono_ms.saturating_add(PLAN_RETRY_MS),
-            last_error: Some(last_error),
-        };
     }
 
-    /// Finds out which plan the tasks run that an earlier leader has started: it may have been of another version, as its
-    /// workers still are.
-    pub(super) fn compare_running(&mut self, ctx: &Ctx<'_>) {
-        let job = ctx
-            .state
-            .jobs
-            .get(&self.job)
-            .filter(|_| matches!(self.phase, JobPhase::Running(_)));
-        let Some((job, attempt)) = job.and_then(|job| Some((job, job.attempt.as_ref()?))) else {
-            return;
-        };
-        let mut workers = workers_of(&attempt.assignment).into_iter();
-        let report = workers.find_map(|worker| ctx.registry.report(worker, job.id, attempt.id));
-        let Some(report) = report else {
-            return;
-        };
-        let shape = self.plans.reported(&report.plan, job);
-        if shape.is_none() && matches!(self.plans.own, PlanStatus::Known(_)) {
-            self.fail(DetectedFailure {
-                message: UNKNOWN_PLAN.to_owned(),
-                immediate: true,
-                ..DetectedFailure::default()
-            });
-            return;
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        PartWatch::until(
+            ctx.shared
+                .plans
+                .due_ms()
+                .filter(|_| !ctx.job.status.is_terminal()),
+        )
+    }
+}
+
+/// Without a plan a running job keeps running and any other waits. The version that accepted the job could plan it, so its
+/// restart strategy does not apply.
+fn planned(ctx: &mut Ctx<'_>, result: &PlannedTopology) {
+    let is_waiting = ctx.phase() == JobPhase::Waiting;
+    let retry_at_ms = ctx.after(PLAN_RETRY_MS);
+    let plans = &mut ctx.shared.plans;
+    plans.former.clone_from(&result.former);
+    plans.description = None;
+    let error = match &result.shape {
+        Ok(shape) => {
+            plans.own = PlanStatus::Known(shape.clone());
+            return compare_running(ctx);
         }
-        self.plans.running = shape
-            .filter(|shape| self.plans.former.as_ref() == Some(*shape))
-            .cloned();
+        Err(error) => error.to_string(),
+    };
+    plans.own = PlanStatus::Failed { retry_at_ms };
+    // The error is reported once, and once more when the job starts to wait for the plan.
+    let reported_error = Some((is_waiting, error.clone()));
+    if plans.reported_error != reported_error {
+        plans.reported_error = reported_error;
+        ctx.log(LogLevel::Error, &error);
+        if is_waiting {
+            ctx.fail(DetectedFailure::exempt(error));
+        }
     }
 }

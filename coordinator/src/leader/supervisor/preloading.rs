@@ -1,6 +1,7 @@
 //! Before a planned move, the next owners of large state copy it from remote storage to their disks while the job runs on.
 
-use super::{Ctx, JobSupervisor, leaving_slot};
+use super::placing::predict_slots;
+use super::{Ctx, assignment};
 use holdfast_common::Incarnation;
 use holdfast_common::features::LOCAL_COPIES;
 use holdfast_machine::state::Job;
@@ -18,10 +19,10 @@ pub(super) fn is_worth_preloading(job: &Job) -> bool {
 }
 
 /// Whether each worker has its copies, or cannot make them.
-pub(super) fn are_preloaded(ctx: &Ctx<'_>, job: &Job, preloads: &Preloads) -> bool {
+pub(super) fn are_preloaded(ctx: &Ctx<'_>, preloads: &Preloads) -> bool {
     preloads.iter().all(|(worker, slots)| {
         let entry = ctx.registry.get(*worker);
-        let local = entry.and_then(|entry| entry.local_states.get(&job.id));
+        let local = entry.and_then(|entry| entry.local_states.get(&ctx.job.id));
         local.is_some_and(|local| {
             !local.error.is_empty() || slots.iter().all(|slot| local.slots.contains(slot))
         })
@@ -29,39 +30,32 @@ pub(super) fn are_preloaded(ctx: &Ctx<'_>, job: &Job, preloads: &Preloads) -> bo
 }
 
 /// Until when the job's stopping workers allow preloading, if all of them do.
-fn preload_until_ms(ctx: &Ctx<'_>, job: &Job) -> Option<u64> {
-    let slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+fn preload_until_ms(ctx: &Ctx<'_>) -> Option<u64> {
+    let slots = assignment(ctx.job).iter();
     let workers = slots.filter_map(|slot| ctx.registry.get(slot.incarnation));
     let stopping = workers.filter(|entry| entry.leaving);
     stopping.map(|entry| entry.preload_until_ms).min().flatten()
 }
 
-impl JobSupervisor {
-    /// The workers that would get slots of the job if its stopping workers left now.
-    pub(super) fn successors(&self, ctx: &Ctx<'_>, job: &Job) -> Preloads {
-        let mut successors = Preloads::new();
-        let moving = job.attempt.as_ref().filter(|attempt| {
-            leaving_slot(ctx, attempt).is_some()
-                && preload_until_ms(ctx, job).is_some()
-                && is_worth_preloading(job)
-                && ctx.state.feature_level >= LOCAL_COPIES
-        });
-        let Some(attempt) = moving else {
-            return successors;
-        };
-        let placed = self.predict_slots(ctx, job, &attempt.assignment);
-        for (slot, (next, owner)) in (0..).zip(placed.iter().zip(&attempt.assignment)) {
-            if next.incarnation != owner.incarnation {
-                successors.entry(next.incarnation).or_default().insert(slot);
-            }
+/// The workers that would get slots of the job if its stopping workers left now.
+pub(super) fn successors(ctx: &Ctx<'_>) -> Preloads {
+    let mut successors = Preloads::new();
+    let may_preload = ctx.leaving_slot().is_some() && preload_until_ms(ctx).is_some();
+    if !may_preload || !is_worth_preloading(ctx.job) || ctx.state.feature_level < LOCAL_COPIES {
+        return successors;
+    }
+    let owners = assignment(ctx.job);
+    for (slot, (next, owner)) in (0..).zip(predict_slots(ctx, owners).iter().zip(owners)) {
+        if next.incarnation != owner.incarnation {
+            successors.entry(next.incarnation).or_default().insert(slot);
         }
-        successors
     }
+    successors
+}
 
-    /// Whether the job stays on its stopping workers for now, because their successors are still copying.
-    pub(super) fn awaits_successors(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
-        self.tracker.stop_so_far().is_none()
-            && preload_until_ms(ctx, job).is_some_and(|until_ms| ctx.now.mono_ms < until_ms)
-            && !are_preloaded(ctx, job, &self.successors(ctx, job))
-    }
+/// Whether the job stays on its stopping workers for now, because their successors are still copying.
+pub(super) fn awaits_successors(ctx: &Ctx<'_>) -> bool {
+    ctx.shared.tracker.stop_so_far().is_none()
+        && preload_until_ms(ctx).is_some_and(|until_ms| ctx.now.mono_ms < until_ms)
+        && !are_preloaded(ctx, &successors(ctx))
 }

@@ -12,7 +12,8 @@
 //! Usually no manifest is newer, so a restart waits neither for the record nor for the storage.
 
 use super::failures::DetectedFailure;
-use super::{Ctx, JobPhase, JobSupervisor};
+use super::phase::JobPhase;
+use super::{Ctx, JobEvent, JobPart, PartWatch};
 use crate::leader::commit::CommitTarget;
 use crate::leader::input::{Effect, LogLevel};
 use holdfast_common::CheckpointId;
@@ -25,104 +26,97 @@ use holdfast_storage::StorageError;
 /// The delay before a failed write of a record is retried.
 const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
 
-/// Which record of the job is stored, and which is being written.
+/// What a recovery would find of the job in snapshot storage.
 #[derive(Debug)]
-pub(super) struct JobRecordWriter {
-    /// Of the newest record that this leader has stored.
-    stored: Option<RecordKey>,
-    /// Of the one under way.
-    writing: Option<RecordKey>,
+pub(super) struct StoredJobRecord {
+    /// The key of the newest record that this leader has stored.
+    key: Option<RecordKey>,
     /// No manifest has a greater number. `None` while an earlier leader may have written one.
     newest_manifest: Option<CheckpointId>,
-    failures: u32,
-    retry_at_ms: Option<u64>,
 }
 
-impl JobRecordWriter {
+impl StoredJobRecord {
     pub(super) fn new(job: &Job) -> Self {
         Self {
-            stored: None,
-            writing: None,
+            key: None,
             newest_manifest: job.attempt.is_none().then_some(CheckpointId(0)),
-            failures: 0,
-            retry_at_ms: None,
         }
     }
 
     /// Whether snapshot storage has everything that recovery needs for the job.
-    pub(super) fn is_current(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
-        ctx.state.feature_level < JOB_RECORDS
-            || self.stored.as_ref().is_some_and(|key| *key == RecordKey::of(job))
+    pub(super) fn is_current(&self, ctx: &Ctx<'_>) -> bool {
+        ctx.state.feature_level < JOB_RECORDS || self.key == Some(RecordKey::of(ctx.job))
     }
 
-    /// Whether the sinks may do this now.
-    pub(super) fn allow(&self, ctx: &Ctx<'_>, job: &Job, want: CommitTarget) -> bool {
+    /// Whether the sinks may begin this commit now.
+    pub(super) fn allows(&self, ctx: &Ctx<'_>, want: CommitTarget) -> bool {
         let is_newest = self
             .newest_manifest
             .is_some_and(|newest| want.checkpoint.unwrap_or_default() >= newest);
-        !want.recover || is_newest || self.is_current(ctx, job)
+        !want.recover || is_newest || self.is_current(ctx)
     }
 
-    /// A manifest is about to be written. Returns the record that has to be stored before it, if any.
-    pub(super) fn before_manifest(
-        &mut self,
-        ctx: &Ctx<'_>,
-        job: &Job,
-        id: CheckpointId,
-    ) -> Option<Box<JobRecord>> {
-        self.newest_manifest = Some(id);
-        (!self.is_current(ctx, job)).then(|| Box::new(JobRecord::new(ctx.state, job)))
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.writing.is_none() && self.retry_at_ms.is_none()
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.retry_at_ms
+    /// The record that has to be stored, if the stored one is out of date.
+    pub(super) fn update(&self, ctx: &Ctx<'_>) -> Option<Box<JobRecord>> {
+        (!self.is_current(ctx)).then(|| Box::new(JobRecord::new(ctx.state, ctx.job)))
     }
 }
 
-impl JobSupervisor {
-    /// Has the record written if it is out of date.
-    pub(super) fn drive_record(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let records = &mut self.records;
-        records.retry_at_ms.take_if(|at_ms| ctx.now.mono_ms >= *at_ms);
-        if records.is_idle() && !records.is_current(ctx, job) {
-            records.writing = Some(RecordKey::of(job));
-            ctx.out
-                .push(Effect::WriteRecord(Box::new(JobRecord::new(ctx.state, job))));
+/// Writes the job's record whenever it is out of date.
+#[derive(Debug, Default)]
+pub(super) struct JobRecordWriter {
+    /// The key of the record that is being written.
+    writing: Option<RecordKey>,
+    failures: u32,
+    retry_at_ms: Option<u64>,
+}
+
+impl JobPart for JobRecordWriter {
+    fn maintain(&mut self, ctx: &mut Ctx<'_>) {
+        self.retry_at_ms.take_if(|at_ms| ctx.now.mono_ms >= *at_ms);
+        if !self.is_busy()
+            && let Some(record) = ctx.shared.record.update(ctx)
+        {
+            self.writing = Some(RecordKey::of(ctx.job));
+            ctx.out.push(Effect::WriteRecord(record));
         }
     }
 
-    /// A record was stored, or not.
-    pub fn record_written(&mut self, ctx: &mut Ctx<'_>, result: Result<(), StorageError>) {
-        let records = &mut self.records;
-        let key = records.writing.take();
-        let Err(reason) = result else {
-            records.stored = key;
-            records.failures = 0;
-            return;
-        };
-        // It may be there all the same, and hide the one before.
-        records.stored = None;
-        let wait_ms = RETRY_BACKOFF.delay_ms(records.failures);
-        records.retry_at_ms = Some(ctx.now.mono_ms.saturating_add(wait_ms));
-        records.failures = records.failures.saturating_add(1);
-        let message = format!("failed to write the job's record to snapshot storage; retrying: {reason}");
-        if records.failures == 1 {
-            ctx.log(LogLevel::Warn, self.job, message.clone());
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        match event {
+            JobEvent::ManifestBegun(id, _) => ctx.shared.record.newest_manifest = Some(*id),
+            JobEvent::RecordWritten(Ok(())) => {
+                ctx.shared.record.key = self.writing.take();
+                self.failures = 0;
+            }
+            JobEvent::RecordWritten(Err(reason)) => self.write_failed(ctx, reason),
+            _ => {}
         }
-        let is_held_up = matches!(self.phase, JobPhase::Recovering)
-            && self.commits.task.is_none()
-            && self.commits.done.is_none();
-        if is_held_up {
-            // Users look for the reason among the job's exceptions. The restart strategy does not count it.
-            self.fail(DetectedFailure {
-                message,
-                immediate: true,
-                ..DetectedFailure::default()
-            });
+    }
+
+    fn watch(&self, _: &Ctx<'_>) -> PartWatch {
+        PartWatch::until(self.retry_at_ms).busy_if(self.is_busy())
+    }
+}
+
+impl JobRecordWriter {
+    fn is_busy(&self) -> bool {
+        self.writing.is_some() || self.retry_at_ms.is_some()
+    }
+
+    fn write_failed(&mut self, ctx: &mut Ctx<'_>, reason: &StorageError) {
+        self.writing = None;
+        // The record may be stored all the same, and hide the one before.
+        ctx.shared.record.key = None;
+        self.retry_at_ms = Some(ctx.after(RETRY_BACKOFF.delay_ms(self.failures)));
+        self.failures = self.failures.saturating_add(1);
+        let message = format!("failed to write the job's record to snapshot storage; retrying: {reason}");
+        if self.failures == 1 {
+            ctx.log(LogLevel::Warn, &message);
+        }
+        if ctx.phase() == JobPhase::Recovering && !ctx.shared.commit.has_begun() {
+            // The restart waits for the record, and users look for the reason among the job's exceptions.
+            ctx.fail(DetectedFailure::exempt(message));
         }
     }
 }

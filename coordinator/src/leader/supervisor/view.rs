@@ -1,50 +1,49 @@
 //! A job as its workers report it: for REST while it runs, and for the log when it ends.
 
-use super::{Ctx, JobPhase, JobSupervisor};
+use super::{Ctx, JobSupervisor, assignment};
 use crate::leader::registry::WorkerRegistry;
 use crate::leader::tracker::CheckpointPhase;
-use crate::live::{LiveJob, LiveTask, PendingCheckpoint, tasks_to_log};
+use crate::live::{LiveJob, LiveTask, LiveTasks, PendingCheckpoint, tasks_to_log};
+use holdfast_common::Incarnation;
 use holdfast_machine::state::Job;
+use holdfast_proto::control::LocalState;
 use prost::bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// How many of the subtasks that a checkpoint waits for are named.
 const WAITING_FOR_MAX: usize = 3;
 
-impl JobSupervisor {
-    /// What the job's tasks have counted so far, for the log to keep.
-    pub(super) fn last_reports(&self, ctx: &Ctx<'_>) -> Bytes {
-        if let JobPhase::Cancelling(cancelling) = &self.phase {
-            return cancelling.last_reports.clone();
-        }
-        let job = ctx.state.jobs.get(&self.job);
-        let view = job.and_then(|job| self.live(ctx.registry, job));
-        view.map(|view| tasks_to_log(&view.tasks)).unwrap_or_default()
-    }
+/// What the job's tasks have counted so far, for the log to keep.
+pub(super) fn last_reports(ctx: &Ctx<'_>) -> Bytes {
+    let tasks = live_tasks(ctx.registry, ctx.job);
+    tasks.map(|tasks| tasks_to_log(&tasks)).unwrap_or_default()
+}
 
-    /// The job as its workers report it. The log has the last reports of an ended job.
+/// `None` without an attempt, and for an ended job: the log has its last reports.
+fn live_tasks(registry: &WorkerRegistry, job: &Job) -> Option<LiveTasks> {
+    let attempt = job.attempt.as_ref().filter(|_| !job.status.is_terminal())?;
+    let mut tasks = BTreeMap::new();
+    let slots = assignment(job).iter();
+    let names: BTreeMap<_, _> = slots.map(|slot| (slot.incarnation, &slot.resource_id)).collect();
+    for (worker, name) in names {
+        let report = registry.report(worker, job.id, attempt.id);
+        for (task, report) in report.into_iter().flat_map(|report| &report.tasks) {
+            let live = LiveTask {
+                worker: name.clone(),
+                report: report.clone(),
+            };
+            tasks.insert(*task, live);
+        }
+    }
+    Some(tasks)
+}
+
+impl JobSupervisor {
+    /// The job as its workers report it.
     #[must_use]
     pub fn live(&self, registry: &WorkerRegistry, job: &Job) -> Option<LiveJob> {
-        if job.status.is_terminal() {
-            return None;
-        }
-        let attempt = job.attempt.as_ref()?;
-        let mut tasks = BTreeMap::new();
-        let slots = attempt.assignment.iter();
-        let names: BTreeMap<_, _> = slots.map(|slot| (slot.incarnation, &slot.resource_id)).collect();
-        for (worker, name) in names {
-            let Some(report) = registry.report(worker, job.id, attempt.id) else {
-                continue;
-            };
-            for (task, report) in &report.tasks {
-                let live = LiveTask {
-                    worker: name.clone(),
-                    report: report.clone(),
-                };
-                tasks.insert(*task, live);
-            }
-        }
-        let pending = self.tracker.in_flight().map(|c| PendingCheckpoint {
+        let shared = &self.shared;
+        let pending = shared.tracker.in_flight().map(|c| PendingCheckpoint {
             id: c.id,
             triggered_ms: c.triggered_ms,
             acked: u32::try_from(c.acks.len()).unwrap_or(u32::MAX),
@@ -58,19 +57,28 @@ impl JobSupervisor {
             },
             phase: c.phase.as_str(),
         });
-        let commit_error = self.commits.task.as_ref().and_then(|task| task.last_error());
-        let vertices = self.plans.shape().into_iter().flat_map(|shape| &shape.vertices);
-        Some(LiveJob {
+        let vertices = shared.plans.shape().into_iter().flat_map(|shape| &shape.vertices);
+        let mut live = LiveJob {
+            attempt: job.attempt.as_ref()?.id,
+            tasks: live_tasks(registry, job)?,
             first_slots: vertices.map(|vertex| vertex.first_slot).collect(),
-            commit_failures: commit_error.map(|(tries, reason)| (tries, reason.to_owned())),
-            attempt: attempt.id,
-            tasks,
+            commit_failures: shared.commit.failures(),
             pending,
-            durations: self.tracker.durations(),
-            standbys: self.live_standbys(registry, job),
-            missing_object: self.audits.last_fault.clone(),
-            is_sweep_due: self.cleanup.is_sweep_due(),
-            recommended_parallelism: self.recommendation().map(|decision| decision.wanted_parallelism),
-        })
+            durations: shared.tracker.durations(),
+            standbys: shared.copies.live_standbys(registry, job),
+            missing_object: None,
+            is_sweep_due: false,
+            recommended_parallelism: None,
+        };
+        for part in &self.parts.0 {
+            part.describe(&mut live);
+        }
+        Some(live)
+    }
+
+    /// Whether a worker keeps its copies of the job's checkpoints.
+    #[must_use]
+    pub fn needs_copies(&self, job: &Job, worker: Incarnation, local: &LocalState) -> bool {
+        super::local_recovery::needs_copies(&self.shared, job, worker, local)
     }
 }

@@ -1,6 +1,7 @@
 //! When a job is reconciled.
 
 use super::harness::{JOB, LeaderHarness};
+use crate::leader::input::{Effect, LeaderInput, LogLevel};
 use holdfast_machine::state::JobStatus;
 use std::sync::Arc;
 
@@ -65,4 +66,21 @@ fn the_full_pass_finds_and_reports_a_change_that_marked_no_job() {
     let mut harness = idle();
     Arc::make_mut(harness.state.jobs.get_mut(&JOB).unwrap()).status = JobStatus::Cancelling;
     harness.advance(1_000);
+}
+
+#[test]
+fn the_leader_warns_of_work_that_only_the_full_pass_has_found() {
+    let mut harness = idle();
+    Arc::make_mut(harness.state.jobs.get_mut(&JOB).unwrap()).status = JobStatus::Cancelling;
+    harness.now_ms += 1_000;
+    let now = harness.now();
+    let core = harness.core.as_mut().unwrap();
+    let effects = core.step(now, &harness.state, LeaderInput::Tick);
+    let is_warning = |effect: &&Effect| match effect {
+        Effect::Log { level, job, message } => {
+            (*level, *job) == (LogLevel::Warn, Some(JOB)) && message.contains("this is a bug")
+        }
+        _ => false,
+    };
+    assert_eq!(effects.iter().filter(is_warning).count(), 1, "{effects:?}");
 }

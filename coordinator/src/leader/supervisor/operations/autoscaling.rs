@@ -4,8 +4,7 @@ use crate::leader::autoscaler::{
     Autoscaler, AutoscalerSettings, JobSample, ScaledJob, TaskTimes, is_autoscaled,
 };
 use crate::leader::input::{LogLevel, Now};
-use crate::leader::supervisor::phase::JobPhase;
-use crate::leader::supervisor::{Ctx, JobSupervisor};
+use crate::leader::supervisor::Ctx;
 use holdfast_common::AttemptId;
 use holdfast_machine::operations::{AutoscalerDecision, OperationKind, ParallelismBounds};
 use holdfast_machine::state::{Attempt, Job, JobStatus};
@@ -19,14 +18,6 @@ pub(super) struct Autoscaling {
     /// The time between two samples, and how many of those times the clock had passed at the last one.
     sampled: Option<(u64, u64)>,
     recommendation: Option<AutoscalerDecision>,
-}
-
-impl Autoscaling {
-    /// When the next sample is due.
-    pub(super) fn next_deadline(&self, now: Now) -> Option<u64> {
-        let (sample_ms, _) = self.sampled?;
-        Some((now.mono_ms / sample_ms + 1).saturating_mul(sample_ms))
-    }
 }
 
 /// A user's bounds and the number of key groups come before the autoscaler's own limits.
@@ -54,27 +45,30 @@ fn scaled_job<'a>(job: &'a Job, settings: &AutoscalerSettings, now: Now) -> Scal
     }
 }
 
-impl JobSupervisor {
+impl Autoscaling {
+    /// When the next sample is due.
+    pub(super) fn next_deadline(&self, now: Now) -> Option<u64> {
+        let (sample_ms, _) = self.sampled?;
+        Some((now.mono_ms / sample_ms + 1).saturating_mul(sample_ms))
+    }
+
     /// The other parallelism that the autoscaler wants, if any.
-    pub(in crate::leader::supervisor) fn recommendation(&self) -> Option<&AutoscalerDecision> {
-        self.operations.autoscaling.recommendation.as_ref()
+    pub(super) fn wanted_parallelism(&self) -> Option<u32> {
+        Some(self.recommendation.as_ref()?.wanted_parallelism)
     }
 
     /// Takes a sample if one is due, and renews the recommendation.
-    pub(super) fn drive_autoscaler(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let before = std::mem::take(&mut self.operations.autoscaling);
-        let is_fixed = self
-            .plans
-            .shape()
-            .is_some_and(|shape| shape.has_fixed_parallelism);
-        let Some(settings) = self.settings.autoscaler.filter(|_| !is_fixed) else {
+    pub(super) fn observe(&mut self, ctx: &mut Ctx<'_>) {
+        let job = ctx.job;
+        let known = self.wanted_parallelism();
+        let before = std::mem::take(self);
+        let is_fixed = ctx.shared.plans.shape().is_some_and(|s| s.has_fixed_parallelism);
+        let Some(settings) = ctx.shared.settings.autoscaler.filter(|_| !is_fixed) else {
             return;
         };
         let scaled = scaled_job(job, &settings, ctx.now);
-        let runs = matches!(self.phase, JobPhase::Running(_))
-            && job.status == JobStatus::Running
-            && job.standstill.is_none();
-        let attempt = job.attempt.as_ref().filter(|_| runs);
+        let runs = job.status == JobStatus::Running && job.standstill.is_none();
+        let attempt = ctx.running_attempt().filter(|_| runs);
         let measured = before
             .measured
             .filter(|(of, _)| attempt.is_some_and(|attempt| attempt.id == *of));
@@ -87,12 +81,11 @@ impl JobSupervisor {
         if sampled != before.sampled
             && let Some(sample) = attempt
                 .filter(is_stable)
-                .and_then(|attempt| self.sample(ctx, attempt))
+                .and_then(|attempt| Self::sample(ctx, attempt))
         {
             autoscaler.observe(sample, &scaled);
         }
         let recommendation = autoscaler.recommendation(&scaled);
-        let known = before.recommendation.map(|decision| decision.wanted_parallelism);
         if let Some(AutoscalerDecision {
             wanted_parallelism,
             reason,
@@ -101,9 +94,9 @@ impl JobSupervisor {
             && known != Some(*wanted_parallelism)
         {
             let text = format!("the autoscaler recommends parallelism {wanted_parallelism}: {reason}");
-            ctx.log(LogLevel::Info, job.id, text);
+            ctx.log(LogLevel::Info, text);
         }
-        self.operations.autoscaling = Autoscaling {
+        *self = Self {
             measured: attempt.map(|attempt| (attempt.id, autoscaler)),
             sampled,
             recommendation,
@@ -111,13 +104,13 @@ impl JobSupervisor {
     }
 
     /// `None` unless every task has a recent report.
-    fn sample(&self, ctx: &Ctx<'_>, attempt: &Attempt) -> Option<JobSample> {
+    fn sample(ctx: &Ctx<'_>, attempt: &Attempt) -> Option<JobSample> {
         let mut sample = JobSample {
             at_ms: ctx.now.mono_ms,
             backlog: Some(0),
             ..JobSample::default()
         };
-        for vertex in &self.plans.shape()?.vertices {
+        for vertex in &ctx.shared.plans.shape()?.vertices {
             let is_source = vertex
                 .operators
                 .first()
@@ -128,7 +121,7 @@ impl JobSupervisor {
                 if ctx.registry.is_silent(worker, ctx.now.mono_ms) {
                     return None;
                 }
-                let tasks = &ctx.registry.report(worker, self.job, attempt.id)?.tasks;
+                let tasks = &ctx.report(worker)?.tasks;
                 let report = tasks.get(&(vertex.id, subtask))?;
                 sample.tasks.push(TaskTimes {
                     slot,
@@ -152,13 +145,14 @@ impl JobSupervisor {
 
     /// The bounds within which the job follows the free slots now. The autoscaler sets the upper one. A job without bounds of
     /// its own never shrinks for a lack of slots.
-    pub(super) fn scaling_bounds(&self, ctx: &Ctx<'_>, job: &Job) -> Option<ParallelismBounds> {
+    pub(super) fn scaling_bounds(&self, ctx: &Ctx<'_>) -> Option<ParallelismBounds> {
+        let job = ctx.job;
         let own = job.parallelism_bounds();
         if !is_autoscaled(job, ctx.state.feature_level) {
             return own;
         }
         let present = job.default_parallelism();
-        let wanted = self.recommendation().map(|decision| decision.wanted_parallelism);
+        let wanted = self.wanted_parallelism();
         match own {
             Some(own) => Some(ParallelismBounds {
                 upper: wanted.unwrap_or(present).clamp(own.lower, own.upper),
@@ -175,11 +169,10 @@ impl JobSupervisor {
     }
 
     /// The autoscaler's decision, if a rescale to this parallelism follows it.
-    pub(super) fn decision_behind(&self, ctx: &Ctx<'_>, job: &Job, to: u32) -> Option<AutoscalerDecision> {
-        let present = job.default_parallelism();
-        let decision = self
-            .recommendation()
-            .filter(|_| is_autoscaled(job, ctx.state.feature_level))?;
+    pub(super) fn decision_behind(&self, ctx: &Ctx<'_>, to: u32) -> Option<AutoscalerDecision> {
+        let present = ctx.job.default_parallelism();
+        let is_followed = is_autoscaled(ctx.job, ctx.state.feature_level);
+        let decision = self.recommendation.as_ref().filter(|_| is_followed)?;
         ((to > present) == (decision.wanted_parallelism > present)).then(|| decision.clone())
     }
 }

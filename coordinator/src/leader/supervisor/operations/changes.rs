@@ -1,17 +1,17 @@
 //! Updates and rescales. The new plan is made while the job runs. Then the sources pause at a checkpoint, as for a worker's
 //! graceful shutdown, and one log entry ends the attempt and switches the job to the new plan.
 
-use super::next_operation;
+use super::{OperationQueue, advance, next_operation, record_operations, start_work};
 use crate::leader::input::LogLevel;
 use crate::leader::operations::{OperationOutcome, PlannedChange};
 use crate::leader::placement::SlotShortage;
 use crate::leader::scaling::{by_overlap, overlapping};
+use crate::leader::supervisor::dry_runs::is_blocked;
 use crate::leader::supervisor::failures::DetectedFailure;
-use crate::leader::supervisor::phase::{JobPhase, candidates};
-use crate::leader::supervisor::placing::SlotRequest;
-use crate::leader::supervisor::plans::PlanStatus;
+use crate::leader::supervisor::phase::JobPhase;
+use crate::leader::supervisor::placing::{SlotRequest, healthiest};
 use crate::leader::supervisor::preloading::{Preloads, are_preloaded, is_worth_preloading};
-use crate::leader::supervisor::{Ctx, JobSupervisor};
+use crate::leader::supervisor::{Ctx, Flow, JobPart, PartWatch, assignment};
 use crate::leader::tracker::StopProgress;
 use holdfast_common::AttemptId;
 use holdfast_dataflow::compatibility::StateMapping;
@@ -29,13 +29,6 @@ const RELEASE_AFTER_MS: u64 = 200;
 /// How long an update of a job that does not run waits for the old script's sinks to commit.
 const COMMIT_WAIT_MS: u64 = 30_000;
 
-fn last_failure(job: &Job) -> &str {
-    let mut history = job.checkpoint_stats.history.iter().rev();
-    history
-        .find_map(|outcome| outcome.failure.as_deref())
-        .unwrap_or("see the leader's log")
-}
-
 /// The update or rescale that is next.
 #[derive(Debug)]
 pub(super) struct PendingChange {
@@ -46,157 +39,14 @@ pub(super) struct PendingChange {
     planned_ms: u64,
 }
 
-impl JobSupervisor {
-    /// Advances the next update or rescale. True if the job's phase must not advance now.
-    pub(crate) fn drive_change(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
-        let is_running = matches!(self.phase, JobPhase::Running(_));
-        let is_change = |operation: &&Operation| operation.is_update() || operation.is_rescale();
-        // A savepoint waits for the job to run, which the job may only do with fewer slots or another script.
-        let is_copying = job
-            .operations
-            .iter()
-            .any(|o| o.is_started() && o.after_savepoint().is_some());
-        let overtakes = |o: &&Operation| {
-            o.is_pending() && !is_running && (o.is_rescale() || (o.is_update() && !is_copying))
-        };
-        let next = next_operation(job)
-            .filter(is_change)
-            .or_else(|| job.operations.iter().find(overtakes));
-        let Some(operation) = next else {
-            return self.drive_scaling(ctx, job);
-        };
-        if matches!(self.phase, JobPhase::Adopting | JobPhase::Starting(_)) || job.damage.is_some() {
-            return false;
-        }
-        let Some(switch) = self
-            .planned_change(ctx, job, operation)
-            .map(|change| change.planned.switch.clone())
-        else {
-            return matches!(self.phase, JobPhase::Waiting(_));
-        };
-        if is_running && !self.is_in_standstill(ctx, job) {
-            // The slots were chosen before the sources were paused, unless a move has paused them. The change follows the move,
-            // when the job does not run and a shortage of slots would keep it down.
-            let is_moving = self.relocation.slots_owed() > 0;
-            if is_moving || self.tracker.stop_so_far().is_none() {
-                if let Err(shortage) = self.choose_slots(ctx, job) {
-                    self.operations.outcomes.insert(
-                        operation.request.id.clone(),
-                        OperationOutcome::Failed(shortage.to_string()),
-                    );
-                    return self.record_operations(ctx, job);
-                }
-                if is_moving || self.is_preloading(ctx, job) {
-                    return false;
-                }
-            }
-            if job.status != JobStatus::Running {
-                return false;
-            }
-            let allows_loss = matches!(
-                operation.request.kind,
-                OperationKind::Update {
-                    allows_loss: true,
-                    ..
-                }
-            );
-            match self.tracker.stop(ctx.now.mono_ms) {
-                StopProgress::Due { .. } => return false,
-                // The update may be what lets the job take checkpoints again.
-                StopProgress::GivenUp if !allows_loss => {
-                    let reason = format!("no checkpoint could be taken for it: {}", last_failure(job));
-                    self.operations
-                        .outcomes
-                        .insert(operation.request.id.clone(), OperationOutcome::Failed(reason));
-                    return self.record_operations(ctx, job);
-                }
-                StopProgress::GivenUp | StopProgress::Taken(_) => {}
-            }
-        }
-        // The script that has prepared output commits it, unless it cannot: the update may bring a sink's new address.
-        if operation.is_update()
-            && job.latest_restorable().is_some_and(|c| !c.committed)
-            && self.planned_for_ms(ctx) < COMMIT_WAIT_MS
-        {
-            return false;
-        }
-        if self.tracker.is_undecided() || self.plans.own == PlanStatus::Asked {
-            return true;
-        }
-        let what = if operation.is_update() {
-            "its new script and"
-        } else {
-            "a new"
-        };
-        let text = format!(
-            "the job restarts with {what} parallelism {}",
-            switch.plan.parallelism
-        );
-        ctx.log(LogLevel::Info, job.id, text);
-        self.advance(ctx, operation, OperationStep::Switch(switch));
-        true
-    }
-
-    /// The operation's plan, if it is made and still fits the job. Has it made otherwise.
-    fn planned_change(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        job: &Job,
-        operation: &Operation,
-    ) -> Option<&PendingChange> {
-        let (id, outcomes) = (&operation.request.id, &mut self.operations.outcomes);
-        if matches!(outcomes.get(id), Some(OperationOutcome::Planned(_)))
-            && let Some(OperationOutcome::Planned(planned)) = outcomes.remove(id)
-        {
-            self.operations.change = Some(PendingChange {
-                operation: id.clone(),
-                planned: *planned,
-                slots: Vec::new(),
-                planned_ms: ctx.now.mono_ms,
-            });
-        }
-        self.operations.change.take_if(|change| {
-            let switch = &change.planned.switch;
-            change.operation != *id || switch.revision != job.revision || switch.is_mapped != job.is_mapped()
-        });
-        if self.operations.change.is_none() {
-            self.start_work(ctx, job, operation);
-        }
-        self.operations.change.as_ref()
-    }
-
-    /// A running job is not stopped for slots that are not there.
-    fn choose_slots(&mut self, ctx: &Ctx<'_>, job: &Job) -> Result<(), SlotShortage> {
-        let (Some(change), Some(attempt)) = (&mut self.operations.change, &job.attempt) else {
-            return Ok(());
-        };
-        let needed = change.planned.switch.plan.parallelism;
-        let previous = by_overlap(&attempt.assignment, needed, job.max_parallelism);
-        let healthiest = ctx.blocklist.healthiest(job.id, &candidates(ctx, job), needed);
-        let request = SlotRequest {
-            job,
-            settings: &self.settings,
-            needed,
-            previous: &previous,
-        };
-        match request.place_change(ctx, healthiest) {
-            Ok(slots) => change.slots = slots,
-            Err(shortage) if needed > job.parallelism => return Err(shortage),
-            // A worker is silent for a moment, or leaves.
-            Err(_) => change.slots = previous,
-        }
-        Ok(())
-    }
-
+impl OperationQueue {
     /// By worker, the running attempt's slots whose state it copies ahead of a rescale.
     pub(crate) fn preloads(&self, job: &Job) -> Preloads {
-        let change = self
-            .operations
-            .change
-            .as_ref()
-            .filter(|change| change.planned.is_storage_remote && is_worth_preloading(job));
         let mut preloads = Preloads::new();
-        if let Some(change) = change {
+        if let Some(change) = &self.change
+            && change.planned.is_storage_remote
+            && is_worth_preloading(job)
+        {
             let parallelisms = (job.parallelism, change.planned.switch.plan.parallelism);
             for (slot, owner) in (0..).zip(&change.slots) {
                 let former = overlapping(slot, parallelisms, job.max_parallelism);
@@ -206,82 +56,216 @@ impl JobSupervisor {
         preloads
     }
 
-    fn planned_for_ms(&self, ctx: &Ctx<'_>) -> u64 {
-        let change = self.operations.change.as_ref();
-        change.map_or(0, |change| ctx.now.mono_ms.saturating_sub(change.planned_ms))
-    }
-
-    fn is_preloading(&self, ctx: &Ctx<'_>, job: &Job) -> bool {
-        self.planned_for_ms(ctx) < PRELOAD_MS_MAX.min(self.settings.tracker.timeout_ms / 2)
-            && !are_preloaded(ctx, job, &self.preloads(job))
-    }
-
     /// The slots that the next attempt should keep: those of the last one, or after a rescale those with its key groups.
     pub(crate) fn previous_slots(&self, job: &Job) -> Vec<SlotAssignment> {
-        let (last, planned) = (
-            job.attempt.as_ref().map_or(&[][..], |a| &a.assignment),
-            &self.operations.scaling.planned_slots,
-        );
+        let last = assignment(job);
         match job.parallelism as usize {
             needed if needed == last.len() => last.to_vec(),
-            needed if needed == planned.len() => planned.clone(),
+            needed if needed == self.planned_slots.len() => self.planned_slots.clone(),
             _ => by_overlap(last, job.parallelism, job.max_parallelism),
         }
     }
+}
 
-    /// A checkpoint confirms an update and releases sources that wait for a backfill, whatever the job's interval is.
-    pub(super) fn request_confirmation(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: AttemptId) {
-        let after_ms = match self.holds_sources(job, attempt) {
-            true => Some(RELEASE_AFTER_MS),
-            false => job.unconfirmed_update().map(|_| CONFIRM_AFTER_MS),
+/// The update or rescale whose turn it is.
+pub(super) fn next_change<'a>(ctx: &Ctx<'a>) -> Option<&'a Operation> {
+    let operations = &ctx.job.operations;
+    // A savepoint waits for the job to run, which the job may only do with fewer slots or another script.
+    let is_copying = operations
+        .iter()
+        .any(|o| o.is_started() && o.after_savepoint().is_some());
+    let overtakes = |o: &&Operation| {
+        o.is_pending() && !ctx.shared.is_running() && (o.is_rescale() || (o.is_update() && !is_copying))
+    };
+    let next = next_operation(ctx.job).filter(|o| o.is_update() || o.is_rescale());
+    next.or_else(|| operations.iter().find(overtakes))
+}
+
+/// Advances the next update or rescale. No attempt starts while a change is being planned, or a savepoint imported.
+pub(crate) struct JobChanges;
+
+impl JobPart for JobChanges {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        let job = ctx.job;
+        if job.pending_restore().is_some() {
+            return Flow::Stop;
+        }
+        let may_change =
+            !matches!(ctx.phase(), JobPhase::Adopting | JobPhase::Starting) && job.damage.is_none();
+        let Some(operation) = next_change(ctx).filter(|_| may_change) else {
+            return Flow::Continue;
         };
-        if let Some(after_ms) = after_ms.filter(|_| self.tracker.in_flight().is_none()) {
-            self.tracker.request_at(ctx.now.mono_ms.saturating_add(after_ms));
+        let Some(change) = planned_change(ctx, operation) else {
+            return Flow::stop_if(ctx.phase() == JobPhase::Waiting);
+        };
+        let (switch, planned_ms) = (change.planned.switch.clone(), change.planned_ms);
+        let planned_for_ms = ctx.now.mono_ms.saturating_sub(planned_ms);
+        if ctx.shared.is_running()
+            && !is_blocked(ctx)
+            && let Some(flow) = await_pause(ctx, operation, planned_for_ms)
+        {
+            return flow;
+        }
+        // The script that has prepared output commits it, unless it cannot: the update may bring a sink's new address.
+        let is_uncommitted = job.latest_restorable().is_some_and(|c| !c.committed);
+        if operation.is_update() && is_uncommitted && planned_for_ms < COMMIT_WAIT_MS {
+            return Flow::Continue;
+        }
+        if !ctx.shared.tracker.is_undecided() && !ctx.shared.plans.is_planning() {
+            let what = match operation.is_update() {
+                true => "its new script and",
+                false => "a new",
+            };
+            let parallelism = switch.plan.parallelism;
+            ctx.log(
+                LogLevel::Info,
+                format!("the job restarts with {what} parallelism {parallelism}"),
+            );
+            advance(ctx, operation, OperationStep::Switch(switch));
+        }
+        Flow::Stop
+    }
+
+    fn watch(&self, _: &Ctx<'_>) -> PartWatch {
+        PartWatch::default()
+    }
+}
+
+/// Chooses the change's slots, and then pauses the running attempt at a checkpoint. `None` once the job may switch.
+fn await_pause(ctx: &mut Ctx<'_>, operation: &Operation, planned_for_ms: u64) -> Option<Flow> {
+    let fail = |ctx: &mut Ctx<'_>, reason: String| {
+        let outcomes = &mut ctx.shared.operations.outcomes;
+        outcomes.insert(operation.request.id.clone(), OperationOutcome::Failed(reason));
+        Some(record_operations(ctx))
+    };
+    // The slots were chosen before the sources were paused, unless a move has paused them. The change follows the move,
+    // when the job does not run and a shortage of slots would keep it down.
+    let is_moving = ctx.shared.current_move.has_begun();
+    if is_moving || ctx.shared.tracker.stop_so_far().is_none() {
+        if let Err(shortage) = choose_slots(ctx) {
+            return fail(ctx, shortage.to_string());
+        }
+        let may_preload = planned_for_ms < PRELOAD_MS_MAX.min(ctx.shared.settings.tracker.timeout_ms / 2);
+        if is_moving || (may_preload && !are_preloaded(ctx, &ctx.shared.operations.preloads(ctx.job))) {
+            return Some(Flow::Continue);
         }
     }
-
-    /// Whether the attempt's sources wait for its first checkpoint. The mapping is decoded once.
-    fn holds_sources(&mut self, job: &Job, attempt: AttemptId) -> bool {
-        let Some(mapping) = job.mapping.as_ref().filter(|_| job.is_mapped()) else {
-            return false;
-        };
-        let known = &mut self.operations.holds_sources;
-        known.take_if(|(of, _)| *of != attempt);
-        let decode = || StateMapping::decode(&mapping.encoded).is_ok_and(|mapping| mapping.holds_sources);
-        known.get_or_insert_with(|| (attempt, decode())).1
+    if ctx.job.status != JobStatus::Running {
+        return Some(Flow::Continue);
     }
-
-    /// Returns to the former script if the new one has failed before its first checkpoint. A worker that goes is not the script's
-    /// fault, unless the job has filled it. True if that was proposed.
-    pub(in crate::leader::supervisor) fn revert_update(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        job: &Job,
-        detected: &DetectedFailure,
-    ) -> bool {
-        let Some(update) = job.unconfirmed_update() else {
-            return false;
-        };
-        let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
-        let is_silent = slots.any(|slot| ctx.registry.is_silent(slot.incarnation, ctx.now.mono_ms));
-        let is_out_of_memory =
-            detected.worker_was_full || matches!(detected.cause, FailureCause::OutOfMemory { .. });
-        let is_excused = detected.immediate
-            || detected.worker_lost
-            || (is_silent && detected.cause == FailureCause::Other);
-        if (is_excused && !is_out_of_memory && !detected.terminal) || self.plans.own == PlanStatus::Asked {
-            return false;
+    // Such an update may be what lets the job take checkpoints again.
+    let allows_loss =
+        matches!(operation.request.kind, OperationKind::Update { allows_loss, .. } if allows_loss);
+    match ctx.shared.tracker.stop(ctx.now.mono_ms) {
+        StopProgress::Due { .. } => Some(Flow::Continue),
+        StopProgress::GivenUp if !allows_loss => {
+            let mut history = ctx.job.checkpoint_stats.history.iter().rev();
+            let last_failure = history.find_map(|outcome| outcome.failure.as_deref());
+            let why = last_failure.unwrap_or("see the leader's log");
+            fail(ctx, format!("no checkpoint could be taken for it: {why}"))
         }
-        let task = if detected.task.is_empty() {
-            String::new()
-        } else {
-            format!("{}: ", detected.task)
-        };
-        self.advance(
-            ctx,
-            update,
-            OperationStep::Fail(format!("{task}{}", detected.message)),
-        );
-        true
+        StopProgress::GivenUp | StopProgress::Taken(_) => None,
     }
+}
+
+/// The operation's plan, if it is made and still fits the job. Has it made otherwise.
+fn planned_change<'c>(ctx: &'c mut Ctx<'_>, operation: &Operation) -> Option<&'c PendingChange> {
+    let (job, id) = (ctx.job, &operation.request.id);
+    let queue = &mut ctx.shared.operations;
+    if matches!(queue.outcomes.get(id), Some(OperationOutcome::Planned(_)))
+        && let Some(OperationOutcome::Planned(planned)) = queue.outcomes.remove(id)
+    {
+        queue.change = Some(PendingChange {
+            operation: id.clone(),
+            planned: *planned,
+            slots: Vec::new(),
+            planned_ms: ctx.now.mono_ms,
+        });
+    }
+    queue.change.take_if(|change| {
+        let switch = &change.planned.switch;
+        change.operation != *id || switch.revision != job.revision || switch.is_mapped != job.is_mapped()
+    });
+    if queue.change.is_none() {
+        start_work(ctx, operation);
+    }
+    ctx.shared.operations.change.as_ref()
+}
+
+/// A running job is not stopped for slots that are not there.
+fn choose_slots(ctx: &mut Ctx<'_>) -> Result<(), SlotShortage> {
+    let Some(change) = &ctx.shared.operations.change else {
+        return Ok(());
+    };
+    let needed = change.planned.switch.plan.parallelism;
+    let previous = &by_overlap(assignment(ctx.job), needed, ctx.job.max_parallelism);
+    let slots = match (SlotRequest { needed, previous }).place_change(ctx, healthiest(ctx, needed)) {
+        Ok(slots) => slots,
+        Err(shortage) if needed > ctx.job.parallelism => return Err(shortage),
+        // A worker is silent for a moment, or leaves.
+        Err(_) => previous.clone(),
+    };
+    if let Some(change) = &mut ctx.shared.operations.change {
+        change.slots = slots;
+    }
+    Ok(())
+}
+
+/// Requests the checkpoint that confirms an update and releases sources that wait for a backfill, whatever the job's interval is.
+#[derive(Debug, Default)]
+pub(crate) struct UpdateConfirmation {
+    /// Whether the sources of this attempt wait for its first checkpoint. The state mapping is decoded once.
+    holds_sources: Option<(AttemptId, bool)>,
+}
+
+impl JobPart for UpdateConfirmation {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        let Some(attempt) = ctx.running_attempt() else {
+            return Flow::Continue;
+        };
+        self.holds_sources.take_if(|(of, _)| *of != attempt.id);
+        let mapping = ctx.job.mapping.as_ref().filter(|_| ctx.job.is_mapped());
+        let holds_sources = mapping.is_some_and(|mapping| {
+            let decode = || StateMapping::decode(&mapping.encoded).is_ok_and(|mapping| mapping.holds_sources);
+            self.holds_sources.get_or_insert_with(|| (attempt.id, decode())).1
+        });
+        if (holds_sources || ctx.job.unconfirmed_update().is_some())
+            && ctx.shared.tracker.in_flight().is_none()
+        {
+            let at_ms = ctx.after(if holds_sources {
+                RELEASE_AFTER_MS
+            } else {
+                CONFIRM_AFTER_MS
+            });
+            ctx.shared.tracker.request_at(at_ms);
+        }
+        Flow::Continue
+    }
+
+    fn watch(&self, _: &Ctx<'_>) -> PartWatch {
+        PartWatch::default()
+    }
+}
+
+/// Returns to the former script if the new one has failed before its first checkpoint. A worker that goes is not the script's
+/// fault, unless the job has filled it. True if that was proposed.
+pub(in crate::leader::supervisor) fn revert_update(ctx: &mut Ctx<'_>, detected: &DetectedFailure) -> bool {
+    let Some(update) = ctx.job.unconfirmed_update() else {
+        return false;
+    };
+    let mut slots = assignment(ctx.job).iter();
+    let is_silent = slots.any(|slot| ctx.registry.is_silent(slot.incarnation, ctx.now.mono_ms));
+    let is_out_of_memory =
+        detected.worker_was_full || matches!(detected.cause, FailureCause::OutOfMemory { .. });
+    let is_excused =
+        detected.is_exempt || detected.worker_lost || (is_silent && detected.cause == FailureCause::Other);
+    if (is_excused && !is_out_of_memory && !detected.terminal) || ctx.shared.plans.is_planning() {
+        return false;
+    }
+    let reason = match detected.task.as_str() {
+        "" => detected.message.clone(),
+        task => format!("{task}: {}", detected.message),
+    };
+    advance(ctx, update, OperationStep::Fail(reason));
+    true
 }

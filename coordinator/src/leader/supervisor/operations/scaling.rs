@@ -4,31 +4,36 @@
 //! A job that restarts anyway rescales at once. A running job waits until the number of slots is stable, unless its bounds
 //! have changed or it gets all that the autoscaler wants.
 
+use super::autoscaling::Autoscaling;
+use super::changes::next_change;
 use crate::leader::blocklist::BLOCK_PENALTIES;
 use crate::leader::scaling::{Demand, share, usable_slots};
-use crate::leader::supervisor::phase::{JobPhase, candidates};
-use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose};
+use crate::leader::supervisor::phase::JobPhase;
+use crate::leader::supervisor::placing::candidates;
+use crate::leader::supervisor::{Ctx, Flow, JobPart, PartWatch, Purpose};
+use crate::live::LiveJob;
 use holdfast_common::{Incarnation, features};
 use holdfast_machine::command::Command;
 use holdfast_machine::operations::{OperationKind, OperationRequest, OperationStatus, ParallelismBounds};
-use holdfast_machine::state::{Job, JobStatus, SlotAssignment};
+use holdfast_machine::state::{Job, JobStatus};
 
 /// After a failed rescale the same one is not tried again for this long.
 const RETRY_MS: u64 = 60_000;
 
+/// Requests a rescale when one is due.
 #[derive(Debug, Default)]
-pub(super) struct Scaling {
+pub(crate) struct Scaling {
     /// The parallelism that the running job should have, and since when.
     wanted: Option<(u32, u64)>,
-    /// When it gets that.
-    pub(super) due_ms: Option<u64>,
-    /// Where the tasks of the last rescale were to run.
-    pub(super) planned_slots: Vec<SlotAssignment>,
+    /// When the job gets that parallelism.
+    due_ms: Option<u64>,
+    autoscaling: Autoscaling,
 }
 
 /// The parallelism that the job's share of the slots allows now; `None` if that is below its lower bound. Blocked
 /// workers count only if it cannot run without them, and those that work come first.
-fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
+fn target(ctx: &Ctx<'_>, bounds: ParallelismBounds) -> Option<u32> {
+    let job = ctx.job;
     let is_active = |job: &&Job| !job.status.is_terminal() && job.status != JobStatus::Cancelling;
     let mut jobs: Vec<&Job> = ctx
         .state
@@ -43,7 +48,7 @@ fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
         false => (other.id, usable_slots(other, ctx.state.feature_level)),
     };
     let demands: Vec<Demand> = jobs.into_iter().map(demand).collect();
-    let candidates = candidates(ctx, job);
+    let candidates = candidates(ctx);
     let counting = |penalty_max: u32| {
         let counts =
             |name: &str, worker: Incarnation| ctx.blocklist.block_penalty(name, worker) <= penalty_max;
@@ -65,33 +70,33 @@ fn target(ctx: &Ctx<'_>, job: &Job, bounds: ParallelismBounds) -> Option<u32> {
     BLOCK_PENALTIES.into_iter().find_map(counting)
 }
 
-impl JobSupervisor {
-    /// Asks for a rescale if one is due. True if it has.
-    pub(super) fn drive_scaling(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
-        self.drive_autoscaler(ctx, job);
+impl JobPart for Scaling {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        if next_change(ctx).is_some() {
+            return Flow::Continue;
+        }
+        self.autoscaling.observe(ctx);
+        let (job, settings) = (ctx.job, &ctx.shared.settings);
         let (now, from) = (ctx.now, job.default_parallelism());
-        let wanted = self.operations.scaling.wanted.take();
-        self.operations.scaling.due_ms = None;
-        let is_waiting = matches!(self.phase, JobPhase::Waiting(_));
-        let may_scale = (is_waiting || matches!(self.phase, JobPhase::Running(_)))
+        let wanted = self.wanted.take();
+        self.due_ms = None;
+        let is_waiting = ctx.phase() == JobPhase::Waiting;
+        let may_scale = (is_waiting || ctx.shared.is_running())
             && ctx.state.feature_level >= features::OPERATIONS
             && !job
                 .operations
                 .iter()
                 .any(|o| o.is_pending() && (o.is_rescale() || o.is_stop()))
-            && job.pending_restore().is_none()
             && job.damage.is_none()
-// A rescale would discard the job's memory requirement, and it would fill the same workers again.
-&& job.out_of_memory.is_none()
-&& !job.replaces_bounds();
-        let Some(bounds) = self
-            .scaling_bounds(ctx, job)
-            .filter(|_| may_scale && !ctx.registry.awaits_any())
-        else {
-            return false;
+            // A rescale would discard the job's memory requirement, and it would fill the same workers again.
+            && job.out_of_memory.is_none()
+            && !job.replaces_bounds()
+            && !ctx.registry.awaits_any();
+        let Some(bounds) = self.autoscaling.scaling_bounds(ctx).filter(|_| may_scale) else {
+            return Flow::Continue;
         };
-        let Some(to) = target(ctx, job, bounds).filter(|to| *to != from) else {
-            return false;
+        let Some(to) = target(ctx, bounds).filter(|to| *to != from) else {
+            return Flow::Continue;
         };
         let last = job.operations.iter().rfind(|operation| operation.is_rescale());
         let ago_ms = last.map_or(u64::MAX, |last| {
@@ -108,26 +113,25 @@ impl JobSupervisor {
             .filter(|(wanted, _)| *wanted == to)
             .map_or(now.mono_ms, |(_, since_ms)| since_ms);
         let after_last = |pause_ms: u64| now.mono_ms.saturating_add(pause_ms.saturating_sub(ago_ms));
-        let decision = self.decision_behind(ctx, job, to);
+        let decision = self.autoscaling.decision_behind(ctx, to);
         let is_as_wanted = decision
             .as_ref()
             .is_some_and(|decision| decision.wanted_parallelism == to);
         let due_ms = match () {
             () if has_new_bounds => now.mono_ms,
             () if has_failed => after_last(if is_waiting {
-                self.settings.cooldown_ms
+                settings.cooldown_ms
             } else {
                 RETRY_MS
             }),
             () if is_waiting => now.mono_ms,
-            () if is_as_wanted => after_last(self.settings.cooldown_ms),
-            () => after_last(self.settings.cooldown_ms)
-                .max(since_ms.saturating_add(self.settings.stabilization_ms)),
+            () if is_as_wanted => after_last(settings.cooldown_ms),
+            () => after_last(settings.cooldown_ms).max(since_ms.saturating_add(settings.stabilization_ms)),
         };
         if now.mono_ms < due_ms {
-            self.operations.scaling.wanted = Some((to, since_ms));
-            self.operations.scaling.due_ms = Some(due_ms);
-            return false;
+            self.wanted = Some((to, since_ms));
+            self.due_ms = Some(due_ms);
+            return Flow::Continue;
         }
         let request = OperationRequest {
             id: format!("{:016x}{:016x}", now.bits, ctx.state.applied),
@@ -139,11 +143,21 @@ impl JobSupervisor {
             },
             report: Default::default(),
         };
-        self.propose(
-            ctx,
-            Purpose::Operation(request.id.clone()),
-            Command::RequestOperation { job: job.id, request },
-        );
-        true
+        let purpose = Purpose::Operation(request.id.clone());
+        ctx.propose(purpose, Command::RequestOperation { job: job.id, request });
+        Flow::Stop
+    }
+
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        let sample_ms = self.autoscaling.next_deadline(ctx.now);
+        let follows_slots =
+            ctx.job.parallelism_bounds().is_some() || self.autoscaling.wanted_parallelism().is_some();
+        PartWatch::until(sample_ms.filter(|_| !ctx.job.status.is_terminal()))
+            .merge(PartWatch::until(self.due_ms))
+            .polled_if(ctx.shared.is_running() && follows_slots)
+    }
+
+    fn describe(&self, live: &mut LiveJob) {
+        live.recommended_parallelism = self.autoscaling.wanted_parallelism();
     }
 }

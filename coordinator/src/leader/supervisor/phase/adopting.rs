@@ -1,25 +1,31 @@
 //! Adopting: the log has an attempt that an earlier leader started. Healthy tasks keep running, and an unfinished deployment
 //! is completed.
 
-use super::{JobPhase, RunningPhase, WaitingPhase};
+use super::JobPhase;
+use super::running::{record_running, send_start};
 use crate::leader::input::{LogLevel, ReportedAttempt, TaskKey};
-use crate::leader::supervisor::failures::DetectedFailure;
-use crate::leader::supervisor::plans::{PlanStatus, UNKNOWN_PLAN};
-use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, worker_name, workers_of};
+use crate::leader::supervisor::checkpoint::{
+    self, abort_body, complete_body, newest_of, restart_checkpoints,
+};
+use crate::leader::supervisor::failures::{DetectedFailure, end_attempt};
+use crate::leader::supervisor::plans::{UNKNOWN_PLAN, compare_running};
+use crate::leader::supervisor::stale_tasks::await_earlier_attempts;
+use crate::leader::supervisor::{Ctx, Flow, JobEvent, JobPart, PartWatch, worker_name, workers_of};
 use crate::leader::wire::is_live;
 use holdfast_common::Incarnation;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::markers::ATTEMPT_ADOPTED;
-use holdfast_machine::command::Command;
 use holdfast_machine::operations::Operation;
-use holdfast_machine::state::{Attempt, Job, JobStatus, SlotAssignment};
+use holdfast_machine::state::{Attempt, JobStatus, SlotAssignment};
 use holdfast_proto::control::TaskStatus;
 use std::collections::BTreeSet;
+
+const LEADER_CHANGED: &str = "the leader changed";
 
 /// Whether an attempt can be adopted.
 enum AdoptionVerdict {
     Healthy,
-    /// It does not run yet, and nothing is wrong with it.
+    /// The attempt does not run yet, and nothing is wrong with it.
     Unfinished,
     NotYet,
     Broken {
@@ -28,191 +34,180 @@ enum AdoptionVerdict {
     },
 }
 
-impl JobSupervisor {
-    pub(super) fn drive_adoption(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let Some(attempt) = job.attempt.as_ref() else {
-            self.phase = JobPhase::Waiting(WaitingPhase::since(ctx.now.mono_ms));
-            return;
+/// Takes over the attempt of an earlier leader.
+pub(crate) struct Adoption;
+
+impl JobPart for Adoption {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        if ctx.phase() != JobPhase::Adopting {
+            return Flow::Continue;
+        }
+        let Some(attempt) = &ctx.job.attempt else {
+            end_attempt(ctx);
+            return Flow::Stop;
         };
-        match self.verdict(ctx, job, attempt) {
+        match verdict(ctx, attempt) {
             AdoptionVerdict::NotYet => {}
             AdoptionVerdict::Healthy if inject::bug(bugs::RESTART_ON_LEADER_CHANGE) => {
-                self.fail(DetectedFailure {
-                    message: "the leader changed".to_owned(),
-                    immediate: true,
-                    ..DetectedFailure::default()
-                });
-                self.propose_pending_failures(ctx, job);
+                ctx.fail(DetectedFailure::exempt(LEADER_CHANGED));
             }
-            AdoptionVerdict::Healthy => self.adopt(ctx, job, attempt),
-            AdoptionVerdict::Unfinished => self.finish_deployment(ctx, job, attempt),
+            AdoptionVerdict::Healthy => adopt(ctx, attempt),
+            AdoptionVerdict::Unfinished => {
+                resume_deployment(ctx, attempt);
+                return Flow::Continue;
+            }
+            // A failure while there was no leader does not count against the job.
             AdoptionVerdict::Broken { worker, message } => {
-                self.fail(DetectedFailure {
-                    task: String::new(),
-                    worker,
-                    message,
-                    // A failure while there was no leader does not count against the job.
-                    immediate: true,
-                    ..DetectedFailure::default()
-                });
-                self.propose_pending_failures(ctx, job);
+                ctx.fail(DetectedFailure::exempt(message).on(worker))
             }
         }
+        Flow::Stop
     }
 
-    fn verdict(&self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> AdoptionVerdict {
-        if matches!(
-            self.plans.own,
-            PlanStatus::Unknown { last_error: None, .. } | PlanStatus::Asked
-        ) {
-            return AdoptionVerdict::NotYet;
-        }
-        // The log records that the attempt was started.
-        let runs = job.status == JobStatus::Running;
-        let started = |worker: &Incarnation| {
-            let report = ctx.registry.report(*worker, self.job, attempt.id);
-            report.is_some_and(|report| report.started)
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        PartWatch::default().polled_if(ctx.phase() == JobPhase::Adopting)
+    }
+}
+
+fn verdict(ctx: &Ctx<'_>, attempt: &Attempt) -> AdoptionVerdict {
+    let (job, plans) = (ctx.job, &ctx.shared.plans);
+    if plans.own().is_none() && !plans.has_failed() {
+        return AdoptionVerdict::NotYet;
+    }
+    let workers = workers_of(&attempt.assignment);
+    let started = |worker: &Incarnation| ctx.report(*worker).is_some_and(|report| report.started);
+    // Start is sent only when all workers have built their tasks.
+    let is_built = job.status == JobStatus::Running || workers.iter().any(started);
+    let mut waits = false;
+    for worker in workers {
+        let broken = |message: String| AdoptionVerdict::Broken {
+            worker: worker_name(job, worker),
+            message,
         };
-        // Start is sent only when all have built their tasks.
-        let is_built = runs || workers_of(&attempt.assignment).iter().any(started);
-        let mut waits = false;
-        for worker in workers_of(&attempt.assignment) {
-            let name = || worker_name(&attempt.assignment, worker);
-            if ctx.registry.get(worker).is_none() {
-                return AdoptionVerdict::Broken {
-                    worker: name(),
-                    message: format!("worker '{}' is lost", name()),
-                };
-            }
-            if ctx.registry.session(worker).is_none() {
-                waits = true;
-                continue;
-            }
-            let report = ctx.registry.report(worker, self.job, attempt.id);
-            if !is_built && report.is_none_or(|report| report.tasks.values().all(|t| will_run(t.status()))) {
-                continue;
-            }
-            let shape = self.plans.reported(report.map_or("", |r| &r.plan), job);
-            if shape.is_none() && matches!(self.plans.own, PlanStatus::Known(_)) {
-                return AdoptionVerdict::Broken {
-                    worker: name(),
-                    message: UNKNOWN_PLAN.to_owned(),
-                };
-            }
-            let expected = shape.map(|s| s.tasks_on(&attempt.assignment, worker));
-            if let Err(error) = check_tasks_run(report, expected.as_ref()) {
-                return AdoptionVerdict::Broken {
-                    worker: name(),
-                    message: error.to_string(),
-                };
-            }
+        if ctx.registry.get(worker).is_none() {
+            return broken(format!("worker '{}' is lost", worker_name(job, worker)));
         }
-        if waits {
-            return AdoptionVerdict::NotYet;
+        if ctx.registry.session(worker).is_none() {
+            waits = true;
+            continue;
         }
-        if is_built {
-            return AdoptionVerdict::Healthy;
+        let report = ctx.report(worker);
+        if !is_built && report.is_none_or(|report| report.tasks.values().all(|t| will_run(t.status()))) {
+            continue;
         }
-        let why = if !matches!(self.plans.own, PlanStatus::Known(_)) {
-            "this leader cannot plan its script"
-        } else if attempt.restored != job.latest_restorable().map(|c| c.id) {
-            "the checkpoint that it restores is damaged"
-        } else {
-            return AdoptionVerdict::Unfinished;
-        };
-        AdoptionVerdict::Broken {
-            worker: String::new(),
-            message: format!("an earlier leader began to deploy the attempt, and {why}"),
+        let shape = plans.reported(report.map_or("", |r| &r.plan), job);
+        if shape.is_none() && plans.own().is_some() {
+            return broken(UNKNOWN_PLAN.to_owned());
+        }
+        let expected = shape.map(|s| s.tasks_on(&attempt.assignment, worker));
+        if let Err(error) = check_tasks_run(report, expected.as_ref()) {
+            return broken(error.to_string());
         }
     }
-
-    /// Resumes the earlier leader's deployment. Each step is idempotent.
-    fn finish_deployment(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
-        let text = format!("resuming the deployment of attempt {}", attempt.id);
-        ctx.log(LogLevel::Info, job.id, text);
-        self.restart_tracker(ctx);
-        let has_it = |worker: &Incarnation| ctx.registry.report(*worker, job.id, attempt.id).is_some();
-        // Deploy is sent only when sinks have recovered.
-        if workers_of(&attempt.assignment).iter().any(has_it) {
-            return self.begin_deploy(ctx, job, attempt);
-        }
-        self.stale_tasks.find(ctx, job.id, attempt.id);
-        self.phase = JobPhase::Stopping;
-        self.drive_stopping(ctx, job);
+    if waits {
+        return AdoptionVerdict::NotYet;
     }
+    if is_built {
+        return AdoptionVerdict::Healthy;
+    }
+    let why = if plans.own().is_none() {
+        "this leader cannot plan its script"
+    } else if attempt.restored != job.latest_restorable().map(|c| c.id) {
+        "the checkpoint that it restores is damaged"
+    } else {
+        return AdoptionVerdict::Unfinished;
+    };
+    AdoptionVerdict::Broken {
+        worker: String::new(),
+        message: format!("an earlier leader began to deploy the attempt, and {why}"),
+    }
+}
 
-    /// The tasks run on as if nothing had happened.
-    fn adopt(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
-        ctx.log(
-            LogLevel::Info,
-            job.id,
-            format!("attempt {} {ATTEMPT_ADOPTED}", attempt.id),
-        );
-        self.phase = JobPhase::Running(RunningPhase::default());
-        self.dry_runs.started(ctx.now.mono_ms);
-        self.compare_running(ctx);
-        self.restart_tracker(ctx);
-        let newest_ms = job.latest_restorable().map_or(0, |c| c.triggered_ms);
-        if job
-            .operations
-            .iter()
-            .any(|operation| operation.ended_ms >= Some(newest_ms))
-        {
-            // The sources may be paused for an operation that has failed, and only a checkpoint resumes them.
-            self.tracker.request_at(ctx.now.mono_ms);
+/// Resumes the earlier leader's deployment. Each step is idempotent.
+fn resume_deployment(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    ctx.log(
+        LogLevel::Info,
+        format!("resuming the deployment of attempt {}", attempt.id),
+    );
+    restart_checkpoints(ctx);
+    // Deploy is sent only when sinks have recovered.
+    if attempt
+        .assignment
+        .iter()
+        .any(|slot| ctx.report(slot.incarnation).is_some())
+    {
+        return ctx.enter(JobPhase::Deploying);
+    }
+    await_earlier_attempts(ctx, attempt.id);
+    ctx.enter(JobPhase::Stopping);
+}
+
+/// The tasks run on as if nothing had happened.
+fn adopt(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    ctx.log(
+        LogLevel::Info,
+        format!("attempt {} {ATTEMPT_ADOPTED}", attempt.id),
+    );
+    ctx.enter(JobPhase::Running);
+    ctx.emit(JobEvent::OrphansPossible);
+    compare_running(ctx);
+    restart_checkpoints(ctx);
+    if may_be_paused_in_vain(ctx, attempt) {
+        ctx.shared.tracker.request_at(ctx.now.mono_ms);
+    }
+    for worker in workers_of(&attempt.assignment) {
+        // The earlier leader had started all workers, but this leader has not seen that yet.
+        if ctx.report(worker).is_some_and(|report| !report.started) {
+            send_start(ctx, attempt, worker);
         }
-        let is_paused = |slot: &SlotAssignment| {
-            let worker = ctx.registry.get(slot.incarnation);
-            worker.is_some_and(|worker| worker.paused_jobs.contains(&job.id))
-        };
-        let pauses = |o: &Operation| o.is_open() && (o.is_stop() || o.is_update() || o.is_rescale());
-        if attempt.assignment.iter().any(is_paused) && !job.operations.iter().any(pauses) {
-            // They were paused for a move, which this leader may not make.
-            self.tracker.request_at(ctx.now.mono_ms);
-        }
-        self.cleanup.request_sweep();
-        let workers = workers_of(&attempt.assignment);
-        for worker in &workers {
-            // The earlier leader had started all of them, but this leader has not seen that yet.
-            let report = ctx.registry.report(*worker, job.id, attempt.id);
-            if report.is_some_and(|r| !r.started) {
-                self.send_start(ctx, attempt.id, *worker);
-            }
-        }
-        let newest = job.checkpoints.values().rev().find(|c| c.attempt == attempt.id);
-        let seen = workers
-            .into_iter()
-            .filter_map(|w| ctx.registry.report(w, job.id, attempt.id))
-            .map(|r| r.checkpoint_seen)
-            .max()
-            .unwrap_or_default();
-        // Right after a restore workers have seen the restored checkpoint and none of this attempt.
-        let known = newest.map(|c| c.id).max(attempt.restored).unwrap_or_default();
-        if seen > known {
-            // Of an earlier leader, and not in the log: with this leader's claim in the log it can never come.
-            self.abort(ctx, job, seen, "the leader changed");
-            self.tracker.record_failed(seen);
-        }
-        if let Some(c) = newest {
-            if inject::bug(bugs::STALE_ABORT) {
-                let command = Command::CheckpointFailed {
-                    epoch: ctx.epoch,
-                    job: job.id,
-                    checkpoint: c.id,
-                    triggered_ms: c.triggered_ms,
-                    reason: "the leader changed".to_owned(),
-                };
-                self.propose(ctx, Purpose::CheckpointFailed, command);
-            }
-            if c.committed {
-                self.notify_checkpoint_complete(ctx, job, c.id);
-            } else if !c.damaged && !c.retired {
-                self.tracker.resume_committing(c.id, c.attempt, c.triggered_ms);
-            }
-        }
-        if job.status != JobStatus::Running {
-            self.record_running(ctx, job, attempt.id);
-        }
+    }
+    adopt_checkpoints(ctx, attempt);
+    if ctx.job.status != JobStatus::Running {
+        record_running(ctx, attempt);
+    }
+}
+
+/// Whether the sources may be paused for an operation that has failed, or for a move that this leader may not make. Only a
+/// checkpoint resumes them.
+fn may_be_paused_in_vain(ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+    let (job, operations) = (ctx.job, &ctx.job.operations);
+    let newest_ms = job.latest_restorable().map_or(0, |c| c.triggered_ms);
+    let is_paused = |slot: &SlotAssignment| {
+        let worker = ctx.registry.get(slot.incarnation);
+        worker.is_some_and(|worker| worker.paused_jobs.contains(&job.id))
+    };
+    let pauses = |o: &Operation| o.is_open() && (o.is_stop() || o.is_update() || o.is_rescale());
+    operations.iter().any(|o| o.ended_ms >= Some(newest_ms))
+        || (attempt.assignment.iter().any(is_paused) && !operations.iter().any(pauses))
+}
+
+/// Aborts the earlier leader's checkpoint in flight, and finishes its newest complete one.
+fn adopt_checkpoints(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    let newest = newest_of(ctx.job, attempt);
+    let reports = attempt
+        .assignment
+        .iter()
+        .filter_map(|slot| ctx.report(slot.incarnation));
+    let seen = reports.map(|r| r.checkpoint_seen).max().unwrap_or_default();
+    // Right after a restore workers have seen the restored checkpoint and none of this attempt.
+    let known = newest.map(|c| c.id).max(attempt.restored).unwrap_or_default();
+    if seen > known {
+        // The checkpoint is not in the log, and with this leader's claim in the log it can never come.
+        ctx.broadcast(abort_body(ctx, seen, LEADER_CHANGED));
+        ctx.shared.tracker.record_failed(seen);
+    }
+    let Some(c) = newest else {
+        return;
+    };
+    if inject::bug(bugs::STALE_ABORT) {
+        checkpoint::propose_failed(ctx, c.id, c.triggered_ms, LEADER_CHANGED.to_owned());
+    }
+    if c.committed {
+        ctx.broadcast(complete_body(ctx, c.id));
+    } else if !c.damaged && !c.retired {
+        ctx.shared
+            .tracker
+            .resume_committing(c.id, c.attempt, c.triggered_ms);
     }
 }
 

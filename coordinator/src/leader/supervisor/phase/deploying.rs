@@ -1,21 +1,27 @@
-//! Deploying: workers build their tasks. When all have, the leader sends `Start`.
+//! Stopping, Recovering and Deploying: the old attempt's tasks stop, sinks commit the restored checkpoint and roll back later
+//! output, and workers build their tasks. When all have, the leader sends `Start`.
 //!
 //! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's
 //! `Deployed` is not enough: its report must show the tasks of this leader's plan.
 
-use super::{JobPhase, RunningPhase};
+use super::JobPhase;
+use super::running::{is_active, record_running, send_start};
+use crate::leader::input::FromWorker;
+use crate::leader::supervisor::commits::recovery_target;
+use crate::leader::supervisor::directories::DirectoryReports;
+use crate::leader::supervisor::dry_runs::retries_rejected_rows;
 use crate::leader::supervisor::failures::DetectedFailure;
-use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, millis, name_in, worker_name, workers_of};
+use crate::leader::supervisor::{Ctx, Flow, JobEvent, JobPart, PartWatch};
+use crate::leader::supervisor::{millis, restore_of, stale_tasks, worker_name, workers_of};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::features::EXACT_TABLES;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::DEPLOY_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, generation};
 use holdfast_dataflow::compatibility::StateMapping;
-use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{Deploy, Restore, SlotLocation, Start};
+use holdfast_proto::control::{Deploy, Restore, SlotLocation};
 use prost::bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -26,241 +32,219 @@ const PLAN_MISMATCH_BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 /// saying so in the log, and its workers then never answer.
 const INHERITED_DEADLINE_MS: u64 = 30_000;
 
-/// The state of an attempt that is being deployed.
-#[derive(Debug)]
-pub(crate) struct DeployingPhase {
-    /// Workers that have not answered.
+/// Takes a new attempt from its entry in the log to the start of its tasks.
+#[derive(Debug, Default)]
+pub(crate) struct AttemptDeployment {
+    /// While deploying, the workers that have not built their tasks, and the timeout.
     waiting: BTreeSet<Incarnation>,
-    pub(super) until_ms: u64,
+    until_ms: u64,
+    directories: DirectoryReports,
 }
 
-impl DeployingPhase {
-    pub(crate) fn awaits(&self, worker: Incarnation) -> bool {
-        self.waiting.contains(&worker)
-    }
-}
-
-impl JobSupervisor {
-    pub(super) fn begin_deploy(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
-        let waiting = workers_of(&attempt.assignment);
-        for worker in &waiting {
-            if ctx.registry.report(*worker, job.id, attempt.id).is_none() {
-                self.send_deploy(ctx, job, attempt, *worker);
-            }
+impl JobPart for AttemptDeployment {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        match (ctx.phase(), &ctx.job.attempt) {
+            (JobPhase::Stopping, Some(attempt)) => await_stale_tasks(ctx, attempt),
+            (JobPhase::Recovering, Some(attempt)) => await_sinks(ctx, attempt),
+            (JobPhase::Deploying, Some(attempt)) => self.await_workers(ctx, attempt),
+            _ => return Flow::Continue,
         }
-        let inherited = is_inherited(ctx, attempt.id);
-        let silence_timeout_ms = if inherited {
-            INHERITED_DEADLINE_MS
-        } else {
-            millis(DEPLOY_DEADLINE)
-        };
-        self.phase = JobPhase::Deploying(DeployingPhase {
-            waiting,
-            until_ms: ctx.now.mono_ms.saturating_add(silence_timeout_ms),
-        });
-        if inherited {
-            // All workers may have built their tasks already, and would send nothing more.
-            self.drive_deploying(ctx, job);
-        }
+        Flow::Stop
     }
 
-    pub(crate) fn send_deploy(&self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt, worker: Incarnation) {
-        // An attempt is only started once there is a plan.
-        let Some(shape) = self.plans.shape() else {
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        let Some(attempt) = &ctx.job.attempt else {
             return;
         };
-        let mut restored = attempt.restored;
-        if inject::bug(bugs::WRONG_CHECKPOINT) {
-            restored = restored.map(|id| before(job, id));
+        match event {
+            JobEvent::Entered(JobPhase::Deploying) => {
+                self.waiting = workers_of(&attempt.assignment);
+                self.until_ms = ctx.after(match is_inherited(ctx, attempt.id) {
+                    true => INHERITED_DEADLINE_MS,
+                    false => millis(DEPLOY_DEADLINE),
+                });
+                for worker in &self.waiting {
+                    send_deploy(ctx, attempt, *worker);
+                }
+            }
+            JobEvent::Attached(worker)
+                if ctx.phase() == JobPhase::Deploying && self.waiting.contains(worker) =>
+            {
+                send_deploy(ctx, attempt, *worker);
+            }
+            JobEvent::Message(worker, message) => self.on_message(ctx, attempt, *worker, message),
+            _ => {}
         }
-        if job.unconfirmed_update().is_some() && inject::bug(bugs::UPDATE_LOSES_STATE) {
-            restored = None;
-        }
-        let restore = restored.and_then(|id| job.checkpoints.get(&id)).map(restore_of);
-        let feature_level = ctx.state.feature_level_of(attempt.id);
-        let slots = attempt
-            .assignment
-            .iter()
-            .map(|slot| SlotLocation {
-                resource_id: slot.resource_id.clone(),
-                incarnation: slot.incarnation.to_bytes().to_vec().into(),
-                data_addr: slot.data_addr.clone(),
-            })
-            .collect();
-        let body = Body::Deploy(Deploy {
-            leader_epoch: ctx.epoch.0,
-            job_id: job.id.to_bytes().to_vec().into(),
-            attempt: attempt.id.0,
-            attempt_number: attempt.number,
-            sql: job.sql.clone(),
-            config: job.settings.clone(),
-            plan_fingerprint: shape.fingerprint.clone(),
-            slots,
-            restore,
-            operator_uids: shape.uids(),
-            feature_level,
-            skipped: skipped(job, attempt).filter(|_| feature_level >= EXACT_TABLES),
-            state_mapping: restored.and_then(|id| state_mapping(job, id)).unwrap_or_default(),
-            dry_run: job.standstill.is_some(),
-            output_directories: job.output_directories.clone(),
-            retry_rejected_rows: self.retry_rejected_rows(job, attempt),
+    }
+
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        PartWatch::until((ctx.phase() == JobPhase::Deploying).then_some(self.until_ms))
+            .polled_if(ctx.phase().is_active() && !ctx.shared.is_running())
+    }
+}
+
+fn await_stale_tasks(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    stale_tasks::expire(ctx);
+    if ctx.shared.stale_tasks.are_silent(ctx) {
+        // The first attempt has nothing to commit and no earlier output to remove.
+        let is_first = attempt.number <= 1 && attempt.restored.is_none() && !ctx.state.is_recovered(ctx.job);
+        ctx.enter(match is_first || inject::bug(bugs::COMMIT_AFTER_START) {
+            true => JobPhase::Deploying,
+            false => JobPhase::Recovering,
         });
-        ctx.send(worker, body);
     }
+}
 
-    /// A worker's share could run.
-    pub(crate) fn deployed(&mut self, ctx: &Ctx<'_>, attempt: AttemptId, worker: Incarnation) {
-        if let JobPhase::Deploying(deploying) = &mut self.phase
-            && !is_inherited(ctx, attempt)
-        {
-            deploying.waiting.remove(&worker);
+fn await_sinks(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    let restored = attempt.restored.and_then(|id| ctx.job.checkpoints.get(&id));
+    let is_done = recovery_target(ctx.job).is_some_and(|target| ctx.shared.commit.is_done(target));
+    if is_done && restored.is_none_or(|c| c.committed) {
+        ctx.enter(JobPhase::Deploying);
+    }
+}
+
+impl AttemptDeployment {
+    fn await_workers(&mut self, ctx: &mut Ctx<'_>, attempt: &Attempt) {
+        if let Some(why) = self.check_inherited(ctx, attempt) {
+            let message = format!("an earlier leader began to deploy the attempt, {why}");
+            return ctx.fail(DetectedFailure::exempt(message));
+        }
+        if self.waiting.is_empty() {
+            if self.directories.check(ctx, attempt) {
+                for worker in workers_of(&attempt.assignment) {
+                    send_start(ctx, attempt, worker);
+                }
+                ctx.enter(JobPhase::Running);
+                record_running(ctx, attempt);
+            }
+        } else if ctx.now.mono_ms >= self.until_ms {
+            let names: Vec<String> = self.waiting.iter().map(|on| worker_name(ctx.job, *on)).collect();
+            // Workers that send to one that hangs wait for it, and hang as well.
+            let worker = if let [only] = &names[..] {
+                only.as_str()
+            } else {
+                ""
+            };
+            let timeout_s = DEPLOY_DEADLINE.as_secs();
+            let message = format!(
+                "deployment timed out after {timeout_s} s on: {}",
+                names.join(", ")
+            );
+            ctx.fail(DetectedFailure::new(message).on(worker));
         }
     }
 
-    /// Learns from reports who has built its share of an inherited attempt. False if the attempt has to be replaced.
-    fn check_inherited(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> bool {
-        let (JobPhase::Deploying(deploying), Some(own)) = (&mut self.phase, self.plans.shape()) else {
-            return true;
-        };
+    /// Learns from reports which workers have built their share of an inherited attempt. Returns why the attempt has to be
+    /// replaced, if so.
+    fn check_inherited(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> Option<&'static str> {
+        let plans = &ctx.shared.plans;
+        let own = plans.shape().filter(|_| is_inherited(ctx, attempt.id))?;
         let mut plan_mismatch = false;
-        deploying.waiting.retain(|worker| {
-            let Some(report) = ctx.registry.report(*worker, job.id, attempt.id) else {
+        self.waiting.retain(|worker| {
+            let Some(report) = ctx.report(*worker) else {
                 return true;
             };
-            let is_own = self.plans.reported(&report.plan, job) == Some(own);
-            plan_mismatch |= !is_own && !report.tasks.is_empty();
+            plan_mismatch |= plans.reported(&report.plan, ctx.job) != Some(own) && !report.tasks.is_empty();
             let tasks = own.tasks_on(&attempt.assignment, *worker);
             !tasks.iter().all(|task| report.tasks.contains_key(task))
         });
-        let why = if plan_mismatch {
-            "with another version's plan"
-        } else if !deploying.waiting.is_empty() && ctx.now.mono_ms >= deploying.until_ms {
-            "and not all workers have responded since"
-        } else {
-            return true;
-        };
-        self.fail(DetectedFailure {
-            message: format!("an earlier leader began to deploy the attempt, {why}"),
-            immediate: true,
-            ..DetectedFailure::default()
-        });
-        false
+        if plan_mismatch {
+            return Some("with another version's plan");
+        }
+        let is_overdue = !self.waiting.is_empty() && ctx.now.mono_ms >= self.until_ms;
+        is_overdue.then_some("and not all workers have responded since")
     }
 
-    pub(crate) fn deploy_failed(
+    fn on_message(
         &mut self,
         ctx: &mut Ctx<'_>,
-        job: &Job,
+        current: &Attempt,
         worker: Incarnation,
-        reason: &str,
-        (damaged, plan_mismatch): (bool, bool),
+        message: &FromWorker,
     ) {
-        let restored = job.attempt.as_ref().and_then(|a| a.restored);
-        if damaged && let Some(checkpoint) = restored {
-            self.pending_failures
-                .damage
-                .get_or_insert((checkpoint, reason.to_owned()));
-        }
-        let refusals = match damaged {
-            true => 0,
-            false => ctx.blocklist.deploy_failed(job.id, worker),
-        };
-        self.fail(DetectedFailure {
-            task: String::new(),
-            worker: name_in(job, worker),
-            message: match restored.filter(|_| damaged) {
-                Some(checkpoint) => {
-                    format!("checkpoint {checkpoint} is damaged: {reason}")
-                }
-                None => format!("deployment failed: {reason}"),
-            },
-            // While a cluster is being upgraded, a worker of the other version has nothing to do with the job.
-            immediate: damaged || plan_mismatch,
-            restart_after_ms: match plan_mismatch {
-                true => PLAN_MISMATCH_BACKOFF.delay_ms(refusals),
-                false => 0,
-            },
-            ..DetectedFailure::default()
-        });
-    }
-
-    pub(super) fn drive_deploying(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let Some(attempt) = job.attempt.as_ref() else {
-            return;
-        };
-        let goes_on = self.check_workers_stay(ctx, job, attempt)
-            && (!is_inherited(ctx, attempt.id) || self.check_inherited(ctx, job, attempt));
-        if !goes_on {
-            self.propose_pending_failures(ctx, job);
-            return;
-        }
-        let JobPhase::Deploying(DeployingPhase { waiting, until_ms }) = &self.phase else {
-            return;
-        };
-        let name = |worker: &Incarnation| worker_name(&attempt.assignment, *worker);
-        let (missing, until_ms): (Vec<String>, u64) = (waiting.iter().map(name).collect(), *until_ms);
-        if !missing.is_empty() {
-            if ctx.now.mono_ms >= until_ms {
-                self.fail(DetectedFailure {
-                    task: String::new(),
-                    message: format!(
-                        "deployment timed out after {} s on: {}",
-                        DEPLOY_DEADLINE.as_secs(),
-                        missing.join(", ")
-                    ),
-                    // Those that send to one that hangs wait for it, and hang as well.
-                    worker: match &missing[..] {
-                        [only] => only.clone(),
-                        _ => String::new(),
-                    },
-                    ..DetectedFailure::default()
-                });
-                self.propose_pending_failures(ctx, job);
+        match message {
+            FromWorker::Deployed { attempt, .. }
+                if is_active(ctx, *attempt) && !is_inherited(ctx, *attempt) =>
+            {
+                self.waiting.remove(&worker);
             }
-            return;
+            FromWorker::DeployFailed {
+                attempt,
+                reason,
+                damaged,
+                plan_mismatch,
+                unreachable_peer,
+                missing_directory,
+                ..
+            } if is_active(ctx, *attempt)
+                || (ctx.phase() == JobPhase::Adopting && current.id == *attempt) =>
+            {
+                if *missing_directory {
+                    return self.directories.leave_unmounted(ctx, worker, reason);
+                }
+                // Either end may be at fault, and the faulty one collects more failures.
+                if let Some(peer) = unreachable_peer {
+                    ctx.blocklist.deploy_failed(ctx.job.id, *peer);
+                }
+                let mut detected = match current.restored.filter(|_| *damaged) {
+                    Some(checkpoint) => ctx.shared.failures.report_corruption(checkpoint, reason),
+                    None => DetectedFailure::new(format!("deployment failed: {reason}")),
+                };
+                let refusals = match damaged {
+                    true => 0,
+                    false => ctx.blocklist.deploy_failed(ctx.job.id, worker),
+                };
+                // While a cluster is being upgraded, a worker of the other version has nothing to do with the job.
+                detected.is_exempt = *damaged || *plan_mismatch;
+                if *plan_mismatch {
+                    detected.restart_after_ms = PLAN_MISMATCH_BACKOFF.delay_ms(refusals);
+                }
+                ctx.fail(detected.on(worker_name(ctx.job, worker)));
+            }
+            _ => {}
         }
-        if !self.check_directories(ctx, job, attempt) {
-            self.propose_pending_failures(ctx, job);
-            return;
-        }
-        for worker in workers_of(&attempt.assignment) {
-            self.send_start(ctx, attempt.id, worker);
-        }
-        self.phase = JobPhase::Running(RunningPhase::default());
-        self.dry_runs.started(ctx.now.mono_ms);
-        self.record_running(ctx, job, attempt.id);
-    }
-
-    pub(crate) fn send_start(&self, ctx: &mut Ctx<'_>, attempt: AttemptId, worker: Incarnation) {
-        let body = Body::Start(Start {
-            leader_epoch: ctx.epoch.0,
-            job_id: self.job.to_bytes().to_vec().into(),
-            attempt: attempt.0,
-        });
-        ctx.send(worker, body);
-    }
-
-    pub(super) fn record_running(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: AttemptId) {
-        // A job in a dry run stays RESTARTING.
-        if job.standstill.is_some() {
-            return;
-        }
-        let command = Command::AttemptRunning {
-            epoch: ctx.epoch,
-            job: job.id,
-            attempt,
-        };
-        self.propose(ctx, Purpose::AttemptRunning, command);
     }
 }
 
-fn restore_of(checkpoint: &Checkpoint) -> Restore {
-    Restore {
-        checkpoint: checkpoint.id.0,
-        attempt: checkpoint.attempt.0,
-        manifest_path: checkpoint.manifest_path.clone(),
-        manifest_sha256: checkpoint.manifest_sha256.to_vec().into(),
+/// Sends `Deploy` unless the worker reports the attempt already.
+fn send_deploy(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
+    let job = ctx.job;
+    // An attempt is only started once there is a plan.
+    let Some(shape) = ctx.shared.plans.shape().filter(|_| ctx.report(worker).is_none()) else {
+        return;
+    };
+    let mut restored = attempt.restored;
+    if inject::bug(bugs::WRONG_CHECKPOINT) {
+        restored = restored.map(|id| before(job, id));
     }
+    if job.unconfirmed_update().is_some() && inject::bug(bugs::UPDATE_LOSES_STATE) {
+        restored = None;
+    }
+    let feature_level = ctx.state.feature_level_of(attempt.id);
+    let slots = attempt.assignment.iter().map(|slot| SlotLocation {
+        resource_id: slot.resource_id.clone(),
+        incarnation: slot.incarnation.to_bytes().to_vec().into(),
+        data_addr: slot.data_addr.clone(),
+    });
+    let body = Body::Deploy(Deploy {
+        leader_epoch: ctx.epoch.0,
+        job_id: ctx.job_id(),
+        attempt: attempt.id.0,
+        attempt_number: attempt.number,
+        sql: job.sql.clone(),
+        config: job.settings.clone(),
+        plan_fingerprint: shape.fingerprint.clone(),
+        slots: slots.collect(),
+        restore: restored.and_then(|id| job.checkpoints.get(&id)).map(restore_of),
+        operator_uids: shape.uids(),
+        feature_level,
+        skipped: skipped(job, attempt).filter(|_| feature_level >= EXACT_TABLES),
+        state_mapping: restored.and_then(|id| state_mapping(job, id)).unwrap_or_default(),
+        dry_run: job.standstill.is_some(),
+        output_directories: job.output_directories.clone(),
+        retry_rejected_rows: retries_rejected_rows(ctx, attempt),
+    });
+    ctx.send(worker, body);
 }
 
 /// The newest checkpoint whose output may be visible, if an attempt that has completed none restores an older one.

@@ -1,175 +1,231 @@
-//! Running: the leader monitors the attempt's tasks and triggers checkpoints. If a worker is shutting down or is blocked, the
-//! attempt ends at a dedicated checkpoint, so that the next attempt reprocesses no row.
+//! The health of the current attempt: it fails if a worker is lost, or, once it runs, if a task has failed.
 
 use super::JobPhase;
-use crate::leader::input::TaskKey;
+use crate::leader::input::{FromWorker, TaskKey};
+use crate::leader::registry::LostWorker;
+use crate::leader::supervisor::dry_runs::holds_rejected_row;
 use crate::leader::supervisor::failures::DetectedFailure;
-use crate::leader::supervisor::{Ctx, JobSupervisor, leaving_slot, worker_name, workers_of};
+use crate::leader::supervisor::memory::has_filled;
+use crate::leader::supervisor::{Ctx, Flow, JobEvent, JobPart, PartWatch, Purpose};
+use crate::leader::supervisor::{assignment, worker_name, workers_of};
 use crate::leader::topology::JobTopology;
-use crate::leader::tracker::{CheckpointTracker, StopProgress};
-use holdfast_common::Incarnation;
-use holdfast_machine::state::{Attempt, Job, JobStatus, SlotAssignment};
-use holdfast_proto::control::TaskStatus;
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::{AttemptId, Incarnation};
+use holdfast_machine::command::{Command, FailureCause, Response};
+use holdfast_machine::state::{Attempt, JobStatus, SlotAssignment};
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::{Start, TaskStatus};
 
 /// How long to wait for the error message of a task that a heartbeat reports as failed.
 const FAILED_TASK_GRACE_MS: u64 = 300;
+/// How long a task's failure waits for a better explanation.
+const EXPLANATION_WAIT_MS: u64 = 10;
 
-/// The state of a running attempt.
+/// What the workers have last reported of the running attempt's tasks.
 #[derive(Debug, Default)]
-pub(crate) struct RunningPhase {
-    /// Since when a heartbeat reports a failed task whose error message has not arrived.
-    failed_task_since_ms: Option<u64>,
-    /// Every task has ended: the next checkpoint is the final one.
-    all_finished: bool,
-    /// A sink holds a rejected row.
+pub(crate) struct TaskHealth {
+    /// Until when the error message of a task that a heartbeat reports as failed is awaited.
+    grace_until_ms: Option<u64>,
+    are_finished: bool,
     is_blocked_on_row: bool,
 }
 
-impl RunningPhase {
-    /// `dry_run_ends_ms` is set in a dry run.
-    pub(super) fn next_deadline(
-        &self,
-        tracker: &CheckpointTracker,
-        dry_run_ends_ms: Option<u64>,
-    ) -> Option<u64> {
-        let grace = self.failed_task_since_ms.map(|at| at + FAILED_TASK_GRACE_MS);
-        let checkpoint = tracker
-            .next_deadline(self.all_finished)
-            .filter(|_| !self.is_blocked_on_row);
-        grace.into_iter().chain(dry_run_ends_ms.or(checkpoint)).min()
+impl TaskHealth {
+    /// Whether every task has ended, so that the next checkpoint is the final one.
+    pub(crate) fn are_finished(&self) -> bool {
+        self.are_finished
+    }
+
+    /// Whether a sink holds a rejected row.
+    pub(crate) fn is_blocked_on_row(&self) -> bool {
+        self.is_blocked_on_row
+    }
+
+    /// Whether a task has failed whose error message has not arrived.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.grace_until_ms.is_some()
     }
 }
 
-impl JobSupervisor {
-    /// Supervises a running attempt.
-    pub(super) fn drive_running(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let Some(attempt) = job.attempt.as_ref() else {
-            return;
+/// Holds the slots of the current attempt, and fails the attempt if a worker or a task does.
+pub(crate) struct AttemptMonitor;
+
+impl JobPart for AttemptMonitor {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        let (job, is_running) = (ctx.job, ctx.shared.is_running());
+        let Some(attempt) = ctx.active_attempt() else {
+            return Flow::Continue;
         };
-        if let Some(damage) = &job.damage {
-            // An earlier leader has recorded the damage, and not the failure that follows from it.
-            self.fail(DetectedFailure {
-                message: format!("checkpoint {} is damaged", damage.newest),
-                immediate: true,
-                ..DetectedFailure::default()
-            });
+        if let Some(known) = job.damage.as_ref().filter(|_| is_running) {
+            // An earlier leader has recorded the corruption, and not the failure that follows from it.
+            ctx.fail(DetectedFailure::exempt(format!(
+                "checkpoint {} is damaged",
+                known.newest
+            )));
         }
-        let healthy = self.check_workers(ctx, attempt) && self.check_tasks(ctx, attempt);
-        if !healthy || self.pending_failures.failure.is_some() {
-            self.propose_pending_failures(ctx, job);
-            return;
+        let is_lost = |slot: &&SlotAssignment| ctx.registry.get(slot.incarnation).is_none();
+        if let Some(slot) = attempt.assignment.iter().find(is_lost) {
+            let name = &slot.resource_id;
+            ctx.fail(lost_worker(ctx, name, format!("worker '{name}' is lost")));
+        } else if is_running {
+            check_tasks(ctx, attempt);
         }
-        let is_blocked_on_row = self.is_blocked_on_row(ctx, attempt);
-        let JobPhase::Running(running) = &mut self.phase else {
-            return;
-        };
-        running.is_blocked_on_row = is_blocked_on_row;
-        let (all_finished, is_failing) = (running.all_finished, running.failed_task_since_ms.is_some());
-        if is_blocked_on_row || job.standstill.is_some() {
-            if let Some(slot) = leaving_slot(ctx, attempt) {
-                self.fail(DetectedFailure::moved(
-                    slot,
-                    "it is blocked by a permanent error, so no checkpoint can be taken",
-                ));
-                self.propose_pending_failures(ctx, job);
-            } else if !is_blocked_on_row && !is_failing {
-                self.drive_dry_run(ctx, job, all_finished);
+        if !is_running || ctx.shared.failures.has_failure() {
+            return Flow::stop_if(ctx.shared.failures.has_failure());
+        }
+        let is_blocked_on_row = holds_rejected_row(ctx);
+        ctx.shared.tasks.is_blocked_on_row = is_blocked_on_row;
+        let is_unrecorded =
+            job.status != JobStatus::Running && !is_blocked_on_row && job.standstill.is_none();
+        if is_unrecorded {
+            // The entry was rejected or not recorded for another reason. The log decides, so propose it again.
+            record_running(ctx, attempt);
+        }
+        Flow::stop_if(is_unrecorded)
+    }
+
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        match event {
+            JobEvent::Entered(_) => ctx.shared.tasks = TaskHealth::default(),
+            JobEvent::Lost(lost) => worker_lost(ctx, lost),
+            JobEvent::Attached(worker) => {
+                let is_unstarted = ctx.report(*worker).is_some_and(|report| !report.started);
+                if let Some(attempt) = ctx.running_attempt().filter(|_| is_unstarted) {
+                    send_start(ctx, attempt, *worker);
+                }
             }
-            return;
-        }
-        if job.status != JobStatus::Running {
-            // It was rejected or not recorded for another reason. The log decides, so propose it again.
-            self.record_running(ctx, job, attempt.id);
-            return;
-        }
-        self.record_directories(ctx, job, attempt);
-        let moved = match leaving_slot(ctx, attempt) {
-            Some(_) if self.awaits_successors(ctx, job) => None,
-            Some(slot) => self.move_reason(ctx, job, slot),
-            None => self.leave_blocked(ctx, job, attempt, all_finished),
-        };
-        if let Some(detected) = moved {
-            self.fail(detected);
-            self.propose_pending_failures(ctx, job);
-            return;
-        }
-        if self.request_checkpoint(ctx, job, attempt, all_finished) {
-            self.drive_tracker(ctx, job, attempt, all_finished);
+            JobEvent::Message(worker, message) => task_reported(ctx, *worker, message),
+            JobEvent::Answered(Purpose::AttemptRunning, response) => {
+                ctx.blocklist.forget_deployments(ctx.job.id);
+                if !matches!(response, Response::Rejected(_)) && ctx.job.attempts > 1 {
+                    ctx.emit(JobEvent::OrphansPossible);
+                }
+            }
+            _ => {}
         }
     }
 
-    /// Triggers a checkpoint for a worker that is shutting down. Returns why the attempt ends, once there is nothing more to wait
-    /// for.
-    fn move_reason(&mut self, ctx: &Ctx<'_>, job: &Job, slot: &SlotAssignment) -> Option<DetectedFailure> {
-        if self.is_draining(job) {
-            return Some(DetectedFailure::moved(
-                slot,
-                "it is being drained, and the drain restarts",
-            ));
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        let mut watch = PartWatch::until(ctx.shared.tasks.grace_until_ms);
+        watch.workers = assignment(ctx.job).iter().map(|slot| slot.incarnation).collect();
+        if ctx.phase().is_active() || ctx.phase() == JobPhase::Adopting {
+            watch.slots.workers.clone_from(&watch.workers);
         }
-        let is_tolerable = self.tracker.consecutive_failures() <= self.settings.tolerable;
-        let how = match self.tracker.stop(ctx.now.mono_ms) {
-            StopProgress::Due { .. } if is_tolerable => return None,
-            StopProgress::Taken(checkpoint) => format!("checkpoint {checkpoint} was taken for it"),
-            StopProgress::Due { .. } | StopProgress::GivenUp => {
-                "no checkpoint could be taken for it".to_owned()
-            }
-        };
-        Some(DetectedFailure::moved(slot, &how))
-    }
-
-    /// Every attached worker of the attempt reports its tasks, and none has failed.
-    fn check_tasks(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
-        let expected_tasks = self.plans.shape().map_or(0, JobTopology::task_count);
-        let (mut finished, mut holds_changes) = (0, false);
-        let mut failed: Option<(Incarnation, TaskKey)> = None;
-        for worker in workers_of(&attempt.assignment) {
-            if ctx.registry.session(worker).is_none() {
-                continue;
-            }
-            let Some(report) = ctx.registry.report(worker, self.job, attempt.id) else {
-                let name = worker_name(&attempt.assignment, worker);
-                self.fail(DetectedFailure {
-                    task: String::new(),
-                    message: format!("worker '{name}' no longer runs the attempt's tasks"),
-                    worker: name,
-                    ..DetectedFailure::default()
-                });
-                return false;
-            };
-            finished += report
-                .tasks
-                .values()
-                .filter(|t| t.status() == TaskStatus::Finished)
-                .count();
-            holds_changes |= report.tasks.values().any(|task| task.held_changes > 0);
-            failed = failed.or_else(|| {
-                let task = report.tasks.iter().find(|(_, t)| has_failed(t.status()))?;
-                Some((worker, *task.0))
-            });
-        }
-        self.tracker.set_held_changes(holds_changes);
-        let JobPhase::Running(running) = &mut self.phase else {
-            return false;
-        };
-        running.all_finished = expected_tasks > 0 && finished >= expected_tasks;
-        let Some((worker, task)) = failed else {
-            running.failed_task_since_ms = None;
-            return true;
-        };
-        let since_ms = *running.failed_task_since_ms.get_or_insert(ctx.now.mono_ms);
-        if ctx.now.mono_ms >= since_ms + FAILED_TASK_GRACE_MS {
-            self.fail(DetectedFailure {
-                task: self.plans.task_name(task),
-                worker: worker_name(&attempt.assignment, worker),
-                message: "the task has failed; see its worker's log for the cause".to_owned(),
-                ..DetectedFailure::default()
-            });
-        }
-        self.pending_failures.failure.is_none()
+        watch.polled_if(ctx.shared.is_running() && ctx.job.status != JobStatus::Running)
     }
 }
 
-fn has_failed(status: TaskStatus) -> bool {
-    matches!(status, TaskStatus::Failed | TaskStatus::Canceled)
+/// Whether a worker's message is about the attempt that this leader watches over.
+pub(super) fn is_active(ctx: &Ctx<'_>, attempt: AttemptId) -> bool {
+    let active = ctx.active_attempt();
+    active.is_some_and(|active| active.id == attempt || inject::bug(bugs::TWO_ATTEMPTS))
+}
+
+fn worker_lost(ctx: &mut Ctx<'_>, lost: &LostWorker) {
+    let mut slots = ctx.active_attempt().into_iter().flat_map(|a| &a.assignment);
+    if slots.any(|slot| slot.incarnation == lost.incarnation) {
+        let name = &lost.resource_id;
+        let mut detected = lost_worker(ctx, name, format!("worker '{name}' is lost: {}", lost.reason));
+        detected.is_exempt |= lost.is_exempt;
+        detected.worker_was_full = has_filled(ctx, lost);
+        ctx.fail(detected);
+    }
+}
+
+/// The loss of a worker cannot be the job's doing if nothing of the attempt has run yet. What runs first are its sinks, which
+/// make the restored checkpoint visible; one whose disk fails ends the worker, and would end them all without a delay.
+fn lost_worker(ctx: &Ctx<'_>, name: &str, message: String) -> DetectedFailure {
+    DetectedFailure {
+        is_exempt: match ctx.phase() {
+            JobPhase::Stopping => true,
+            JobPhase::Recovering => !ctx.shared.commit.was_fatal(),
+            _ => false,
+        },
+        worker_lost: true,
+        ..DetectedFailure::new(message).on(name)
+    }
+}
+
+fn task_reported(ctx: &mut Ctx<'_>, worker: Incarnation, message: &FromWorker) {
+    if let FromWorker::TaskState {
+        attempt,
+        task,
+        status: TaskStatus::Failed,
+        error,
+        permanent,
+        ..
+    } = message
+        && is_active(ctx, *attempt)
+    {
+        let mut detected = failed_task(ctx, worker, *task, error);
+        detected.not_before_ms = ctx.after(EXPLANATION_WAIT_MS);
+        if *permanent {
+            detected.cause = FailureCause::Permanent;
+        }
+        ctx.fail(detected);
+    }
+}
+
+fn failed_task(ctx: &Ctx<'_>, worker: Incarnation, task: TaskKey, message: &str) -> DetectedFailure {
+    DetectedFailure {
+        task: ctx.shared.plans.task_name(task),
+        ..DetectedFailure::new(message).on(worker_name(ctx.job, worker))
+    }
+}
+
+/// Fails the attempt unless every attached worker reports its tasks, and none has failed.
+fn check_tasks(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    let (mut finished, mut holds_changes) = (0, false);
+    let mut failed: Option<(Incarnation, TaskKey)> = None;
+    for worker in workers_of(&attempt.assignment) {
+        if ctx.registry.session(worker).is_none() {
+            continue;
+        }
+        let Some(report) = ctx.report(worker) else {
+            let name = worker_name(ctx.job, worker);
+            let message = format!("worker '{name}' no longer runs the attempt's tasks");
+            return ctx.fail(DetectedFailure::new(message).on(name));
+        };
+        for (key, task) in &report.tasks {
+            finished += usize::from(task.status() == TaskStatus::Finished);
+            holds_changes |= task.held_changes > 0;
+            if matches!(task.status(), TaskStatus::Failed | TaskStatus::Canceled) {
+                failed.get_or_insert((worker, *key));
+            }
+        }
+    }
+    ctx.shared.tracker.set_held_changes(holds_changes);
+    let expected = ctx.shared.plans.shape().map_or(0, JobTopology::task_count);
+    let until_ms = ctx
+        .shared
+        .tasks
+        .grace_until_ms
+        .unwrap_or(ctx.after(FAILED_TASK_GRACE_MS));
+    ctx.shared.tasks.are_finished = expected > 0 && finished >= expected;
+    ctx.shared.tasks.grace_until_ms = failed.map(|_| until_ms);
+    if let Some((worker, task)) = failed.filter(|_| ctx.now.mono_ms >= until_ms) {
+        let message = "the task has failed; see its worker's log for the cause";
+        ctx.fail(failed_task(ctx, worker, task, message));
+    }
+}
+
+pub(super) fn send_start(ctx: &mut Ctx<'_>, attempt: &Attempt, worker: Incarnation) {
+    let body = Body::Start(Start {
+        leader_epoch: ctx.epoch.0,
+        job_id: ctx.job_id(),
+        attempt: attempt.id.0,
+    });
+    ctx.send(worker, body);
+}
+
+/// Proposes that the attempt runs. A job in a dry run stays RESTARTING.
+pub(super) fn record_running(ctx: &mut Ctx<'_>, attempt: &Attempt) {
+    if ctx.job.standstill.is_none() {
+        let command = Command::AttemptRunning {
+            epoch: ctx.epoch,
+            job: ctx.job.id,
+            attempt: attempt.id,
+        };
+        ctx.propose(Purpose::AttemptRunning, command);
+    }
 }

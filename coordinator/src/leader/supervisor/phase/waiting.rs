@@ -2,18 +2,17 @@
 
 use super::JobPhase;
 use crate::leader::input::{LogLevel, Now};
-use crate::leader::placement::{PlacementCandidate, Prefer};
-use crate::leader::registry::WorkerEntry;
+use crate::leader::placement::{PlacementCandidate, SlotShortage};
+use crate::leader::schedule::Dependence;
+use crate::leader::supervisor::checkpoint::restart_checkpoints;
 use crate::leader::supervisor::isolation::separate;
-use crate::leader::supervisor::memory::limit_to_available_memory;
-use crate::leader::supervisor::placing::{SlotRequest, candidate, may_run};
-use crate::leader::supervisor::plans::PlanStatus;
-use crate::leader::supervisor::{Ctx, JobSupervisor, Purpose, RETRY_MS, leaving_slot, workers_of};
+use crate::leader::supervisor::placing::{SlotRequest, candidates, fit, may_run, predict_slots};
+use crate::leader::supervisor::{Ctx, Flow, JobEvent, JobPart, PartWatch, Purpose, workers_of};
 use holdfast_common::features::EARLY_PLANNING;
 use holdfast_common::memory::format_bytes;
-use holdfast_common::{AttemptId, assert_invariant};
+use holdfast_common::{AttemptId, Incarnation, assert_invariant};
 use holdfast_machine::command::{Command, Response};
-use holdfast_machine::state::{CheckpointDamage, Job, SlotAssignment};
+use holdfast_machine::state::{Attempt, CheckpointDamage, SlotAssignment};
 use holdfast_proto::control::CachePlan;
 use holdfast_proto::control::coordinator_message::Body;
 
@@ -29,73 +28,108 @@ const FAILURES_WITHOUT_PROGRESS: usize = 10;
 /// Failures that precede the last one by more than this are ignored.
 const RECENT_MS: u64 = 3_600_000;
 
-/// No attempt runs.
-#[derive(Debug)]
-pub(crate) struct WaitingPhase {
-    pub(crate) since_ms: u64,
-    shortage: Option<Shortfall>,
-    /// Since when there are slots for it, but only beside other jobs.
+/// Finds slots for the job's next attempt, and proposes the attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Scheduling {
+    /// When the restart delay began. It does not begin again if the log rejects the attempt.
+    since_ms: u64,
+    wait: SlotWait,
+    /// The slots of the proposed attempt.
+    proposed: Vec<Incarnation>,
+}
+
+/// The state of one stay in [`JobPhase::Waiting`].
+#[derive(Debug, Default)]
+struct SlotWait {
+    /// Since when there are too few slots, and whether that is longer than [`SLOTS_OWED_MS`].
+    short_since_ms: Option<u64>,
+    is_long: bool,
+    /// Since when there are slots for the job, but only beside other jobs.
     isolated_since_ms: Option<u64>,
     has_requested_plans: bool,
 }
 
-/// There were too few slots.
-#[derive(Debug)]
-struct Shortfall {
-    since_ms: u64,
-    is_long: bool,
+impl JobPart for Scheduling {
+    fn decide(&mut self, ctx: &mut Ctx<'_>) -> Flow {
+        if ctx.phase() != JobPhase::Waiting {
+            return Flow::Continue;
+        }
+        let previous = ctx.shared.operations.previous_slots(ctx.job);
+        let is_ready = ctx.shared.plans.shape().is_some() && !ctx.shared.tracker.is_undecided();
+        if self.restart_delay_ms(ctx) > 0 {
+            if !std::mem::replace(&mut self.wait.has_requested_plans, true) {
+                request_plans(ctx, &previous);
+            }
+        } else if is_ready
+            && !ctx.registry.awaits_any()
+            && let Some(assignment) = self.wait.place(ctx, &previous)
+        {
+            self.proposed = assignment.iter().map(|slot| slot.incarnation).collect();
+            propose_attempt(ctx, assignment);
+        }
+        Flow::Stop
+    }
+
+    fn on_event(&mut self, ctx: &mut Ctx<'_>, event: &JobEvent) {
+        match event {
+            JobEvent::AttemptEnded => self.since_ms = ctx.now.mono_ms,
+            JobEvent::Entered(phase) if *phase != JobPhase::Waiting => self.wait = SlotWait::default(),
+            JobEvent::Answered(Purpose::StartAttempt(replaced), response) => {
+                attempt_started(ctx, *replaced, response)
+            }
+            _ => {}
+        }
+    }
+
+    fn watch(&self, ctx: &Ctx<'_>) -> PartWatch {
+        let mut watch = PartWatch::default();
+        match ctx.phase() {
+            JobPhase::Waiting => {
+                let delay_ms = self.restart_delay_ms(ctx);
+                watch.deadline_ms = (delay_ms > 0).then(|| ctx.after(delay_ms));
+                watch.slots.owed = self.wait.slots_owed(ctx);
+                if self.wait.short_since_ms.is_some() || self.wait.isolated_since_ms.is_some() {
+                    watch.dependence = Dependence::FreeSlots;
+                }
+            }
+            JobPhase::Starting => {
+                watch.workers.clone_from(&self.proposed);
+                watch.slots.workers.clone_from(&self.proposed);
+            }
+            _ => return watch,
+        }
+        watch.polled_if(true)
+    }
 }
 
-/// StartAttempt is proposed.
-#[derive(Debug)]
-pub(crate) struct StartingPhase {
-    pub(crate) assignment: Vec<SlotAssignment>,
-    /// If the log rejects the attempt, the restart delay does not start again.
-    waiting_since_ms: u64,
-}
-
-impl WaitingPhase {
-    pub(crate) fn since(since_ms: u64) -> Self {
+impl Scheduling {
+    pub(crate) fn new(now: Now) -> Self {
         Self {
-            since_ms,
-            shortage: None,
-            isolated_since_ms: None,
-            has_requested_plans: false,
+            since_ms: now.mono_ms,
+            ..Self::default()
         }
     }
 
     /// What is left of the restart strategy's delay. Measured on both clocks, so that a leader whose wall clock is
     /// behind its predecessor's does not wait longer than was decided.
-    fn restart_delay_ms(&self, job: &Job, now: Now) -> u64 {
-        if job.attempt.is_none() && job.restart_at_ms == 0 {
-            return 0;
-        }
-        let decided_ms = job.restart_at_ms.saturating_sub(job.status_ms);
-        let waited_ms = now.mono_ms.saturating_sub(self.since_ms);
-        let by_wall_ms = job.restart_at_ms.saturating_sub(now.wall_ms);
+    fn restart_delay_ms(&self, ctx: &Ctx<'_>) -> u64 {
+        let decided_ms = ctx.job.restart_at_ms.saturating_sub(ctx.job.status_ms);
+        let waited_ms = ctx.now.mono_ms.saturating_sub(self.since_ms);
+        let by_wall_ms = ctx.job.restart_at_ms.saturating_sub(ctx.now.wall_ms);
         by_wall_ms.min(decided_ms.saturating_sub(waited_ms))
-    }
-
-    pub(super) fn next_deadline(&self, job: &Job, now: Now) -> Option<u64> {
-        let wait_ms = self.restart_delay_ms(job, now);
-        (wait_ms > 0).then(|| now.mono_ms.saturating_add(wait_ms))
     }
 }
 
-impl JobSupervisor {
-    /// How many slots are kept for a job that waits.
-    pub(crate) fn slots_owed(&self, waiting: &WaitingPhase, job: &Job) -> u32 {
-        let cannot_run = matches!(
-            self.plans.own,
-            PlanStatus::Unknown {
-                last_error: Some(_),
-                ..
-            }
-        ) || self.always_fails(job)
+impl SlotWait {
+    /// How many slots are reserved for the waiting job.
+    fn slots_owed(&self, ctx: &Ctx<'_>) -> u32 {
+        let job = ctx.job;
+        let cannot_run = ctx.shared.plans.has_failed()
+            || always_fails(ctx)
             || job.out_of_memory.is_some()
-            || waiting.isolated_since_ms.is_some()
+            || self.isolated_since_ms.is_some()
             || job.damage.as_ref().is_some_and(CheckpointDamage::is_waiting)
-            || waiting.shortage.as_ref().is_some_and(|short| short.is_long);
+            || self.is_long;
         if job.attempt.is_none() || cannot_run {
             0
         } else {
@@ -103,270 +137,158 @@ impl JobSupervisor {
         }
     }
 
-    /// Its delays have grown, or it gets nowhere: it fails again and again.
-    fn always_fails(&self, job: &Job) -> bool {
-        let progress_ms = job.latest_restorable().map_or(0, |c| c.completed_ms);
-        let last_ms = job.failure_times_ms.back().copied().unwrap_or(0);
-        let since_ms = progress_ms.max(last_ms.saturating_sub(RECENT_MS));
-        let failures = job.failure_times_ms.iter().filter(|at_ms| **at_ms > since_ms);
-        if failures.count() >= FAILURES_WITHOUT_PROGRESS {
-            return true;
-        }
-        let failed_ms = job
-            .exceptions
-            .back()
-            .map_or(job.status_ms, |failure| failure.at_ms);
-        let delay_ms = job.restart_at_ms.saturating_sub(failed_ms);
-        delay_ms >= LONG_DELAY_MS && delay_ms > 2 * self.settings.restart.first_delay_ms()
-    }
-
-    /// It would start an attempt if there were slots.
-    #[must_use]
-    pub fn waits_for_slots(&self) -> bool {
-        matches!(&self.phase, JobPhase::Waiting(waiting) if waiting.shortage.is_some() || waiting.isolated_since_ms.is_some())
-    }
-
-    pub(super) fn drive_waiting(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        if !self.drive_damage(ctx, job) {
-            return;
-        }
-        let previous = &self.previous_slots(job);
-        let JobPhase::Waiting(waiting) = &mut self.phase else {
-            return;
-        };
-        let delayed = waiting.restart_delay_ms(job, ctx.now) > 0;
-        if delayed && !std::mem::replace(&mut waiting.has_requested_plans, true) {
-            return self.request_plans(ctx, job, previous);
-        }
-        if delayed || self.plans.shape().is_none() || self.tracker.is_undecided() || ctx.registry.awaits_any()
-        {
-            return;
-        }
-        let kept = || {
+    /// The slots of the next attempt; `None` if the job has to wait for them.
+    fn place(&mut self, ctx: &mut Ctx<'_>, previous: &[SlotAssignment]) -> Option<Vec<SlotAssignment>> {
+        let (job, now_ms, needed) = (ctx.job, ctx.now.mono_ms, ctx.job.parallelism);
+        // A job that has never run leaves the slots of restarting jobs alone.
+        let reserved = || {
             if job.attempt.is_none() {
                 ctx.slots_owed()
             } else {
                 0
             }
         };
-        let needed = u64::from(job.parallelism);
-        let is_short = ctx.slots.free() < needed || free(ctx, job) < needed + u64::from(kept());
-        if let Some(short) = waiting.shortage.as_mut().filter(|_| is_short) {
-            // It is logged only once more, after a long wait, because thousands of jobs may be waiting.
-            let was_long = short.is_long;
-            short.is_long = ctx.now.mono_ms.saturating_sub(short.since_ms) >= SLOTS_OWED_MS;
-            if short.is_long == was_long {
-                return;
+        let usable = || fit(ctx).into_iter().map(|(_, free)| u64::from(free)).sum::<u64>();
+        if let Some(since_ms) = self.short_since_ms
+            && (ctx.slots.free() < u64::from(needed) || usable() < u64::from(needed) + u64::from(reserved()))
+        {
+            // The shortage is logged only once more, after a long wait, because thousands of jobs may be waiting.
+            let was_long = self.is_long;
+            self.is_long = now_ms.saturating_sub(since_ms) >= SLOTS_OWED_MS;
+            if self.is_long == was_long {
+                return None;
             }
         }
-        let kept = kept();
-        let mut candidates = candidates(ctx, job);
-        keep_free(&mut candidates, kept);
-        let waited_ms = waiting
-            .isolated_since_ms
-            .map_or(0, |since_ms| ctx.now.mono_ms.saturating_sub(since_ms));
-        let healthiest = ctx.blocklist.healthiest(job.id, &candidates, job.parallelism);
-        let separated = separate(ctx, job, healthiest, waited_ms);
-        let Some(candidates) = separated.or_else(|| separate(ctx, job, candidates, waited_ms)) else {
-            if waiting.isolated_since_ms.is_none() {
-                waiting.isolated_since_ms = Some(ctx.now.mono_ms);
+        let reserved = reserved();
+        let mut candidates = candidates(ctx);
+        keep_free(&mut candidates, reserved);
+        let waited_ms = now_ms.saturating_sub(self.isolated_since_ms.unwrap_or(now_ms));
+        let healthiest = ctx.blocklist.healthiest(job.id, &candidates, needed);
+        let separated = separate(ctx, healthiest, waited_ms);
+        let Some(candidates) = separated.or_else(|| separate(ctx, candidates, waited_ms)) else {
+            if self.isolated_since_ms.is_none() {
+                self.isolated_since_ms = Some(now_ms);
                 let text =
                     "the job is waiting for dedicated workers, because workers have crashed while running it";
-                ctx.log(LogLevel::Warn, job.id, text.to_owned());
+                ctx.log(LogLevel::Warn, text);
             }
-            return;
+            return None;
         };
-        let request = SlotRequest {
-            job,
-            settings: &self.settings,
-            needed: job.parallelism,
-            previous,
-        };
-        match request.place_attempt(ctx, &self.copies, candidates) {
-            Err(shortage) => {
-                let text = match (&job.out_of_memory, kept) {
-                    (Some(stop), _) => format!(
-                        "it needs {} with {} of memory each, and {} have that much available",
-                        shortage.needed,
-                        format_bytes(stop.slot_bytes),
-                        shortage.free
-                    ),
-                    _ if ctx.registry.iter().any(|entry| !may_run(entry, job)) => {
-                        format!("{shortage}; only workers whose 'user-code.mode' allows its functions count")
-                    }
-                    (None, 0) => shortage.to_string(),
-                    _ => format!("{shortage}; {kept} are reserved for restarting jobs"),
-                };
-                // The cause of a restart is logged already, and it may be an orderly stop of all workers.
-                let level = match job.attempt {
-                    Some(_) => LogLevel::Info,
-                    None => LogLevel::Warn,
-                };
-                ctx.log(level, job.id, format!("the job waits for slots: {text}"));
-                waiting.shortage.get_or_insert(Shortfall {
-                    since_ms: ctx.now.mono_ms,
-                    is_long: false,
-                });
-            }
-            Ok(assignment) => {
-                assert_invariant!(
-                    has_room(ctx, job, &assignment),
-                    "an attempt gets only free slots: {assignment:?}"
-                );
-                let replaces = job.attempt.as_ref().map(|a| a.id);
-                let command = Command::StartAttempt {
-                    epoch: ctx.epoch,
-                    job: job.id,
-                    replaces,
-                    assignment: assignment.clone(),
-                    restore: job.latest_restorable().map(|c| c.id),
-                };
-                self.phase = JobPhase::Starting(StartingPhase {
-                    assignment,
-                    waiting_since_ms: waiting.since_ms,
-                });
-                self.propose(ctx, Purpose::StartAttempt(replaces), command);
-            }
+        let placed = SlotRequest { needed, previous }.place_attempt(ctx, candidates);
+        if let Err(shortage) = &placed {
+            self.short_since_ms.get_or_insert(now_ms);
+            log_shortage(ctx, shortage, reserved);
         }
-    }
-
-    /// Lets the workers that would join the job now plan it during its restart delay. Planning is the longest step in the
-    /// deployment of a job with little state.
-    fn request_plans(&self, ctx: &mut Ctx<'_>, job: &Job, previous: &[SlotAssignment]) {
-        if ctx.state.feature_level < EARLY_PLANNING {
-            return;
-        }
-        let predicted = self.predict_slots(ctx, job, previous);
-        for worker in workers_of(&predicted).difference(&workers_of(previous)) {
-            let (sql, config) = (job.sql.clone(), job.settings.clone());
-            ctx.send(*worker, Body::CachePlan(CachePlan { sql, config }));
-        }
-    }
-
-    /// The slots that an attempt would probably get now; none if there are too few.
-    pub(crate) fn predict_slots(
-        &self,
-        ctx: &Ctx<'_>,
-        job: &Job,
-        previous: &[SlotAssignment],
-    ) -> Vec<SlotAssignment> {
-        let workers = ctx
-            .blocklist
-            .healthiest(job.id, &candidates(ctx, job), job.parallelism);
-        let request = SlotRequest {
-            job,
-            settings: &self.settings,
-            needed: job.parallelism,
-            previous,
-        };
-        request
-            .place_attempt(ctx, &self.copies, workers)
-            .unwrap_or_default()
-    }
-
-    /// Handles the response to `StartAttempt`. A retried proposal may be rejected because its first copy was applied, so the
-    /// state decides.
-    pub(crate) fn attempt_started(
-        &mut self,
-        ctx: &mut Ctx<'_>,
-        job: &Job,
-        replaced: Option<AttemptId>,
-        response: &Response,
-    ) {
-        let current = job.attempt.as_ref().filter(|a| Some(a.id) != replaced);
-        let Some(attempt) = current else {
-            ctx.log(
-                LogLevel::Warn,
-                job.id,
-                format!("failed to start a new attempt: {response:?}"),
-            );
-            if let JobPhase::Starting(starting) = &self.phase {
-                self.phase = JobPhase::Waiting(WaitingPhase::since(starting.waiting_since_ms));
-            }
-            self.backoff_until_ms = ctx.now.mono_ms + RETRY_MS;
-            return;
-        };
-        let workers: Vec<&str> = attempt
-            .assignment
-            .iter()
-            .map(|s| s.resource_id.as_str())
-            .collect();
-        let from = attempt
-            .restored
-            .map_or_else(|| "nothing".to_owned(), |c| format!("checkpoint {c}"));
-        ctx.log(
-            if job.standstill.is_some() {
-                LogLevel::Debug
-            } else {
-                LogLevel::Info
-            },
-            job.id,
-            format!(
-                "attempt {} (attempt id {}) starts from {from} on {}",
-                attempt.number,
-                attempt.id,
-                workers.join(", ")
-            ),
-        );
-        self.commits.forget();
-        self.searches.forget();
-        self.relocation.attempt_ended();
-        self.plans.running = None;
-        self.pending_failures.failure = None;
-        self.restart_tracker(ctx);
-        self.phase = JobPhase::Stopping;
+        placed.ok()
     }
 }
 
-/// A worker that is stopped is often the first of its generation to go, so its jobs move to the next generation: to workers
-/// that are less than half its age.
-pub(crate) fn preference(ctx: &Ctx<'_>, job: &Job) -> Prefer {
-    let slot = job
-        .attempt
-        .as_ref()
-        .and_then(|attempt| leaving_slot(ctx, attempt));
-    match slot.and_then(|slot| ctx.registry.get(slot.incarnation)) {
-        Some(leaving) => Prefer::StartedAfter(leaving.started_ms.midpoint(ctx.now.wall_ms)),
-        None => Prefer::Previous,
-    }
-}
-
-/// Workers that may take slots of a job, each with those that no other job holds.
-fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c WorkerEntry, u32)> {
-    let entries = ctx.registry.iter().filter(|entry| {
-        let logged = ctx.state.workers.get(&entry.resource_id);
-        ctx.registry.is_fit(entry, ctx.now.mono_ms)
-            && !entry.leaving
-            && may_run(entry, job)
-            && logged.is_some_and(|w| w.incarnation == entry.incarnation)
-    });
-    let with_free_slots = |entry: &'c WorkerEntry| {
-        let used = ctx.slots.used_beside(job.id, entry.incarnation);
-        (entry, entry.slots.saturating_sub(used))
+fn log_shortage(ctx: &mut Ctx<'_>, shortage: &SlotShortage, reserved: u32) {
+    let text = match (&ctx.job.out_of_memory, reserved) {
+        (Some(stop), _) => format!(
+            "it needs {} with {} of memory each, and {} have that much available",
+            shortage.needed,
+            format_bytes(stop.slot_bytes),
+            shortage.free
+        ),
+        _ if ctx.registry.iter().any(|entry| !may_run(entry, ctx.job)) => {
+            format!("{shortage}; only workers whose 'user-code.mode' allows its functions count")
+        }
+        (None, 0) => shortage.to_string(),
+        _ => format!("{shortage}; {reserved} are reserved for restarting jobs"),
     };
-    let mut workers: Vec<_> = entries.map(with_free_slots).collect();
-    limit_to_available_memory(job, &mut workers);
-    workers.into_iter()
+    // The cause of a restart is logged already, and it may be an orderly stop of all workers.
+    let level = match ctx.job.attempt {
+        Some(_) => LogLevel::Info,
+        None => LogLevel::Warn,
+    };
+    ctx.log(level, format!("the job waits for slots: {text}"));
 }
 
-fn has_room(ctx: &Ctx<'_>, job: &Job, assignment: &[SlotAssignment]) -> bool {
+/// Whether the job's restart delays have grown, or it fails again and again without a checkpoint.
+fn always_fails(ctx: &Ctx<'_>) -> bool {
+    let job = ctx.job;
+    let progress_ms = job.latest_restorable().map_or(0, |c| c.completed_ms);
+    let last_ms = job.failure_times_ms.back().copied().unwrap_or(0);
+    let since_ms = progress_ms.max(last_ms.saturating_sub(RECENT_MS));
+    let failures = job.failure_times_ms.iter().filter(|at_ms| **at_ms > since_ms);
+    let failed_ms = job.exceptions.back().map_or(job.status_ms, |last| last.at_ms);
+    let delay_ms = job.restart_at_ms.saturating_sub(failed_ms);
+    failures.count() >= FAILURES_WITHOUT_PROGRESS
+        || (delay_ms >= LONG_DELAY_MS && delay_ms > 2 * ctx.shared.settings.restart.first_delay_ms())
+}
+
+/// Lets the workers that would join the job now plan it during its restart delay. Planning is the longest step in the
+/// deployment of a job with little state.
+fn request_plans(ctx: &mut Ctx<'_>, previous: &[SlotAssignment]) {
+    if ctx.state.feature_level < EARLY_PLANNING {
+        return;
+    }
+    for worker in workers_of(&predict_slots(ctx, previous)).difference(&workers_of(previous)) {
+        let (sql, config) = (ctx.job.sql.clone(), ctx.job.settings.clone());
+        ctx.send(*worker, Body::CachePlan(CachePlan { sql, config }));
+    }
+}
+
+fn propose_attempt(ctx: &mut Ctx<'_>, assignment: Vec<SlotAssignment>) {
+    assert_invariant!(
+        has_room(ctx, &assignment),
+        "an attempt gets only free slots: {assignment:?}"
+    );
+    let replaces = ctx.job.attempt.as_ref().map(|a| a.id);
+    let command = Command::StartAttempt {
+        epoch: ctx.epoch,
+        job: ctx.job.id,
+        replaces,
+        assignment,
+        restore: ctx.job.latest_restorable().map(|c| c.id),
+    };
+    ctx.enter(JobPhase::Starting);
+    ctx.propose(Purpose::StartAttempt(replaces), command);
+}
+
+/// Handles the response to `StartAttempt`. A retried proposal may be rejected because its first copy was applied, so the
+/// state decides.
+fn attempt_started(ctx: &mut Ctx<'_>, replaced: Option<AttemptId>, response: &Response) {
+    let Some(attempt) = ctx.job.attempt.as_ref().filter(|a| Some(a.id) != replaced) else {
+        ctx.log(
+            LogLevel::Warn,
+            format!("failed to start a new attempt: {response:?}"),
+        );
+        if ctx.phase() == JobPhase::Starting {
+            ctx.enter(JobPhase::Waiting);
+        }
+        return ctx.back_off();
+    };
+    let workers: Vec<&str> = attempt.assignment.iter().map(|s| &s.resource_id[..]).collect();
+    let from = attempt
+        .restored
+        .map_or("nothing".to_owned(), |c| format!("checkpoint {c}"));
+    let Attempt { number, id, .. } = attempt;
+    let text = format!(
+        "attempt {number} (attempt id {id}) starts from {from} on {}",
+        workers.join(", ")
+    );
+    let is_dry_run = ctx.job.standstill.is_some();
+    ctx.log(
+        if is_dry_run {
+            LogLevel::Debug
+        } else {
+            LogLevel::Info
+        },
+        text,
+    );
+    restart_checkpoints(ctx);
+    ctx.enter(JobPhase::Stopping);
+}
+
+fn has_room(ctx: &Ctx<'_>, assignment: &[SlotAssignment]) -> bool {
     workers_of(assignment).into_iter().all(|worker| {
         let own = assignment.iter().filter(|slot| slot.incarnation == worker);
-        let used = own.count() + ctx.slots.used_beside(job.id, worker) as usize;
-        ctx.registry
-            .get(worker)
-            .is_some_and(|entry| used <= entry.slots as usize)
+        let used = own.count() + ctx.slots.used_beside(ctx.job.id, worker) as usize;
+        let entry = ctx.registry.get(worker);
+        entry.is_some_and(|entry| used <= entry.slots as usize)
     })
-}
-
-fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
-    fit(ctx, job).map(|(_, free)| u64::from(free)).sum()
-}
-
-pub(crate) fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<PlacementCandidate> {
-    fit(ctx, job)
-        .map(|(entry, free_slots)| candidate(entry, job, free_slots))
-        .collect()
 }
 
 /// Takes so many slots out, where there are most.

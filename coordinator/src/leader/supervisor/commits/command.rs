@@ -1,0 +1,107 @@
+//! The `Commit` command, and the workers that can execute it.
+
+use super::last_target;
+use super::lost_transactions::reports_loss;
+use crate::leader::commit::CommitTask;
+use crate::leader::supervisor::phase::JobPhase;
+use crate::leader::supervisor::{Ctx, assignment, final_checkpoint, restore_of, workers_of};
+use crate::leader::topology::JobTopology;
+use holdfast_common::features::CONNECTOR_IDENTITY;
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::{CheckpointId, Incarnation};
+use holdfast_dataflow::compatibility::StateMapping;
+use holdfast_machine::state::Job;
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::{Commit, Restore};
+use holdfast_proto::snapshot::SinkCommittables;
+
+/// The command for the current slice of `task`. `by_former_plan`: the worker has refused this version's plan.
+pub(super) fn commit_body(ctx: &Ctx<'_>, task: &CommitTask, by_former_plan: bool) -> Body {
+    let (job, plans) = (ctx.job, &ctx.shared.plans);
+    let former = plans.former();
+    let shape = former.filter(|_| by_former_plan).or(plans.shape()).or(former);
+    let (part, mut sinks) = task.slice();
+    if ctx.phase() == JobPhase::Recovering && inject::bug(bugs::NO_COMMIT_REPLAY) {
+        sinks = &[];
+    }
+    let replaced = job.replaced.as_ref().filter(|_| part.recover);
+    Body::Commit(Commit {
+        replaced_sql: replaced.map(|replaced| replaced.sql.clone()).unwrap_or_default(),
+        replaced_config: replaced.map(|r| r.plan.settings.clone()).unwrap_or_default(),
+        leader_epoch: ctx.epoch.0,
+        job_id: ctx.job_id(),
+        attempt: task.want.attempt.0,
+        checkpoint: task.want.checkpoint.unwrap_or_default().0,
+        sql: job.sql.clone(),
+        config: job.settings.clone(),
+        plan_fingerprint: shape.map_or_else(|| job.fingerprint.clone(), |s| s.fingerprint.clone()),
+        operator_uids: shape.map(JobTopology::uids).unwrap_or_default(),
+        sinks: with_own_uids(job, task.want.checkpoint, sinks.to_vec()),
+        recover: part.recover,
+        slice: part.slice,
+        slices: part.slices,
+        output_directories: job.output_directories.clone(),
+        removes_markers: ctx.state.feature_level >= CONNECTOR_IDENTITY && is_last_in_directories(job, task),
+        last_checkpoint: last_checkpoint(job, task),
+        output_kept_through: job.output_kept_through.0,
+        reports_loss: task.want.checkpoint.is_some_and(|id| reports_loss(ctx, id)),
+    })
+}
+
+/// The output that another script has prepared, under the uids that its sinks have now.
+fn with_own_uids(
+    job: &Job,
+    checkpoint: Option<CheckpointId>,
+    mut sinks: Vec<SinkCommittables>,
+) -> Vec<SinkCommittables> {
+    let mapping = checkpoint
+        .and_then(|id| job.mapping_of(id))
+        .filter(|_| !sinks.is_empty());
+    if let Some(Ok(mapping)) = mapping.map(|mapping| StateMapping::decode(&mapping.encoded)) {
+        for sink in &mut sinks {
+            sink.uid = mapping.sink_uid(&sink.uid).unwrap_or_else(|| sink.uid.clone());
+        }
+    }
+    sinks
+}
+
+/// Whether the current slice of `task` is the last work in the job's directories.
+fn is_last_in_directories(job: &Job, task: &CommitTask) -> bool {
+    let is_final = final_checkpoint(job).is_some_and(|last| task.want.checkpoint == Some(last.id));
+    let part = task.slice().0;
+    (is_final || Some(task.want) == last_target(job)) && part.slice + 1 >= part.slices
+}
+
+/// The checkpoint that the job ends with, if all of its output is committed with the current slice of `task`.
+fn last_checkpoint(job: &Job, task: &CommitTask) -> Option<Restore> {
+    let checkpoint = job.checkpoints.get(&task.want.checkpoint?)?;
+    let is_last = checkpoint.is_final || Some(task.want) == last_target(job);
+    let part = task.slice().0;
+    let completes = part.slice + 1 >= part.slices && !task.is_partial();
+    // Another script has committed the offsets of its own checkpoints.
+    (is_last && completes && job.mapping_of(checkpoint.id).is_none()).then(|| restore_of(checkpoint))
+}
+
+/// The first of [`commit_workers`], if it can be found without visiting all workers.
+pub(super) fn first_commit_worker(ctx: &Ctx<'_>) -> Option<Incarnation> {
+    workers_of(assignment(ctx.job)).into_iter().find(|worker| {
+        ctx.registry.get(*worker).is_some_and(|entry| {
+            ctx.registry.is_fit(entry, ctx.now.mono_ms) && !entry.leaving && !ctx.blocklist.has(entry)
+        })
+    })
+}
+
+/// Workers that can be asked to commit: those of the attempt first, and last those that are about to go or are blocked.
+pub(super) fn commit_workers(ctx: &Ctx<'_>) -> Vec<Incarnation> {
+    let assigned = workers_of(assignment(ctx.job));
+    let mut fit: Vec<_> = ctx.registry.iter().collect();
+    fit.retain(|entry| ctx.registry.is_fit(entry, ctx.now.mono_ms));
+    fit.sort_by_key(|e| {
+        (
+            ctx.blocklist.has(e),
+            e.leaving,
+            !assigned.contains(&e.incarnation),
+        )
+    });
+    fit.into_iter().map(|entry| entry.incarnation).collect()
+}

@@ -1,0 +1,82 @@
+//! The tickets that route a response of the Raft log back to the job and the purpose of its proposal.
+
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use std::collections::BTreeMap;
+
+/// What a proposal was made for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Purpose {
+    /// A worker's registration or removal.
+    Worker,
+    /// A worker's block, or its end.
+    Blocklist,
+    /// A new attempt in place of this one.
+    StartAttempt(Option<AttemptId>),
+    /// All tasks run.
+    AttemptRunning,
+    /// The identities of a job's output directories.
+    Directories,
+    /// The attempt failed.
+    AttemptFailed,
+    /// A checkpoint cannot be restored.
+    Corruption,
+    /// A transaction of this checkpoint is lost.
+    TransactionLost(CheckpointId),
+    /// The job is over.
+    EndJob,
+    /// The request or a step of the operation with this id.
+    Operation(String),
+    /// Checkpoint numbers.
+    Reserve,
+    /// A checkpoint is complete.
+    Complete(CheckpointId),
+    /// A checkpoint's sinks have committed.
+    CommitDone(CheckpointId),
+    /// A checkpoint failed.
+    CheckpointFailed,
+    /// Checkpoints are retired or forgotten.
+    Cleanup,
+}
+
+impl Purpose {
+    /// Moves the job from one phase to another: only one such proposal is under way per job.
+    pub(super) fn is_lifecycle(&self) -> bool {
+        matches!(
+            self,
+            Self::StartAttempt(_)
+                | Self::AttemptRunning
+                | Self::AttemptFailed
+                | Self::Corruption
+                | Self::TransactionLost(_)
+                | Self::EndJob
+                | Self::Operation(_)
+        )
+    }
+}
+
+/// Proposals without an answer.
+#[derive(Debug, Default)]
+pub struct Tickets {
+    next: u64,
+    open: BTreeMap<u64, (Option<JobId>, Purpose)>,
+}
+
+impl Tickets {
+    /// A new ticket.
+    pub fn issue(&mut self, job: Option<JobId>, purpose: Purpose) -> u64 {
+        self.next += 1;
+        self.open.insert(self.next, (job, purpose));
+        self.next
+    }
+
+    /// Whether something proposed for this purpose was not answered yet.
+    #[must_use]
+    pub fn any_open(&self, purpose: &Purpose) -> bool {
+        self.open.values().any(|(_, open)| open == purpose)
+    }
+
+    /// What an answered ticket was for.
+    pub fn take(&mut self, ticket: u64) -> Option<(Option<JobId>, Purpose)> {
+        self.open.remove(&ticket)
+    }
+}
