@@ -1,24 +1,23 @@
-//! The task that reads one log for all tables of a job that come from it, and reconnects when the server goes away.
+//! The task that reads one log for all tables of a job that come from it. It gives the core its database, clock and readers.
 //!
 //! A worker builds all readers of an attempt before it polls one. So a hub gathers subscriptions until its first poll, and a
 //! reader that is built later belongs to the next attempt.
 
-use super::database::CdcDatabase;
-use super::error::{CdcError, CdcResult};
-use super::mysql::MySqlSource;
-use super::position::CdcPosition;
-use super::postgres::{PostgresSource, SlotDropper};
-use super::resnapshot::skip_log;
-use super::session::CaptureSession;
-use super::table::CdcTable;
-use arrow::record_batch::RecordBatch;
+use crate::core::database::CdcHost;
+use crate::core::error::CdcError;
+use crate::core::session::{CaptureSettings, capture};
+use crate::core::subscription::{CdcDelivery, CdcReaderStatus};
+use crate::mysql::MySqlSource;
+use crate::options::LogAccess;
+use crate::position::{ChangeLogPosition, ServerSubscription};
+use crate::postgres::{PostgresSource, SlotDropper};
 use holdfast_common::JobId;
 use holdfast_common::clock::SharedClock;
-use holdfast_dataflow::connector::{RowKind, SourceContext, Wake};
-use holdfast_dataflow::resnapshot::{SnapshotMarker, TruncateSinks};
-use holdfast_dataflow::warnings::Warnings;
+use holdfast_common::limits::BATCH_ROWS;
+use holdfast_dataflow::connector::{ConnectorError, SourceContext, Wake};
+use holdfast_dataflow::resnapshot::{TruncateSinks, WrittenRows};
 use holdfast_sql_client::SqlDialect;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -26,21 +25,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Batches that wait for a reader.
 const DELIVERIES_MAX: usize = 2;
-const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// A session that lasts this long has ended an outage.
-const STABLE_SESSION: Duration = Duration::from_secs(10);
+/// Each chunk costs round trips, so even a backpressured job gets this many rows at once.
+const BATCH_ROWS_MIN: usize = 256;
 
 static HUBS: Mutex<Vec<Weak<CdcHub>>> = Mutex::new(Vec::new());
 
-pub(super) struct CdcDelivery {
-    pub rows: Option<(RecordBatch, Vec<RowKind>)>,
-    /// In the place of rows.
-    pub marker: Option<SnapshotMarker>,
-    /// After the rows; `None` if the table cannot continue from there.
-    pub position: Option<CdcPosition>,
-    /// The time up to which the table's changes are delivered with these rows; 0 if it is not known.
-    pub complete_to_ms: u64,
-}
+pub(super) type CdcDeliveries = mpsc::Receiver<CdcDelivery<ChangeLogPosition>>;
 
 /// What a reader and its hub tell each other beside rows.
 #[derive(Default)]
@@ -48,7 +38,7 @@ pub(super) struct CdcReaderLink {
     /// The number of rows that the job wants in a batch.
     pub batch_rows: AtomicUsize,
     /// How far PostgreSQL's slot may advance for this table; 0 if not at all.
-    pub confirmed_lsn: AtomicU64,
+    pub confirmed_lsn: Arc<AtomicU64>,
     /// The time up to which the reader has emitted the table's changes; 0 if it is not known.
     pub emitted_to_ms: AtomicU64,
     /// How many completed checkpoints of this attempt have the table's position.
@@ -58,26 +48,12 @@ pub(super) struct CdcReaderLink {
     pub failure: OnceLock<CdcError>,
 }
 
-/// The hub's side of a reader. It outlives sessions.
-pub(super) struct CdcSubscription {
-    pub table: Arc<CdcTable>,
-    pub link: Arc<CdcReaderLink>,
-    pub deliveries: mpsc::Sender<CdcDelivery>,
-    pub wake: Wake,
-    pub clock: SharedClock,
-    pub warnings: Arc<Warnings>,
-    /// The last one that was delivered or restored. The next session begins there.
-    pub position: Option<CdcPosition>,
-    /// False while rows were delivered that have no position.
-    pub is_resumable: bool,
-    /// Whether an earlier attempt may have written rows from after the position to a sink.
-    pub is_restored: bool,
-    /// Whether a resnapshot has given up the position, from which the log could not be read.
-    pub has_skipped_log: bool,
-    /// In this attempt.
-    pub has_delivered_rows: bool,
-    pub feature_level: u32,
-    pub created_at: Instant,
+/// The hub's side of a reader.
+struct CdcOutlet {
+    access: LogAccess,
+    link: Arc<CdcReaderLink>,
+    deliveries: mpsc::Sender<CdcDelivery<ChangeLogPosition>>,
+    wake: Wake,
 }
 
 /// Dropping it ends its task.
@@ -87,7 +63,9 @@ pub(super) struct CdcHub {
     /// The name by which the server lists the connections: the job, and when this hub was made.
     label: String,
     /// `None` once the task has started.
-    gathered: Mutex<Option<Vec<CdcSubscription>>>,
+    gathered: Mutex<Option<Vec<(CdcOutlet, ServerSubscription)>>>,
+    clock: SharedClock,
+    created_at: Instant,
     task: OnceLock<AbortOnDropHandle<()>>,
 }
 
@@ -96,43 +74,36 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 pub(super) fn subscribe(
-    table: &Arc<CdcTable>,
+    subscription: ServerSubscription,
+    access: &LogAccess,
     context: &SourceContext,
-    position: Option<CdcPosition>,
-) -> (Arc<CdcHub>, Arc<CdcReaderLink>, mpsc::Receiver<CdcDelivery>) {
+) -> (Arc<CdcHub>, Arc<CdcReaderLink>, CdcDeliveries) {
     let (deliveries, receiver) = mpsc::channel(DELIVERIES_MAX);
     let link = Arc::<CdcReaderLink>::default();
-    let subscription = CdcSubscription {
-        table: table.clone(),
+    let outlet = CdcOutlet {
+        access: access.clone(),
         link: link.clone(),
         deliveries,
         wake: context.wake.clone(),
-        clock: context.clock.clone(),
-        warnings: context.warnings.clone(),
-        is_restored: position.is_some(),
-        has_skipped_log: false,
-        has_delivered_rows: false,
-        feature_level: context.feature_level,
-        position,
-        is_resumable: true,
-        created_at: Instant::now(),
     };
     let mut hubs = locked(&HUBS);
     hubs.retain(|hub| hub.strong_count() > 0);
     for hub in hubs.iter().filter_map(Weak::upgrade) {
         if hub.job == context.job
-            && hub.identity == table.access.identity
+            && hub.identity == access.identity
             && let Some(gathered) = locked(&hub.gathered).as_mut()
         {
-            gathered.push(subscription);
+            gathered.push((outlet, subscription));
             return (hub.clone(), link, receiver);
         }
     }
     let hub = Arc::new(CdcHub {
         job: context.job,
-        identity: table.access.identity.clone(),
+        identity: access.identity.clone(),
         label: format!("holdfast {} {:013}", context.job, context.clock.now_ms()),
-        gathered: Mutex::new(Some(vec![subscription])),
+        gathered: Mutex::new(Some(vec![(outlet, subscription)])),
+        clock: context.clock.clone(),
+        created_at: Instant::now(),
         task: OnceLock::new(),
     });
     hubs.push(Arc::downgrade(&hub));
@@ -143,59 +114,98 @@ impl CdcHub {
     /// Starts the task, unless it has been started.
     pub(super) fn start(&self) {
         self.task.get_or_init(|| {
-            let mut subscriptions = locked(&self.gathered).take().unwrap_or_default();
+            let mut gathered = locked(&self.gathered).take().unwrap_or_default();
             // Those of a deployment that was cancelled.
-            subscriptions.retain(|subscription| !subscription.deliveries.is_closed());
+            gathered.retain(|(outlet, _)| !outlet.deliveries.is_closed());
+            let (outlets, subscriptions) = gathered.into_iter().unzip();
+            let host = HubHost {
+                outlets,
+                clock: self.clock.clone(),
+                created_at: self.created_at,
+            };
             let label = self.label.clone();
-            holdfast_runtime::io_pool::spawn_owned(move || run(subscriptions, label))
+            holdfast_runtime::io_pool::spawn_owned(move || run(host, subscriptions, label))
         });
     }
 }
 
-async fn run(mut subscriptions: Vec<CdcSubscription>, label: String) {
-    let Some(access) = subscriptions.first().map(|first| first.table.access.clone()) else {
+async fn run(host: HubHost, mut subscriptions: Vec<ServerSubscription>, label: String) {
+    let Some(CdcOutlet { access, .. }) = host.outlets.first() else {
         return;
     };
     let _dropper = access.drops_slot.then(|| SlotDropper(access.clone()));
-    let outcome = match access.database.dialect {
-        SqlDialect::Postgres => Box::pin(capture::<PostgresSource>(&mut subscriptions, &label)).await,
-        SqlDialect::MySql => Box::pin(capture::<MySqlSource>(&mut subscriptions, &label)).await,
+    let settings = CaptureSettings {
+        database: &access.database.to_string(),
+        label: &label,
+        reconnect_timeout: access.database.reconnect_timeout,
     };
-    for subscription in subscriptions {
-        if let Err(error) = &outcome {
-            subscription.link.failure.get_or_init(|| error.clone());
+    let outcome = match access.database.dialect {
+        SqlDialect::Postgres => {
+            let confirmed = || host.outlets.iter().map(|own| own.link.confirmed_lsn.clone());
+            let connect = async || PostgresSource::connect(access, &label, confirmed().collect()).await;
+            Box::pin(capture(connect, &host, &mut subscriptions, &settings)).await
         }
-        drop(subscription.deliveries);
-        subscription.wake.wake();
+        SqlDialect::MySql => {
+            let connect = async || MySqlSource::connect(access, &label).await;
+            Box::pin(capture(connect, &host, &mut subscriptions, &settings)).await
+        }
+    };
+    for outlet in host.outlets {
+        if let Err(error) = &outcome {
+            outlet.link.failure.get_or_init(|| error.clone());
+        }
+        drop(outlet.deliveries);
+        outlet.wake.wake();
     }
 }
 
-/// Runs one session after another. A failure of the first connection is reported at once, so that a wrong address shows.
-async fn capture<D: CdcDatabase>(subscriptions: &mut [CdcSubscription], label: &str) -> CdcResult<()> {
-    let access = subscriptions[0].table.access.clone();
-    let mut failing_since = None;
-    loop {
-        let outcome = match CaptureSession::<D>::open(&access, label, subscriptions).await {
-            Ok(session) => {
-                let opened_at = Instant::now();
-                let outcome = session.run().await;
-                if failing_since.is_none() || opened_at.elapsed() >= STABLE_SESSION {
-                    failing_since = Some(Instant::now());
-                }
-                outcome
-            }
-            Err(error) => Err(error),
-        };
-        let may_retry = failing_since
-            .is_some_and(|since| since.elapsed() < access.database.reconnect_timeout)
-            && subscriptions.iter().all(|subscription| subscription.is_resumable);
-        match outcome {
-            Err(error) if may_retry && error.is_transient() => {
-                tracing::warn!(database = %access.database, %error, "reconnecting to continue change data capture");
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-            }
-            Err(error) if skip_log(subscriptions, &error) => {}
-            outcome => return outcome,
+struct HubHost {
+    outlets: Vec<CdcOutlet>,
+    clock: SharedClock,
+    created_at: Instant,
+}
+
+impl CdcHost<ChangeLogPosition> for HubHost {
+    fn elapsed(&self) -> Duration {
+        self.created_at.elapsed()
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.clock.now_ms()
+    }
+
+    async fn sleep(&self, pause: Duration) {
+        tokio::time::sleep(pause).await;
+    }
+
+    fn status(&self, reader: usize) -> CdcReaderStatus {
+        let CdcOutlet { link, deliveries, .. } = &self.outlets[reader];
+        // Read first: a drained reader's count then has every checkpoint that completed before.
+        let room = deliveries.capacity();
+        CdcReaderStatus {
+            batch_rows: link.batch_rows.load(Relaxed).clamp(BATCH_ROWS_MIN, BATCH_ROWS),
+            completed_checkpoints: link.completed_checkpoints.load(Relaxed),
+            is_drained: room == DELIVERIES_MAX,
+            is_backpressured: room == 0,
+            truncates_sinks: link.truncate_sinks.get().is_some(),
         }
+    }
+
+    async fn deliver(&self, reader: usize, delivery: CdcDelivery<ChangeLogPosition>) {
+        // A reader that is gone has ended its attempt, and with it this task.
+        let _ = self.outlets[reader].deliveries.send(delivery).await;
+        self.outlets[reader].wake.wake();
+    }
+
+    fn report_emitted(&self, reader: usize, to_ms: u64) {
+        self.outlets[reader].link.emitted_to_ms.fetch_max(to_ms, Relaxed);
+    }
+
+    async fn truncate_sinks(&self, reader: usize, rows: WrittenRows) -> Result<(), ConnectorError> {
+        let truncate = self.outlets[reader].link.truncate_sinks.get().cloned();
+        let outcome = holdfast_runtime::blocking(move || truncate.map_or(Ok(()), |truncate| truncate(&rows)));
+        outcome
+            .await
+            .map_err(|error| ConnectorError::io(error.to_string()))?
     }
 }

@@ -1,18 +1,23 @@
-//! What a checkpoint stores of a table. Pure.
+//! The stored positions of both logs. They are one type, so that a job can tell when it meets the other database. Pure.
 
-use super::audit::SuspectedChange;
-use super::mysql::gtid::GtidSet;
-use super::mysql::layout::BinlogLayouts;
-use super::postgres::{CapturedTable, WalHistory};
-use super::resnapshot::ResnapshotPhase;
-use super::shape::{ChunkKey, ChunkKeySorting, SourceTableName};
+use crate::core::feed::TableFeed;
+use crate::core::position::{CdcPosition, LogPosition};
+use crate::core::shape::SourceTableName;
+use crate::core::subscription::CdcSubscription;
+use crate::mysql::gtid::GtidSet;
+use crate::mysql::layout::BinlogLayouts;
+use crate::postgres::captured::CapturedCatalog;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub(crate) type ServerPosition = CdcPosition<ChangeLogPosition>;
+pub(crate) type ServerSubscription = CdcSubscription<ChangeLogPosition>;
+pub(crate) type ServerFeed<'a> = TableFeed<'a, ChangeLogPosition>;
+
 /// A point between two transactions of PostgreSQL's write-ahead log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct WalPosition {
+pub(crate) struct WalPosition {
     /// Transactions whose commit record begins before it are done.
     pub lsn: u64,
     /// The cluster's system identifier, which its standbys share.
@@ -23,9 +28,34 @@ pub(super) struct WalPosition {
     pub history: Option<WalHistory>,
 }
 
+/// What identifies the log before a position.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WalHistory {
+    /// The server's major version.
+    pub version: u32,
+    /// When the server was started. Release 0.4.0 checks the log only if this has changed.
+    pub started_us: u64,
+    pub last: WalCommit,
+}
+
+/// The last published transaction up to a position, or else the point at which the job began.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WalCommit {
+    /// Where its commit record begins.
+    pub lsn: u64,
+    /// As the log has it; `None` for the job's beginning.
+    pub time_us: Option<u64>,
+}
+
+impl WalCommit {
+    pub(crate) fn none_since(lsn: u64) -> Self {
+        Self { lsn, time_us: None }
+    }
+}
+
 /// A point between two transactions of a binlog.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BinlogPosition {
+pub(crate) struct BinlogPosition {
     /// The server whose files are meant: MySQL's UUID, or MariaDB's id.
     pub server: String,
     pub file: String,
@@ -51,7 +81,7 @@ pub(super) struct BinlogPosition {
 
 /// Tells a transaction from another one that has taken its place in a binlog file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BinlogMark {
+pub(crate) struct BinlogMark {
     /// Where its first event begins.
     pub offset: u64,
     /// A checksum of that event, which has the transaction's time.
@@ -59,7 +89,7 @@ pub(super) struct BinlogMark {
 }
 
 /// The number of a binlog file like `binlog.000012`.
-pub(super) fn file_number(file: &str) -> u64 {
+pub(crate) fn file_number(file: &str) -> u64 {
     file.rsplit('.')
         .next()
         .and_then(|digits| digits.parse().ok())
@@ -67,21 +97,22 @@ pub(super) fn file_number(file: &str) -> u64 {
 }
 
 impl BinlogPosition {
-    pub(super) fn coordinates(&self) -> (u64, u64) {
+    pub(crate) fn coordinates(&self) -> (u64, u64) {
         (file_number(&self.file), self.offset)
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum ChangeLogPosition {
+pub(crate) enum ChangeLogPosition {
     Wal(WalPosition),
     Binlog(BinlogPosition),
 }
 
-impl ChangeLogPosition {
-    /// Whether every transaction before `other` is before this position too.
-    pub(super) fn includes(&self, other: &Self) -> bool {
+impl LogPosition for ChangeLogPosition {
+    type Catalog = CapturedCatalog;
+
+    fn includes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Wal(own), Self::Wal(other)) => own.lsn >= other.lsn,
             (Self::Binlog(own), Self::Binlog(other)) => match (&own.gtids, &other.gtids) {
@@ -91,83 +122,11 @@ impl ChangeLogPosition {
             _ => false,
         }
     }
-}
 
-/// The stored form of a [`holdfast_dataflow::resnapshot::KeyChecksum`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CdcKeySum {
-    /// The names of the hashed columns.
-    pub columns: Arc<Vec<String>>,
-    pub sum: u64,
-}
-
-/// What remains of the snapshot.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CdcSnapshotProgress {
-    /// The first one is being read. The snapshot is complete when there is none.
-    pub tables: Arc<Vec<SourceTableName>>,
-    /// The names of the first table's key columns, and the key up to which its rows are emitted.
-    pub last_key: Option<(Vec<String>, ChunkKey)>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CdcPosition {
-    /// `None` for a table that reads only the snapshot.
-    pub log: Option<ChangeLogPosition>,
-    /// The table's changes in the next transaction that are done: a transaction may span checkpoints.
-    pub rows_skipped: u64,
-    pub snapshot: CdcSnapshotProgress,
-    /// The order in which the snapshot's last key is the last. Empty before feature level 4, whose chunks always ascend.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub key_order: Vec<ChunkKeySorting>,
-    /// Present while the snapshot is taken again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resnapshot: Option<ResnapshotPhase>,
-    /// The number of rows that the job has, if it has counted from the first. Only a sink with as many is truncated.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub row_count: Option<i64>,
-    /// Of the same rows, if the job has summed them from the first. Absent before feature level 5.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key_sum: Option<CdcKeySum>,
-    /// The database's tables from which the job may have rows. Empty unless it can take a resnapshot.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub tables: Arc<BTreeSet<SourceTableName>>,
-    /// PostgreSQL's captured tables at the last check of its catalog. Its log has no DDL.
-    pub captured: Arc<Vec<(SourceTableName, CapturedTable)>>,
-    /// The transactions before this one had ended by that check.
-    pub checked_xid: u32,
-    /// From here on, PostgreSQL's log must have every column that the job reads. Older changes may precede an added one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub columns_lsn: Option<u64>,
-    /// The object ids of the partitions and tables that were attached or published while the job ran, and have had no change yet.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub unwritten_partitions: BTreeSet<String>,
-    /// The log's end when the last of them was inspected. An older change may have removed the rows that it came with.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub inspected_lsn: Option<u64>,
-    /// By object id, the number of rows that the job has of each PostgreSQL table whose rows and changes it reads in full.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub row_counts: BTreeMap<u32, i64>,
-    /// The object ids of PostgreSQL's tables and partitions that have left the publication while the job ran.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub departed: BTreeSet<String>,
-    /// What an audit has yet to decide.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub suspected: Vec<SuspectedChange>,
-    /// Whether any row was emitted. Until then a TRUNCATE has nothing to retract.
-    pub has_rows: bool,
-}
-
-impl CdcPosition {
-    const VERSION: u8 = 1;
-
-    pub(super) fn encode(&self) -> serde_json::Result<Vec<u8>> {
-        let mut bytes = vec![Self::VERSION];
-        serde_json::to_writer(&mut bytes, self)?;
-        Ok(bytes)
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        serde_json::from_slice(bytes.strip_prefix(&[Self::VERSION])?).ok()
+    fn retention_offset(&self) -> u64 {
+        match self {
+            Self::Wal(wal) => wal.lsn,
+            Self::Binlog(_) => 0,
+        }
     }
 }

@@ -1,9 +1,10 @@
 //! The source and its reader, which hands the hub's batches to the job and tells the hub about checkpoints.
 
-use super::hub::{self, CdcDelivery, CdcHub, CdcReaderLink};
-use super::position::{CdcPosition, ChangeLogPosition};
-use super::resnapshot::ResnapshotPhase;
-use super::table::{CdcStartup, CdcTable};
+use crate::core::subscription::{CdcSubscription, CheckpointTrail};
+use crate::core::table::{CdcStartup, CdcTable};
+use crate::hub::{self, CdcDeliveries, CdcHub, CdcReaderLink};
+use crate::options::LogAccess;
+use crate::position::{ChangeLogPosition, ServerPosition};
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::features::RESNAPSHOTS;
@@ -15,34 +16,34 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{ResnapshotEffect, SnapshotSupport, TruncateSinks};
 use holdfast_sql_client::SqlDialect;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::mpsc::{self, error::TryRecvError};
+use tokio::sync::mpsc::error::TryRecvError;
 
 const SPLIT: &str = "log";
 /// The reader is woken when something arrives; this is for a hub that has died.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) struct CdcSource(pub(super) Arc<CdcTable>);
+pub(super) struct CdcSource(Arc<CdcTable>, LogAccess);
 
 impl CdcSource {
     pub(super) fn new(spec: &TableSpec, dialect: SqlDialect) -> Result<Self, ConnectorError> {
-        Ok(Self(Arc::new(CdcTable::new(spec, dialect)?)))
+        let (table, access) = CdcTable::parse(spec, dialect)?;
+        Ok(Self(Arc::new(table), access))
     }
 
     fn conflict(&self, reason: &str) -> ConnectorError {
         ConnectorError::conflict(format!("table '{}': {reason}", self.0.name))
     }
 
-    fn decode(&self, state: &SplitState) -> Result<CdcPosition, ConnectorError> {
-        CdcPosition::decode(&state.position)
+    fn decode(&self, state: &SplitState) -> Result<ServerPosition, ConnectorError> {
+        ServerPosition::decode(&state.position)
             .ok_or_else(|| self.conflict("its position was written by a newer version"))
     }
 }
 
-fn encode(table: &CdcTable, position: &CdcPosition) -> Result<Vec<u8>, ConnectorError> {
+fn encode(table: &CdcTable, position: &ServerPosition) -> Result<Vec<u8>, ConnectorError> {
     let failed = |error: serde_json::Error| {
         ConnectorError::data(format!("table '{}': {error}", table.name)).caused_by(error)
     };
@@ -97,7 +98,7 @@ impl Source for CdcSource {
     }
 
     fn leftover(&self) -> Option<String> {
-        let access = &self.0.access;
+        let access = &self.1;
         let has_slot = access.database.dialect == SqlDialect::Postgres && !self.bounded();
         (has_slot && !access.drops_slot && !access.has_temporary_slot).then(|| {
             format!(
@@ -133,36 +134,39 @@ impl Source for CdcSource {
                 self.conflict("'scan.startup.mode' cannot change to or from 'snapshot' in a job with state")
             );
         }
-        let (hub, link, deliveries) = hub::subscribe(table, &context, position.clone());
+        let warnings = context.warnings.clone();
+        let subscription =
+            CdcSubscription::new(table.clone(), position.clone(), warnings, context.feature_level);
+        let (hub, link, deliveries) = hub::subscribe(subscription, &self.1, &context);
         Ok(Box::new(CdcReader {
             feature_level: context.feature_level,
             table: table.clone(),
+            database: self.1.database.to_string(),
             hub,
             link,
             deliveries,
             position,
             created_ms: context.clock.now_ms(),
             clock: context.clock,
-            saved_lsn: None,
-            completed_lsns: VecDeque::new(),
+            checkpoints: CheckpointTrail::default(),
         }))
     }
 }
 
 struct CdcReader {
     table: Arc<CdcTable>,
+    /// Its address, for errors.
+    database: String,
     hub: Arc<CdcHub>,
     clock: SharedClock,
     /// The lag counts from here until the log tells a time.
     created_ms: u64,
     feature_level: u32,
     link: Arc<CdcReaderLink>,
-    deliveries: mpsc::Receiver<CdcDelivery>,
+    deliveries: CdcDeliveries,
     /// After the emitted rows; `None` while there is none from which the table could continue.
-    position: Option<CdcPosition>,
-    /// PostgreSQL's position in the last checkpoint, or 0; and in completed ones that the slot has not been told.
-    saved_lsn: Option<u64>,
-    completed_lsns: VecDeque<u64>,
+    position: Option<ServerPosition>,
+    checkpoints: CheckpointTrail,
 }
 
 impl CdcReader {
@@ -178,7 +182,7 @@ impl CdcReader {
 
     /// The text is the same for all tables of the hub, since any of them may be the first to fail.
     fn failure(&self) -> ConnectorError {
-        let prefix = format!("change data capture from {}", self.table.access.database);
+        let prefix = format!("change data capture from {}", self.database);
         let prefix = prefix.trim_end_matches('/');
         let Some(error) = self.link.failure.get().cloned() else {
             return ConnectorError::io(format!("{prefix} ended unexpectedly"));
@@ -254,13 +258,7 @@ impl SourceReader for CdcReader {
                 "table '{name}' is connecting, or reading the snapshot of a table without a key"
             )));
         };
-        self.saved_lsn = Some(match &position.log {
-            // A resnapshot may give this position up, and continue at a lower one of a restored server.
-            Some(ChangeLogPosition::Wal(wal)) if position.resnapshot != Some(ResnapshotPhase::Requested) => {
-                wal.lsn
-            }
-            _ => 0,
-        });
+        self.checkpoints.save(position);
         let mut stored = position.clone();
         if let Some(ChangeLogPosition::Binlog(binlog)) = &mut stored.log
             && self.feature_level < holdfast_common::features::CONNECTOR_IDENTITY
@@ -275,16 +273,12 @@ impl SourceReader for CdcReader {
     }
 
     fn notify_checkpoint_complete(&mut self, _: CheckpointId) {
-        let Some(lsn) = self.saved_lsn.take() else {
-            return;
-        };
-        self.link.completed_checkpoints.fetch_add(1, Relaxed);
-        self.completed_lsns.push_back(lsn);
-        if self.completed_lsns.len() > self.table.checkpoints_delay {
-            self.link
-                .confirmed_lsn
-                .store(self.completed_lsns.pop_front().unwrap_or_default(), Relaxed);
-        }
+        let checkpoints = &mut self.checkpoints;
+        checkpoints.complete(self.table.checkpoints_delay);
+        self.link
+            .completed_checkpoints
+            .store(checkpoints.completed, Relaxed);
+        self.link.confirmed_lsn.store(checkpoints.released, Relaxed);
     }
 }
 

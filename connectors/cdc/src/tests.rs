@@ -1,16 +1,18 @@
 //! What needs no server: options, stored positions, and the visibility of transactions. `tests/tests/e2e/cdc/` has the rest.
 #![allow(clippy::unwrap_used)]
 
-use super::database::{LoggedTransaction, SnapshotView};
-use super::position::{CdcPosition, ChangeLogPosition};
-use super::shape::SourceTableName;
-use super::table::CdcTable;
+use crate::core::log::SnapshotView;
+use crate::core::shape::SourceTableName;
+use crate::core::table::CdcTable;
+use crate::options::LogAccess;
+use crate::position::{ChangeLogPosition, ServerPosition};
+use crate::postgres::server::XidSnapshot;
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_sql_client::SqlDialect::{self, MySql, Postgres};
 
-fn table(dialect: SqlDialect, more: &[(&str, &str)]) -> Result<CdcTable, ConnectorError> {
+fn table(dialect: SqlDialect, more: &[(&str, &str)]) -> Result<(CdcTable, LogAccess), ConnectorError> {
     let mut options = vec![
         ("hostname", "h"),
         ("username", "u"),
@@ -19,7 +21,7 @@ fn table(dialect: SqlDialect, more: &[(&str, &str)]) -> Result<CdcTable, Connect
     ];
     options.extend((dialect == Postgres).then_some(("schema-name", "public")));
     options.extend(more);
-    CdcTable::new(&test_table("cdc", &options, &[("id", DataType::Int32)]), dialect)
+    CdcTable::parse(&test_table("cdc", &options, &[("id", DataType::Int32)]), dialect)
 }
 
 #[test]
@@ -31,10 +33,7 @@ fn options_of_public_scripts_are_taken_and_wrong_ones_are_named() {
     ];
     assert!(table(Postgres, &lenient).is_ok());
     assert_eq!(
-        table(MySql, &[("server-id", "5400-5404")])
-            .unwrap()
-            .access
-            .server_id,
+        table(MySql, &[("server-id", "5400-5404")]).unwrap().1.server_id,
         Some(5400)
     );
     for (dialect, option, reason) in [
@@ -64,7 +63,7 @@ fn options_of_public_scripts_are_taken_and_wrong_ones_are_named() {
 
 #[test]
 fn a_pattern_matches_whole_names_outside_the_system_schemas() {
-    let table = table(
+    let (table, _) = table(
         MySql,
         &[("database-name", ".*"), ("table-name", "user|orders_[0-9]+")],
     )
@@ -81,12 +80,11 @@ fn a_pattern_matches_whole_names_outside_the_system_schemas() {
 
 #[test]
 fn transaction_ids_are_compared_across_their_wraparound() {
-    let view = SnapshotView::Xids {
+    let view = XidSnapshot {
         xmax: 5,
         running: vec![u32::MAX],
     };
-    let seen =
-        [u32::MAX - 1, u32::MAX, 4, 5].map(|xid| view.sees(&LoggedTransaction::Postgres { xid }).unwrap());
+    let seen = [u32::MAX - 1, u32::MAX, 4, 5].map(|xid| view.sees(&xid).unwrap());
     assert_eq!(seen, [true, false, true, false]);
 }
 
@@ -105,9 +103,9 @@ fn stored_positions_keep_their_form() {
     for log in [r#"{"wal":{"lsn":7,"system":8,"timeline":1}}"#, &binlog] {
         let stored = format!(
             "\x01{{\"log\":{log},\"rows_skipped\":3,\"snapshot\":{{\"tables\":[{orders}],\"last_key\":[[\"id\"],[[52,50]]]}},\
-             \"captured\":[[{orders},{captured}]],\"checked_xid\":9,\"has_rows\":true}}"
+             \"captured\":[[{orders},{captured}]],\"checked_xid\":9,\"columns_lsn\":5,\"row_counts\":{{\"16384\":2}},\"has_rows\":true}}"
         );
-        let position = CdcPosition::decode(stored.as_bytes()).unwrap();
+        let position = ServerPosition::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             matches!(position.log, Some(ChangeLogPosition::Wal(_))),
             log != binlog

@@ -1,15 +1,15 @@
 //! Finds the settings and definitions under which the binlog lacks changes. Only the privileges of the manual are needed.
 
 use super::layout::BinlogColumn;
+use super::server::MySqlSource;
 use super::statement::has_cascade;
 use super::stream::{GRANT_ADVICE, warn};
 use super::value::BinlogEncoding;
-use super::{MySqlSource, query_if_possible};
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::feed::TableFeed;
-use crate::hub::CdcSubscription;
-use crate::shape::SourceTableName;
-use crate::table::CdcTable;
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::shape::SourceTableName;
+use crate::core::table::CdcTable;
+use crate::position::{ServerFeed, ServerSubscription};
+use crate::sql::{query_if_possible, with_advice};
 use holdfast_sql_client::SqlDialect;
 
 pub(super) const CASCADES: &str = "tables with cascading foreign keys, whose effects the binlog may lack";
@@ -96,7 +96,7 @@ impl MySqlSource {
     /// At the start of a session, for tables that were described.
     pub(super) async fn check_subscription(
         &mut self,
-        subscription: &CdcSubscription,
+        subscription: &ServerSubscription,
         names: &[&SourceTableName],
     ) -> CdcResult<()> {
         let (table, warnings) = (&subscription.table, &subscription.warnings);
@@ -135,7 +135,7 @@ impl MySqlSource {
     }
 
     /// Repeated while the job runs, for what can change without a statement in the binlog.
-    pub(super) async fn check_settings(&mut self, feeds: &[TableFeed<'_>]) -> CdcResult<()> {
+    pub(super) async fn check_settings(&mut self, feeds: &[&mut ServerFeed<'_>]) -> CdcResult<()> {
         let filters = self.filters().await?;
         if !(filters.logged.is_empty() && filters.ignored.is_empty()) {
             for (name, _) in self.base_tables().await? {

@@ -1,15 +1,20 @@
-//! The server's binlog files: whether they still continue a position, and where they were at a time.
+//! The server's binlog files: whether they still continue a position, where they were at a time, and what they say
+//! about a table's earlier columns.
 //!
 //! A server that was reset, or restored from a backup, uses the same file names, offsets and GTIDs again. But it begins a new
 //! file whenever it starts. So a position of the lost history lies beyond the end of its file, or in a file that was created at
 //! another time, however much is written afterwards. Only a server that is restored with its memory keeps writing the same
 //! file, so a position also has its last transaction, which the file must still have.
 
-use super::MySqlSource;
+use super::binlog::{BinlogDecoder, BinlogPurpose};
 use super::gtid::GtidSet;
+use super::layout::BinlogLayout;
+use super::look_ahead::{BinlogLookAhead, undo};
+use super::server::MySqlSource;
 use super::stream::{FIRST_EVENT, GRANT_ADVICE};
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
 use crate::position::{BinlogMark, BinlogPosition, file_number};
+use crate::sql::with_advice;
 use holdfast_sql_client::SqlDialect;
 
 impl MySqlSource {
@@ -144,5 +149,40 @@ impl MySqlSource {
             self.start_gap = Some(gap);
         }
         Ok(found)
+    }
+
+    /// Turns a layout that was just read from the catalog into that at the decoder's cursor.
+    pub(super) async fn undo_later_statements(
+        &mut self,
+        layout: &mut BinlogLayout,
+        decoder: &BinlogDecoder,
+    ) -> CdcResult<()> {
+        let cursor = decoder.cursor();
+        let end = self.binlog_end().await?.coordinates();
+        let covering = self
+            .look_ahead
+            .take()
+            .filter(|ahead| (ahead.start..=ahead.end).contains(&cursor));
+        let mut ahead = covering.unwrap_or_else(|| BinlogLookAhead {
+            start: cursor,
+            end: cursor,
+            next: decoder.last_boundary(),
+            statements: Vec::new(),
+        });
+        if ahead.end < end {
+            let mut reader = self.side_reader(ahead.next.clone()).await?;
+            reader.decoder.purpose = BinlogPurpose::LookAhead(Vec::new());
+            while reader.decoder.reached < end {
+                reader.await_boundary().await?;
+            }
+            ahead.end = reader.decoder.reached;
+            ahead.next = reader.decoder.last_boundary();
+            if let BinlogPurpose::LookAhead(statements) = &mut reader.decoder.purpose {
+                ahead.statements.append(statements);
+            }
+        }
+        undo(layout, &ahead.statements, cursor);
+        self.look_ahead = Some(ahead);
+        Ok(())
     }
 }

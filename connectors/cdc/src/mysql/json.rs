@@ -1,6 +1,6 @@
 //! Prints MySQL's binary JSON exactly as the server does. Pure.
 
-use super::value::{write_decimal, write_fraction, write_packed_date_time, write_packed_time};
+use super::print::{write_decimal, write_fraction, write_packed_date_time, write_packed_time};
 use crate::bytes::LogBytes;
 use base64::Engine;
 use std::io::Write;

@@ -2,14 +2,11 @@
 //!
 //! The catalog's texts are in utf8mb3, so they have `?` for an emoji.
 
-use super::layout::BinlogColumn;
-use super::query_if_possible;
-use crate::error::CdcResult;
-use crate::shape::SourceTableName;
+use super::layout::{BinlogColumn, UNKNOWN_LABEL};
+use crate::core::error::CdcResult;
+use crate::core::shape::SourceTableName;
+use crate::sql::query_if_possible;
 use holdfast_sql_client::{SqlDialect, WireConnection};
-
-/// A label with this character is not known. Bytes that are not UTF-8 become it too.
-pub(super) const UNKNOWN_LABEL: char = char::REPLACEMENT_CHARACTER;
 
 /// Asks the server for the labels in which the catalog has a `?`.
 pub(super) async fn restore(
@@ -56,19 +53,4 @@ pub(super) async fn restore(
             .map_or_else(|| UNKNOWN_LABEL.to_string(), |[answer]| answer);
     }
     Ok(())
-}
-
-/// Corrects a statement's labels, which are in its client's character set, by the catalog's, which may be newer.
-pub(super) fn reconcile(stated: &mut [String], current: &[String]) {
-    let is_doubtful = |label: &String| !label.is_ascii() && !current.contains(label);
-    let is_in_place = |(label, now)| label == now || is_doubtful(label);
-    if stated.len() <= current.len() && stated.iter().zip(current).all(is_in_place) {
-        for (label, now) in stated
-            .iter_mut()
-            .zip(current)
-            .filter(|(_, now)| !now.contains(UNKNOWN_LABEL))
-        {
-            label.clone_from(now);
-        }
-    }
 }

@@ -4,15 +4,16 @@
 //! them only for the present. So a position stores them, and each `ALTER TABLE` in the binlog is applied to them. That includes
 //! the shadow tables of online schema changes, which a `RENAME` puts in a captured table's place.
 
-use super::labels::{self, UNKNOWN_LABEL};
+use crate::core::shape::{SourceTableName, SourceValueKind};
 use crate::declared::SourceColumnType;
-use crate::shape::{SourceTableName, SourceValueKind};
 use holdfast_sql_client::SqlDialect;
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
 
 /// The character set of a text before the statement that may have converted it.
 pub(super) const UNKNOWN_CHARSET: &str = "unknown";
+/// A label with this character is not known. Bytes that are not UTF-8 become it too.
+pub(super) const UNKNOWN_LABEL: char = char::REPLACEMENT_CHARACTER;
 /// Every checkpoint has their layouts. One that is forgotten is taken from the catalog when it is needed.
 const SHADOW_TABLES_MAX: usize = 64;
 
@@ -100,7 +101,22 @@ impl BinlogColumn {
             self.charset.clone_from(&now.charset);
         }
         if let Some(declared) = self.declared.as_mut().filter(|own| own.base == now.base_type()) {
-            labels::reconcile(&mut declared.arguments, now.arguments());
+            reconcile_labels(&mut declared.arguments, now.arguments());
+        }
+    }
+}
+
+/// Corrects a statement's labels, which are in its client's character set, by the catalog's, which may be newer.
+fn reconcile_labels(stated: &mut [String], current: &[String]) {
+    let is_doubtful = |label: &String| !label.is_ascii() && !current.contains(label);
+    let is_in_place = |(label, now)| label == now || is_doubtful(label);
+    if stated.len() <= current.len() && stated.iter().zip(current).all(is_in_place) {
+        for (label, now) in stated
+            .iter_mut()
+            .zip(current)
+            .filter(|(_, now)| !now.contains(UNKNOWN_LABEL))
+        {
+            label.clone_from(now);
         }
     }
 }

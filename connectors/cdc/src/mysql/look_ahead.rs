@@ -2,13 +2,10 @@
 //!
 //! The catalog has only the present. So the binlog is read ahead to its end, and the statements in between are undone.
 
-use super::MySqlSource;
-use super::binlog::{BinlogDecoder, BinlogPurpose};
 use super::layout::{BinlogColumn, BinlogLayout, ColumnAlteration, ColumnPlacement, UNKNOWN_CHARSET};
 use super::statement::{BinlogStatement, CreatedColumns};
-use crate::error::CdcResult;
+use crate::core::shape::SourceTableName;
 use crate::position::BinlogPosition;
-use crate::shape::SourceTableName;
 
 /// A statement that changes which columns a table's name stands for.
 pub(super) struct LaterStatement {
@@ -44,11 +41,11 @@ impl LaterStatement {
 
 /// A part of the binlog that was read ahead. It serves all tables.
 pub(super) struct BinlogLookAhead {
-    start: (u64, u64),
-    end: (u64, u64),
+    pub(super) start: (u64, u64),
+    pub(super) end: (u64, u64),
     /// From where it continues.
-    next: BinlogPosition,
-    statements: Vec<LaterStatement>,
+    pub(super) next: BinlogPosition,
+    pub(super) statements: Vec<LaterStatement>,
 }
 
 fn forget_charset(column: &mut BinlogColumn) {
@@ -127,43 +124,6 @@ pub(super) fn undo(layout: &mut BinlogLayout, statements: &[LaterStatement], cur
         }
     }
     layout.header.is_guessed |= *name != own_name;
-}
-
-impl MySqlSource {
-    /// Turns a layout that was just read from the catalog into that at the decoder's cursor.
-    pub(super) async fn undo_later_statements(
-        &mut self,
-        layout: &mut BinlogLayout,
-        decoder: &BinlogDecoder,
-    ) -> CdcResult<()> {
-        let cursor = decoder.cursor();
-        let end = self.binlog_end().await?.coordinates();
-        let covering = self
-            .look_ahead
-            .take()
-            .filter(|ahead| (ahead.start..=ahead.end).contains(&cursor));
-        let mut ahead = covering.unwrap_or_else(|| BinlogLookAhead {
-            start: cursor,
-            end: cursor,
-            next: decoder.last_boundary(),
-            statements: Vec::new(),
-        });
-        if ahead.end < end {
-            let mut reader = self.side_reader(ahead.next.clone()).await?;
-            reader.decoder.purpose = BinlogPurpose::LookAhead(Vec::new());
-            while reader.decoder.reached < end {
-                reader.await_boundary().await?;
-            }
-            ahead.end = reader.decoder.reached;
-            ahead.next = reader.decoder.last_boundary();
-            if let BinlogPurpose::LookAhead(statements) = &mut reader.decoder.purpose {
-                ahead.statements.append(statements);
-            }
-        }
-        undo(layout, &ahead.statements, cursor);
-        self.look_ahead = Some(ahead);
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! MySQL and MariaDB as a source of changes: their catalog, their positions, and the snapshots of their transactions.
+//! MySQL and MariaDB as the core's database.
 
 mod binlog;
 mod checks;
+mod commits;
 pub(super) mod gtid;
 mod history;
 mod json;
@@ -10,8 +11,10 @@ pub(super) mod layout;
 mod look_ahead;
 mod metadata;
 mod payload;
+mod print;
 mod query_event;
 mod rows_event;
+mod server;
 mod statement;
 mod stream;
 mod tokens;
@@ -20,81 +23,28 @@ mod value;
 mod visibility;
 mod zone;
 
-use super::database::{CdcDatabase, SnapshotView};
-use super::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use super::feed::TableFeed;
-use super::hub::CdcSubscription;
-use super::position::{BinlogMark, BinlogPosition, ChangeLogPosition, file_number};
-use super::shape::{
-    ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, TableShape,
+pub(super) use server::MySqlSource;
+
+use crate::core::database::CdcDatabase;
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::log::{ChangeLog, ChangeLogEvent, LogKind, LogShortfall, LoggedChange};
+use crate::core::shape::{
+    ChunkKey, ChunkKeyColumn, ChunkKeyOrder, ChunkKeySorting, SourceColumn, SourceTableName, TableShape,
 };
-use super::table::{CdcStartup, CdcTable, LogAccess};
-use binlog::{BinlogDecoder, BinlogServer};
-use gtid::GtidSet;
+use crate::core::table::{CdcStartup, CdcTable};
+use crate::options::BinlogStart;
+use crate::position::{BinlogPosition, ChangeLogPosition, ServerFeed, ServerSubscription};
+use crate::sql::fill_within;
+use binlog::BinlogDecoder;
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{SqlDialect, WireConnection};
-use layout::{BinlogColumn, BinlogLayout};
-use look_ahead::BinlogLookAhead;
-use std::collections::BTreeMap;
+use layout::BinlogColumn;
+use server::{PREPARED_ID_BITS, literal};
 use std::sync::Arc;
-use std::time::Instant;
-use stream::{BinlogReader, BinlogStream, BinlogSubscriber, FIRST_EVENT, GRANT_ADVICE, request_binlog, warn};
+use std::time::Duration;
+use stream::{BinlogStream, BinlogSubscriber, FIRST_EVENT, request_binlog, warn};
 use value::BinlogEncoding;
-use visibility::{EarlierCommits, VisibilityHorizon};
-use zone::ServerZone;
-
-/// The server ends the stream of a replica whose id another one takes. So further connections flip these bits of the job's id:
-/// that for a prepared XA transaction, and those that only search the binlog.
-const PREPARED_ID_BITS: u32 = 0b10 << 30;
-const SIDE_ID_BITS: u32 = 0b11 << 30;
-/// MariaDB 10.10 and later list all collations only in the first.
-const COLLATION_TABLES: [&str; 2] = ["COLLATION_CHARACTER_SET_APPLICABILITY", "COLLATIONS"];
-const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('version', 'server_id', 'server_uuid', 'log_bin', \
-    'binlog_format', 'binlog_row_image', 'binlog_checksum', 'log_bin_compress', 'gtid_mode', 'lower_case_table_names', \
-    'time_zone', 'system_time_zone', 'read_only', 'log_slave_updates', 'log_replica_updates', 'wsrep_on')";
-
-pub(super) struct MySqlSource {
-    access: LogAccess,
-    replica_id: u32,
-    control: WireConnection,
-    variables: BTreeMap<String, String>,
-    server: BinlogServer,
-    zone: ServerZone,
-    /// The statement that shows the binlog's end, which MySQL 8.2 renamed.
-    show_status: &'static str,
-    /// The current columns of the tables that were described.
-    described: BTreeMap<SourceTableName, Vec<BinlogColumn>>,
-    /// Whether the positions of all tables have GTIDs.
-    starts_at_gtids: bool,
-    horizon: VisibilityHorizon,
-    earlier_commits: Option<EarlierCommits>,
-    /// The last one that the server has shown.
-    end: (u64, u64),
-    /// By the names of the binlog's files.
-    files_created_s: BTreeMap<String, u64>,
-    /// The transactions that the binlog is known to have.
-    verified: Vec<BinlogMark>,
-    /// Whether the server shows which threads are committing; `None` until that is asked.
-    shows_commits: Option<bool>,
-    look_ahead: Option<BinlogLookAhead>,
-    /// Describes a start time from before the server's first binlog file.
-    start_gap: Option<String>,
-}
-
-/// Has no rows if the server refuses the statement: it is too old, or the user lacks a privilege, or the table is gone.
-async fn query_if_possible<const N: usize>(
-    connection: &mut WireConnection,
-    sql: &str,
-) -> CdcResult<Vec<[String; N]>> {
-    match connection.query(sql).await {
-        Err(error) if error.server_code.is_some() && error.kind.is_permanent() => Ok(Vec::new()),
-        rows => Ok(rows?),
-    }
-}
-
-fn literal(text: &str) -> String {
-    SqlDialect::MySql.literal(text)
-}
+use visibility::{BinlogTransaction, BinlogView};
 
 /// `None` if the column's order cannot be expressed by comparisons with its text.
 fn key_column(column: &BinlogColumn, collation: &str, is_descending: bool) -> Option<ChunkKeyColumn> {
@@ -127,186 +77,30 @@ fn key_column(column: &BinlogColumn, collation: &str, is_descending: bool) -> Op
     })
 }
 
-impl MySqlSource {
-    fn variable(&self, name: &str) -> &str {
-        self.variables.get(name).map_or("", String::as_str)
-    }
+impl LogKind for MySqlSource {
+    type Position = ChangeLogPosition;
+    type Transaction = BinlogTransaction;
+    type View = BinlogView;
+    type Relation = std::convert::Infallible;
+    const OMITS_UNCHANGED_VALUES: bool = false;
 
-    /// The transactions that the server has committed, if it has GTIDs.
-    async fn gtids(&mut self) -> CdcResult<Option<GtidSet>> {
-        let sql = match self.server.is_mariadb {
-            true => "SELECT @@global.gtid_binlog_pos",
-            false if self.variable("gtid_mode") == "ON" => "SELECT @@global.gtid_executed",
-            false => return Ok(None),
-        };
-        let [text] = self.control.query_row(sql).await?;
-        Ok(GtidSet::parse(&text))
-    }
-
-    fn at(&self, file: String, offset: u64) -> BinlogPosition {
-        BinlogPosition {
-            server: self.server.id.clone(),
-            file,
-            offset,
-            ..BinlogPosition::default()
-        }
-    }
-
-    async fn binlog_end(&mut self) -> CdcResult<BinlogPosition> {
-        let status = self.control.query_row(self.show_status).await;
-        let [file, offset] = status.map_err(|error| with_advice(error, GRANT_ADVICE))?;
-        let offset = offset
-            .parse()
-            .map_err(|_| CdcError::malformed("binlog position"))?;
-        let end = self.at(file, offset);
-        // The next session compares the positions with the new binlog.
-        if end.coordinates() < self.end {
-            return Err(CdcError::transient("the server's binlog was reset".to_owned()));
-        }
-        self.end = end.coordinates();
-        Ok(end)
-    }
-
-    async fn reader(&self, decoder: BinlogDecoder, replica_id: u32) -> CdcResult<BinlogReader> {
-        let connection =
-            request_binlog(&self.access.database, &self.server, replica_id, &decoder.position).await?;
-        Ok(BinlogReader {
-            replica_id,
-            connection,
-            decoder,
+    fn advice(shortfall: LogShortfall, _: &SourceTableName) -> String {
+        String::from(match shortfall {
+            LogShortfall::InvisibleCommit => {
+                "a commit may be waiting for a synchronous replica, or an XA transaction is prepared; on MySQL and with MyISAM \
+                 or Aria, a table without a primary key needs a pause in its writes"
+            }
+            LogShortfall::AbsentValue | LogShortfall::LookedUpValue | LogShortfall::NarrowIdentity => {
+                "it was written without binlog_row_image = FULL, or its type or character set is not supported, or its ENUM or \
+                 SET label, sign or character set at that time is not known (binlog_row_metadata = FULL logs them)"
+            }
         })
-    }
-
-    /// A reader that captures no table. There is one at a time.
-    async fn side_reader(&self, from: BinlogPosition) -> CdcResult<BinlogReader> {
-        let decoder = BinlogDecoder::new(self.server.clone(), Vec::new(), from);
-        self.reader(decoder, self.replica_id ^ SIDE_ID_BITS).await
-    }
-
-    /// Each with its type.
-    async fn base_tables(&mut self) -> CdcResult<Vec<(SourceTableName, String)>> {
-        let sql = "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE FROM information_schema.TABLES \
-                   WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') ORDER BY 1, 2";
-        let rows = self.control.query::<3>(sql).await?.into_iter();
-        Ok(rows
-            .map(|[schema, table, kind]| (SourceTableName { schema, table }, kind))
-            .collect())
-    }
-
-    /// It has no columns if there is no such table.
-    async fn current_layout(&mut self, name: &SourceTableName) -> CdcResult<BinlogLayout> {
-        let sql = format!(
-            "SELECT TABLE_COLLATION FROM information_schema.TABLES WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {}",
-            literal(&name.schema),
-            literal(&name.table)
-        );
-        let [collation] = self.control.query::<1>(&sql).await?.pop().unwrap_or_default();
-        let charset = statement::charset_of(&collation).unwrap_or_default().to_owned();
-        let columns = self.columns(name).await?.into_iter().map(|(column, _)| column);
-        Ok(BinlogLayout::new(name.clone(), charset, columns.collect()))
-    }
-
-    /// Each with its collation.
-    async fn columns(&mut self, name: &SourceTableName) -> CdcResult<Vec<(BinlogColumn, String)>> {
-        let sql = format!(
-            "SELECT COLUMN_NAME, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, IS_NULLABLE FROM information_schema.COLUMNS \
-             WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} ORDER BY ORDINAL_POSITION",
-            literal(&name.schema),
-            literal(&name.table)
-        );
-        let mut columns = Vec::new();
-        for [column_name, column_type, charset, collation, is_nullable] in self.control.query(&sql).await? {
-            let constraint = if is_nullable == "NO" { "NOT NULL" } else { "" };
-            let mut column = BinlogColumn {
-                declared: statement::declared_type(&format!("{column_type} {constraint}")),
-                name: column_name,
-                column_type,
-                charset,
-            };
-            labels::restore(&mut self.control, name, &mut column).await?;
-            columns.push((column, collation));
-        }
-        Ok(columns)
-    }
-
-    /// Where MariaDB's binlog stood for the connection's transaction, or else at the last commit.
-    async fn visible_end(connection: &mut WireConnection) -> CdcResult<(u64, u64)> {
-        let status = connection
-            .query::<2>("SHOW STATUS LIKE 'binlog_snapshot_%'")
-            .await?;
-        let value = |suffix| {
-            status
-                .iter()
-                .find(|[name, _]| name.ends_with(suffix))
-                .map_or("", |[_, value]| value.as_str())
-        };
-        Ok((
-            file_number(value("file")),
-            value("position").parse().unwrap_or_default(),
-        ))
     }
 }
 
 impl CdcDatabase for MySqlSource {
     type Log = BinlogStream;
-
-    async fn connect(access: &LogAccess, label: &str) -> CdcResult<Self> {
-        let mut control = WireConnection::open(&access.database, label, false).await?;
-        let variables: BTreeMap<_, _> = control
-            .query(VARIABLES)
-            .await?
-            .into_iter()
-            .map(|[name, value]| (name, value))
-            .collect();
-        let variable = |name: &str| variables.get(name).map_or("", String::as_str);
-        let is_mariadb = variable("version").contains("MariaDB");
-        let version: Vec<u32> = variable("version")
-            .split('.')
-            .map_while(|part| part.parse().ok())
-            .collect();
-        let zone = ServerZone::ask(&mut control, variable("time_zone"), variable("system_time_zone")).await?;
-        let mut charsets = BTreeMap::new();
-        for table in COLLATION_TABLES {
-            let sql = format!("SELECT ID, CHARACTER_SET_NAME FROM information_schema.{table}");
-            let rows = query_if_possible::<2>(&mut control, &sql).await?.into_iter();
-            charsets.extend(rows.filter_map(|[id, charset]| Some((id.parse::<usize>().ok()?, charset))));
-        }
-        // The server ends the stream of a replica whose id another one takes, so the id is far from those that people choose.
-        let hash = xxhash_rust::xxh3::xxh3_64(format!("{label} {}", access.identity).as_bytes());
-        Ok(Self {
-            replica_id: access.server_id.unwrap_or((1 << 30) | (hash >> 34) as u32),
-            access: access.clone(),
-            control,
-            server: BinlogServer {
-                id: variable(if is_mariadb { "server_id" } else { "server_uuid" }).to_owned(),
-                is_mariadb,
-                has_checksums: variable("binlog_checksum") == "CRC32",
-                folds_case: variable("lower_case_table_names") == "1",
-                charsets: Arc::new(charsets),
-            },
-            zone,
-            show_status: if !is_mariadb && version >= vec![8, 2] {
-                "SHOW BINARY LOG STATUS"
-            } else {
-                "SHOW MASTER STATUS"
-            },
-            described: BTreeMap::new(),
-            starts_at_gtids: true,
-            horizon: VisibilityHorizon::new(Instant::now()),
-            earlier_commits: None,
-            end: (0, 0),
-            files_created_s: BTreeMap::new(),
-            verified: Vec::new(),
-            shows_commits: None,
-            look_ahead: None,
-            start_gap: None,
-            variables,
-        })
-    }
-
-    fn control(&mut self) -> &mut WireConnection {
-        &mut self.control
-    }
+    type Scan = WireConnection;
 
     fn zone(&self) -> Zone {
         self.zone.zone
@@ -375,7 +169,7 @@ impl CdcDatabase for MySqlSource {
         Ok(Some(shape))
     }
 
-    async fn capture(&mut self, subscription: &CdcSubscription, tables: &[TableShape]) -> CdcResult<()> {
+    async fn capture(&mut self, subscription: &ServerSubscription, tables: &[TableShape]) -> CdcResult<()> {
         let names: Vec<_> = tables.iter().map(|shape| &shape.name).collect();
         self.check_subscription(subscription, &names).await
     }
@@ -396,7 +190,7 @@ impl CdcDatabase for MySqlSource {
         Ok(())
     }
 
-    async fn check_tables(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<Option<SnapshotView>> {
+    async fn check_tables(&mut self, feeds: &mut [&mut ServerFeed<'_>]) -> CdcResult<Option<BinlogView>> {
         // It notices a reset that the stream does not show.
         self.binlog_end().await?;
         self.check_settings(feeds).await?;
@@ -410,14 +204,17 @@ impl CdcDatabase for MySqlSource {
                 ..self.binlog_files().await?.into_iter().next().unwrap_or_default()
             },
             CdcStartup::Timestamp { epoch_ms } => self.position_at(*epoch_ms).await?,
-            // A file beside the GTIDs may be that of another server.
-            CdcStartup::Offset {
-                gtids: Some(gtids), ..
-            } => BinlogPosition {
-                gtids: Some(gtids.clone()),
-                ..self.at(String::new(), FIRST_EVENT)
+            CdcStartup::Offset { .. } => match self.access.binlog_start.clone().unwrap_or_default() {
+                // A file beside the GTIDs may be that of another server.
+                BinlogStart {
+                    gtids: gtids @ Some(_),
+                    ..
+                } => BinlogPosition {
+                    gtids,
+                    ..self.at(String::new(), FIRST_EVENT)
+                },
+                BinlogStart { file, offset, .. } => self.at(file, FIRST_EVENT.max(offset)),
             },
-            CdcStartup::Offset { file, offset, .. } => self.at(file.clone(), FIRST_EVENT.max(*offset)),
             _ => BinlogPosition {
                 gtids: self.gtids().await?,
                 ..self.binlog_end().await?
@@ -463,7 +260,7 @@ impl CdcDatabase for MySqlSource {
     async fn open_log(
         &mut self,
         from: &ChangeLogPosition,
-        subscriptions: &[CdcSubscription],
+        subscriptions: &[ServerSubscription],
     ) -> CdcResult<BinlogStream> {
         let mut from = if let ChangeLogPosition::Binlog(from) = from {
             from.clone()
@@ -471,7 +268,7 @@ impl CdcDatabase for MySqlSource {
             BinlogPosition::default()
         };
         // A table that starts at an earlier point gets its layout with its first change.
-        let starts_now = |subscription: &CdcSubscription| {
+        let starts_now = |subscription: &ServerSubscription| {
             let is_current = matches!(
                 subscription.table.startup,
                 CdcStartup::Initial | CdcStartup::Latest
@@ -495,7 +292,7 @@ impl CdcDatabase for MySqlSource {
             .iter()
             .map(|subscription| subscription.table.clone());
         let decoder = BinlogDecoder::new(self.server.clone(), tables.collect(), from);
-        let subscriber = |subscription: &CdcSubscription| BinlogSubscriber {
+        let subscriber = |subscription: &ServerSubscription| BinlogSubscriber {
             table: subscription.table.clone(),
             warnings: subscription.warnings.clone(),
         };
@@ -562,17 +359,30 @@ impl CdcDatabase for MySqlSource {
         self.poll_earlier_commits().await
     }
 
-    async fn may_snapshot(&mut self, feed: &TableFeed<'_>) -> CdcResult<bool> {
+    async fn may_snapshot(&mut self, feed: &ServerFeed<'_>) -> CdcResult<bool> {
         self.warn_of_hidden_commits(feed).await.map(|()| true)
     }
 
-    async fn begin_snapshot(&mut self, scan: &mut WireConnection, _: &TableShape) -> CdcResult<SnapshotView> {
+    async fn are_at_most(
+        &mut self,
+        table: &TableShape,
+        keys: &[&ChunkKey],
+        bound: &ChunkKey,
+    ) -> CdcResult<Vec<bool>> {
+        table.ask_are_at_most(keys, bound, &mut self.control).await
+    }
+
+    async fn open_scan(&mut self) -> CdcResult<WireConnection> {
+        Ok(WireConnection::open(&self.access.database, &self.label, false).await?)
+    }
+
+    async fn begin_snapshot(&mut self, scan: &mut WireConnection, _: &TableShape) -> CdcResult<BinlogView> {
         let seen_before = if self.server.is_mariadb {
             None
         } else if let Some(executed) = self.gtids().await? {
-            Some(SnapshotView::Gtids(executed))
+            Some(BinlogView::Gtids(executed))
         } else {
-            Some(SnapshotView::ReadBefore(self.visibility_horizon().await?))
+            Some(BinlogView::ReadBefore(self.visibility_horizon().await?))
         };
         scan.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
             .await?;
@@ -580,7 +390,51 @@ impl CdcDatabase for MySqlSource {
             .await?;
         Ok(match seen_before {
             Some(view) => view,
-            None => SnapshotView::UpTo(Self::visible_end(scan).await?),
+            None => BinlogView::UpTo(Self::visible_end(scan).await?),
         })
+    }
+}
+
+impl ChangeLog<MySqlSource> for BinlogStream {
+    async fn receive(&mut self, wait: Duration) -> CdcResult<Option<usize>> {
+        fill_within(&mut self.active().connection, wait).await
+    }
+
+    fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
+        while let Some(reader) = &mut self.prepared {
+            let event = reader.next_event()?;
+            if !matches!(event, ChangeLogEvent::Boundary) {
+                return Ok(event);
+            }
+            if reader.decoder.has_read_prepared() {
+                self.prepared = None;
+            }
+        }
+        let event = self.main.next_event();
+        while let Some((what, example)) = self.main.decoder.warnings.pop_first() {
+            for BinlogSubscriber { table, warnings } in &self.subscribers {
+                warn(table, warnings, what, &example);
+            }
+        }
+        event
+    }
+
+    fn change(&self) -> &LoggedChange<BinlogTransaction> {
+        &self.prepared.as_ref().unwrap_or(&self.main).decoder.change
+    }
+
+    fn position(&self) -> ChangeLogPosition {
+        ChangeLogPosition::Binlog(self.main.decoder.position.clone())
+    }
+
+    fn has_reached(&self, position: &ChangeLogPosition) -> bool {
+        let ChangeLogPosition::Binlog(other) = position else {
+            return false;
+        };
+        let decoder = &self.main.decoder;
+        match (&decoder.position.gtids, &other.gtids) {
+            (Some(own), Some(other)) => own.includes(other),
+            _ => decoder.reached >= other.coordinates(),
+        }
     }
 }

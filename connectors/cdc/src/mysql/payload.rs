@@ -1,7 +1,7 @@
 //! Unpacks the events of a compressed transaction one by one, while its packets arrive. Pure.
 
 use crate::bytes::LogBytes;
-use crate::error::{CdcError, CdcResult};
+use crate::core::error::{CdcError, CdcResult};
 use zstd::stream::raw::{Decoder, InBuffer, Operation, OutBuffer};
 
 /// The fields of the payload's header.

@@ -1,19 +1,32 @@
 //! The binlog's table maps, which give a table's column types, and the rows events that follow them. Pure.
 
-use super::binlog::BinlogServer;
 use super::layout::{BinlogColumn, BinlogLayout};
 use super::metadata::{ENUM, SET, TableMapMetadata};
 use super::value::BinlogType;
+use super::visibility::BinlogTransaction;
 use crate::bytes::LogBytes;
-use crate::database::{LoggedChange, LoggedTable, RowOperation};
-use crate::error::{CdcError, CdcResult, START_AGAIN};
-use crate::rows::{ImageCell, RowImage};
-use crate::shape::{SourceColumn, SourceTableName};
-use crate::table::CdcTable;
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::log::{LoggedChange, LoggedTable, RowOperation};
+use crate::core::rows::{ImageCell, RowImage};
+use crate::core::shape::{SourceColumn, SourceTableName};
+use crate::core::table::CdcTable;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 const BIGINT: u8 = 8;
+
+/// What a binlog means depends on its server.
+#[derive(Clone, Default)]
+pub(super) struct BinlogServer {
+    /// MySQL's UUID, or MariaDB's id.
+    pub id: String,
+    pub is_mariadb: bool,
+    pub has_checksums: bool,
+    pub folds_case: bool,
+    /// Character set names by collation id.
+    pub charsets: Arc<BTreeMap<usize, String>>,
+}
 
 /// A table map after its table id and flags.
 pub(super) struct TableMapEvent<'a> {
@@ -221,7 +234,7 @@ impl RowsEventCursor {
     }
 
     /// Reads the next row into `change`, and returns its table. `None` if it is malformed.
-    pub(super) fn read(&mut self, change: &mut LoggedChange) -> Option<Rc<LoggedTable>> {
+    pub(super) fn read(&mut self, change: &mut LoggedChange<BinlogTransaction>) -> Option<Rc<LoggedTable>> {
         let table = self.table.take()?;
         let mut rows = LogBytes(&self.bytes[self.next..]);
         let mut present = &self.bytes[..];

@@ -3,11 +3,10 @@
 //! The server has accepted the statement, so only names and types are picked out and everything else is skipped. A full
 //! parser would fail on each option that a later server adds.
 
-use super::labels::UNKNOWN_LABEL;
-use super::layout::{BinlogColumn, BinlogColumnDefinition, ColumnAlteration, ColumnPlacement};
+use super::layout::{BinlogColumn, BinlogColumnDefinition, ColumnAlteration, ColumnPlacement, UNKNOWN_LABEL};
 use super::tokens::{StatementToken, is_word, tokens};
+use crate::core::shape::SourceTableName;
 use crate::declared::SourceColumnType;
-use crate::shape::SourceTableName;
 
 /// After `ADD`, `DROP` or in `CREATE TABLE`, these begin something other than a column. All are reserved words.
 const NOT_COLUMNS: [&str; 9] = [

@@ -1,10 +1,12 @@
 //! The connection on which MySQL or MariaDB sends its binlog, as to a replica.
 
-use super::binlog::{BinlogDecoder, BinlogServer};
-use crate::database::{ChangeLog, ChangeLogEvent, LoggedChange};
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::position::{BinlogPosition, ChangeLogPosition};
-use crate::table::CdcTable;
+use super::binlog::BinlogDecoder;
+use super::rows_event::BinlogServer;
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::log::ChangeLogEvent;
+use crate::core::table::CdcTable;
+use crate::position::BinlogPosition;
+use crate::sql::with_advice;
 use holdfast_dataflow::warnings::Warnings;
 use holdfast_sql_client::{DatabaseUrl, SqlDialect, WireConnection};
 use std::sync::Arc;
@@ -28,7 +30,7 @@ pub(super) struct BinlogReader {
 }
 
 impl BinlogReader {
-    fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
+    pub(super) fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
         loop {
             if let Some(event) = self.decoder.next_event()? {
                 return Ok(event);
@@ -144,48 +146,4 @@ pub(super) async fn request_binlog(
     };
     connection.mysql_command(&command).await?;
     Ok(connection)
-}
-
-impl ChangeLog for BinlogStream {
-    fn connection(&mut self) -> &mut WireConnection {
-        &mut self.active().connection
-    }
-
-    fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
-        while let Some(reader) = &mut self.prepared {
-            let event = reader.next_event()?;
-            if !matches!(event, ChangeLogEvent::Boundary) {
-                return Ok(event);
-            }
-            if reader.decoder.has_read_prepared() {
-                self.prepared = None;
-            }
-        }
-        let event = self.main.next_event();
-        while let Some((what, example)) = self.main.decoder.warnings.pop_first() {
-            for BinlogSubscriber { table, warnings } in &self.subscribers {
-                warn(table, warnings, what, &example);
-            }
-        }
-        event
-    }
-
-    fn change(&self) -> &LoggedChange {
-        &self.prepared.as_ref().unwrap_or(&self.main).decoder.change
-    }
-
-    fn position(&self) -> ChangeLogPosition {
-        ChangeLogPosition::Binlog(self.main.decoder.position.clone())
-    }
-
-    fn has_reached(&self, position: &ChangeLogPosition) -> bool {
-        let ChangeLogPosition::Binlog(other) = position else {
-            return false;
-        };
-        let decoder = &self.main.decoder;
-        match (&decoder.position.gtids, &other.gtids) {
-            (Some(own), Some(other)) => own.includes(other),
-            _ => decoder.reached >= other.coordinates(),
-        }
-    }
 }

@@ -5,7 +5,7 @@
 //! rollbacks, then for its rows.
 
 use super::rows_event::BinlogTable;
-use crate::database::{ChangeLogEvent, RowOperation};
+use crate::core::log::{ChangeLogEvent, RowOperation};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,39 +1,53 @@
 //! When queries see a commit that is in the binlog: after its thread has finished committing. With semi-synchronous
 //! replication, that is after a replica's answer.
 
-use super::{MySqlSource, query_if_possible};
-use crate::error::CdcResult;
-use crate::feed::TableFeed;
+use super::gtid::{Gtid, GtidSet};
+use crate::core::log::SnapshotView;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-/// MySQL without GTIDs cannot say which commits a query sees. One that waits for no replica, and that [`COMMITTING`] does not
+/// MySQL without GTIDs cannot say which commits a query sees. One that waits for no replica, and that the server does not
 /// show, is taken to need at most this time.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(1);
 /// A commit in the binlog is in one of three stages, each with a group that waits once. The fourth wait begins after it.
 const WAITS_UNTIL_VISIBLE: u64 = 4;
-/// An XA transaction that stays prepared for longer may be abandoned. The snapshot begins, and its commit stops the job.
-const PREPARED_TIMEOUT: Duration = Duration::from_secs(10);
-/// Newer servers have `source` for `master` in these names.
-const SEMI_SYNC_STATUS: &str = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_%'";
-/// The transactions that are being committed. An idle thread may keep the state of its last commit.
-const COMMITTING: &str = "SELECT THREAD_ID, EVENT_ID FROM performance_schema.threads \
-    LEFT JOIN performance_schema.events_transactions_current USING (THREAD_ID) \
-    WHERE PROCESSLIST_COMMAND NOT IN ('Sleep', 'Daemon') AND (STATE IS NULL OR STATE = 'ACTIVE') \
-    AND (PROCESSLIST_STATE = 'waiting for handler commit' OR PROCESSLIST_STATE LIKE 'Waiting for semi-sync%' \
-    OR PROCESSLIST_INFO LIKE 'XA COMMIT%')";
-/// Has a row if the server has that state, and the user may read the Performance Schema.
-const SHOWS_COMMITS: &str =
-    "SELECT 1 FROM performance_schema.setup_instruments WHERE NAME = 'stage/sql/waiting for handler commit'";
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct BinlogTransaction {
+    /// The file number and offset at which it begins.
+    pub start: (u64, u64),
+    pub gtid: Option<Gtid>,
+    pub read_at: Option<Instant>,
+}
+
+/// The transactions that a query sees.
+pub(crate) enum BinlogView {
+    /// MariaDB: exactly those before this file and offset.
+    UpTo((u64, u64)),
+    /// MySQL: at least these.
+    Gtids(GtidSet),
+    /// MySQL without GTIDs: at least those that were read from the log before this time.
+    ReadBefore(Instant),
+}
+
+impl SnapshotView<BinlogTransaction> for BinlogView {
+    fn sees(&self, transaction: &BinlogTransaction) -> Option<bool> {
+        match self {
+            Self::UpTo(end) => Some(transaction.start < *end),
+            Self::Gtids(executed) => executed.contains(&transaction.gtid?).then_some(true),
+            Self::ReadBefore(time) => (transaction.read_at? < *time).then_some(true),
+        }
+    }
+}
 
 /// The commits at one moment.
 #[derive(Clone, PartialEq, Eq)]
-struct CommitSample {
+pub(super) struct CommitSample {
     /// The waits for a semi-synchronous replica.
-    running: u64,
-    ended: u64,
-    /// Rows of [`COMMITTING`].
-    committing: BTreeSet<[String; 2]>,
+    pub(super) running: u64,
+    pub(super) ended: u64,
+    /// The thread and the event of each running commit.
+    pub(super) committing: BTreeSet<[String; 2]>,
 }
 
 /// For MySQL without GTIDs.
@@ -53,7 +67,7 @@ impl VisibilityHorizon {
         }
     }
 
-    fn advance(&mut self, now: Instant, waits: CommitSample) -> Instant {
+    pub(super) fn advance(&mut self, now: Instant, waits: CommitSample) -> Instant {
         let is_visible = |(time, then): &(Instant, CommitSample)| {
             let has_none_waited = waits.running == 0 && then.running == 0 && then.ended == waits.ended;
             now - *time >= COMMIT_TIME_MAX
@@ -73,76 +87,10 @@ impl VisibilityHorizon {
 
 /// What the first chunk of a session must see.
 pub(super) struct EarlierCommits {
-    time: Instant,
-    binlog_end: (u64, u64),
+    pub(super) time: Instant,
+    pub(super) binlog_end: (u64, u64),
     /// Rows of `XA RECOVER`.
-    prepared: Vec<[String; 4]>,
-}
-
-impl MySqlSource {
-    /// A time such that queries see what was in the binlog then.
-    pub(super) async fn visibility_horizon(&mut self) -> CdcResult<Instant> {
-        let now = Instant::now();
-        let status = self.control.query::<2>(SEMI_SYNC_STATUS).await?;
-        let count = |suffix| {
-            let values = status.iter().filter(|[name, _]| name.ends_with(suffix));
-            values
-                .filter_map(|[_, value]| value.parse::<u64>().ok())
-                .sum::<u64>()
-        };
-        let committing = query_if_possible::<2>(&mut self.control, COMMITTING).await?;
-        let waits = CommitSample {
-            committing: committing.into_iter().collect(),
-            running: count("_wait_sessions"),
-            ended: count("_yes_tx") + count("_no_tx"),
-        };
-        Ok(self.horizon.advance(now, waits))
-    }
-
-    /// Warns of a snapshot that has to assume how long a commit takes.
-    pub(super) async fn warn_of_hidden_commits(&mut self, feed: &TableFeed<'_>) -> CdcResult<()> {
-        if self.server.is_mariadb || self.starts_at_gtids {
-            return Ok(());
-        }
-        if self.shows_commits.is_none() {
-            let rows = query_if_possible::<1>(&mut self.control, SHOWS_COMMITS).await?;
-            self.shows_commits = Some(!rows.is_empty());
-        }
-        if self.shows_commits == Some(false) {
-            let what = "snapshots that may miss a commit which takes more than a second";
-            feed.subscription.warnings.set(what, 1, || {
-                format!(
-                    "table '{}': the server shows neither GTIDs nor running commits; set gtid_mode = ON, or on MySQL 8 and \
-                     later enable performance_schema and grant SELECT on it",
-                    feed.table.name
-                )
-            });
-        }
-        Ok(())
-    }
-
-    pub(super) async fn poll_earlier_commits(&mut self) -> CdcResult<bool> {
-        // MySQL shows them only with the privilege `XA_RECOVER_ADMIN`.
-        let prepared = query_if_possible::<4>(&mut self.control, "XA RECOVER").await?;
-        let earlier = match self.earlier_commits.take() {
-            Some(earlier) => earlier,
-            None => EarlierCommits {
-                time: Instant::now(),
-                binlog_end: self.binlog_end().await?.coordinates(),
-                prepared: prepared.clone(),
-            },
-        };
-        let are_visible = if self.server.is_mariadb {
-            Self::visible_end(&mut self.control).await? >= earlier.binlog_end
-        } else {
-            // A position's GTIDs were found in `gtid_executed`, which has only visible commits.
-            self.starts_at_gtids || self.visibility_horizon().await? >= earlier.time
-        };
-        let awaits_xa = earlier.time.elapsed() < PREPARED_TIMEOUT
-            && prepared.iter().any(|id| earlier.prepared.contains(id));
-        self.earlier_commits = Some(earlier);
-        Ok(are_visible && !awaits_xa)
-    }
+    pub(super) prepared: Vec<[String; 4]>,
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The server's time zone. Of its machine's zone it tells only a name like `EDT`, so the rules are found from its offsets.
 
-use crate::error::CdcResult;
+use crate::core::error::CdcResult;
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::WireConnection;
 

@@ -2,73 +2,21 @@
 //!
 //! `TRUNCATE` of a partition, an `ALTER TABLE` that converts values, `VACUUM FULL` and `CLUSTER` all give a table a new file.
 //! Only the last two keep the rows' transaction ids, so one row from before the last check proves that nothing was changed.
-//! What is proven neither harmless nor harmful here is left to an audit (`audit.rs`).
+//! What is proven neither harmless nor harmful here is left to an audit (`core/audit.rs`).
 
-use super::{PostgresSource, literal, oid_array, parse_lsn, parse_view};
-use crate::audit::SuspectedEffect;
-use crate::database::{CdcDatabase, SnapshotView};
+use super::captured::{CapturedColumn, CapturedLeaf, CapturedTable, UNKNOWN_LINKS};
+use super::server::{PostgresSource, XidSnapshot, literal, oid_array, parse_lsn, parse_view};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::position::SuspectedEffect;
+use crate::core::shape::SourceTableName;
+use crate::core::table::CdcTable;
 use crate::declared::{SourceColumnType, reformatted_column};
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::feed::TableFeed;
-use crate::shape::SourceTableName;
-use crate::table::CdcTable;
+use crate::position::ServerFeed;
+use crate::sql::with_advice;
 use holdfast_dataflow::connector::Changelog;
 use holdfast_sql_client::SqlDialect;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The links of a partition whose catalog `pg_upgrade` has written anew.
-const UNKNOWN_LINKS: &str = "?";
-
-/// A published table, as a position stores it. Its ids are the catalog's texts, which are only compared.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CapturedTable {
-    pub(super) oid: String,
-    /// The catalog's rows by which the publication has it.
-    memberships: Vec<String>,
-    /// The transaction that last altered the publication's options, name or owner.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    publication_xid: String,
-    /// Changes whenever any column is added or altered.
-    definition: String,
-    /// Dropped columns count too.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    column_count: Option<u32>,
-    /// In a position, only those that the job reads.
-    columns: BTreeMap<String, CapturedColumn>,
-    /// Its partitions, or the table itself, by object id.
-    leaves: BTreeMap<String, CapturedLeaf>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct CapturedColumn {
-    number: String,
-    type_name: String,
-    /// The transaction that altered it last.
-    xid: String,
-    /// Whether older rows take its value from the catalog. Any rewrite of the table ends that, and so alters the column.
-    has_missing_value: bool,
-    /// A digest of what alters the column without touching its values: `NOT NULL`, the default, privileges and so on.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    properties: String,
-    /// For each label of an enum, its id and the transaction that named it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    labels: Vec<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct CapturedLeaf {
-    name: String,
-    file: String,
-    /// The transactions that attached it and its ancestors; empty for a table without partitions.
-    links: String,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_unlogged: bool,
-    /// The id of its TOAST table, if it has one. `SET LOGGED` replaces it; `TRUNCATE` and `VACUUM FULL` do not.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    toast: String,
-}
 
 /// What the publication sends of a table.
 pub(super) struct PublishedTable {
@@ -94,11 +42,11 @@ fn age(xid: &str) -> String {
 }
 
 /// SQL for whether the row `t` is from before the feed's last check.
-fn precedes_last_check(feed: &TableFeed<'_>) -> String {
+fn precedes_last_check(feed: &ServerFeed<'_>) -> String {
     format!(
         "{} > {}",
         age("t.xmin"),
-        age(&format!("'{}'::xid", feed.position.checked_xid))
+        age(&format!("'{}'::xid", feed.position.catalog.checked_xid))
     )
 }
 
@@ -112,17 +60,14 @@ pub(super) fn joined_with_rows(partition: Option<&String>) -> String {
 
 /// A partition is gone. If it was empty by then, the job and the table still have the same number of rows.
 pub(super) fn lose_partition(
-    feed: &mut TableFeed<'_>,
+    feed: &mut ServerFeed<'_>,
     name: &SourceTableName,
     oid: &str,
     partition: &str,
 ) -> CdcResult<()> {
-    feed.position.departed.insert(oid.to_owned());
+    feed.position.catalog.departed.insert(oid.to_owned());
     let how = format!("had its partition {partition} dropped or detached");
-    let is_counted = feed
-        .oid_of(name)
-        .is_some_and(|table| feed.position.row_counts.contains_key(&table));
-    if !is_counted || feed.table.skipped_operations.contains(&b't') {
+    if feed.counted_id(name).is_none() || feed.table.skipped_operations.contains(&b't') {
         return feed.diverge(name, &how);
     }
     feed.suspect(name, SuspectedEffect::Removed, how);
@@ -130,19 +75,19 @@ pub(super) fn lose_partition(
 }
 
 /// A table is gone. Changes of it that the log still has stop the job when they come.
-fn lose_table(feed: &mut TableFeed<'_>, name: &SourceTableName, known: &CapturedTable) -> CdcResult<()> {
+fn lose_table(feed: &mut ServerFeed<'_>, name: &SourceTableName, known: &CapturedTable) -> CdcResult<()> {
     let rows = known
         .numeric_oid()
         .and_then(|oid| feed.position.row_counts.get(&oid));
     if rows == Some(&0) && !feed.position.snapshot.tables.contains(name) {
         return Ok(());
     }
-    feed.position.departed.insert(known.oid.clone());
+    feed.position.catalog.departed.insert(known.oid.clone());
     feed.lose_rows(name, "was dropped, renamed or removed from the publication")
 }
 
 fn compare_columns(
-    feed: &TableFeed<'_>,
+    feed: &ServerFeed<'_>,
     name: &SourceTableName,
     known: &CapturedTable,
     now: &CapturedTable,
@@ -184,43 +129,10 @@ fn compare_columns(
     Ok(())
 }
 
-impl CapturedLeaf {
-    /// Continues a sentence about its table.
-    fn refilled(&self) -> String {
-        match self.links.is_empty() {
-            true => "was emptied by TRUNCATE, or was UNLOGGED for a time".to_owned(),
-            false => format!(
-                "had its partition {} emptied by TRUNCATE, or UNLOGGED for a time",
-                self.name
-            ),
-        }
-    }
-}
-
-impl CapturedTable {
-    pub(crate) fn numeric_oid(&self) -> Option<u32> {
-        self.oid.parse().ok()
-    }
-
-    pub(super) fn has_leaf(&self, oid: &str) -> bool {
-        self.leaves.contains_key(oid)
-    }
-
-    /// `pg_upgrade` keeps the ids of tables, files and columns, but writes the catalog's rows anew.
-    pub(super) fn forget_transactions(&mut self) {
-        self.memberships.clear();
-        self.publication_xid.clear();
-        self.columns.values_mut().for_each(|column| column.labels.clear());
-        for leaf in self.leaves.values_mut().filter(|leaf| !leaf.links.is_empty()) {
-            UNKNOWN_LINKS.clone_into(&mut leaf.links);
-        }
-    }
-}
-
 impl PublishedTable {
     /// Refuses a publication that leaves out changes which the job needs.
-    pub(super) fn check(&self, table: &CdcTable) -> CdcResult<()> {
-        let (name, publication) = (&self.name, &table.access.publication);
+    pub(super) fn check(&self, table: &CdcTable, publication: &str) -> CdcResult<()> {
+        let name = &self.name;
         let is_listed = |read: &str| {
             let is_read = |column: &String| column.to_lowercase() == read.to_lowercase();
             self.columns
@@ -363,7 +275,10 @@ impl PostgresSource {
     }
 
     /// Stops the job if its rows no longer follow from the log. Returns which transactions the check has seen.
-    pub(super) async fn check_catalog(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<SnapshotView> {
+    pub(super) async fn check_catalog(
+        &mut self,
+        feeds: &mut [&mut ServerFeed<'_>],
+    ) -> CdcResult<XidSnapshot> {
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; \
                      SELECT txid_current_snapshot(), txid_snapshot_xmin(txid_current_snapshot()) & 4294967295, \
                      pg_current_wal_insert_lsn()";
@@ -375,7 +290,7 @@ impl PostgresSource {
         for feed in feeds {
             let mut own = Vec::new();
             for listed in published.iter().filter(|listed| feed.table.matches(&listed.name)) {
-                listed.check(&feed.table)?;
+                listed.check(&feed.table, &self.access.publication)?;
                 let Some(now) = tables.get(&listed.oid) else {
                     continue;
                 };
@@ -391,7 +306,7 @@ impl PostgresSource {
                     },
                 ));
             }
-            let captured = feed.position.captured.clone();
+            let captured = feed.position.catalog.captured.clone();
             for (name, known) in captured.iter() {
                 match own.iter().find(|(own, now)| own == name && now.oid == known.oid) {
                     None => lose_table(feed, name, known)?,
@@ -408,7 +323,7 @@ impl PostgresSource {
                 return Err(CdcError::permanent(format!(
                     "table '{}': the publication {} no longer has {}; {START_AGAIN}",
                     feed.table.name,
-                    feed.table.access.publication,
+                    self.access.publication,
                     feed.table.pattern()
                 )));
             }
@@ -416,6 +331,7 @@ impl PostgresSource {
                 self.check_additions(feed, name, now, parse_lsn(&lsn)?).await?;
             }
             feed.position
+                .catalog
                 .unwritten_partitions
                 .retain(|oid| own.iter().any(|(_, now)| now.has_leaf(oid)));
             // The publication may leave out what the job skips.
@@ -424,8 +340,8 @@ impl PostgresSource {
             feed.position
                 .row_counts
                 .retain(|oid, _| reads_all && oids.contains(oid));
-            feed.position.captured = Arc::new(own);
-            feed.position.checked_xid = horizon.parse().unwrap_or_default();
+            feed.position.catalog.captured = Arc::new(own);
+            feed.position.catalog.checked_xid = horizon.parse().unwrap_or_default();
         }
         parse_view(&view).ok_or_else(|| CdcError::malformed("transaction snapshot"))
     }
@@ -433,7 +349,7 @@ impl PostgresSource {
     /// Checks and notes a table, partitions and columns that the feed has not known. `lsn` is the log's end.
     async fn check_additions(
         &mut self,
-        feed: &mut TableFeed<'_>,
+        feed: &mut ServerFeed<'_>,
         name: &SourceTableName,
         now: &CapturedTable,
         lsn: u64,
@@ -447,13 +363,13 @@ impl PostgresSource {
                 ),
             )?;
         }
-        let captured = feed.position.captured.clone();
+        let captured = feed.position.catalog.captured.clone();
         let known = captured
             .iter()
             .map(|(_, known)| known)
             .find(|known| known.oid == now.oid);
         if known.is_none_or(|known| !known.columns.keys().eq(now.columns.keys())) {
-            feed.position.columns_lsn = Some(lsn);
+            feed.position.catalog.columns_lsn = Some(lsn);
         }
         if known.is_none() && feed.table.startup.has_snapshot() {
             feed.position
@@ -463,9 +379,9 @@ impl PostgresSource {
         if known.is_some() || captured.is_empty() {
             return Ok(());
         }
-        let had_departed = feed.position.departed.remove(&now.oid);
+        let had_departed = feed.position.catalog.departed.remove(&now.oid);
         self.note_published(name);
-        feed.note_shapes(Vec::from_iter(self.describe(name).await?));
+        feed.note_shapes(Vec::from_iter(self.shape_of(name).await?));
         if feed.awaits_resnapshot() || feed.position.snapshot.tables.contains(name) {
             return Ok(());
         }
@@ -481,16 +397,13 @@ impl PostgresSource {
     /// Takes in a table that has joined the publication, before any of its changes.
     async fn add_table(
         &mut self,
-        feed: &mut TableFeed<'_>,
+        feed: &mut ServerFeed<'_>,
         name: &SourceTableName,
         now: &CapturedTable,
     ) -> CdcResult<()> {
         let is_listed = self.is_listed(&now.oid).await?;
         if feed.table.startup.has_snapshot() && (is_listed || feed.table.changelog != Changelog::Append) {
             Arc::make_mut(&mut feed.position.snapshot.tables).push(name.clone());
-            if feed.cursor.is_none() {
-                feed.open_cursor(self).await?;
-            }
             return Ok(());
         }
         for (oid, leaf) in &now.leaves {
@@ -519,7 +432,7 @@ impl PostgresSource {
     /// Checks a leaf that may have existed before its changes were published.
     async fn check_joined(
         &mut self,
-        feed: &mut TableFeed<'_>,
+        feed: &mut ServerFeed<'_>,
         name: &SourceTableName,
         oid: &str,
         leaf: &CapturedLeaf,
@@ -535,9 +448,9 @@ impl PostgresSource {
                 .control
                 .query_row("SELECT pg_current_wal_insert_lsn()")
                 .await?;
-            feed.position.inspected_lsn = Some(parse_lsn(&lsn)?);
+            feed.position.catalog.inspected_lsn = Some(parse_lsn(&lsn)?);
         }
-        feed.position.unwritten_partitions.insert(oid.to_owned());
+        feed.position.catalog.unwritten_partitions.insert(oid.to_owned());
         Ok(())
     }
 
@@ -554,7 +467,7 @@ impl PostgresSource {
 
     async fn compare(
         &mut self,
-        feed: &mut TableFeed<'_>,
+        feed: &mut ServerFeed<'_>,
         name: &SourceTableName,
         known: &CapturedTable,
         now: &CapturedTable,

@@ -1,10 +1,9 @@
 //! Counts a table's rows for an audit, in a transaction that sees all that the job has read from the log.
 
-use super::{COMMIT_TIMEOUT, POLL_PAUSE, PostgresSource, parse_view};
-use crate::audit::{CountOutcome, CountedRows};
-use crate::database::CdcDatabase;
-use crate::error::{CdcError, CdcResult};
-use crate::shape::SourceTableName;
+use super::server::{COMMIT_TIMEOUT, POLL_PAUSE, PostgresSource, XidSnapshot, parse_view};
+use crate::core::audit::{CountOutcome, CountedRows};
+use crate::core::error::{CdcError, CdcResult};
+use crate::core::shape::SourceTableName;
 use std::time::Instant;
 
 /// The log is not read meanwhile, hence the timeouts. A policy that hides rows fails the count instead of falsifying it.
@@ -14,17 +13,17 @@ const LOCK_NOT_AVAILABLE: &str = "55P03";
 const DEADLOCK_DETECTED: &str = "40P01";
 
 impl PostgresSource {
-    pub(super) async fn count(&mut self, name: &SourceTableName) -> CdcResult<CountOutcome> {
+    pub(super) async fn count(&mut self, name: &SourceTableName) -> CdcResult<CountOutcome<XidSnapshot>> {
         self.earlier_commits = None;
         let began = Instant::now();
-        while !self.sees_earlier_commits().await? {
+        while !self.poll_earlier_commits().await? {
             if began.elapsed() >= 2 * COMMIT_TIMEOUT {
                 return Ok(CountOutcome::Postponed);
             }
             tokio::time::sleep(POLL_PAUSE).await;
         }
         // The next check of the catalog reports a table that is gone.
-        let Some(shape) = self.describe(name).await? else {
+        let Some(shape) = self.shape_of(name).await? else {
             return Ok(CountOutcome::Postponed);
         };
         // As for a chunk, the lock precedes the snapshot.

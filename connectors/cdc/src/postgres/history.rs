@@ -5,43 +5,16 @@
 //! the slot has passed the position, the log is read again from that transaction to the position, and must have that
 //! transaction and no other. Later writes cannot make a failed check pass.
 
+use super::server::{PostgresSource, parse_lsn};
 use super::stream::lsn_text;
-use super::{PostgresSource, parse_lsn};
-use crate::audit::{SuspectedChange, SuspectedEffect};
-use crate::database::{ChangeLog, ChangeLogEvent};
-use crate::error::{CdcError, CdcResult, START_AGAIN};
-use crate::hub::CdcSubscription;
-use crate::position::{CdcPosition, ChangeLogPosition, WalPosition};
-use serde::{Deserialize, Serialize};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::log::{ChangeLog, ChangeLogEvent};
+use crate::core::position::{SuspectedChange, SuspectedEffect};
+use crate::position::{ChangeLogPosition, ServerPosition, ServerSubscription, WalCommit, WalPosition};
 use std::sync::Arc;
 
 /// `pg_upgrade` keeps the slots of a server of this version or a later one.
 const KEEPS_SLOTS_VERSION: u32 = 17;
-
-/// What identifies the log before a position.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WalHistory {
-    /// The server's major version.
-    pub version: u32,
-    /// When the server was started. Release 0.4.0 checks the log only if this has changed.
-    pub started_us: u64,
-    pub last: WalCommit,
-}
-
-/// The last published transaction up to a position, or else the point at which the job began.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct WalCommit {
-    /// Where its commit record begins.
-    pub lsn: u64,
-    /// As the log has it; `None` for the job's beginning.
-    pub time_us: Option<u64>,
-}
-
-impl WalCommit {
-    pub(super) fn none_since(lsn: u64) -> Self {
-        Self { lsn, time_us: None }
-    }
-}
 
 /// Compares the log before a position with what the job has read there. Pure.
 struct HistoryCheck {
@@ -83,17 +56,8 @@ impl HistoryCheck {
 }
 
 impl PostgresSource {
-    /// A position of this server.
-    pub(super) fn position(&self, lsn: u64, last: WalCommit) -> WalPosition {
-        WalPosition {
-            lsn,
-            history: self.server.history.map(|history| WalHistory { last, ..history }),
-            ..self.server
-        }
-    }
-
     /// `pg_upgrade` gives a server another identifier, and creates the slot anew only if all of its changes were confirmed.
-    pub(super) fn follow_upgrade(&self, subscription: &CdcSubscription, position: &mut CdcPosition) {
+    pub(super) fn follow_upgrade(&self, subscription: &ServerSubscription, position: &mut ServerPosition) {
         let Some(ChangeLogPosition::Wal(old)) = &position.log else {
             return;
         };
@@ -109,7 +73,7 @@ impl PostgresSource {
         }
         let start = self.position(self.confirmed_lsn, WalCommit::none_since(self.confirmed_lsn));
         position.log = Some(ChangeLogPosition::Wal(start));
-        for (name, table) in Arc::make_mut(&mut position.captured) {
+        for (name, table) in Arc::make_mut(&mut position.catalog.captured) {
             table.forget_transactions();
             // Nothing tells a slot that was kept from one that was created by hand.
             position.suspected.push(SuspectedChange {
@@ -189,7 +153,7 @@ impl PostgresSource {
         let mut log = self.stream(start, Vec::new()).await?;
         let is_same = loop {
             match log.next_event()? {
-                ChangeLogEvent::NeedsInput => drop(log.connection().fill().await?),
+                ChangeLogEvent::NeedsInput => drop(log.connection.fill().await?),
                 ChangeLogEvent::Boundary => {
                     let (lsn, commit) = log.boundary();
                     if let Some(is_same) = check.verdict(lsn, commit) {

@@ -2,15 +2,15 @@
 //!
 //! `pgoutput` is part of every server since version 10. It sends committed transactions whole and in commit order.
 
-use super::DescribedRelation;
-use super::history::WalCommit;
+use super::relation::DescribedRelation;
 use crate::bytes::LogBytes;
-use crate::database::{
-    BeforeImage, ChangeLogEvent, LoggedChange, LoggedTable, LoggedTransaction, RowOperation, UnloggedEffect,
+use crate::core::log::{
+    BeforeImage, ChangeLogEvent, LoggedChange, LoggedTable, RowOperation, UnloggedEffect,
 };
-use crate::rows::{ImageCell, RowImage};
-use crate::shape::{SourceColumn, SourceTableName, SourceValueKind};
-use crate::table::CdcTable;
+use crate::core::rows::{ImageCell, RowImage};
+use crate::core::shape::{SourceColumn, SourceTableName, SourceValueKind};
+use crate::core::table::CdcTable;
+use crate::position::WalCommit;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub(crate) struct PgOutputDecoder {
     pub lsn: u64,
     /// Of the last transaction that has begun.
     pub last_commit: WalCommit,
-    pub change: LoggedChange,
-    pub events: VecDeque<ChangeLogEvent>,
+    pub change: LoggedChange<u32>,
+    pub events: VecDeque<ChangeLogEvent<DescribedRelation>>,
     /// Whether the server has asked for a status update.
     pub owes_reply: bool,
 }
@@ -92,9 +92,7 @@ impl PgOutputDecoder {
                     time_us: Some(time_us),
                 };
                 self.change.commit_ms = time_us.cast_signed().div_euclid(1000) + EPOCH_MS;
-                self.change.transaction = LoggedTransaction::Postgres {
-                    xid: message.big(4)?.try_into().ok()?,
-                };
+                self.change.transaction = message.big(4)?.try_into().ok()?;
                 self.is_in_transaction = true;
             }
             b'C' => {
@@ -171,8 +169,10 @@ impl PgOutputDecoder {
             operation,
             commit_lsn: self.lsn,
         };
-        self.events
-            .push_back(ChangeLogEvent::Described(Box::new(relation)));
+        self.events.push_back(ChangeLogEvent::Described(
+            relation.table.clone(),
+            Box::new(relation),
+        ));
         Some(())
     }
 

@@ -3,12 +3,13 @@
 //! PostgreSQL refuses `UPDATE` and `DELETE` of a published table that it cannot log in full. It publishes nothing that a
 //! transaction wrote before the table was added, even if the commit comes later.
 
-use super::{PostgresSource, WAIT_QUIET, literal, oid_array, quote};
-use crate::database::CdcDatabase;
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::feed::TableFeed;
-use crate::shape::{SourceTableName, find_column};
-use crate::table::{CdcTable, PublicationMode};
+use super::server::{EarlierWriters, PostgresSource, WAIT_QUIET, literal, oid_array, quote};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::shape::{SourceTableName, find_column};
+use crate::core::table::CdcTable;
+use crate::options::PublicationMode;
+use crate::position::ServerFeed;
+use crate::sql::with_advice;
 use holdfast_sql_client::SqlDialect;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -38,13 +39,6 @@ pub(super) struct ListedTable {
 struct PublicationSettings {
     has_updates_or_deletes: bool,
     has_stored_columns: bool,
-}
-
-/// The transactions that may have written a table before it was published.
-pub(super) struct EarlierWriters {
-    /// As SQL literals.
-    xids: Vec<String>,
-    since: Instant,
 }
 
 /// Those whose rows a table of the script reads.
@@ -315,7 +309,7 @@ impl PostgresSource {
     }
 
     /// Whether the transactions have ended that wrote the snapshot's next table before it was published.
-    pub(super) async fn have_earlier_writers_ended(&mut self, feed: &TableFeed<'_>) -> CdcResult<bool> {
+    pub(super) async fn have_earlier_writers_ended(&mut self, feed: &ServerFeed<'_>) -> CdcResult<bool> {
         let (Some(name), Some(_)) = (feed.position.snapshot.tables.first(), &feed.position.log) else {
             return Ok(true);
         };
@@ -348,7 +342,7 @@ impl PostgresSource {
     }
 
     /// Publishes new matching tables, and repeats the checks of the others. Returns whether any was published.
-    pub(super) async fn review(&mut self, feeds: &mut [TableFeed<'_>]) -> CdcResult<bool> {
+    pub(super) async fn review(&mut self, feeds: &mut [&mut ServerFeed<'_>]) -> CdcResult<bool> {
         if self.reviewed_at.is_some_and(|at| at.elapsed() < REVIEW_INTERVAL) {
             return Ok(false);
         }
@@ -360,6 +354,7 @@ impl PostgresSource {
             // An audit has read the log past the last changes of a dropped partition.
             if feed.position.suspected.is_empty() {
                 feed.position
+                    .catalog
                     .departed
                     .retain(|oid| own.iter().any(|listed| listed.oid == *oid));
             }
@@ -372,6 +367,7 @@ impl PostgresSource {
             }
             let captured: BTreeSet<_> = feed
                 .position
+                .catalog
                 .captured
                 .iter()
                 .map(|(_, table)| table.oid.clone())
@@ -393,14 +389,14 @@ impl PostgresSource {
         Ok(has_published)
     }
 
-    async fn publish_new(&mut self, feed: &TableFeed<'_>, listed: &ListedTable) -> CdcResult<()> {
+    async fn publish_new(&mut self, feed: &ServerFeed<'_>, listed: &ListedTable) -> CdcResult<()> {
         let name = &listed.name;
-        if feed.position.departed.contains(&listed.oid) {
+        if feed.position.catalog.departed.contains(&listed.oid) {
             return Err(CdcError::permanent(format!(
                 "it was detached or removed from the publication, and the job may still have its rows; {START_AGAIN}"
             )));
         }
-        let Some(shape) = self.describe(name).await? else {
+        let Some(shape) = self.shape_of(name).await? else {
             return Ok(());
         };
         let is_missing = |column: &&str| find_column(&shape.columns, column).is_none();
@@ -412,8 +408,8 @@ impl PostgresSource {
     }
 
     /// Warns of writes that PostgreSQL has begun to refuse, and checks tables again whose keys or partitions have changed.
-    async fn recheck(&mut self, feed: &TableFeed<'_>) -> CdcResult<()> {
-        let captured = &feed.position.captured;
+    async fn recheck(&mut self, feed: &ServerFeed<'_>) -> CdcResult<()> {
+        let captured = &feed.position.catalog.captured;
         let oids = oid_array(captured.iter().map(|(_, table)| table.oid.as_str()));
         if let Some(settings) = self.publication_settings().await? {
             for cause in self.refused_writes(&format!("oid = {oids}"), settings).await? {
@@ -434,7 +430,7 @@ impl PostgresSource {
                 .insert((feed.table.name.clone(), oid.clone()), keys.clone());
             if known.is_some_and(|known| known != keys)
                 && let Some((name, _)) = captured.iter().find(|(_, table)| table.oid == oid)
-                && let Some(shape) = self.describe(name).await?
+                && let Some(shape) = self.shape_of(name).await?
             {
                 self.check_shape(feed.subscription, &shape, false).await?;
             }

@@ -2,13 +2,13 @@
 //!
 //! The catalog shows only the present. The log shows the names, columns and partitions that a table had between two checks.
 
-use super::CapturedTable;
+use super::captured::CapturedTable;
 use super::catalog::{joined_with_rows, lose_partition};
-use crate::audit::SuspectedEffect;
-use crate::database::{LoggedTable, RowOperation};
-use crate::error::CdcResult;
-use crate::feed::TableFeed;
-use crate::shape::{SourceTableName, find_column};
+use crate::core::error::CdcResult;
+use crate::core::log::{LoggedTable, RowOperation};
+use crate::core::position::SuspectedEffect;
+use crate::core::shape::{SourceTableName, find_column};
+use crate::position::ServerFeed;
 use std::rc::Rc;
 
 /// Where a change took place.
@@ -24,15 +24,16 @@ pub(crate) struct DescribedRelation {
 }
 
 impl DescribedRelation {
-    fn captured<'a>(&self, feed: &'a TableFeed<'_>) -> Option<&'a (SourceTableName, CapturedTable)> {
+    fn captured<'a>(&self, feed: &'a ServerFeed<'_>) -> Option<&'a (SourceTableName, CapturedTable)> {
         feed.position
+            .catalog
             .captured
             .iter()
             .find(|(_, table)| table.oid == self.oid)
     }
 
     /// Whether the feed takes the change, but has not found its table or partition in the catalog.
-    pub(crate) fn is_unknown_to(&self, feed: &TableFeed<'_>) -> bool {
+    pub(crate) fn is_unknown_to(&self, feed: &ServerFeed<'_>) -> bool {
         self.operation.is_some()
             && feed.table.matches(&self.table.name)
             && self
@@ -41,8 +42,8 @@ impl DescribedRelation {
     }
 
     /// If it is unknown to the feed, the last check must have seen the change's transaction.
-    pub(crate) fn check(&self, feed: &mut TableFeed<'_>) -> CdcResult<()> {
-        let is_first_change = feed.position.unwritten_partitions.remove(&self.leaf_oid);
+    pub(crate) fn check(&self, feed: &mut ServerFeed<'_>) -> CdcResult<()> {
+        let is_first_change = feed.position.catalog.unwritten_partitions.remove(&self.leaf_oid);
         let logged_name = &self.table.name;
         let name = self.captured(feed).map_or(logged_name, |(name, _)| name);
         if feed.is_ahead || !feed.table.matches(name) || feed.awaits_snapshot(name) {
@@ -51,6 +52,7 @@ impl DescribedRelation {
         let leaf = &self.leaf_name;
         let needs_all_columns = feed
             .position
+            .catalog
             .columns_lsn
             .is_some_and(|lsn| lsn <= self.commit_lsn);
         let is_missing =
@@ -61,7 +63,7 @@ impl DescribedRelation {
         } else if self.is_unknown_to(feed) && self.captured(feed).is_none() {
             "was dropped, renamed or removed from the publication".to_owned()
         } else if self.is_unknown_to(feed) {
-            if feed.position.departed.contains(&self.leaf_oid) {
+            if feed.position.catalog.departed.contains(&self.leaf_oid) {
                 return Ok(());
             }
             // It came and went between two checks. With any other first change, it came with rows.
@@ -80,6 +82,7 @@ impl DescribedRelation {
             if is_first_change
                 && feed
                     .position
+                    .catalog
                     .inspected_lsn
                     .is_some_and(|lsn| self.commit_lsn < lsn)
             {

@@ -1,8 +1,9 @@
 //! PostgreSQL's replication slot: creates it, and takes it over from an earlier attempt.
 
-use super::{POLL_PAUSE, PostgresSource, WAIT_QUIET, literal, parse_lsn, quote};
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::table::LogAccess;
+use super::server::{POLL_PAUSE, PostgresSource, WAIT_QUIET, literal, parse_lsn, quote};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::options::LogAccess;
+use crate::sql::with_advice;
 use holdfast_sql_client::WireConnection;
 use std::time::{Duration, Instant};
 

@@ -1,13 +1,13 @@
 //! The replication connection to PostgreSQL, and the task that tells the slot how far completed checkpoints have come.
 
-use super::history::{WalCommit, WalHistory};
 use super::pgoutput::PgOutputDecoder;
-use super::{PostgresSource, literal, quote};
-use crate::database::{ChangeLog, ChangeLogEvent, LoggedChange};
-use crate::error::{CdcError, CdcResult, START_AGAIN, with_advice};
-use crate::hub::CdcReaderLink;
-use crate::position::{ChangeLogPosition, WalPosition};
-use crate::table::CdcTable;
+use super::relation::DescribedRelation;
+use super::server::{PostgresSource, literal, quote};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::log::{ChangeLog, ChangeLogEvent, LoggedChange};
+use crate::core::table::CdcTable;
+use crate::position::{ChangeLogPosition, WalCommit, WalHistory, WalPosition};
+use crate::sql::{fill_within, with_advice};
 use holdfast_sql_client::{WireConnection, WireWriter};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -23,9 +23,6 @@ const ADVANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// checkpoints, and return although no standby has them.
 pub(super) const ANY_STANDBY_COUNTS: &str = "current_setting('synchronous_standby_names') LIKE '%*%'";
 
-/// A table of the job and its reader.
-pub(super) type StreamReader = (Arc<CdcTable>, Arc<CdcReaderLink>);
-
 #[derive(Default)]
 struct WalProgress {
     received_lsn: AtomicU64,
@@ -36,10 +33,10 @@ struct WalProgress {
 }
 
 pub(crate) struct WalStream {
-    connection: WireConnection,
+    pub(super) connection: WireConnection,
     decoder: PgOutputDecoder,
     start: WalPosition,
-    readers: Vec<StreamReader>,
+    tables: Vec<Arc<CdcTable>>,
     progress: Arc<WalProgress>,
     status: Option<AbortOnDropHandle<()>>,
 }
@@ -53,7 +50,7 @@ struct StatusReporter {
     /// The session's other connections are not watched under backpressure.
     monitor: WireConnection,
     progress: Arc<WalProgress>,
-    readers: Vec<StreamReader>,
+    checkpointed_lsns: Vec<Arc<AtomicU64>>,
     slot_lsn: u64,
     /// From when the stream may be interrupted; `None` if its slot would not survive that.
     advance_at: Option<Instant>,
@@ -76,10 +73,7 @@ impl StatusReporter {
                 let [answer] = self.monitor.query_row(&query).await?;
                 would_be_standby = answer == "t";
             }
-            let checkpointed = self
-                .readers
-                .iter()
-                .map(|(_, link)| link.confirmed_lsn.load(Relaxed));
+            let checkpointed = self.checkpointed_lsns.iter().map(|lsn| lsn.load(Relaxed));
             let confirmed_lsn = checkpointed.min().unwrap_or_default().max(self.slot_lsn);
             if !would_be_standby {
                 self.slot_lsn = confirmed_lsn;
@@ -97,11 +91,11 @@ impl StatusReporter {
 }
 
 impl PostgresSource {
-    /// Starts to read the log. The slot must have been acquired.
+    /// Starts to read the log for all of the job's tables, or for none. The slot must have been acquired.
     pub(super) async fn stream(
         &mut self,
         start: WalPosition,
-        readers: Vec<StreamReader>,
+        tables: Vec<Arc<CdcTable>>,
     ) -> CdcResult<WalStream> {
         let monitor = WireConnection::open(&self.access.database, &self.label, false).await?;
         let mut connection = self.take_replication().await?;
@@ -120,19 +114,18 @@ impl PostgresSource {
             writer: writer.map_err(|error| with_advice(error, START_AGAIN))?,
             monitor,
             progress: progress.clone(),
-            readers: readers.clone(),
+            checkpointed_lsns: self.checkpointed_lsns[..tables.len()].to_vec(),
             slot_lsn: self.confirmed_lsn,
             advance_at: (!self.access.has_temporary_slot).then_some(advance_at),
         };
-        let tables = readers.iter().map(|(table, _)| table.clone()).collect();
         let last = start
             .history
             .map_or(WalCommit::none_since(start.lsn), |history| history.last);
         Ok(WalStream {
             connection,
-            decoder: PgOutputDecoder::new(tables, start.lsn, last),
+            decoder: PgOutputDecoder::new(tables.clone(), start.lsn, last),
             start: self.position(start.lsn, last),
-            readers,
+            tables,
             progress,
             status: Some(AbortOnDropHandle::new(tokio::task::spawn_local(reporter.run()))),
         })
@@ -159,7 +152,7 @@ impl PostgresSource {
             self.confirmed_lsn = lsn;
         }
         self.advanced_at = Some(Instant::now());
-        *log = self.stream(log.wal_position(), log.readers.clone()).await?;
+        *log = self.stream(log.wal_position(), log.tables.clone()).await?;
         Ok(())
     }
 }
@@ -189,12 +182,12 @@ impl WalStream {
     }
 }
 
-impl ChangeLog for WalStream {
-    fn connection(&mut self) -> &mut WireConnection {
-        &mut self.connection
+impl ChangeLog<PostgresSource> for WalStream {
+    async fn receive(&mut self, wait: Duration) -> CdcResult<Option<usize>> {
+        fill_within(&mut self.connection, wait).await
     }
 
-    fn next_event(&mut self) -> CdcResult<ChangeLogEvent> {
+    fn next_event(&mut self) -> CdcResult<ChangeLogEvent<DescribedRelation>> {
         loop {
             if let Some(event) = self.decoder.events.pop_front() {
                 return Ok(event);
@@ -219,7 +212,7 @@ impl ChangeLog for WalStream {
         }
     }
 
-    fn change(&self) -> &LoggedChange {
+    fn change(&self) -> &LoggedChange<u32> {
         &self.decoder.change
     }
 

@@ -3,11 +3,11 @@
 use super::super::layout::{BinlogLayout, ColumnAlteration};
 use super::super::statement::{BinlogStatement, CreatedColumns, IGNORED_ROWS};
 use super::{BinlogDecoder, BinlogTransactionState, malformed, unsupported};
-use crate::database::{ChangeLogEvent, UnloggedEffect};
+use crate::core::error::CdcResult;
+use crate::core::log::{ChangeLogEvent, UnloggedEffect};
+use crate::core::shape::SourceTableName;
+use crate::core::table::CdcTable;
 use crate::declared::reformatted_column;
-use crate::error::CdcResult;
-use crate::shape::SourceTableName;
-use crate::table::CdcTable;
 use std::sync::Arc;
 
 /// The manual's privileges show neither triggers nor the bodies of functions, so any such statement is suspect.

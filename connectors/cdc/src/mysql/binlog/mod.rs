@@ -10,15 +10,16 @@ use super::layout::{BinlogLayout, BinlogLayouts};
 use super::look_ahead::LaterStatement;
 use super::payload::TransactionPayload;
 use super::query_event::{self, QueryEvent};
-use super::rows_event::{BinlogTable, RowsEventCursor, TableMapEvent};
+use super::rows_event::{BinlogServer, BinlogTable, RowsEventCursor, TableMapEvent};
 use super::statement;
 use super::transaction::{HeldEvent, HeldTransaction};
+use super::visibility::BinlogTransaction;
 use crate::bytes::LogBytes;
-use crate::database::{ChangeLogEvent, LoggedChange, LoggedTransaction, RowOperation, UnloggedEffect};
-use crate::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::error::{CdcError, CdcResult, START_AGAIN};
+use crate::core::log::{ChangeLogEvent, LoggedChange, RowOperation, UnloggedEffect};
+use crate::core::shape::SourceTableName;
+use crate::core::table::CdcTable;
 use crate::position::{BinlogMark, BinlogPosition, file_number};
-use crate::shape::SourceTableName;
-use crate::table::CdcTable;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -85,18 +86,6 @@ enum MappedTable {
     Unreadable(SourceTableName, CdcError),
 }
 
-/// What a binlog means depends on its server.
-#[derive(Clone, Default)]
-pub(super) struct BinlogServer {
-    /// MySQL's UUID, or MariaDB's id.
-    pub id: String,
-    pub is_mariadb: bool,
-    pub has_checksums: bool,
-    pub folds_case: bool,
-    /// By the ids of their collations.
-    pub charsets: Arc<BTreeMap<usize, String>>,
-}
-
 pub(super) struct BinlogDecoder {
     server: BinlogServer,
     tables: Vec<Arc<CdcTable>>,
@@ -141,7 +130,7 @@ pub(super) struct BinlogDecoder {
     /// For the job: what has happened, with an example.
     pub warnings: BTreeMap<&'static str, String>,
     events: VecDeque<ChangeLogEvent>,
-    pub change: LoggedChange,
+    pub change: LoggedChange<BinlogTransaction>,
 }
 
 fn malformed() -> CdcError {
@@ -484,10 +473,10 @@ impl BinlogDecoder {
         self.state = state;
         // The rows of a prepared transaction belong to its commit.
         if !matches!(self.purpose, BinlogPurpose::Prepared { .. }) {
-            self.change.transaction = LoggedTransaction::Binlog {
+            self.change.transaction = BinlogTransaction {
                 start: self.cursor(),
                 gtid,
-                read_at: Instant::now(),
+                read_at: Some(Instant::now()),
             };
         }
     }

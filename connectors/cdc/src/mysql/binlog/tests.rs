@@ -4,9 +4,9 @@
 use super::super::layout::BinlogLayout;
 use super::super::query_event::QUERY;
 use super::{BinlogDecoder, BinlogServer, HEADER_BYTES, code};
-use crate::database::ChangeLogEvent;
+use crate::core::log::ChangeLogEvent;
+use crate::core::table::CdcTable;
 use crate::position::BinlogPosition;
-use crate::table::CdcTable;
 use arrow::datatypes::DataType;
 use holdfast_base::testing::test_table;
 use holdfast_sql_client::SqlDialect;
@@ -131,7 +131,7 @@ impl TestBinlog {
             ("database-name", "shop"),
             ("table-name", "t"),
         ];
-        let table = CdcTable::new(
+        let (table, _) = CdcTable::parse(
             &test_table("cdc", &options, &[("v", DataType::Utf8)]),
             SqlDialect::MySql,
         )

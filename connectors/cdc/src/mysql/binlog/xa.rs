@@ -4,9 +4,9 @@
 
 use super::super::transaction::{HELD_BYTES_MAX, HeldTransaction};
 use super::{BinlogDecoder, BinlogPurpose, BinlogTransactionState};
-use crate::database::{ChangeLogEvent, UnloggedEffect};
+use crate::core::log::{ChangeLogEvent, UnloggedEffect};
+use crate::core::shape::SourceTableName;
 use crate::position::BinlogPosition;
-use crate::shape::SourceTableName;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a transaction does to the position's prepared XA transactions.

@@ -1,17 +1,16 @@
-//! A table of the script: its options, and the columns that the job reads. Pure.
+//! Reads the options of a table of the script: what the job wants of it, and how its log is reached. Pure.
 
-use super::mysql::gtid::GtidSet;
-use super::shape::SourceTableName;
+use crate::core::table::{CdcColumn, CdcColumnSource, CdcStartup, CdcTable, NamePattern};
+use crate::mysql::gtid::GtidSet;
 use crate::option_tables::{COMMON, MYSQL, POSTGRES};
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::DataType;
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
-use holdfast_dataflow::resnapshot::{KeyChecksum, ResnapshotEffect};
 use holdfast_dataflow::zone::Zone;
 use holdfast_sql_client::{DatabaseUrl, SqlDialect};
-use regex::{Regex, RegexBuilder};
+use regex::RegexBuilder;
 
 const SYSTEM_SCHEMAS: [&str; 5] = [
     "information_schema",
@@ -21,31 +20,16 @@ const SYSTEM_SCHEMAS: [&str; 5] = [
     "sys",
 ];
 
-/// Where a job without a checkpoint begins.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum CdcStartup {
-    Initial,
-    SnapshotOnly,
-    Latest,
-    /// The oldest binlog, or where the slot stands.
-    Earliest,
-    Timestamp {
-        epoch_ms: i64,
-    },
-    Offset {
-        file: String,
-        offset: u64,
-        gtids: Option<GtidSet>,
-        rows_skipped: u64,
-    },
+/// Where [`CdcStartup::Offset`] begins.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BinlogStart {
+    pub file: String,
+    pub offset: u64,
+    pub gtids: Option<GtidSet>,
 }
 
 impl CdcStartup {
-    pub(super) fn has_snapshot(&self) -> bool {
-        matches!(self, Self::Initial | Self::SnapshotOnly)
-    }
-
-    fn of(options: &Options<'_>, dialect: SqlDialect) -> Result<Self, ConnectorError> {
+    fn of(options: &Options<'_>, dialect: SqlDialect) -> Result<(Self, Option<BinlogStart>), ConnectorError> {
         const KEY: &str = "scan.startup.mode";
         let modes: &[&str] = match dialect {
             SqlDialect::Postgres => &["initial", "snapshot", "latest-offset", "committed-offset"],
@@ -58,7 +42,7 @@ impl CdcStartup {
                 "timestamp",
             ],
         };
-        Ok(match options.choice(KEY, modes)? {
+        let startup = match options.choice(KEY, modes)? {
             "initial" => match options
                 .text("debezium.snapshot.mode")
                 .map(str::to_ascii_lowercase)
@@ -78,15 +62,18 @@ impl CdcStartup {
                     epoch_ms: number(options, key)?.unwrap_or_default(),
                 }
             }
-            "specific-offset" => Self::offset(&Options::with_prefix(
-                options.table(),
-                "scan.startup.specific-offset.",
-            ))?,
+            "specific-offset" => {
+                return Self::offset(&Options::with_prefix(
+                    options.table(),
+                    "scan.startup.specific-offset.",
+                ));
+            }
             _ => Self::Earliest,
-        })
+        };
+        Ok((startup, None))
     }
 
-    fn offset(options: &Options<'_>) -> Result<Self, ConnectorError> {
+    fn offset(options: &Options<'_>) -> Result<(Self, Option<BinlogStart>), ConnectorError> {
         let invalid = || {
             options.invalid(
                 "gtid-set",
@@ -107,18 +94,19 @@ impl CdcStartup {
                 "is not supported; use skip-rows, or the next transaction's offset",
             ));
         }
-        Ok(Self::Offset {
+        let start = BinlogStart {
             file: options.text("file").unwrap_or_default().trim().to_owned(),
             offset: number(options, "pos")?.unwrap_or_default(),
             gtids,
-            rows_skipped: number(options, "skip-rows")?.unwrap_or_default(),
-        })
+        };
+        let rows_skipped = number(options, "skip-rows")?.unwrap_or_default();
+        Ok((Self::Offset { rows_skipped }, Some(start)))
     }
 }
 
 /// What the connector does when PostgreSQL's publication lacks a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum PublicationMode {
+pub(crate) enum PublicationMode {
     Filtered,
     AllTables,
     Disabled,
@@ -126,7 +114,7 @@ pub(super) enum PublicationMode {
 
 /// How the log is reached. The tables of a job share a connection if their `identity` is the same.
 #[derive(Clone)]
-pub(super) struct LogAccess {
+pub(crate) struct LogAccess {
     pub database: DatabaseUrl,
     pub identity: String,
     pub slot: String,
@@ -138,10 +126,16 @@ pub(super) struct LogAccess {
     pub publication: String,
     pub publication_mode: PublicationMode,
     pub server_id: Option<u32>,
+    pub binlog_start: Option<BinlogStart>,
 }
 
 impl LogAccess {
-    fn of(options: &Options<'_>, dialect: SqlDialect, startup: &CdcStartup) -> Result<Self, ConnectorError> {
+    fn of(
+        options: &Options<'_>,
+        dialect: SqlDialect,
+        startup: &CdcStartup,
+        binlog_start: Option<BinlogStart>,
+    ) -> Result<Self, ConnectorError> {
         let is_postgres = dialect == SqlDialect::Postgres;
         let host = options.required("hostname", "the database server")?;
         let port = number(options, "port")?.unwrap_or(if is_postgres { 5432 } else { 3306 });
@@ -201,7 +195,7 @@ impl LogAccess {
         let failover = "debezium.slot.failover";
         Ok(Self {
             identity: format!(
-                "{dialect:?} {user}@{database} {parameters:?} {slot} {has_temporary_slot} {publication} {start:?}"
+                "{dialect:?} {user}@{database} {parameters:?} {slot} {has_temporary_slot} {publication} {start:?} {binlog_start:?}"
             ),
             database,
             slot: slot.trim().to_owned(),
@@ -213,6 +207,7 @@ impl LogAccess {
                 .transpose()?,
             publication: publication.trim().to_owned(),
             publication_mode: modes[mode],
+            binlog_start,
             server_id: options
                 .text("server-id")
                 .map(|ids| first_id(ids).ok_or_else(invalid_id))
@@ -221,46 +216,23 @@ impl LogAccess {
     }
 }
 
-/// A name, or a regular expression for whole names. Case is ignored, as in Flink CDC.
-struct NamePattern {
-    text: String,
-    regex: Regex,
-}
-
 impl NamePattern {
-    fn of(options: &Options<'_>, key: &str) -> Result<Self, ConnectorError> {
+    /// Case is ignored, as in Flink CDC.
+    fn of(
+        options: &Options<'_>,
+        key: &str,
+        reserved: &'static [&'static str],
+    ) -> Result<Self, ConnectorError> {
         let text = options.required(key, "a name or a regular expression")?;
         let regex = RegexBuilder::new(&format!("^(?:{text})$"))
             .case_insensitive(true)
             .build();
         Ok(Self {
             text: text.to_owned(),
+            reserved,
             regex: regex.map_err(|_| options.invalid(key, "is not a valid regular expression"))?,
         })
     }
-
-    fn matches(&self, name: &str) -> bool {
-        self.text == name || self.regex.is_match(name)
-    }
-}
-
-/// Where a column's values come from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CdcColumnSource {
-    Stored,
-    DatabaseName,
-    SchemaName,
-    TableName,
-    CommitTime,
-    RowKind,
-}
-
-/// A column that the job reads.
-pub(super) struct CdcColumn {
-    /// Its index in the schema.
-    pub field: usize,
-    pub source: CdcColumnSource,
-    pub is_key: bool,
 }
 
 impl CdcColumn {
@@ -303,31 +275,6 @@ impl CdcColumn {
     }
 }
 
-pub(super) struct CdcTable {
-    /// Its name in the script.
-    pub name: String,
-    pub schema: SchemaRef,
-    pub columns: Vec<CdcColumn>,
-    pub access: LogAccess,
-    /// PostgreSQL's database.
-    pub database_name: Option<String>,
-    /// PostgreSQL's schemas, or MySQL's databases.
-    schemas: NamePattern,
-    tables: NamePattern,
-    pub startup: CdcStartup,
-    pub chunk_rows: usize,
-    pub changelog: Changelog,
-    /// Whether the job needs only the primary key of a retraction.
-    pub retracts_by_key: bool,
-    /// What the job does with rows that it gets again.
-    pub resnapshot: ResnapshotEffect,
-    pub zone: Option<Zone>,
-    /// The letters of `debezium.skipped.operations`.
-    pub skipped_operations: Vec<u8>,
-    /// The number of completed checkpoints that the slot stays behind.
-    pub checkpoints_delay: usize,
-}
-
 fn number<T: std::str::FromStr>(options: &Options<'_>, key: &str) -> Result<Option<T>, ConnectorError> {
     let number = options.text(key).map(|text| text.trim().parse()).transpose();
     number.map_err(|_| options.invalid(key, "is not a whole number in the option's range"))
@@ -348,13 +295,13 @@ fn skipped_operations(options: &Options<'_>) -> Result<Vec<u8>, ConnectorError> 
 }
 
 impl CdcTable {
-    pub(super) fn new(spec: &TableSpec, dialect: SqlDialect) -> Result<Self, ConnectorError> {
+    pub(crate) fn parse(spec: &TableSpec, dialect: SqlDialect) -> Result<(Self, LogAccess), ConnectorError> {
         let is_postgres = dialect == SqlDialect::Postgres;
         let given = spec.options.keys().map(String::as_str);
         let mut known = keys_of(&[COMMON, if is_postgres { POSTGRES } else { MYSQL }]);
         known.extend(given.filter(|key| key.starts_with("debezium.") || key.starts_with("jdbc.properties.")));
         let options = Options::new(spec, &known)?;
-        let startup = CdcStartup::of(&options, dialect)?;
+        let (startup, binlog_start) = CdcStartup::of(&options, dialect)?;
         let is_upsert = options.choice("changelog-mode", &["all", "upsert"])? == "upsert";
         let changelog = if options.flag("scan.read-changelog-as-append-only.enabled")?
             || startup == CdcStartup::SnapshotOnly
@@ -371,24 +318,24 @@ impl CdcTable {
             .transpose();
         let chunk_rows: Option<std::num::NonZeroUsize> =
             number(&options, "scan.incremental.snapshot.chunk.size")?;
-        Ok(Self {
+        let columns = CdcColumn::all(&options, dialect)?;
+        let access = LogAccess::of(&options, dialect, &startup, binlog_start)?;
+        let schema_key = if is_postgres {
+            "schema-name"
+        } else {
+            "database-name"
+        };
+        let table = Self {
             name: spec.name.clone(),
             schema: spec.schema.clone(),
-            columns: CdcColumn::all(&options, dialect)?,
-            access: LogAccess::of(&options, dialect, &startup)?,
+            columns,
+            dialect,
             database_name: options
                 .text("database-name")
                 .filter(|_| is_postgres)
                 .map(str::to_owned),
-            schemas: NamePattern::of(
-                &options,
-                if is_postgres {
-                    "schema-name"
-                } else {
-                    "database-name"
-                },
-            )?,
-            tables: NamePattern::of(&options, "table-name")?,
+            schemas: NamePattern::of(&options, schema_key, &SYSTEM_SCHEMAS)?,
+            tables: NamePattern::of(&options, "table-name", &[])?,
             startup,
             chunk_rows: chunk_rows.map_or(usize::MAX, usize::from),
             changelog,
@@ -397,55 +344,8 @@ impl CdcTable {
             resnapshot: spec.resnapshot,
             zone: zone.map_err(|reason| options.invalid("server-time-zone", &format!("is an {reason}")))?,
             skipped_operations: skipped_operations(&options)?,
-            // A reader is not told which of its positions a completed checkpoint has, so the newest one is never certain.
-            checkpoints_delay: number(&options, "scan.lsn-commit.checkpoints-num-delay")?
-                .unwrap_or(1)
-                .max(1),
-        })
-    }
-
-    pub(super) fn matches(&self, name: &SourceTableName) -> bool {
-        let is_system = SYSTEM_SCHEMAS.contains(&name.schema.as_str()) && self.schemas.text != name.schema;
-        self.tables.matches(&name.table) && self.schemas.matches(&name.schema) && !is_system
-    }
-
-    /// `schema.table` as the options have them.
-    pub(super) fn pattern(&self) -> String {
-        format!("{}.{}", self.schemas.text, self.tables.text)
-    }
-
-    /// The names of the database's columns that the job reads.
-    pub(super) fn stored_columns(&self) -> impl Iterator<Item = &str> {
-        let stored = self
-            .columns
-            .iter()
-            .filter(|column| column.source == CdcColumnSource::Stored);
-        stored.map(|column| self.schema.field(column.field).name().as_str())
-    }
-
-    /// The type as which the job reads a column of the database, if it reads it.
-    pub(super) fn read_type(&self, column: &str) -> Option<&DataType> {
-        let name = self
-            .stored_columns()
-            .find(|read| read.to_lowercase() == column.to_lowercase())?;
-        Some(self.schema.field_with_name(name).ok()?.data_type())
-    }
-
-    /// Whether the job's rows depend on how the database prints a column's values.
-    pub(super) fn reads_text_of(&self, column: &str) -> bool {
-        let mut read = self.read_type(column);
-        while let Some(DataType::List(element)) = read {
-            read = Some(element.data_type());
-        }
-        matches!(read, Some(DataType::Utf8 | DataType::Binary))
-    }
-
-    /// The key's columns that a [`KeyChecksum`] covers, each with its index among those that the job reads.
-    pub(super) fn hashed_columns(&self) -> impl Iterator<Item = (usize, &CdcColumn)> {
-        self.columns.iter().enumerate().filter(|(_, column)| {
-            column.is_key
-                && matches!(column.source, CdcColumnSource::Stored)
-                && KeyChecksum::covers(self.schema.field(column.field).data_type())
-        })
+            checkpoints_delay: number(&options, "scan.lsn-commit.checkpoints-num-delay")?.unwrap_or(1),
+        };
+        Ok((table, access))
     }
 }

@@ -11,11 +11,11 @@ use holdfast_dataflow::connector::RowKind;
 use holdfast_dataflow::text::time::{self, Separator};
 use holdfast_dataflow::zone::Zone;
 use holdfast_jdbc::{array, decode, key_hash};
-use holdfast_sql_client::{SqlDialect, TextRows};
+use holdfast_sql_client::TextRows;
 use std::io::Write;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ImageCell {
+pub(crate) enum ImageCell {
     Null,
     /// The log does not have the value.
     Absent,
@@ -25,18 +25,18 @@ pub(super) enum ImageCell {
 
 /// One row, with a cell for each column of the database's table.
 #[derive(Clone, Default)]
-pub(super) struct RowImage {
+pub(crate) struct RowImage {
     pub text: Vec<u8>,
     pub cells: Vec<ImageCell>,
 }
 
 impl RowImage {
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.text.clear();
         self.cells.clear();
     }
 
-    pub(super) fn push(&mut self, value: Option<&[u8]>) {
+    pub(crate) fn push(&mut self, value: Option<&[u8]>) {
         let start = self.text.len();
         self.text.extend_from_slice(value.unwrap_or_default());
         self.cells
@@ -44,12 +44,12 @@ impl RowImage {
     }
 
     /// Replaces the value of an existing column.
-    pub(super) fn set(&mut self, column: usize, value: Option<&[u8]>) {
+    pub(crate) fn set(&mut self, column: usize, value: Option<&[u8]>) {
         self.push(value);
         self.cells.swap_remove(column);
     }
 
-    pub(super) fn value(&self, column: usize) -> Option<&[u8]> {
+    pub(crate) fn value(&self, column: usize) -> Option<&[u8]> {
         match self.cells.get(column)? {
             ImageCell::Text(start, end) => Some(&self.text[*start..*end]),
             ImageCell::Null | ImageCell::Absent => None,
@@ -162,7 +162,7 @@ enum ProjectedValue {
 }
 
 /// Picks the columns that the job reads from the rows of one table of the database.
-pub(super) struct RowProjection {
+pub(crate) struct RowProjection {
     values: Vec<ProjectedValue>,
     /// The indexes of the declared primary key's columns in a row of the database.
     pub primary_key: Vec<usize>,
@@ -171,7 +171,7 @@ pub(super) struct RowProjection {
 }
 
 impl RowProjection {
-    pub(super) fn new(
+    pub(crate) fn new(
         table: &CdcTable,
         name: &SourceTableName,
         columns: &[SourceColumn],
@@ -208,7 +208,7 @@ impl RowProjection {
     }
 
     /// The indexes of the database's columns that are read.
-    pub(super) fn columns(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn columns(&self) -> impl Iterator<Item = usize> {
         self.values.iter().filter_map(|value| match value {
             ProjectedValue::Column(index, _) => Some(*index),
             _ => None,
@@ -217,7 +217,7 @@ impl RowProjection {
 }
 
 /// Rows on their way to a batch.
-pub(super) struct ChangeRows {
+pub(crate) struct ChangeRows {
     values: TextRows,
     /// `None` for a row that is not emitted.
     pub kinds: Vec<Option<RowKind>>,
@@ -225,10 +225,10 @@ pub(super) struct ChangeRows {
 }
 
 /// A row of [`ChangeRows`] that is kept for later.
-pub(super) type KeptRow = Vec<Option<Vec<u8>>>;
+pub(crate) type KeptRow = Vec<Option<Vec<u8>>>;
 
 impl ChangeRows {
-    pub(super) fn new(table: &CdcTable) -> Self {
+    pub(crate) fn new(table: &CdcTable) -> Self {
         Self {
             values: TextRows::new(table.columns.len()),
             kinds: Vec::new(),
@@ -236,12 +236,12 @@ impl ChangeRows {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.values.bytes()
     }
 
     /// Absent values become NULL. Returns the row's index.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         projection: &RowProjection,
         row: &RowImage,
@@ -267,7 +267,7 @@ impl ChangeRows {
         self.kinds.len() - 1
     }
 
-    pub(super) fn key_hash(&self, table: &CdcTable, row: usize) -> u64 {
+    pub(crate) fn key_hash(&self, table: &CdcTable, row: usize) -> u64 {
         key_hash::of(
             table
                 .hashed_columns()
@@ -275,11 +275,11 @@ impl ChangeRows {
         )
     }
 
-    pub(super) fn keep(&self, row: usize) -> KeptRow {
+    pub(crate) fn keep(&self, row: usize) -> KeptRow {
         self.values.row(row).map(|value| value.map(Vec::from)).collect()
     }
 
-    pub(super) fn push_kept(&mut self, row: &KeptRow, kind: Option<RowKind>) {
+    pub(crate) fn push_kept(&mut self, row: &KeptRow, kind: Option<RowKind>) {
         for value in row {
             self.values.push(value.as_deref());
         }
@@ -287,7 +287,7 @@ impl ChangeRows {
     }
 
     /// Removes all rows, and returns those that are emitted, if any.
-    pub(super) fn take_batch(&mut self, table: &CdcTable) -> CdcResult<Option<(RecordBatch, Vec<RowKind>)>> {
+    pub(crate) fn take_batch(&mut self, table: &CdcTable) -> CdcResult<Option<(RecordBatch, Vec<RowKind>)>> {
         let emitted = self
             .kinds
             .drain(..)
@@ -323,9 +323,8 @@ impl ChangeRows {
                     field.name()
                 ))
             };
-            let dialect: SqlDialect = table.access.database.dialect;
             let mut array =
-                decode::column(&texts, field.data_type(), dialect).map_err(|error| invalid(&error))?;
+                decode::column(&texts, field.data_type(), table.dialect).map_err(|error| invalid(&error))?;
             if !field.is_nullable() && array.null_count() > 0 {
                 let is_needed = |kind: &RowKind| {
                     kind.is_accumulate() || table.columns[read].is_key || !table.retracts_by_key

@@ -1,0 +1,136 @@
+//! A table of the script: which of the database's tables it matches, the columns that the job reads, and what its plan needs.
+
+use super::shape::SourceTableName;
+use arrow::datatypes::{DataType, SchemaRef};
+use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::resnapshot::{KeyChecksum, ResnapshotEffect};
+use holdfast_dataflow::zone::Zone;
+use holdfast_sql_client::SqlDialect;
+use regex::Regex;
+
+/// Where a job without a checkpoint begins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CdcStartup {
+    Initial,
+    SnapshotOnly,
+    Latest,
+    /// The oldest point that the server has kept.
+    Earliest,
+    Timestamp {
+        epoch_ms: i64,
+    },
+    /// A point of the log that the options name.
+    Offset {
+        rows_skipped: u64,
+    },
+}
+
+impl CdcStartup {
+    pub(crate) fn has_snapshot(&self) -> bool {
+        matches!(self, Self::Initial | Self::SnapshotOnly)
+    }
+}
+
+/// A name, or a regular expression for whole names.
+pub(crate) struct NamePattern {
+    pub text: String,
+    pub regex: Regex,
+    /// The server's own names, which the regular expression does not match.
+    pub reserved: &'static [&'static str],
+}
+
+impl NamePattern {
+    fn matches(&self, name: &str) -> bool {
+        self.text == name || self.regex.is_match(name) && !self.reserved.contains(&name)
+    }
+}
+
+/// Where a column's values come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CdcColumnSource {
+    Stored,
+    DatabaseName,
+    SchemaName,
+    TableName,
+    CommitTime,
+    RowKind,
+}
+
+/// A column that the job reads.
+pub(crate) struct CdcColumn {
+    /// Its index in the schema.
+    pub field: usize,
+    pub source: CdcColumnSource,
+    pub is_key: bool,
+}
+
+pub(crate) struct CdcTable {
+    /// Its name in the script.
+    pub name: String,
+    pub schema: SchemaRef,
+    pub columns: Vec<CdcColumn>,
+    /// Tells the parsers of values how the server prints them.
+    pub dialect: SqlDialect,
+    /// `None` on a server whose databases take the place of schemas.
+    pub database_name: Option<String>,
+    pub schemas: NamePattern,
+    pub tables: NamePattern,
+    pub startup: CdcStartup,
+    pub chunk_rows: usize,
+    pub changelog: Changelog,
+    /// Whether the job needs only the primary key of a retraction.
+    pub retracts_by_key: bool,
+    /// What the job does with rows that it gets again.
+    pub resnapshot: ResnapshotEffect,
+    pub zone: Option<Zone>,
+    /// The letters of `debezium.skipped.operations`.
+    pub skipped_operations: Vec<u8>,
+    /// The number of completed checkpoints for which the server keeps the log.
+    pub checkpoints_delay: usize,
+}
+
+impl CdcTable {
+    pub(crate) fn matches(&self, name: &SourceTableName) -> bool {
+        self.tables.matches(&name.table) && self.schemas.matches(&name.schema)
+    }
+
+    /// `schema.table` as the options have them.
+    pub(crate) fn pattern(&self) -> String {
+        format!("{}.{}", self.schemas.text, self.tables.text)
+    }
+
+    /// The names of the database's columns that the job reads.
+    pub(crate) fn stored_columns(&self) -> impl Iterator<Item = &str> {
+        let stored = self
+            .columns
+            .iter()
+            .filter(|column| column.source == CdcColumnSource::Stored);
+        stored.map(|column| self.schema.field(column.field).name().as_str())
+    }
+
+    /// The type as which the job reads a column of the database, if it reads it.
+    pub(crate) fn read_type(&self, column: &str) -> Option<&DataType> {
+        let name = self
+            .stored_columns()
+            .find(|read| read.to_lowercase() == column.to_lowercase())?;
+        Some(self.schema.field_with_name(name).ok()?.data_type())
+    }
+
+    /// Whether the job's rows depend on how the database prints a column's values.
+    pub(crate) fn reads_text_of(&self, column: &str) -> bool {
+        let mut read = self.read_type(column);
+        while let Some(DataType::List(element)) = read {
+            read = Some(element.data_type());
+        }
+        matches!(read, Some(DataType::Utf8 | DataType::Binary))
+    }
+
+    /// The key's columns that a [`KeyChecksum`] covers, each with its index among those that the job reads.
+    pub(crate) fn hashed_columns(&self) -> impl Iterator<Item = (usize, &CdcColumn)> {
+        self.columns.iter().enumerate().filter(|(_, column)| {
+            column.is_key
+                && matches!(column.source, CdcColumnSource::Stored)
+                && KeyChecksum::covers(self.schema.field(column.field).data_type())
+        })
+    }
+}
