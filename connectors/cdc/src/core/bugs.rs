@@ -17,6 +17,7 @@ pub(super) enum CdcBug {
     TruncateWithoutCheckpoint,
     TruncateForgetsFailedAttempt,
     ResnapshotDropsDeletions,
+    ResnapshotSkipsLookup,
     LookupBeforeVisible,
     GoneRowEmitted,
     LogReleasedEarly,

@@ -178,8 +178,16 @@ impl<'a, K: LogKind> TableMerger<'a, K> {
             return Ok(());
         }
         let route = self.route(logged, is_replaying)?;
-        let key = lookup_key::<K>(&self.feed.table, &route, change);
-        if self.deferred.is_empty() && (key.is_none() || self.feed.awaits_resnapshot()) {
+        let table = &self.feed.table;
+        // Until a requested resnapshot begins, only state gets new rows, and only those of new keys.
+        let is_emitted = |_: &ChunkKey| {
+            !self.feed.awaits_resnapshot()
+                || table.resnapshot == ResnapshotEffect::Differences
+                    && route.kinds(table, change).1 == Some(RowKind::Insert)
+                    && !CdcBug::ResnapshotSkipsLookup.is_seeded()
+        };
+        let key = lookup_key::<K>(table, &route, change).filter(is_emitted);
+        if self.deferred.is_empty() && key.is_none() {
             return self.apply_change(&route, change, false);
         }
         let change = change.clone();

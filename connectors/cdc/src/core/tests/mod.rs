@@ -101,6 +101,7 @@ fn each_seeded_bug_is_caught() {
         TruncateWithoutCheckpoint,
         TruncateForgetsFailedAttempt,
         ResnapshotDropsDeletions,
+        ResnapshotSkipsLookup,
         LookupBeforeVisible,
         GoneRowEmitted,
         LogReleasedEarly,
