@@ -1,6 +1,6 @@
 //! Deterministic simulation: whole clusters under faults in virtual time, determined by one seed.
 //!
-//! [`core`] runs the pure parts (the state machine, the leader's core, and the worker's command fencing, aligner and sink
+//! [`core`] runs the pure parts (the state machine, the leader's core, and the worker's agent core, aligner and sink
 //! operator) over an idealised replicated log, thousands of runs a minute. Unlike the rest of this crate, the simulators use
 //! the product's internals.
 

@@ -35,7 +35,7 @@ const SEEDS: u64 = 2000;
 /// And of the full stack, where a seed takes a hundred times as long.
 const FULL_SEEDS: u64 = 50;
 
-/// Every bug of the state machine, the leader, the worker's command fencing, the aligner and the sink operator. The others
+/// Every bug of the state machine, the leader, the worker's agent core, the aligner and the sink operator. The others
 /// are in parts that the core simulator replaces: consensus, sources, windows, the exchange and the file sink.
 pub const MUTANTS: &[Mutant] = &[
     mutant("no-dedup", 1, &["request-is-applied-once"]),
@@ -64,7 +64,11 @@ pub const MUTANTS: &[Mutant] = &[
     mutant(
         "two-attempts",
         0,
-        &["only-the-current-attempt-runs", "nothing-is-left-behind"],
+        &[
+            "only-the-current-attempt-runs",
+            "nothing-is-left-behind",
+            "replaced-attempts-lose-their-lease",
+        ],
     ),
     mutant(
         "resurrect-cancelled",

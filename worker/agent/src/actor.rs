@@ -1,368 +1,332 @@
-//! The agent's event loop: executes the leader's commands and forwards the engine's events. Tasks keep running while it
-//! searches for a new leader.
+//! The runtime around the agent's core: turns events into its inputs, and executes its effects.
 
-mod connection;
-mod events;
-mod watermarks;
-
-use super::clock::WorkerClock;
-use super::deploy;
-use super::discovery::{DiscoveryResult, LeaderStream};
-use super::fencing::FencingState;
-use super::leaderless::LeaderlessTimer;
-use super::leases::WriteLeases;
-use super::report_turns::ReportTurns;
-use super::reported_warnings::ReportedWarnings;
-use super::run::WorkerError;
-use super::shutdown::{GracefulShutdown, overdue};
-use super::source_pause::SourcePauses;
-use super::suspicions::Suspicions;
-use super::uploads::Uploads;
-use crate::directories::AttemptDirectories;
+use crate::checkpoints::{PendingSnapshot, declined, make_durable};
+use crate::connection::LeaderConnection;
+use crate::core::{AgentCore, AgentEffect, AgentExit, AgentInput, AttemptCommand, AttemptKey};
+use crate::deploy::{self, DeployWork};
+use crate::leases::WriteLeases;
+use crate::run::WorkerError;
+use crate::services::WorkerServices;
 use crate::snapshots::follow::CheckpointFollowers;
-use crate::snapshots::local::LocalCopies;
-use connection::{ConnectionEvent, next_message};
-use holdfast_common::clock::SharedRandom;
-use holdfast_common::delta::DeltaCodec;
-use holdfast_common::markers::SHUTDOWN_TIMED_OUT;
-use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
-use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_plan_cache::PlanCache;
-use holdfast_proto::control::coordinator_message::Body;
+use crate::snapshots::write::SnapshotOwner;
+use crate::uploads::Uploads;
+use crate::{commits, functions};
+use futures::FutureExt;
+use holdfast_common::{AttemptId, CheckpointId, layout};
 use holdfast_proto::control::worker_message::Body as WorkerBody;
-use holdfast_proto::control::{Leaving, ProbeReport};
-use holdfast_runner::RunnerHost;
-use holdfast_storage::SnapshotStore;
-use holdfast_worker::engine::{EngineEvent, EngineEvents, TaskEngine};
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::pending;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use holdfast_proto::control::{Deploy, GroupWatermarks, TaskState, TaskStatus};
+use holdfast_worker::engine::{EngineEvent, EngineEvents};
+use holdfast_worker::operators::{ErrorKind, OperatorFailure};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep_until};
 
-/// How long a stopping worker waits for the leader to close the stream.
-const LEAVE_WAIT: Duration = Duration::from_millis(500);
-
-/// Identifies one slice of a commit among those that are in flight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct InFlightCommit {
-    pub job: JobId,
-    pub attempt: AttemptId,
-    pub checkpoint: CheckpointId,
-    /// The index of the slice, below `slices`.
-    pub slice: u32,
-    pub slices: u32,
-    /// Whether the sinks also recover.
-    pub recover: bool,
-}
-
-/// What a side task brings back.
-pub(super) enum BackgroundResult {
-    /// A message for the leader, which is resent after a leader change.
-    Send(Box<WorkerBody>),
-    /// An answer that only the leader of this epoch understands.
-    Answer(LeaderEpoch, Box<WorkerBody>),
-    /// A job was planned before its deployment.
-    Planned,
-    /// A deployment has ended.
-    Deployed(JobId, AttemptId, Result<(), deploy::DeployError>),
-    /// A commit has ended.
-    Committed(InFlightCommit, Box<WorkerBody>),
-    /// A sync failed: this process must not report anything that it covered as durable.
-    SyncFailed(String),
-    /// An attempt's tasks are gone.
-    Cancelled(JobId, AttemptId),
-    /// The first epoch of the cluster that has taken this one over, if one has.
-    Takeover(Option<LeaderEpoch>),
-}
-
-type LeaderSearch = Pin<Box<dyn Future<Output = DiscoveryResult> + Send>>;
-
-/// The connection to the leader.
-enum LeaderConnection {
-    Discovering(LeaderSearch),
-    Attached(Box<AttachedLeader>),
-}
-
-struct AttachedLeader {
-    session: LeaderStream,
-    last_message: Instant,
-    /// For how long this process has not run since then.
-    stalled: Duration,
-    sequence: u64,
-    /// Bytes of this process's log up to which this leader has it.
-    log_end: u64,
-    interval: Duration,
-    /// `heartbeat.timeout`, which measured delays may lengthen.
-    timeout: Duration,
-    next_heartbeat: Instant,
-    /// The heartbeat whose round trip is being measured, and when it was sent.
-    timed: Option<(u64, Instant)>,
-    /// The longest since the last heartbeat.
-    round_trip: Duration,
-    /// While this leader is silent, but may only be slow: the search for one that has replaced it.
-    successor: Option<LeaderSearch>,
-    /// The last round that this leader has asked for, and its probes.
-    probe_round: u64,
-    probes: JoinSet<ProbeReport>,
-    turns: ReportTurns,
-    /// Encodes the acknowledgements of this stream.
-    acks: DeltaCodec,
-}
-
-/// The fields of the registration that change while the agent runs.
-#[derive(Debug, Default)]
-struct RegistrationState {
-    cluster: Option<ClusterId>,
-    epoch: LeaderEpoch,
-    leaving: bool,
-}
-
-/// What an agent is made of.
-pub struct AgentConfig {
-    /// Ids and RPC addresses of coordinators.
-    pub coordinators: Vec<(u64, String)>,
-    /// The configured name of the cluster.
-    pub cluster_name: String,
-    /// This worker's stable name.
-    pub resource_id: String,
-    /// This process.
-    pub incarnation: Incarnation,
-    /// Slots.
-    pub slots: u32,
-    /// Its machine; empty if that is the host of its data address.
-    pub node: String,
-    /// Its availability zone; empty if unknown.
-    pub zone: String,
-    /// How long a stop waits for the worker's jobs to move.
-    pub stop_timeout: Duration,
-    /// Holds the readers that the engine's connectors make.
-    pub source_pauses: SourcePauses,
-    /// Copies of checkpoints on this worker's disk.
-    pub copies: Arc<LocalCopies>,
-    /// Runs user-defined functions.
-    pub runners: RunnerHost,
-    /// The worker's own settings; a job's settings override them.
-    pub settings: holdfast_common::config::Configuration,
-    /// Receives the RPC address of each leader that the agent attaches to, and `None` while it has none.
-    pub leader: tokio::sync::watch::Sender<Option<String>>,
-}
+/// What an event or a background task yields: an input for the core, or an error that ends the process.
+type AgentOutcome = Result<Option<AgentInput>, WorkerError>;
 
 /// The control plane of one worker process.
 pub struct Agent {
-    pub(super) config: Arc<AgentConfig>,
-    pub(super) engine: TaskEngine,
-    events: EngineEvents,
-    pub(super) store: SnapshotStore,
-    pub(super) registry: Arc<dyn ConnectorRegistry>,
-    pub(super) planner: PlanCache,
-    clock: Arc<WorkerClock>,
-    random: SharedRandom,
-    pub(super) fencing: FencingState,
-    registration: Arc<Mutex<RegistrationState>>,
+    core: AgentCore,
+    services: Arc<WorkerServices>,
     connection: LeaderConnection,
-    pub(super) tasks: JoinSet<BackgroundResult>,
-    /// Deployments in progress, and how to end them.
-    pub(super) deploying: BTreeMap<(JobId, AttemptId), CancellationToken>,
-    pub(super) directories: AttemptDirectories,
-    pub(super) committing: BTreeSet<InFlightCommit>,
-    /// Each attempt's newest checkpoint, and when its trigger arrived.
-    pub(super) triggered: BTreeMap<(JobId, AttemptId), (CheckpointId, std::time::Instant)>,
-    pub(super) uploads: Uploads,
-    pub(super) followers: CheckpointFollowers,
-    leaderless: LeaderlessTimer,
-    pub(super) leases: WriteLeases,
-    pub(super) is_checking_takeover: bool,
-    started: Instant,
-    graceful_shutdown: Option<GracefulShutdown>,
-    /// What this leader knows of the tasks' warnings.
-    reported: ReportedWarnings,
-    pub(super) suspicions: Arc<Suspicions>,
-    /// How long writes to the Raft log have lately taken, as the last leader said.
-    log_write: Duration,
-    /// The highest of all deployments so far. The cluster has at least this level.
-    pub(super) feature_level: u32,
+    tasks: JoinSet<AgentOutcome>,
+    uploads: Uploads,
+    followers: CheckpointFollowers,
+    leases: WriteLeases,
+    exit: Option<AgentExit>,
 }
 
 impl Agent {
     /// An agent over a running engine.
-    #[must_use]
-    pub fn new(
-        config: AgentConfig,
-        engine: (TaskEngine, EngineEvents),
-        store: SnapshotStore,
-        registry: Arc<dyn ConnectorRegistry>,
-        planner: PlanCache,
-        clock: Arc<WorkerClock>,
-        random: SharedRandom,
-    ) -> Self {
-        let (engine, events) = engine;
+    pub fn new(services: Arc<WorkerServices>) -> Self {
+        let (core, search) = AgentCore::new(Instant::now(), services.incarnation);
         let mut agent = Self {
-            followers: CheckpointFollowers::new(store.clone(), config.copies.clone()),
-            config: Arc::new(config),
-            engine,
-            events,
-            store,
-            registry,
-            planner,
-            clock,
-            random,
-            fencing: FencingState::default(),
-            registration: Arc::default(),
-            connection: LeaderConnection::Discovering(Box::pin(pending())),
+            core,
+            connection: LeaderConnection::new(Arc::clone(&services)),
             tasks: JoinSet::new(),
-            deploying: BTreeMap::new(),
-            directories: AttemptDirectories::default(),
-            committing: BTreeSet::new(),
-            triggered: BTreeMap::new(),
             uploads: Uploads::default(),
-            leaderless: LeaderlessTimer::default(),
+            followers: CheckpointFollowers::new(services.store.clone(), services.copies.clone()),
             leases: WriteLeases::start(),
-            is_checking_takeover: false,
-            started: Instant::now(),
-            graceful_shutdown: None,
-            reported: ReportedWarnings::default(),
-            suspicions: Suspicions::start(),
-            log_write: Duration::ZERO,
-            feature_level: 0,
+            exit: None,
+            services,
         };
-        agent.discover();
+        agent.execute(search);
         agent
     }
 
-    /// Runs until the leader rejects the worker, or releases it after a shutdown signal.
+    /// Runs until the leader rejects the worker, or until `stop_timeout` after a shutdown signal at the latest.
     ///
     /// # Errors
-    /// If the cluster does not want this worker, or the engine has stopped.
-    pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), WorkerError> {
-        tokio::pin!(shutdown);
-        loop {
-            tokio::select! {
+    /// If the cluster does not want this worker, an fsync has failed, or the engine has stopped.
+    pub async fn run(
+        mut self,
+        mut events: EngineEvents,
+        shutdown: impl Future<Output = ()>,
+        stop_timeout: Duration,
+    ) -> Result<(), WorkerError> {
+        let mut shutdown = std::pin::pin!(shutdown.fuse());
+        while self.exit.is_none() {
+            let due = self.core.next_tick();
+            let input = tokio::select! {
                 biased;
-                () = &mut shutdown, if self.graceful_shutdown.is_none() => {
-                    if !self.begin_shutdown() {
-                        self.leave("the process received a shutdown signal").await;
-                        return Ok(());
-                    }
+                () = &mut shutdown => {
+                    Some(AgentInput::Shutdown { timeout: stop_timeout, is_storage_local: self.services.store.is_local() })
                 }
-                reason = overdue(self.graceful_shutdown.as_ref()) => {
-                    tracing::warn!(reason, "{SHUTDOWN_TIMED_OUT}; the worker's jobs restart from their last checkpoints");
-                    self.leave(reason).await;
-                    return Ok(());
+                // Before the timer, so that a leader whose messages wait here does not count as silent.
+                input = self.connection.next() => Some(input),
+                () = sleep_until(due) => {
+                    self.connection.observe_delay(due.elapsed());
+                    Some(AgentInput::Tick)
                 }
-                last_message = next_message(&mut self.connection) => match last_message {
-                    ConnectionEvent::Found(DiscoveryResult::Leader(session)) => {
-                        self.attach(*session);
-                        if self.graceful_shutdown.is_some() && !self.begin_shutdown() {
-                            self.leave("the process received a shutdown signal").await;
-                            return Ok(());
-                        }
-                    }
-                    ConnectionEvent::Found(DiscoveryResult::Refused(reason)) => {
-                        self.stop_all().await;
-                        return Err(WorkerError::Refused(reason));
-                    }
-                    ConnectionEvent::Message(body) if matches!(*body, Body::Released(_)) => {
-                        tracing::info!("worker is shutting down: no job needs it any more");
-                        self.stop_all().await;
-                        return Ok(());
-                    }
-                    ConnectionEvent::Message(body) => {
-                        if let Some(reason) = self.execute(*body) {
-                            self.stop_all().await;
-                            return Err(WorkerError::Refused(reason));
-                        }
-                    }
-                    ConnectionEvent::Lost(reason) => self.detach(&reason),
-                    ConnectionEvent::HeartbeatDue => self.heartbeat(),
-                },
-                () = self.leaderless.expired() => {
-                    self.engine.release_alignments();
-                    self.forget_remote_watermarks();
-                    self.check_takeover(self.cluster());
+                event = events.recv() => {
+                    self.on_engine(event.ok_or_else(|| WorkerError::Engine("its threads have stopped".to_owned()))?)?
                 }
-                event = self.events.recv() => match event {
-                    Some(EngineEvent::Hangs(reason)) => return Err(WorkerError::Engine(reason)),
-                    Some(event) => self.on_engine(event),
-                    None => return Err(WorkerError::Engine("its threads have stopped".to_owned())),
-                },
-                Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => match done {
-                    Ok(BackgroundResult::SyncFailed(reason)) => {
-                        tracing::error!(reason, "fsync failed; exiting");
-                        return Err(WorkerError::Sync(reason));
-                    }
-                    Ok(done) => self.on_done(done),
-                    Err(error) => return Err(WorkerError::Engine(format!("a background task of the agent failed: {error}"))),
-                },
+                Some(done) = self.tasks.join_next() => {
+                    done.map_err(|error| WorkerError::Engine(format!("a background task of the agent failed: {error}")))??
+                }
+            };
+            self.step(input);
+        }
+        if matches!(self.exit, Some(AgentExit::Left | AgentExit::Overdue)) {
+            self.connection.closed().await;
+        }
+        let running = self.core.running().into_iter();
+        futures::future::join_all(running.map(|(job, attempt)| self.services.engine.cancel(job, attempt)))
+            .await;
+        match self.exit {
+            Some(AgentExit::Refused(reason)) => Err(WorkerError::Refused(reason)),
+            _ => Ok(()),
+        }
+    }
+
+    fn step(&mut self, input: Option<AgentInput>) {
+        let Some(input) = input else { return };
+        let effects = self.core.step(Instant::now(), input);
+        *self.connection.registration.lock() = self.core.registration();
+        for effect in effects {
+            let answer = self.execute(effect);
+            self.step(answer);
+        }
+    }
+
+    /// Returns the direct answer for the core, if the effect has one.
+    fn execute(&mut self, effect: AgentEffect) -> Option<AgentInput> {
+        let services = Arc::clone(&self.services);
+        match effect {
+            AgentEffect::Search(scope) => self.connection.begin_search(scope),
+            AgentEffect::StopSearch => self.connection.search = None,
+            AgentEffect::Attach { interval, timeout } => {
+                self.leases.set_heartbeats(interval, timeout);
+                self.connection.attach(timeout);
+            }
+            AgentEffect::Detach(reason) => self.connection.detach(&reason),
+            AgentEffect::Send(body) => return self.connection.send(*body, self.core.compacts_messages()),
+            AgentEffect::Measure => return self.connection.measure(),
+            AgentEffect::Answered { sent, clock_ms } => {
+                self.leases.answered(sent);
+                self.connection.observe_delay(sent.elapsed());
+                services.clock.compare(clock_ms, sent.elapsed());
+            }
+            AgentEffect::AdviseTimeout(timeout) => services.engine.connections().delays().advise(timeout),
+            AgentEffect::Probe(cluster, request) => self.connection.probe(cluster, request),
+            AgentEffect::Lease(attempts) => self.leases.set_running(attempts),
+            AgentEffect::Deploy(key, old, command) => self.deploy(key, old, *command),
+            AgentEffect::End(key) => self.uploads.end(key),
+            AgentEffect::Cancel(key @ (job, attempt)) => self.spawn(async move {
+                services.engine.cancel(job, attempt).await;
+                services.directories.remove_through(job, attempt);
+                Ok(Some(AgentInput::Cancelled(key)))
+            }),
+            AgentEffect::Command(key, command) => return self.command(key, command),
+            AgentEffect::Commit(commit, command) => self.spawn(async move {
+                let failure = commits::execute(&services, commit, *command).await?;
+                Ok(Some(AgentInput::Committed(commit, failure)))
+            }),
+            AgentEffect::CacheCheckpoint(job, command) => self.followers.follow(job, *command),
+            AgentEffect::CachePlan(command) => self.spawn(async move {
+                // The deployment plans again after an error, and reports it.
+                let _ = services.planner.plan_job(&command.sql, &command.config).await;
+                Ok(None)
+            }),
+            AgentEffect::DescribeFunction(epoch, command) => {
+                let fetch = functions::artifact_fetcher(&services.store, self.core.registration().cluster);
+                self.spawn(async move {
+                    let answer = functions::describe(&services.runners, command, fetch).await;
+                    Ok(Some(AgentInput::Described(epoch, answer)))
+                });
+            }
+            AgentEffect::ReleaseAlignments => services.engine.release_alignments(),
+            AgentEffect::CheckTakeover(cluster, generation) => self.spawn(async move {
+                let marker = layout::takeover(cluster, generation);
+                let exists = services.store.exists(&marker).await == Ok(true);
+                Ok(Some(AgentInput::Takeover(exists.then_some(generation))))
+            }),
+            AgentEffect::Exit(exit) => self.exit = Some(exit),
+        }
+        None
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = AgentOutcome> + Send + 'static) {
+        self.tasks.spawn(task);
+    }
+
+    fn deploy(&mut self, key: AttemptKey, old: Option<AttemptId>, command: Deploy) {
+        let stop = self.uploads.begin(key, deploy::writer(&self.services, &command));
+        let cluster = self.core.registration().cluster;
+        let work = DeployWork {
+            services: Arc::clone(&self.services),
+            writer: self.uploads.writer(key),
+            fetch_artifact: functions::artifact_fetcher(&self.services.store, cluster),
+            lease: self.leases.of(key.0, key.1),
+            old,
+            command,
+        };
+        self.spawn(async move { Ok(Some(deploy::deploy(work, key, stop).await)) });
+    }
+
+    fn command(&mut self, key: AttemptKey, command: AttemptCommand) -> Option<AgentInput> {
+        let (job, attempt) = key;
+        let engine = &self.services.engine;
+        match command {
+            AttemptCommand::Start => engine.start_attempt(job, attempt),
+            AttemptCommand::Trigger(trigger) => {
+                let checkpoint = CheckpointId(trigger.checkpoint);
+                self.uploads.triggered(key, checkpoint, std::time::Instant::now());
+                self.services.source_pauses.set_paused(job, trigger.pause_sources);
+                let writer = self.uploads.writer(key);
+                writer.set_urgent(trigger.pause_sources);
+                writer.exclude(CheckpointId(trigger.rewrite_before), &trigger.missing_objects);
+                engine.trigger(job, attempt, checkpoint, trigger.r#final);
+            }
+            AttemptCommand::Drain => self.services.source_pauses.drain(job),
+            AttemptCommand::Abort(checkpoint) => {
+                self.uploads.decided(key, checkpoint);
+                engine.abort_checkpoint(job, attempt, checkpoint);
+            }
+            AttemptCommand::Complete(checkpoint) => {
+                self.uploads.decided(key, checkpoint);
+                self.uploads.writer(key).notify_checkpoint_complete(checkpoint);
+                engine.notify_checkpoint_complete(job, attempt, checkpoint);
+            }
+            AttemptCommand::ReportWatermarks => {
+                // A job without alignment groups has none, so a leader that does not know the message never gets it.
+                let groups =
+                    Some(engine.take_watermarks(job, attempt)).filter(|groups| !groups.is_empty())?;
+                let watermarks = GroupWatermarks {
+                    leader_epoch: 0,
+                    job_id: job.to_bytes().to_vec().into(),
+                    attempt: attempt.0,
+                    groups,
+                };
+                return self.connection.send(WorkerBody::Watermarks(watermarks), false);
+            }
+            AttemptCommand::SetRemoteWatermarks(groups) => {
+                engine.set_remote_watermarks(job, attempt, &groups)
             }
         }
+        None
     }
 
-    /// `None` until a leader has named it.
-    pub(super) fn cluster(&self) -> Option<ClusterId> {
-        self.registration
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .cluster
+    fn on_engine(&mut self, event: EngineEvent) -> AgentOutcome {
+        Ok(match event {
+            EngineEvent::Hangs(reason) => return Err(WorkerError::Engine(reason)),
+            EngineEvent::WatermarksChanged(job, attempt) => {
+                self.command((job, attempt), AttemptCommand::ReportWatermarks)
+            }
+            EngineEvent::TaskStatus {
+                job,
+                attempt,
+                vertex,
+                subtask,
+                status,
+                error,
+            } => {
+                let engine = &self.services.engine;
+                let is_last = status == TaskStatus::Finished && engine.has_finished(job, attempt);
+                let is_out_of_memory = status == TaskStatus::Failed && engine.is_out_of_memory(job, attempt);
+                if is_out_of_memory {
+                    self.services.runners.stop_job(job);
+                }
+                let error = error.as_ref();
+                Some(AgentInput::TaskChanged {
+                    key: (job, attempt),
+                    state: TaskState {
+                        vertex: vertex.0,
+                        subtask,
+                        status: status.into(),
+                        permanent: error.is_some_and(|error| error.kind() == ErrorKind::Permanent),
+                        error: error.map(ToString::to_string).unwrap_or_default(),
+                        ..TaskState::default()
+                    },
+                    is_aborted: error
+                        .is_some_and(|e| matches!(e.failure_cause(), OperatorFailure::Aborted(_))),
+                    needs_report: is_last || is_out_of_memory,
+                })
+            }
+            EngineEvent::Snapshot {
+                job,
+                attempt,
+                checkpoint,
+                vertex,
+                subtask,
+                state,
+                prepares,
+                pending,
+                sync_us,
+                alignment_ms,
+            } => {
+                // A barrier can overtake the trigger.
+                let triggered = self.uploads.trigger_time((job, attempt), checkpoint);
+                self.make_durable(PendingSnapshot {
+                    triggered: triggered.unwrap_or_else(std::time::Instant::now),
+                    origin: SnapshotOwner {
+                        job,
+                        attempt,
+                        checkpoint,
+                        vertex,
+                        subtask,
+                    },
+                    state,
+                    prepares,
+                    pending,
+                    sync_us,
+                    alignment_ms,
+                })
+            }
+            EngineEvent::Declined {
+                job,
+                attempt,
+                checkpoint,
+                vertex,
+                subtask,
+                reason,
+                busy,
+            } => {
+                let origin = SnapshotOwner {
+                    job,
+                    attempt,
+                    checkpoint,
+                    vertex,
+                    subtask,
+                };
+                Some(AgentInput::Checkpointed(Box::new(declined(origin, reason, busy))))
+            }
+        })
     }
 
-    /// Asks the leader, or the next one, to move this worker's jobs. False if there is nothing to wait for.
-    fn begin_shutdown(&mut self) -> bool {
-        let (has_leader, is_worth_it) = match &self.connection {
-            // The leader may have assigned slots whose deployment has not arrived yet.
-            LeaderConnection::Attached(attached) => (true, attached.session.welcome.moves_jobs),
-            LeaderConnection::Discovering(_) => (false, !self.fencing.running().is_empty()),
+    fn make_durable(&mut self, captured: PendingSnapshot) -> Option<AgentInput> {
+        let origin = captured.origin;
+        // A task runs only after a leader has named the cluster.
+        let Some(cluster) = self.core.registration().cluster else {
+            let decline = declined(origin, "the cluster id is not known yet".to_owned(), false);
+            return Some(AgentInput::Checkpointed(Box::new(decline)));
         };
-        if !is_worth_it || self.config.stop_timeout.is_zero() {
-            return false;
-        }
-        if self.graceful_shutdown.is_none() {
-            tracing::info!("worker received a shutdown signal; waiting for its jobs to move");
-            self.graceful_shutdown = Some(GracefulShutdown::new(
-                self.config.stop_timeout,
-                self.log_write,
-                has_leader,
-            ));
-            self.registration
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .leaving = true;
-        }
-        // The other half is for the checkpoint and the move.
-        let preload = match self.store.is_local() {
-            true => std::time::Duration::ZERO,
-            false => self.config.stop_timeout / 2,
-        };
-        self.send(WorkerBody::Leaving(Leaving {
-            reason: String::new(),
-            waits: true,
-            preload_ms: u64::try_from(preload.as_millis()).unwrap_or(u64::MAX),
-        }));
-        true
-    }
-
-    /// Stops now: the leader learns at once that the tasks are gone.
-    async fn leave(&mut self, reason: &str) {
-        tracing::info!("worker is leaving");
-        self.send(WorkerBody::Leaving(Leaving {
-            reason: reason.to_owned(),
-            waits: false,
-            preload_ms: 0,
-        }));
-        if let LeaderConnection::Attached(attached) = &mut self.connection {
-            let closed = async { while let Ok(Some(_)) = attached.session.incoming.message().await {} };
-            let _ = tokio::time::timeout(LEAVE_WAIT, closed).await;
-        }
-        self.stop_all().await;
-    }
-
-    async fn stop_all(&mut self) {
-        let running = self.fencing.running().into_iter();
-        let stopping = running.map(|(job, attempt)| self.engine.cancel(job, attempt));
-        futures::future::join_all(stopping).await;
-        self.tasks.abort_all();
+        let key = (origin.job, origin.attempt);
+        let over = self.uploads.token(key, origin.checkpoint);
+        let writer = self.uploads.writer(key);
+        let upload = make_durable(Arc::clone(&self.services), writer, cluster, captured, over);
+        self.spawn(async move { Ok(Some(AgentInput::Checkpointed(Box::new(upload.await)))) });
+        None
     }
 }

@@ -1,7 +1,7 @@
 //! The asynchronous phase of a checkpoint: runs the sinks' prepare jobs, uploads the state, and acknowledges or declines.
 
+use crate::services::WorkerServices;
 use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
-use crate::suspicions::Suspicions;
 use holdfast_common::ClusterId;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::COMMITTABLES_TASK_BYTES_MAX;
@@ -9,8 +9,7 @@ use holdfast_dataflow::connector::{Committable, ConnectorError, ConnectorErrorKi
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Ack, Declined};
 use holdfast_proto::snapshot::{self, SinkCommittables};
-use holdfast_storage::SnapshotStore;
-use holdfast_worker::engine::{CapturedState, TaskEngine};
+use holdfast_worker::engine::CapturedState;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +22,7 @@ pub(super) const PREPARE_DEADLINE: Duration = Duration::from_secs(600);
 
 /// A captured state.
 pub struct PendingSnapshot {
-    /// Whose.
     pub origin: SnapshotOwner,
-    /// The state.
     pub state: CapturedState,
     /// What sinks have yet to do, by uid.
     pub prepares: Vec<(String, PrepareJob)>,
@@ -42,31 +39,27 @@ pub struct PendingSnapshot {
 
 /// Makes it durable. Returns an acknowledgement or a decline. Once its checkpoint or its attempt is `over` no upload goes on.
 pub async fn make_durable(
-    engine: TaskEngine,
-    store: SnapshotStore,
+    services: Arc<WorkerServices>,
     writer: Arc<SnapshotWriter>,
     cluster: ClusterId,
     captured: PendingSnapshot,
     over: CancellationToken,
-    suspicions: Arc<Suspicions>,
 ) -> Body {
     let begun = Instant::now();
+    let engine = &services.engine;
     let origin = captured.origin;
+    let (job, attempt, vertex, subtask) = (origin.job, origin.attempt, origin.vertex, origin.subtask);
+    let fail = |text: String| {
+        engine.fail_task(job, attempt, vertex, subtask, text.clone());
+        declined(origin, text, false)
+    };
     let records_in = Some(captured.state.row_counts.records_in);
     let holds_changes = captured.state.row_counts.held_changes > 0;
     let mut sinks: BTreeMap<String, Vec<Committable>> = captured.pending.into_iter().collect();
-    let is_retrying_row =
-        || engine.is_retrying_row(origin.job, origin.attempt, origin.vertex, origin.subtask);
+    let is_retrying_row = || engine.is_retrying_row(job, attempt, vertex, subtask);
     let prepared = prepare_all(captured.prepares, is_retrying_row, |uid, committables| {
-        engine.prepared(
-            origin.job,
-            origin.attempt,
-            origin.checkpoint,
-            origin.vertex,
-            origin.subtask,
-            &uid,
-            committables.clone(),
-        );
+        let copy = committables.clone();
+        engine.prepared(job, attempt, origin.checkpoint, vertex, subtask, &uid, copy);
         sinks.entry(uid).or_default().extend(committables);
     });
     match prepared.await {
@@ -75,33 +68,16 @@ pub async fn make_durable(
             let text = format!("a sink deferred its output to the next checkpoint: {reason}");
             return declined(origin, text, reason.kind == ConnectorErrorKind::Replaying);
         }
-        Err(error) => {
-            let text = format!("a sink could not finish its output: {error}");
-            engine.fail_task(
-                origin.job,
-                origin.attempt,
-                origin.vertex,
-                origin.subtask,
-                text.clone(),
-            );
-            return declined(origin, text, false);
-        }
+        Err(error) => return fail(format!("a sink could not finish its output: {error}")),
     }
     let commit_within_ms = commit_within_ms(sinks.values().flatten(), captured.triggered);
     let committables: Vec<SinkCommittables> = sinks.into_iter().map(to_record).collect();
     if let Err(error) = check_size(&committables) {
-        let text = error.to_string();
-        engine.fail_task(
-            origin.job,
-            origin.attempt,
-            origin.vertex,
-            origin.subtask,
-            text.clone(),
-        );
-        return declined(origin, text, false);
+        return fail(error.to_string());
     }
-    let upload = writer.write(&store, cluster, origin, captured.state, &over);
-    let uploaded = suspicions
+    let upload = writer.write(&services.store, cluster, origin, captured.state, &over);
+    let uploaded = services
+        .suspicions
         .watch_storage(upload, |result| matches!(result, Err(UploadError::Storage(_))))
         .await;
     let acknowledged = uploaded.and_then(|written| {
@@ -113,13 +89,7 @@ pub async fn make_durable(
         Err(error) => return declined(origin, error.to_string(), false),
     };
     for error in &written.damage {
-        engine.report_repaired(
-            origin.job,
-            origin.attempt,
-            origin.vertex,
-            origin.subtask,
-            error.clone(),
-        );
+        engine.report_repaired(job, attempt, vertex, subtask, error.clone());
     }
     let bytes = written.bytes();
     tracing::debug!(

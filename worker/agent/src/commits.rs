@@ -1,13 +1,18 @@
 //! Commits a checkpoint's sinks on behalf of the whole job, and has them undo what a restore leaves behind. Idempotent;
 //! runs on threads for blocking work.
 
+use crate::core::InFlightCommit;
+use crate::offsets::commit_offsets;
+use crate::plans::replan;
+use crate::run::WorkerError;
+use crate::services::WorkerServices;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Committable, ConnectorError, ConnectorErrorKind, ConnectorRegistry, Sink,
 };
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_proto::control::TransactionLoss;
+use holdfast_proto::control::{Commit, CommitFailed, TransactionLoss};
 use holdfast_proto::snapshot::{OutputDirectory, SinkCommittables};
 use holdfast_storage::output_directory::JobDirectory;
 use std::collections::BTreeMap;
@@ -108,6 +113,74 @@ impl CommitError {
     }
 }
 
+/// Executes the leader's command, and returns its failure for the reply.
+///
+/// # Errors
+/// If an fsync has failed: this process must not report anything that it covered as durable.
+pub(crate) async fn execute(
+    services: &WorkerServices,
+    id: InFlightCommit,
+    command: Commit,
+) -> Result<Option<CommitFailed>, WorkerError> {
+    let reports_loss = command.reports_loss;
+    match commit_slice(services, id, command).await {
+        Ok(()) => Ok(None),
+        Err(error) if error.is_sync_failure() => {
+            tracing::error!(reason = error.to_string(), "fsync failed; exiting");
+            Err(WorkerError::Sync(error.to_string()))
+        }
+        Err(error) => Ok(Some(CommitFailed {
+            reason: error.to_string(),
+            retryable: error.is_retriable(),
+            plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
+            loss: match reports_loss {
+                true => error.loss().into(),
+                false => TransactionLoss::None.into(),
+            },
+            ..CommitFailed::default()
+        })),
+    }
+}
+
+async fn commit_slice(
+    services: &WorkerServices,
+    id: InFlightCommit,
+    command: Commit,
+) -> Result<(), CommitError> {
+    let WorkerServices {
+        planner, registry, ..
+    } = services;
+    let (fingerprint, uids) = (&command.plan_fingerprint, &command.operator_uids);
+    let graph = replan(planner, &command.sql, &command.config, fingerprint, uids).await?;
+    let checkpoint = Some(id.checkpoint).filter(|checkpoint| checkpoint.0 > 0);
+    let work = CommitWork {
+        job: id.job,
+        attempt: id.attempt,
+        checkpoint,
+        sinks: command.sinks,
+        directories: command.output_directories,
+        removes_markers: command.removes_markers,
+        recover: id.recover,
+        output_kept_through: Some(CheckpointId(command.output_kept_through)).filter(|id| id.0 > 0),
+        stops_at_loss: command.reports_loss && id.slice == 0,
+    };
+    commit(Arc::clone(&graph), Arc::clone(registry), work).await?;
+    // After the commit: recovery discards what is prepared.
+    if !command.replaced_sql.is_empty()
+        && let Ok(replaced) = planner
+            .plan_job(&command.replaced_sql, &command.replaced_config)
+            .await
+    {
+        let restored = (id.job, id.attempt, checkpoint);
+        recover_replaced(&replaced.graph, &graph, Arc::clone(registry), restored).await;
+    }
+    // After the sinks: a job that continues from the offsets skips the records before them.
+    match &command.last_checkpoint {
+        Some(last) => commit_offsets(&graph, registry, &services.store, last).await,
+        None => Ok(()),
+    }
+}
+
 /// Commits, then recovers if asked.
 ///
 /// # Errors
@@ -123,7 +196,7 @@ pub async fn commit(
 
 /// Has the sinks of the script that an update has replaced remove their unfinished output, unless the job has them still.
 /// A failure is only logged, since the update may be for a server that is gone.
-pub(super) async fn recover_replaced(
+async fn recover_replaced(
     replaced: &JobGraph,
     graph: &JobGraph,
     registry: Arc<dyn ConnectorRegistry>,

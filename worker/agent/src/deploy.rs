@@ -1,28 +1,24 @@
 //! Deploys an attempt's tasks on this worker: plans the script, fetches the checkpoint, and passes both to the engine.
 
-use super::actor::AgentConfig;
-use super::directories::{self, AttemptDirectories};
+use super::directories;
 use super::plans::{self, ReplanError};
+use crate::core::{AgentInput, AttemptKey};
+use crate::services::WorkerServices;
 use crate::snapshots::later::{describe_skipped, fetch_later};
-use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
 use crate::snapshots::write::SnapshotWriter;
-use crate::suspicions::Suspicions;
+use holdfast_common::config::recovery::Recovery;
 use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::compatibility::{StateMapping, on_fallback};
-use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::write_lease::WriteLease;
-use holdfast_plan_cache::PlanCache;
-use holdfast_proto::control::worker_message::Body;
-use holdfast_proto::control::{Deploy, DeployFailed, Deployed};
+use holdfast_proto::control::{Deploy, DeployFailed};
 use holdfast_runner::{FetchArtifact, JobCode};
-use holdfast_storage::SnapshotStore;
 use holdfast_storage::output_directory::OutputDirectoryError;
-use holdfast_worker::engine::{Deployment, EngineError, ErrorHandling, SlotLocation, TaskEngine};
+use holdfast_worker::engine::{Deployment, EngineError, ErrorHandling, SlotLocation};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -64,22 +60,7 @@ pub enum DeployError {
 
 /// What a deployment needs.
 pub struct DeployWork {
-    /// Runs the tasks.
-    pub engine: TaskEngine,
-    /// Plans the script.
-    pub planner: PlanCache,
-    /// Says which sinks write local directories.
-    pub registry: Arc<dyn ConnectorRegistry>,
-    /// Learns their identities.
-    pub directories: AttemptDirectories,
-    /// Holds the state.
-    pub store: SnapshotStore,
-    /// Hold some of it too.
-    pub copies: Arc<LocalCopies>,
-    /// This worker.
-    pub config: Arc<AgentConfig>,
-    /// Learns of a restore that fails or is slow.
-    pub suspicions: Arc<Suspicions>,
+    pub services: Arc<WorkerServices>,
     /// Learns the size of the plan.
     pub writer: Arc<SnapshotWriter>,
     /// Downloads the files of user-defined functions.
@@ -88,38 +69,38 @@ pub struct DeployWork {
     pub lease: WriteLease,
     /// The attempt that runs here and is replaced.
     pub old: Option<AttemptId>,
-    /// The leader's command.
     pub command: Deploy,
 }
 
 /// Deploys, unless `stop` ends it: what was read back for an attempt that is over must not stay in memory.
-///
-/// # Errors
-/// Nothing of the attempt runs here then.
-pub async fn deploy(
-    work: DeployWork,
-    job: JobId,
-    attempt: AttemptId,
-    stop: CancellationToken,
-) -> Result<(), DeployError> {
+/// After a failure nothing of the attempt runs here.
+pub async fn deploy(work: DeployWork, key: AttemptKey, stop: CancellationToken) -> AgentInput {
+    let (job, attempt) = key;
+    let WorkerServices {
+        engine, directories, ..
+    } = &*work.services;
     if let Some(old) = work.old {
-        work.engine.cancel(job, old).await;
+        engine.cancel(job, old).await;
     }
-    let engine = work.engine.clone();
-    tokio::select! {
-        result = deploy_tasks(work, job, attempt) => result,
+    let result = tokio::select! {
+        result = deploy_tasks(&work, job, attempt) => result,
         () = stop.cancelled() => {
             engine.cancel(job, attempt).await;
             Err(EngineError::Cancelled.into())
         }
+    };
+    AgentInput::Deployed {
+        key,
+        failure: result.as_ref().err().map(failure),
+        needs_report: engine.is_out_of_memory(job, attempt) || directories.has(job, attempt),
     }
 }
 
-async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
+async fn deploy_tasks(work: &DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
     inject::point(points::WORKER_DEPLOY).map_err(DeployError::Injected)?;
-    let command = &work.command;
+    let (services, command) = (&*work.services, &work.command);
     let graph = plans::replan(
-        &work.planner,
+        &services.planner,
         &command.sql,
         &command.config,
         &command.plan_fingerprint,
@@ -128,15 +109,15 @@ async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Resul
     .await?;
     let tasks = graph.vertices.iter().map(|vertex| vertex.parallelism as usize);
     work.writer.set_job_tasks(tasks.sum());
-    let (slots, my_slots) = slots(command, work.config.incarnation)?;
+    let (slots, my_slots) = slots(command, services.incarnation)?;
     let vertices = vertices_here(&graph, &my_slots);
     let claim = {
         let (command, vertices) = (command.clone(), vertices.clone());
-        let (graph, registry) = (Arc::clone(&graph), Arc::clone(&work.registry));
+        let (graph, registry) = (Arc::clone(&graph), Arc::clone(&services.registry));
         move || directories::claim(job, &command, &graph, &vertices, registry.as_ref())
     };
     let found = holdfast_runtime::blocking(claim).await??;
-    work.directories.insert(job, attempt, found);
+    services.directories.insert(job, attempt, found);
     // The runners start while the state is restored.
     let code = JobCode {
         job,
@@ -149,13 +130,14 @@ async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Resul
             .collect(),
         calls: graph.udf_calls().into_iter().cloned().collect(),
     };
-    let functions = work.config.runners.deploy(code, Arc::clone(&work.fetch_artifact));
-    let objects = Arc::new(StoredObjects::new(work.store.clone()).with_copies(work.copies.clone()));
+    let functions = services.runners.deploy(code, Arc::clone(&work.fetch_artifact));
+    let objects = Arc::new(StoredObjects::new(services.store.clone()).with_copies(services.copies.clone()));
     let mut restore = command.restore.clone();
     if let Some(restore) = &mut restore {
-        work.copies
+        services
+            .copies
             .on_checkpoint_complete(job, CheckpointId(restore.checkpoint));
-        if let Some(cached) = work
+        if let Some(cached) = services
             .copies
             .held(job)
             .filter(|cached| *cached != *restore && inject::bug(bugs::STALE_LOCAL_COPY))
@@ -167,22 +149,25 @@ async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Resul
     let mapping = mapping.map(|json| StateMapping::decode(json)).transpose();
     let mut mapping = mapping.map_err(|error| DeployError::InvalidMapping(error.into()))?;
     if let Some(skipped) = &command.skipped {
-        let description = describe_skipped(&work.store, skipped).await?;
+        let description = describe_skipped(&services.store, skipped).await?;
         mapping = on_fallback(job, &graph, mapping, description);
     }
     let mapping = mapping.map(Arc::new);
     let restore = match &restore {
         Some(restore) => {
             let fetching = fetch(&objects, restore, &graph, mapping.clone(), &vertices);
-            let mut state = work.suspicions.watch_storage(fetching, Result::is_err).await?;
+            let mut state = services
+                .suspicions
+                .watch_storage(fetching, Result::is_err)
+                .await?;
             if let Some(mapping) = &mapping {
-                state.later = fetch_later(&work.store, command, &graph, mapping, &vertices).await?;
+                state.later = fetch_later(&services.store, command, &graph, mapping, &vertices).await?;
             }
             Some(state)
         }
         None => None,
     };
-    let settings = settings(&work.config, command)?;
+    let settings = settings(services, command)?;
     let deployment = Deployment {
         job,
         attempt,
@@ -200,15 +185,25 @@ async fn deploy_tasks(work: DeployWork, job: JobId, attempt: AttemptId) -> Resul
             retry_rejected_rows: command.retry_rejected_rows,
         },
     };
-    let deployed = work.engine.deploy(deployment).await;
+    let deployed = services.engine.deploy(deployment).await;
     deployed.map_err(|error| objects.failure().map_or_else(|| error.into(), DeployError::from))
 }
 
 /// The job's settings over the worker's.
-pub(super) fn settings(config: &AgentConfig, command: &Deploy) -> Result<Configuration, ConfigError> {
-    let mut settings = config.settings.clone();
+fn settings(services: &WorkerServices, command: &Deploy) -> Result<Configuration, ConfigError> {
+    let mut settings = services.settings.clone();
     settings.merge(&Configuration::from_pairs(&command.config)?);
     Ok(settings)
+}
+
+/// The writer of the attempt's snapshots. Invalid settings give the default one, since they also fail the deployment.
+pub fn writer(services: &WorkerServices, command: &Deploy) -> SnapshotWriter {
+    let writer = settings(services, command).and_then(|s| SnapshotWriter::new(&s, command.feature_level));
+    let keeps_copies = Recovery::of(&command.config, command.feature_level) != Recovery::Remote;
+    let writer = writer
+        .unwrap_or_default()
+        .counting(services.suspicions.uploads.clone());
+    writer.with_copies(keeps_copies.then(|| services.copies.clone()))
 }
 
 /// All slots of the job, and which of them are this process's.
@@ -241,31 +236,23 @@ fn vertices_here(graph: &JobGraph, my_slots: &[u32]) -> BTreeSet<VertexId> {
         .collect()
 }
 
-/// The reply to the leader.
-#[must_use]
-pub fn reply(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) -> Body {
-    let job_id = job.to_bytes().to_vec().into();
-    match result {
-        Ok(()) => Body::Deployed(Deployed {
-            job_id,
-            attempt: attempt.0,
-        }),
-        Err(error) => Body::DeployFailed(DeployFailed {
-            job_id,
-            attempt: attempt.0,
-            reason: error.to_string(),
-            checkpoint_damaged: matches!(&error, DeployError::Restore(error) if error.is_damaged()),
-            plan_mismatch: matches!(&error, DeployError::Plan(error) if error.is_version_mismatch()),
-            missing_directory: matches!(
-                &error,
-                DeployError::Directory(OutputDirectoryError::NotMounted { .. })
-            ),
-            unreachable_peer: match &error {
-                DeployError::Engine(EngineError::Connect(error)) => error.unreachable_peer(),
-                _ => None,
-            }
+/// The reply to the leader, without its ids.
+fn failure(error: &DeployError) -> DeployFailed {
+    let unreachable_peer = match error {
+        DeployError::Engine(EngineError::Connect(error)) => error.unreachable_peer(),
+        _ => None,
+    };
+    DeployFailed {
+        reason: error.to_string(),
+        checkpoint_damaged: matches!(error, DeployError::Restore(error) if error.is_damaged()),
+        plan_mismatch: matches!(error, DeployError::Plan(error) if error.is_version_mismatch()),
+        missing_directory: matches!(
+            error,
+            DeployError::Directory(OutputDirectoryError::NotMounted { .. })
+        ),
+        unreachable_peer: unreachable_peer
             .map(|peer| peer.to_bytes().to_vec().into())
             .unwrap_or_default(),
-        }),
+        ..DeployFailed::default()
     }
 }

@@ -1,6 +1,7 @@
 //! Leader discovery: registers with the leader through any coordinator. All known coordinators are tried concurrently, so
 //! that an unresponsive one delays no other.
 
+use crate::core::SearchScope;
 use holdfast_common::LeaderEpoch;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::SharedRandom;
@@ -75,16 +76,14 @@ enum DiscoveryUpdate {
     Hint(u64, String),
 }
 
-/// Searches until there is a leader that is not older than `seen`, at the coordinators that were configured and at the `others`
-/// that a leader has named. The coordinator `except` is not asked.
+/// Searches until there is a leader, at the `coordinators` that were configured and at those of the `scope`.
 pub async fn discover(
-    [coordinators, others]: [Vec<(u64, String)>; 2],
+    coordinators: Vec<(u64, String)>,
+    scope: SearchScope,
     register: MakeRegister,
-    seen: LeaderEpoch,
-    except: Option<u64>,
     random: SharedRandom,
 ) -> DiscoveryResult {
-    let search = search([coordinators, others], register, seen, except, random);
+    let search = search(coordinators, scope, register, random);
     if holdfast_runtime::is_simulated() {
         return search.await;
     }
@@ -94,12 +93,12 @@ pub async fn discover(
 }
 
 async fn search(
-    [coordinators, others]: [Vec<(u64, String)>; 2],
+    coordinators: Vec<(u64, String)>,
+    scope: SearchScope,
     register: MakeRegister,
-    seen: LeaderEpoch,
-    except: Option<u64>,
     random: SharedRandom,
 ) -> DiscoveryResult {
+    let (seen, except, others) = (scope.seen, scope.except, scope.members);
     let (reports, mut inbox) = mpsc::channel(COORDINATORS_MAX);
     let mut known: BTreeSet<String> = BTreeSet::new();
     let mut tasks = JoinSet::new();
@@ -304,7 +303,7 @@ mod tests {
         let listener = coordinator
             .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
             .unwrap();
-        let known = [vec![(1, listener.local_addr().unwrap().to_string())], Vec::new()];
+        let known = vec![(1, listener.local_addr().unwrap().to_string())];
         let (sender, received) = std::sync::mpsc::channel();
         let server = tonic::transport::Server::builder().add_service(ControlServer::new(Leader(sender)));
         coordinator.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
@@ -313,9 +312,8 @@ mod tests {
         let main = Builder::new_current_thread().enable_all().build().unwrap();
         let search = discover(
             known,
+            SearchScope::default(),
             Arc::new(Register::default),
-            LeaderEpoch(0),
-            None,
             Arc::new(NoJitter),
         );
         let DiscoveryResult::Leader(leader) = main.block_on(search) else {

@@ -1,12 +1,10 @@
 //! Connects the worker's runners to snapshot storage, and answers the leader's questions about user-defined functions.
 
-use super::actor::{Agent, BackgroundResult};
 use bytes::Bytes;
 use holdfast_common::ClusterId;
 use holdfast_dataflow::udf::{Artifact, DescribeRequest, UdfError, UdfErrorKind};
-use holdfast_proto::control::worker_message::Body as WorkerBody;
 use holdfast_proto::control::{DescribeFunction, FunctionDescribed};
-use holdfast_runner::FetchArtifact;
+use holdfast_runner::{FetchArtifact, RunnerHost};
 use holdfast_runtime::BoxFuture;
 use holdfast_storage::{SnapshotStore, StorageError};
 use std::sync::Arc;
@@ -40,45 +38,40 @@ async fn download(
     })
 }
 
-impl Agent {
-    /// Downloads on the agent's runtime, which has the connections to snapshot storage.
-    pub(super) fn artifact_fetcher(&self) -> FetchArtifact {
-        let store = self.store.clone();
-        let cluster = self.cluster();
-        let runtime = Handle::current();
-        Arc::new(
-            move |artifact: Artifact| -> BoxFuture<'static, Result<Bytes, UdfError>> {
-                let downloading = runtime.spawn(download(store.clone(), cluster, artifact));
-                Box::pin(async move {
-                    match downloading.await {
-                        Ok(downloaded) => downloaded,
-                        Err(error) => Err(UdfError::new(
-                            UdfErrorKind::Unavailable,
-                            format!("the download of an artifact has failed: {error}"),
-                        )),
-                    }
-                })
-            },
-        )
-    }
+/// Downloads on the agent's runtime, which has the connections to snapshot storage.
+pub(super) fn artifact_fetcher(store: &SnapshotStore, cluster: Option<ClusterId>) -> FetchArtifact {
+    let store = store.clone();
+    let runtime = Handle::current();
+    Arc::new(
+        move |artifact: Artifact| -> BoxFuture<'static, Result<Bytes, UdfError>> {
+            let downloading = runtime.spawn(download(store.clone(), cluster, artifact));
+            Box::pin(async move {
+                match downloading.await {
+                    Ok(downloaded) => downloaded,
+                    Err(error) => Err(UdfError::new(
+                        UdfErrorKind::Unavailable,
+                        format!("the download of an artifact has failed: {error}"),
+                    )),
+                }
+            })
+        },
+    )
+}
 
-    pub(super) fn describe_function(&mut self, command: DescribeFunction) {
-        let runners = self.config.runners.clone();
-        let fetch = self.artifact_fetcher();
-        let epoch = self.fencing.epoch();
-        self.tasks.spawn(async move {
-            let result = match serde_json::from_slice::<DescribeRequest>(&command.request) {
-                Ok(request) => runners.describe(request, fetch).await,
-                Err(error) => Err(UdfError::new(
-                    UdfErrorKind::Invalid,
-                    format!("the worker cannot read the request to describe a function: {error}"),
-                )),
-            };
-            let answer = WorkerBody::FunctionDescribed(FunctionDescribed {
-                id: command.id,
-                result: serde_json::to_vec(&result).unwrap_or_default().into(),
-            });
-            BackgroundResult::Answer(epoch, Box::new(answer))
-        });
+pub(super) async fn describe(
+    runners: &RunnerHost,
+    command: DescribeFunction,
+    fetch: FetchArtifact,
+) -> FunctionDescribed {
+    let result = match serde_json::from_slice::<DescribeRequest>(&command.request) {
+        Ok(request) => runners.describe(request, fetch).await,
+        Err(error) => Err(UdfError::new(
+            UdfErrorKind::Invalid,
+            format!("the worker cannot read the request to describe a function: {error}"),
+        )),
+    };
+    FunctionDescribed {
+        id: command.id,
+        result: serde_json::to_vec(&result).unwrap_or_default().into(),
     }
 }

@@ -20,8 +20,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const TICKS_PER_PAUSE: u32 = 4;
 
 /// Decides about the leases. Pure.
-struct LeaseState {
-    running: BTreeSet<(JobId, AttemptId)>,
+pub struct LeaseState {
+    /// The attempts that have a lease.
+    pub running: BTreeSet<(JobId, AttemptId)>,
     /// A pause up to this long cannot have reached the leader's timeout.
     harmless_pause: Duration,
     /// When the process was last seen running.
@@ -33,7 +34,8 @@ struct LeaseState {
 }
 
 impl LeaseState {
-    fn new(now: Instant) -> Self {
+    #[must_use]
+    pub fn new(now: Instant) -> Self {
         Self {
             running: BTreeSet::new(),
             harmless_pause: PAUSE_MAX,
@@ -48,7 +50,8 @@ impl LeaseState {
         now.duration_since(self.ticked) > self.harmless_pause
     }
 
-    fn tick(&mut self, now: Instant) {
+    /// The process is seen running.
+    pub fn tick(&mut self, now: Instant) {
         if self.resumed.is_some() {
             self.waited += now.duration_since(self.ticked).min(self.harmless_pause);
         }
@@ -58,13 +61,21 @@ impl LeaseState {
         self.ticked = now;
     }
 
-    fn answered(&mut self, sent: Instant, now: Instant) {
+    /// Takes the leader's settings. Half of the timeout is left for the delays of the heartbeats before and after a pause.
+    pub fn set_heartbeats(&mut self, interval: Duration, timeout: Duration, now: Instant) {
+        self.tick(now);
+        self.harmless_pause = (timeout.saturating_sub(interval) / 2).clamp(PAUSE_MIN, PAUSE_MAX);
+    }
+
+    /// The leader has answered the heartbeat that was `sent` then.
+    pub fn answered(&mut self, sent: Instant, now: Instant) {
         self.tick(now);
         self.resumed.take_if(|resumed| sent >= *resumed);
         self.waited = Duration::ZERO;
     }
 
-    fn allows(&self, attempt: (JobId, AttemptId), now: Instant) -> bool {
+    #[must_use]
+    pub fn allows(&self, attempt: (JobId, AttemptId), now: Instant) -> bool {
         let is_in_doubt = self.resumed.is_some() || self.has_paused(now);
         (!is_in_doubt || self.waited >= LEADER_WAIT) && self.running.contains(&attempt)
     }
@@ -103,14 +114,10 @@ impl WriteLeases {
         self.0.lock().running = attempts.into_iter().collect();
     }
 
-    /// Takes the leader's settings. Half of the timeout is left for the delays of the heartbeats before and after a pause.
     pub(super) fn set_heartbeats(&self, interval: Duration, timeout: Duration) {
-        let mut state = self.0.lock();
-        state.tick(Instant::now());
-        state.harmless_pause = (timeout.saturating_sub(interval) / 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.0.lock().set_heartbeats(interval, timeout, Instant::now());
     }
 
-    /// The leader has answered the heartbeat that was `sent` then.
     pub(super) fn answered(&self, sent: Instant) {
         self.0.lock().answered(sent, Instant::now());
     }

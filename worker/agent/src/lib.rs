@@ -4,36 +4,34 @@
 //! It accepts only commands of the newest leader epoch that it has seen, for attempts that have not ended. Others are
 //! rejected and logged. Messages that a leader may have missed are resent to the next one.
 //!
+//! `core/` makes these decisions without IO, and `actor.rs` executes them.
+//!
 //! It is a crate apart from the engine because it works for each command or checkpoint, and so needs little optimisation.
 
 mod actor;
 mod checkpoints;
 mod clock;
-mod commands;
 mod commits;
+mod connection;
+pub mod core;
 mod deploy;
 mod directories;
 mod discovery;
-pub mod fencing;
 mod functions;
 mod health;
 pub mod inspect;
-mod leaderless;
-mod leases;
+pub mod leases;
 mod nested_results;
 mod offsets;
 mod plans;
 mod probes;
-mod report_turns;
-mod reported_warnings;
 mod results;
 mod run;
-mod shutdown;
+mod services;
 pub mod snapshots;
 mod source_pause;
 mod suspicions;
-mod takeover;
-mod uploads;
+pub mod uploads;
 
 pub use run::{WorkerError, run};
 

@@ -1,11 +1,13 @@
 //! The worker process: reads its settings, starts the engine, runs the agent, and shuts down in order.
 
-use super::actor::{Agent, AgentConfig};
+use super::actor::Agent;
 use super::clock::WorkerClock;
 use super::health;
 use super::results::WorkerConnectors;
 use super::source_pause::SourcePauses;
+use crate::services::WorkerServices;
 use crate::snapshots::local::LocalCopies;
+use crate::suspicions::Suspicions;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -14,6 +16,7 @@ use holdfast_common::config::peers::host_of;
 use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_plan_cache::PlanCache;
+use holdfast_proto::control::Register;
 use holdfast_runner::{RunnerConfig, RunnerHost, missing_runtimes};
 use holdfast_storage::{SnapshotStore, StorageError};
 use holdfast_worker::engine::{EngineConfig, EngineError, TaskEngine};
@@ -166,7 +169,7 @@ async fn run_until(
         runtime: runtime.clone(),
     });
     let clock = Arc::new(WorkerClock::new(clock));
-    let engine = TaskEngine::start(
+    let (engine, events) = TaskEngine::start(
         engine_config,
         Arc::clone(&registry),
         clock.clone(),
@@ -181,32 +184,50 @@ async fn run_until(
     }
     let runners = RunnerHost::new(runner_config);
     let memory = ResidentMemory::new(memory_limit.map(|size| size.0)).with_runners(runners.memory_bytes());
-    engine.0.guard_memory(Box::new(memory), resource_id.clone())?;
+    engine.guard_memory(Box::new(memory), resource_id.clone())?;
     tracing::info!(
         worker = resource_id,
-        data = engine.0.data_addr(),
+        data = engine.data_addr(),
         slots,
         version = VERSION,
         "worker is up"
     );
-    let agent_config = AgentConfig {
-        coordinators,
+    let identity = Register {
         cluster_name: config.get(&options::CLUSTER_NAME)?,
         resource_id,
-        incarnation,
+        incarnation: incarnation.to_bytes().to_vec().into(),
+        data_addr: engine.data_addr(),
         slots,
         node: config.get_optional(&options::TM_NODE)?.unwrap_or_default(),
         zone: config.get_optional(&options::TM_ZONE)?.unwrap_or_default(),
-        stop_timeout: config.get(&options::TM_STOP_TIMEOUT)?,
-        copies: Arc::new(LocalCopies::open(config)?),
-        source_pauses,
-        runners: runners.clone(),
+        version: VERSION.to_owned(),
+        pid: std::process::id(),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
+        user_code: runners.is_enabled(),
+        ..Register::default()
+    };
+    let stop_timeout = config.get(&options::TM_STOP_TIMEOUT)?;
+    let services = WorkerServices {
+        coordinators,
+        identity,
+        incarnation,
         settings: config.clone(),
+        engine,
+        store,
+        planner: PlanCache::new(Arc::clone(&registry)),
+        registry,
+        clock,
+        random,
+        source_pauses,
+        copies: Arc::new(LocalCopies::open(config)?),
+        runners: runners.clone(),
+        suspicions: Suspicions::start(),
+        directories: Default::default(),
         leader,
     };
-    let planner = PlanCache::new(Arc::clone(&registry));
-    let agent = Agent::new(agent_config, engine, store, registry, planner, clock, random);
-    let outcome = agent.run(shutdown).await;
+    let outcome = Agent::new(Arc::new(services))
+        .run(events, shutdown, stop_timeout)
+        .await;
     runners.shut_down().await;
     outcome
 }

@@ -5,41 +5,59 @@
 //! An object that is being written to `file://` storage is written to its end, and may stay until the next checkpoint that
 //! fails, the next attempt or the next leader.
 
-use super::fencing::FencingState;
+use crate::core::AttemptKey;
 use crate::snapshots::write::SnapshotWriter;
-use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_common::{AttemptId, CheckpointId};
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// One token per checkpoint that state was captured for here, until it is decided or the attempt is over.
 #[derive(Debug, Default)]
-pub(super) struct Uploads {
-    open: BTreeMap<(JobId, AttemptId, CheckpointId), CancellationToken>,
-    writers: BTreeMap<(JobId, AttemptId), Arc<SnapshotWriter>>,
+struct AttemptUploads {
+    writer: Arc<SnapshotWriter>,
+    over: CancellationToken,
+    /// A child of `over` for each undecided checkpoint that state was captured for here.
+    open: BTreeMap<CheckpointId, CancellationToken>,
+    /// The newest checkpoint, and when its trigger arrived.
+    triggered: Option<(CheckpointId, Instant)>,
 }
 
+/// The uploads of the attempts that have not ended.
+#[derive(Debug, Default)]
+pub struct Uploads(BTreeMap<AttemptKey, AttemptUploads>);
+
 impl Uploads {
-    /// An attempt is deployed.
-    pub(super) fn begin(&mut self, job: JobId, attempt: AttemptId, writer: SnapshotWriter) {
-        self.writers.insert((job, attempt), Arc::new(writer));
+    /// An attempt is being deployed. The returned token is cancelled when the attempt ends.
+    pub fn begin(&mut self, key: AttemptKey, writer: SnapshotWriter) -> CancellationToken {
+        let attempt = self.0.entry(key).or_default();
+        attempt.writer = Arc::new(writer);
+        attempt.over.clone()
     }
 
     /// An attempt's writer. One that is over gets any, since its token lets nothing be written.
-    pub(super) fn writer(&self, job: JobId, attempt: AttemptId) -> Arc<SnapshotWriter> {
-        self.writers.get(&(job, attempt)).cloned().unwrap_or_default()
+    pub(crate) fn writer(&self, key: AttemptKey) -> Arc<SnapshotWriter> {
+        self.0.get(&key).map(|a| a.writer.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn triggered(&mut self, key: AttemptKey, checkpoint: CheckpointId, at: Instant) {
+        if let Some(attempt) = self.0.get_mut(&key) {
+            attempt.triggered = Some((checkpoint, at));
+        }
+    }
+
+    pub(crate) fn trigger_time(&self, key: AttemptKey, checkpoint: CheckpointId) -> Option<Instant> {
+        let (newest, at) = self.0.get(&key)?.triggered?;
+        (newest == checkpoint).then_some(at)
     }
 
     /// For one upload: it is not to begin once the token is cancelled, which it is if the attempt is over already.
-    pub(super) fn token(
-        &mut self,
-        fencing: &FencingState,
-        (job, attempt): (JobId, AttemptId),
-        checkpoint: CheckpointId,
-    ) -> CancellationToken {
-        if fencing.require_current(job, attempt).is_ok() {
-            return self.open.entry((job, attempt, checkpoint)).or_default().clone();
+    pub fn token(&mut self, key: AttemptKey, checkpoint: CheckpointId) -> CancellationToken {
+        if let Some(AttemptUploads { open, over, .. }) = self.0.get_mut(&key) {
+            return open
+                .entry(checkpoint)
+                .or_insert_with(|| over.child_token())
+                .clone();
         }
         let over = CancellationToken::new();
         over.cancel();
@@ -47,63 +65,51 @@ impl Uploads {
     }
 
     /// Every attempt of a job up to this one is over.
-    pub(super) fn end(&mut self, job: JobId, up_to: AttemptId) {
-        self.cancel((job, AttemptId(0), CheckpointId(0))..=(job, up_to, CheckpointId(u64::MAX)));
-        self.writers
-            .retain(|(j, attempt), _| *j != job || *attempt > up_to);
+    pub fn end(&mut self, key: AttemptKey) {
+        let ended = self.0.extract_if((key.0, AttemptId(0))..=key, |_, _| true);
+        ended.for_each(|(_, attempt)| attempt.over.cancel());
     }
 
     /// The attempt's checkpoints up to this one are complete, or never will be.
-    pub(super) fn decided(&mut self, job: JobId, attempt: AttemptId, up_to: CheckpointId) {
-        self.cancel((job, attempt, CheckpointId(0))..=(job, attempt, up_to));
-    }
-
-    fn cancel(&mut self, over: RangeInclusive<(JobId, AttemptId, CheckpointId)>) {
-        for (_, token) in self.open.extract_if(over, |_, _| true) {
-            token.cancel();
+    pub fn decided(&mut self, key: AttemptKey, up_to: CheckpointId) {
+        if let Some(attempt) = self.0.get_mut(&key) {
+            let decided = attempt.open.extract_if(..=up_to, |_, _| true);
+            decided.for_each(|(_, token)| token.cancel());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
+    use holdfast_common::JobId;
+
+    const OWN: AttemptKey = (JobId(1), AttemptId(5));
 
     #[test]
     fn an_attempt_that_is_over_begins_no_upload_and_another_one_does() {
-        let (job, other) = (JobId(1), JobId(2));
-        let (mut fencing, mut uploads) = (FencingState::default(), Uploads::default());
-        fencing.deploy(job, AttemptId(5)).unwrap();
-        fencing.deploy(other, AttemptId(4)).unwrap();
-        let first = uploads.token(&fencing, (job, AttemptId(5)), CheckpointId(1));
-        let elsewhere = uploads.token(&fencing, (other, AttemptId(4)), CheckpointId(1));
+        let (other, later) = ((JobId(2), AttemptId(4)), (JobId(1), AttemptId(7)));
+        let mut uploads = Uploads::default();
+        let deployment = uploads.begin(OWN, SnapshotWriter::default());
+        uploads.begin(other, SnapshotWriter::default());
+        let first = uploads.token(OWN, CheckpointId(1));
+        let elsewhere = uploads.token(other, CheckpointId(1));
         assert!(!first.is_cancelled());
-        fencing.cancel(job, AttemptId(5));
-        uploads.end(job, AttemptId(5));
-        assert!(first.is_cancelled() && !elsewhere.is_cancelled());
+        uploads.end((JobId(1), AttemptId(6)));
+        assert!(deployment.is_cancelled() && first.is_cancelled() && !elsewhere.is_cancelled());
         // A task of it captures once more before it is gone.
-        assert!(
-            uploads
-                .token(&fencing, (job, AttemptId(5)), CheckpointId(2))
-                .is_cancelled()
-        );
-        fencing.deploy(job, AttemptId(7)).unwrap();
-        let next = uploads.token(&fencing, (job, AttemptId(7)), CheckpointId(2));
-        assert!(!next.is_cancelled());
-        assert_eq!(uploads.open.len(), 2);
+        assert!(uploads.token(OWN, CheckpointId(2)).is_cancelled());
+        uploads.begin(later, SnapshotWriter::default());
+        assert!(!uploads.token(later, CheckpointId(2)).is_cancelled());
+        assert_eq!(uploads.0.len(), 2);
     }
 
     #[test]
     fn an_aborted_checkpoint_is_not_uploaded_any_further_and_the_next_one_is() {
-        let (of, mut fencing, mut uploads) = (
-            (JobId(1), AttemptId(5)),
-            FencingState::default(),
-            Uploads::default(),
-        );
-        fencing.deploy(of.0, of.1).unwrap();
-        let [first, second] = [1, 2].map(|n| uploads.token(&fencing, of, CheckpointId(n)));
-        uploads.decided(of.0, of.1, CheckpointId(1));
-        assert!(first.is_cancelled() && !second.is_cancelled());
+        let mut uploads = Uploads::default();
+        let deployment = uploads.begin(OWN, SnapshotWriter::default());
+        let [first, second] = [1, 2].map(|n| uploads.token(OWN, CheckpointId(n)));
+        uploads.decided(OWN, CheckpointId(1));
+        assert!(first.is_cancelled() && !second.is_cancelled() && !deployment.is_cancelled());
     }
 }

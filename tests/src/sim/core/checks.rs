@@ -128,6 +128,10 @@ pub const INVARIANTS: &[(&str, &str)] = &[
         "no-older-attempt-is-obeyed",
         "a worker that runs an attempt obeys no command for an older one",
     ),
+    (
+        "replaced-attempts-lose-their-lease",
+        "an attempt that was replaced during its worker's pause may not write again while the current leader answers",
+    ),
     ("jobs-do-not-fail", "no job fails for good"),
     (
         "jobs-recover",

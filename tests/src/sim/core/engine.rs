@@ -4,25 +4,37 @@ use super::files::{decode_file, names};
 use super::ops::{Op, OpResult, OutputFile, SimulatedStorage};
 use super::simulation::{Completion, Event, Proc, Simulation};
 use super::tasks::{Captured, Kind, Local, SINK, SOURCE, Task, TaskAction, TaskId, TaskKey, prepare};
-use super::worker::{AttemptKey, CommitKey, Said, WorkerDone};
+use super::worker::Said;
 use bytes::Bytes;
+use holdfast_agent::core::{AgentInput, AttemptKey, InFlightCommit};
 use holdfast_agent::snapshots::reuse::{ReusableObjects, digest};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, layout};
 use holdfast_coordinator::leader::ports::Snapshots;
+use holdfast_dataflow::connector::Committable;
 use holdfast_proto::control::{
-    Ack, Commit, CommitDone, CommitFailed, Declined, Deploy, Restore, TaskState, TaskStatus,
+    Ack, Commit, CommitFailed, Declined, Deploy, DeployFailed, Restore, TaskState, TaskStatus,
 };
 use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommittables};
 pub(super) use holdfast_storage::checksum;
 use holdfast_storage::{StorageError, manifest_decode};
 use holdfast_worker::operators::Operator;
 use std::collections::{BTreeMap, BTreeSet};
+use tokio_util::sync::CancellationToken;
 
 /// The sink's uid in manifests.
 const UID: &str = "sink-operator";
 
 /// The task that has keyed objects.
 const KEYED_TASK: TaskKey = (SOURCE, 0);
+
+/// The result of a worker's background work.
+pub(super) enum WorkerDone {
+    Deployed(AttemptKey, Result<Box<Local>, DeployFailed>),
+    /// A failure has its reason, and whether another try may succeed.
+    Committed(InFlightCommit, Result<(), (String, bool)>),
+    Prepared(Box<Captured>, CancellationToken, Result<Vec<Committable>, String>),
+    Uploaded(Box<Captured>, Result<Option<ObjectRef>, String>),
+}
 
 /// Adds keyed objects to a snapshot, and returns those to write. They are never read and only exercise garbage collection.
 /// The content of one rarely changes, and that of the other recurs.
@@ -94,6 +106,22 @@ impl Simulation {
         self.spawn(Proc::Worker(worker), Box::pin(work));
     }
 
+    fn deployed(&mut self, worker: usize, key: AttemptKey, result: Result<Box<Local>, DeployFailed>) {
+        self.trace_event(13, worker as u64, key.1.0, || {
+            format!("w{worker} has built attempt {} of {}", key.1, key.0)
+        });
+        let inserted = result.map(|local| self.workers[worker].engine.insert(key, *local));
+        let failure = inserted.err().inspect(|_| self.count("failed deployments"));
+        self.step_agent(
+            worker,
+            AgentInput::Deployed {
+                key,
+                failure,
+                needs_report: false,
+            },
+        );
+    }
+
     pub(super) fn start_tasks(&mut self, worker: usize, key: AttemptKey) {
         let Some(local) = self.workers[worker].engine.get_mut(&key) else {
             return;
@@ -130,6 +158,33 @@ impl Simulation {
         }
     }
 
+    pub(super) fn pause_sources(&mut self, worker: usize, key: AttemptKey, is_paused: bool) {
+        let Some(local) = self.workers[worker].engine.get_mut(&key) else {
+            return;
+        };
+        if is_paused {
+            local.paused.get_or_insert_default();
+            return;
+        }
+        for task in local.paused.take().into_iter().flatten() {
+            self.count("resumed sources");
+            self.after(0, Some(Proc::Worker(worker)), Event::Emit { worker, task });
+        }
+    }
+
+    pub(super) fn release_alignments(&mut self, worker: usize) {
+        let mut released = Vec::new();
+        for (key, local) in &mut self.workers[worker].engine {
+            let tasks = local.tasks.iter_mut();
+            released.extend(tasks.filter_map(|(id, task)| Some(((*key, *id), task.release_alignment()?))));
+        }
+        for (id, checkpoint) in released {
+            self.count("released alignments");
+            self.decline(worker, id, checkpoint, ("there is no leader".to_owned(), false));
+            self.work(worker, id);
+        }
+    }
+
     pub(super) fn trigger(&mut self, worker: usize, key: AttemptKey, checkpoint: CheckpointId) {
         if let Some(local) = self.workers[worker].engine.get_mut(&key) {
             local.seen = local.seen.max(checkpoint);
@@ -156,6 +211,14 @@ impl Simulation {
             Some(Proc::Worker(worker)),
             Event::Gone { worker, job, attempt },
         );
+    }
+
+    pub(super) fn gone(&mut self, worker: usize, job: JobId, attempt: AttemptId) {
+        self.trace_event(14, worker as u64, attempt.0, || {
+            format!("w{worker} has stopped attempt {attempt} of {job}")
+        });
+        self.remove_tasks(worker, (job, attempt));
+        self.step_agent(worker, AgentInput::Cancelled((job, attempt)));
     }
 
     /// Tasks are gone: those that talked to them fail.
@@ -191,8 +254,30 @@ impl Simulation {
         }
         task.status = TaskStatus::Failed;
         self.count("failed tasks");
-        let said = task_state(id, TaskStatus::Failed, error);
-        self.say(worker, said);
+        self.task_changed(worker, id, TaskStatus::Failed, error);
+    }
+
+    fn task_changed(
+        &mut self,
+        worker: usize,
+        (key, (vertex, subtask)): TaskId,
+        status: TaskStatus,
+        error: String,
+    ) {
+        let has_finished = |local: &Local| local.tasks.values().all(|t| t.status == TaskStatus::Finished);
+        let input = AgentInput::TaskChanged {
+            key,
+            state: TaskState {
+                vertex: vertex.0,
+                subtask,
+                status: status.into(),
+                error,
+                ..TaskState::default()
+            },
+            is_aborted: false,
+            needs_report: self.workers[worker].engine.get(&key).is_some_and(has_finished),
+        };
+        self.step_agent(worker, input);
     }
 
     /// What a task wants.
@@ -214,11 +299,7 @@ impl Simulation {
             TaskAction::Declined(checkpoint, reason, busy) => {
                 self.decline(worker, id, checkpoint, (reason, busy));
             }
-            TaskAction::Finished => {
-                // As the agent: the last counters first.
-                self.heartbeat(worker);
-                self.tell(worker, task_state(id, TaskStatus::Finished, String::new()));
-            }
+            TaskAction::Finished => self.task_changed(worker, id, TaskStatus::Finished, String::new()),
             TaskAction::Failed(reason) => self.fail_task(worker, id, reason),
             TaskAction::Wrong(detail) => self.violation("streams-have-no-gaps", detail),
         }
@@ -241,17 +322,20 @@ impl Simulation {
             reason,
             busy,
         });
-        self.say(worker, said);
+        self.step_agent(worker, AgentInput::Checkpointed(Box::new(said)));
     }
 
     fn make_durable(&mut self, worker: usize, mut captured: Captured) {
         let outside = self.outside.clone();
+        let over = self.workers[worker]
+            .uploads
+            .token(captured.id.0, captured.checkpoint);
         let work = async move {
             let job = captured.prepare.take();
             let prepared = prepare(&outside, job).await;
             Completion::Worker(
                 worker,
-                Box::new(WorkerDone::Prepared(Box::new(captured), prepared)),
+                Box::new(WorkerDone::Prepared(Box::new(captured), over, prepared)),
             )
         };
         self.spawn(Proc::Worker(worker), Box::pin(work));
@@ -260,10 +344,10 @@ impl Simulation {
     pub(super) fn worker_done(&mut self, worker: usize, done: WorkerDone) {
         match done {
             WorkerDone::Deployed(key, result) => self.deployed(worker, key, result),
-            WorkerDone::Prepared(captured, Ok(committables)) => {
-                self.prepared(worker, *captured, committables)
+            WorkerDone::Prepared(captured, over, Ok(committables)) => {
+                self.prepared(worker, *captured, over, committables)
             }
-            WorkerDone::Prepared(captured, Err(reason)) => {
+            WorkerDone::Prepared(captured, _, Err(reason)) => {
                 self.fail_task(worker, captured.id, reason.clone());
                 self.decline(worker, captured.id, captured.checkpoint, (reason, false));
             }
@@ -276,7 +360,8 @@ impl Simulation {
         &mut self,
         worker: usize,
         mut captured: Captured,
-        committables: Vec<holdfast_dataflow::connector::Committable>,
+        over: CancellationToken,
+        committables: Vec<Committable>,
     ) {
         let checkpoint = captured.checkpoint;
         if let Some(task) = self.task_mut(worker, captured.id)
@@ -285,18 +370,10 @@ impl Simulation {
             sink.operator.prepared(checkpoint, committables.clone());
         }
         captured.committables.extend(committables);
-        let Some(cluster) = self.workers[worker].cluster else {
+        let Some(cluster) = self.workers[worker].core.registration().cluster else {
             return;
         };
         let ((job, attempt), (vertex, subtask)) = captured.id;
-        if self.workers[worker]
-            .fencing
-            .require_current(job, attempt)
-            .is_err()
-        {
-            let reason = "its attempt is over".to_owned();
-            return self.decline(worker, captured.id, checkpoint, (reason, false));
-        }
         let path = layout::part(cluster, job, checkpoint, attempt, vertex, subtask);
         let local = self.workers[worker].engine.get(&(job, attempt));
         let local = local.filter(|_| (vertex, subtask) == KEYED_TASK);
@@ -316,11 +393,15 @@ impl Simulation {
                 let objects = keyed.into_iter().flatten().chain([(path, body)]);
                 let mut stored = Ok(());
                 for (path, body) in objects {
-                    if stored.is_ok() {
+                    if stored.is_ok() && !over.is_cancelled() {
                         stored = outside.put_new(&path, body).await;
                     }
                 }
                 stored.map(|()| Some(object)).map_err(|e| e.to_string())
+            };
+            let result = match over.is_cancelled() {
+                true => Err("its checkpoint was aborted, or its attempt is over".to_owned()),
+                false => result,
             };
             Completion::Worker(worker, Box::new(WorkerDone::Uploaded(Box::new(captured), result)))
         };
@@ -340,7 +421,7 @@ impl Simulation {
                 .reusable
                 .acknowledge(captured.checkpoint, captured.keyed.clone());
         }
-        let record = |c: &holdfast_dataflow::connector::Committable| snapshot::Committable {
+        let record = |c: &Committable| snapshot::Committable {
             checkpoint: c.checkpoint.0,
             subtask: c.subtask,
             data: c.data.clone().into(),
@@ -365,10 +446,10 @@ impl Simulation {
             },
             ..Ack::default()
         });
-        self.say(worker, said);
+        self.step_agent(worker, AgentInput::Checkpointed(Box::new(said)));
     }
 
-    pub(super) fn spawn_commit(&mut self, worker: usize, key: CommitKey, command: &Commit) {
+    pub(super) fn spawn_commit(&mut self, worker: usize, key: InFlightCommit, command: &Commit) {
         let outside = self.outside.clone();
         let committables: Vec<Bytes> = command
             .sinks
@@ -390,59 +471,21 @@ impl Simulation {
         completed.is_some_and(|c| c.get(&checkpoint.0).is_some_and(|c| c.damaged))
     }
 
-    fn committed_here(&mut self, worker: usize, key: CommitKey, result: Result<(), (String, bool)>) {
-        self.committed_sinks(worker, key);
-        let (job, attempt, checkpoint, (slice, slices, recover)) = key;
-        let job_id = job.to_bytes().to_vec().into();
-        let (attempt, checkpoint) = (attempt.0, checkpoint.0);
-        let said = match result {
-            Ok(()) => {
-                if recover {
-                    self.checks.recovered(job, AttemptId(attempt));
-                }
-                Said::CommitDone(CommitDone {
-                    job_id,
-                    attempt,
-                    checkpoint,
-                    slice,
-                    slices,
-                    recover,
-                })
-            }
-            Err((reason, retryable)) => {
-                if !retryable && self.is_undone(job, key.2) {
-                    // A paused or timed-out worker reached it after sinks had retracted it.
-                    self.count("stale commits");
-                } else if !retryable {
-                    self.violation("committed-output-can-be-committed", reason.clone());
-                }
-                Said::CommitFailed(CommitFailed {
-                    job_id,
-                    attempt,
-                    checkpoint,
-                    slice,
-                    slices,
-                    recover,
-                    reason,
-                    retryable,
-                    ..CommitFailed::default()
-                })
-            }
-        };
-        self.say(worker, said);
+    fn committed_here(&mut self, worker: usize, key: InFlightCommit, result: Result<(), (String, bool)>) {
+        match &result {
+            Ok(()) if key.recover => self.checks.recovered(key.job, key.attempt),
+            Ok(()) | Err((_, true)) => {}
+            // A paused or timed-out worker reached it after sinks had retracted it.
+            Err(_) if self.is_undone(key.job, key.checkpoint) => self.count("stale commits"),
+            Err((reason, _)) => self.violation("committed-output-can-be-committed", reason.clone()),
+        }
+        let failure = result.err().map(|(reason, retryable)| CommitFailed {
+            reason,
+            retryable,
+            ..CommitFailed::default()
+        });
+        self.step_agent(worker, AgentInput::Committed(key, failure));
     }
-}
-
-fn task_state(id: TaskId, status: TaskStatus, error: String) -> Said {
-    Said::TaskState(TaskState {
-        job_id: id.0.0.to_bytes().to_vec().into(),
-        attempt: id.0.1.0,
-        vertex: id.1.0.0,
-        subtask: id.1.1,
-        status: status.into(),
-        permanent: false,
-        error,
-    })
 }
 
 /// Reads the state back and builds the tasks.
@@ -453,7 +496,7 @@ async fn build(
     slots: Vec<Incarnation>,
     tasks: Vec<(TaskKey, Vec<u32>)>,
     restore: Option<Restore>,
-) -> Result<Box<Local>, (String, bool)> {
+) -> Result<Box<Local>, DeployFailed> {
     let manifest = match &restore {
         Some(restore) => Some(read_manifest(outside, restore).await.map_err(damage)?),
         None => None,
@@ -462,7 +505,7 @@ async fn build(
     let mut local = Local {
         plan,
         started: false,
-        held: false,
+        paused: None,
         seen: restored,
         slots,
         tasks: BTreeMap::new(),
@@ -480,12 +523,16 @@ async fn build(
     Ok(Box::new(local))
 }
 
-fn damage(error: StorageError) -> (String, bool) {
-    let damaged = matches!(
+fn damage(error: StorageError) -> DeployFailed {
+    let checkpoint_damaged = matches!(
         error,
         StorageError::NotFound(_) | StorageError::Damaged { .. } | StorageError::Conflict(_)
     );
-    (error.to_string(), damaged)
+    DeployFailed {
+        reason: error.to_string(),
+        checkpoint_damaged,
+        ..DeployFailed::default()
+    }
 }
 
 async fn read_manifest(outside: &SimulatedStorage, restore: &Restore) -> Result<Manifest, StorageError> {
@@ -517,10 +564,10 @@ async fn read_part(
 /// Publishes every file, then removes what abandoned attempts left, as the file sink does.
 async fn commit(
     outside: &SimulatedStorage,
-    key: CommitKey,
+    key: InFlightCommit,
     committables: &[Bytes],
 ) -> Result<(), (String, bool)> {
-    let (job, attempt, checkpoint, (_, _, recover)) = key;
+    let (job, attempt) = (key.job, key.attempt);
     for data in committables {
         let file = decode_file(data).ok_or(("a sink's record does not parse".to_owned(), false))?;
         let (pending, visible) = names(&file);
@@ -535,10 +582,10 @@ async fn commit(
             return Err((reason, false));
         }
     }
-    if !recover {
+    if !key.recover {
         return Ok(());
     }
-    let restored = Some(checkpoint).filter(|c| c.0 > 0);
+    let restored = Some(key.checkpoint).filter(|c| c.0 > 0);
     // Listed again until there is nothing left: a commit that comes late may rename a file between list and removal.
     loop {
         let OpResult::Files(files) = outside.run(Op::Files { job }).await else {

@@ -1,14 +1,16 @@
 //! The simulator's events and their targets.
 
+use super::engine::WorkerDone;
 use super::ops::OpResult;
 use super::tasks::{Item, TaskId};
-use super::worker::{Said, WorkerDone};
+use super::worker::Said;
 use holdfast_common::{AttemptId, Incarnation, JobId};
 use holdfast_coordinator::leader::input::LeaderInput;
 use holdfast_proto::control::Register;
 use holdfast_proto::control::coordinator_message::Body;
 use std::cmp::Ordering;
 use std::pin::Pin;
+use std::time::Duration;
 
 /// A process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,9 +89,9 @@ pub(super) enum Event {
     Seek {
         worker: usize,
     },
-    Beat {
+    AgentTick {
         worker: usize,
-        stream: u64,
+        at_us: u64,
     },
     Emit {
         worker: usize,
@@ -132,8 +134,8 @@ pub(super) enum Event {
     Start(Proc),
     /// A worker that is shutting down exits.
     Exit(usize),
-    /// A worker has waited to leave for as long as it may.
-    Overdue(usize),
+    /// A worker gets a shutdown signal, with its `taskmanager.stop-timeout`.
+    Signal(usize, Duration),
     Heal,
     Storage,
 }

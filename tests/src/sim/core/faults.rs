@@ -3,9 +3,11 @@
 use super::ops::StoreHealth;
 use super::plan::Fault;
 use super::simulation::{Event, Proc, Simulation};
-use super::worker::Said;
 use holdfast_common::Incarnation;
-use holdfast_proto::control::Leaving;
+use std::time::Duration;
+
+/// `taskmanager.stop-timeout` of a worker that waits for its jobs to move.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Simulation {
     /// The next fault.
@@ -54,23 +56,8 @@ impl Simulation {
                 let p = Proc::Worker(self.any_worker());
                 self.freeze_for(p, (50_000, 5_000_000));
             }
-            Fault::StopWorker => {
-                let worker = self.any_worker();
-                let leaving = Said::Leaving(Leaving {
-                    reason: "told to stop".to_owned(),
-                    waits: false,
-                    preload_ms: 0,
-                });
-                self.tell(worker, leaving);
-                let wait = self.rng.below(500_000);
-                self.after(wait, Some(Proc::Worker(worker)), Event::Exit(worker));
-                let wait = self.rng.range((600_000, 2_000_000));
-                self.after(wait, None, Event::Start(Proc::Worker(worker)));
-            }
-            Fault::RetireWorker => {
-                let worker = self.any_worker();
-                self.wait_to_leave(worker);
-            }
+            Fault::StopWorker => self.signal(Duration::ZERO),
+            Fault::RetireWorker => self.signal(STOP_TIMEOUT),
             Fault::SplitNodes | Fault::CutWorker => self.cut(kind),
             Fault::NewLeader => {
                 let winner = self.any_node();
@@ -91,6 +78,11 @@ impl Simulation {
             Fault::StorageDown | Fault::StorageFlaky | Fault::StorageSlow => self.break_storage(kind),
             Fault::Damage => self.damage(),
         }
+    }
+
+    fn signal(&mut self, timeout: Duration) {
+        let worker = self.any_worker();
+        self.after(0, Some(Proc::Worker(worker)), Event::Signal(worker, timeout));
     }
 
     fn break_storage(&mut self, kind: Fault) {
@@ -241,10 +233,7 @@ impl Simulation {
                 self.nodes[i].reset(state, Incarnation(number << 16 | i as u128));
                 self.spread_commit();
             }
-            Proc::Worker(i) => {
-                self.workers[i].reset(Incarnation(number << 16 | i as u128));
-                self.after(1_000, Some(p), Event::Seek { worker: i });
-            }
+            Proc::Worker(i) => self.start_worker(i, Incarnation(number << 16 | i as u128)),
         }
     }
 

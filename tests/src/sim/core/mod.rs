@@ -1,8 +1,10 @@
 //! The core simulator: the product's pure parts over an idealised replicated log, with one run of a cluster per seed.
 //!
 //! Real: the state machine and its snapshots, the leader's core, manifests, garbage collection, protobuf messages, and the
-//! worker's command fencing, barrier aligner and sink operator. Simulated: consensus, connections, clocks, snapshot storage,
-//! the output directory, tasks and clients. A run has three phases: faults, healing, and the liveness check.
+//! worker's agent core, leases, barrier aligner and sink operator. Simulated: consensus, connections, the search for the leader,
+//! clocks, snapshot storage, the output directory, tasks and clients.
+//!
+//! A run has three phases: faults, healing, and the liveness check.
 //! `large.rs` has another kind of run, for a cluster of any size.
 
 mod checker;
@@ -16,12 +18,14 @@ mod event;
 mod faults;
 mod files;
 mod large;
+mod leases;
 mod load;
 mod log;
 mod ops;
 mod plan;
 mod rng;
 mod run;
+mod search;
 mod simulation;
 mod streams;
 mod tasks;

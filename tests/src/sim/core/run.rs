@@ -5,6 +5,7 @@ use super::rng::Rng;
 use super::simulation::{Event, Simulation};
 use super::trace::Trace;
 use crate::sim::{Options, Outcome, Violation};
+use holdfast_agent::core::AttemptKey;
 use holdfast_machine::state::JobStatus;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -183,7 +184,7 @@ impl Simulation {
 
     /// Attempts that run and should not.
     fn strays(&self) -> Vec<String> {
-        let current = |key: &super::worker::AttemptKey| {
+        let current = |key: &AttemptKey| {
             let job = self.checks.reference.jobs.get(&key.0);
             job.is_some_and(|j| !j.status.is_terminal() && j.attempt.as_ref().is_some_and(|a| a.id == key.1))
         };

@@ -13,9 +13,12 @@ use super::streams::Stream;
 use super::tasks::TaskId;
 use super::trace::Trace;
 use super::worker::Worker;
+use holdfast_agent::core::AgentInput;
 use holdfast_common::Incarnation;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Where the clocks of all nodes begin, in milliseconds since the Unix epoch.
 pub(super) const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -29,6 +32,8 @@ struct Flight {
 /// The simulated cluster, its event queue and its checks.
 pub(super) struct Simulation {
     pub(super) now_us: u64,
+    /// Stands for the time 0 on the workers' clocks. Only differences from it matter.
+    pub(super) origin: Instant,
     pub(super) rng: Rng,
     pub(super) trace: Trace,
     pub(super) plan: Plan,
@@ -67,6 +72,7 @@ impl Simulation {
         let jobs = plan.jobs.len();
         let mut simulation = Self {
             now_us: 0,
+            origin: Instant::now(),
             rng,
             trace,
             log: Log::default(),
@@ -101,7 +107,8 @@ impl Simulation {
         }
         for i in 0..simulation.plan.workers {
             let slots = simulation.plan.slots;
-            simulation.workers.push(Worker::new(i, slots));
+            let (worker, _) = Worker::new(i, slots, Incarnation(0), simulation.origin);
+            simulation.workers.push(worker);
             simulation.start(Proc::Worker(i));
         }
         for i in 0..simulation.plan.clients {
@@ -121,6 +128,10 @@ impl Simulation {
         }
         simulation.after(0, None, Event::Watch);
         simulation
+    }
+
+    pub(super) fn instant(&self) -> Instant {
+        self.origin + Duration::from_micros(self.now_us)
     }
 
     pub(super) fn number(&mut self) -> u64 {
@@ -264,7 +275,7 @@ impl Simulation {
             Event::Down { stream, body } => self.down(stream, body),
             Event::Up { stream, said } => self.up(stream, said),
             Event::Seek { worker } => self.seek(worker),
-            Event::Beat { worker, stream } => self.beat(worker, stream),
+            Event::AgentTick { worker, at_us } => self.tick_agent(worker, at_us),
             Event::Emit { worker, task } => self.emit(worker, task),
             Event::Deliver {
                 worker,
@@ -288,8 +299,14 @@ impl Simulation {
             Event::Fault => self.fault(),
             Event::Thaw(p) => self.thaw(p),
             Event::Start(p) => self.start(p),
-            Event::Exit(worker) => self.kill(Proc::Worker(worker)),
-            Event::Overdue(worker) => self.overdue(worker),
+            Event::Exit(worker) => self.replace(worker),
+            Event::Signal(worker, timeout) => self.step_agent(
+                worker,
+                AgentInput::Shutdown {
+                    timeout,
+                    is_storage_local: true,
+                },
+            ),
             Event::Heal => self.heal_links(),
             Event::Storage => self.store.health = super::ops::StoreHealth::default(),
         }

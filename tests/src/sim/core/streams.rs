@@ -165,12 +165,12 @@ impl Simulation {
     }
 
     /// Sends a message from a worker to its leader.
-    pub(super) fn send_up(&mut self, stream: u64, said: Said) {
+    pub(super) fn send_up(&mut self, stream: u64, said: Box<Said>) {
         if self.streams.get(&stream).is_none_or(|s| s.worker_closed) {
             return;
         }
         self.count("reports");
-        let said = Some(Box::new(said));
+        let said = Some(said);
         self.travel_up(stream, Event::Up { stream, said });
     }
 
@@ -236,16 +236,8 @@ impl Simulation {
         }
         let (worker, node) = (s.worker, s.node);
         match body {
-            Some(body) => self.hear(worker, node, stream, *body),
+            Some(body) => self.hear(worker, node, stream, body),
             None => self.stream_ended(worker, node, stream),
-        }
-    }
-
-    fn stream_ended(&mut self, worker: usize, node: usize, stream: u64) {
-        self.workers[worker].forget_ask(node, stream);
-        self.close_up(stream);
-        if self.workers[worker].link.stream() == Some(stream) {
-            self.detach(worker);
         }
     }
 
@@ -281,32 +273,6 @@ impl Simulation {
 
     /// The streams of attached workers.
     pub(super) fn live_streams(&self) -> Vec<u64> {
-        self.workers
-            .iter()
-            .filter_map(|w| match w.link {
-                Link::Attached { stream, .. } => Some(stream),
-                Link::Seeking => None,
-            })
-            .collect()
-    }
-}
-
-/// The connection to the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Link {
-    Seeking,
-    Attached {
-        stream: u64,
-        heard_us: u64,
-        sequence: u64,
-    },
-}
-
-impl Link {
-    pub(super) fn stream(self) -> Option<u64> {
-        match self {
-            Self::Seeking => None,
-            Self::Attached { stream, .. } => Some(stream),
-        }
+        self.workers.iter().filter_map(|w| w.stream).collect()
     }
 }

@@ -4,7 +4,7 @@
 use super::files::{decode_file, encode_file, names, numbers};
 use super::ops::{Op, OpResult, OutputFile, Rows, SimulatedStorage};
 use super::simulation::{Event, Proc, Simulation};
-use super::worker::AttemptKey;
+use holdfast_agent::core::AttemptKey;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, SinkWriter};
@@ -37,8 +37,8 @@ pub(super) struct Local {
     /// Of the plan.
     pub(super) plan: usize,
     pub(super) started: bool,
-    /// Sources read no more.
-    pub(super) held: bool,
+    /// While the sources are paused, those that have noticed.
+    pub(super) paused: Option<Vec<TaskId>>,
     pub(super) seen: CheckpointId,
     /// Slot i runs subtask i.
     pub(super) slots: Vec<Incarnation>,
@@ -183,6 +183,16 @@ impl Task {
             Kind::Source { last, .. } => *last = (*last).max(checkpoint),
             Kind::Sink(sink) => sink.aligner.on_abort(checkpoint),
         }
+    }
+
+    /// Gives up the checkpoint whose barriers the task waits for, and returns it.
+    pub(super) fn release_alignment(&mut self) -> Option<CheckpointId> {
+        let Kind::Sink(sink) = &mut self.kind else {
+            return None;
+        };
+        let checkpoint = sink.aligner.aligning()?;
+        sink.aligner.on_abort(checkpoint);
+        Some(checkpoint)
     }
 
     /// Takes an item from a source.
@@ -348,9 +358,12 @@ pub(super) async fn prepare(
 impl Simulation {
     /// A source sends on.
     pub(super) fn emit(&mut self, worker: usize, id: TaskId) {
-        let Some(local) = self.workers[worker].engine.get(&id.0).filter(|local| !local.held) else {
+        let Some(local) = self.workers[worker].engine.get_mut(&id.0) else {
             return;
         };
+        if let Some(waiting) = &mut local.paused {
+            return waiting.push(id);
+        }
         let plan = local.plan;
         let limit = self.limits[plan];
         let split = id.1.1;

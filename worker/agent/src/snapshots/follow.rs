@@ -44,19 +44,13 @@ impl CheckpointFollowers {
         }
     }
 
-    /// What they fill.
-    #[must_use]
-    pub fn copies(&self) -> Arc<LocalCopies> {
-        self.copies.clone()
-    }
-
     /// Replaces the job's earlier command.
     pub fn follow(&mut self, job: JobId, command: CacheCheckpoint) {
         while self.tasks.try_join_next().is_some() {}
         let Some(checkpoint) = &command.checkpoint else {
             // The job's task ends with its sender. What it still writes is reported, and so removed the next time.
             self.commands.remove(&job);
-            let copies = self.copies();
+            let copies = self.copies.clone();
             self.tasks.spawn(async move {
                 let _ = holdfast_runtime::blocking(move || copies.remove_job(job)).await;
             });
@@ -75,7 +69,7 @@ impl CheckpointFollowers {
         let follower = CheckpointFollower {
             job,
             store: self.store.clone(),
-            copies: self.copies(),
+            copies: self.copies.clone(),
         };
         self.tasks.spawn(follower.run(commands));
     }

@@ -12,18 +12,11 @@ use std::collections::BTreeMap;
 pub enum StaleCommand {
     /// A newer leader epoch has been seen.
     #[error("leader epoch {given} is stale; this worker has seen epoch {seen}")]
-    Epoch {
-        /// The command's.
-        given: LeaderEpoch,
-        /// The newest epoch seen.
-        seen: LeaderEpoch,
-    },
+    Epoch { given: LeaderEpoch, seen: LeaderEpoch },
     /// Another attempt of the job was deployed since, or this one was cancelled.
     #[error("attempt {given} is stale; the current one is {current:?}")]
     Attempt {
-        /// The command's.
         given: AttemptId,
-        /// The one that runs here.
         current: Option<AttemptId>,
     },
 }
@@ -62,15 +55,12 @@ struct KnownAttempts {
 #[derive(Debug, Clone, Default)]
 pub struct FencingState {
     epoch: LeaderEpoch,
-    /// The coordinators' addresses, as the last leader sent them.
-    members: Vec<(u64, String)>,
     jobs: BTreeMap<JobId, KnownAttempts>,
     kept: BTreeMap<(JobId, AttemptId, ResendKey), Body>,
 }
 
 impl FencingState {
     /// The newest leader epoch that was accepted.
-    #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
@@ -83,21 +73,9 @@ impl FencingState {
     }
 
     /// The attempt's number as REST shows it, for the log.
-    #[must_use]
     pub fn attempt_number(&self, job: JobId, attempt: AttemptId) -> Option<u32> {
         let (id, number) = self.jobs.get(&job)?.number?;
         (id == attempt).then_some(number)
-    }
-
-    /// Records the coordinators' addresses that the leader has sent.
-    pub fn set_members(&mut self, members: Vec<(u64, String)>) {
-        self.members = members;
-    }
-
-    /// Ids and RPC addresses of coordinators, as the last leader sent them.
-    #[must_use]
-    pub fn members(&self) -> Vec<(u64, String)> {
-        self.members.clone()
     }
 
     /// A leader speaks.
@@ -121,12 +99,8 @@ impl FencingState {
     pub fn deploy(&mut self, job: JobId, attempt: AttemptId) -> Result<Option<AttemptId>, StaleCommand> {
         let attempts = self.jobs.entry(job).or_default();
         if attempt <= attempts.over || attempts.current.is_some_and(|current| attempt <= current) {
-            let current = attempts.current;
-            StaleCommand::Attempt {
-                given: attempt,
-                current,
-            }
-            .refuse()?;
+            let (given, current) = (attempt, attempts.current);
+            StaleCommand::Attempt { given, current }.refuse()?;
         }
         let old = attempts.current.replace(attempt);
         if let Some(old) = old {
@@ -183,7 +157,6 @@ impl FencingState {
     }
 
     /// Attempts that run here.
-    #[must_use]
     pub fn running(&self) -> Vec<(JobId, AttemptId)> {
         self.jobs
             .iter()
@@ -242,35 +215,17 @@ impl FencingState {
 }
 
 fn topic_of(body: &Body) -> Option<(JobId, AttemptId, ResendKey)> {
-    let job = |bytes: &[u8]| JobId::from_bytes(bytes).ok();
-    Some(match body {
-        Body::Deployed(m) => (job(&m.job_id)?, AttemptId(m.attempt), ResendKey::Deployed),
-        Body::DeployFailed(m) => (job(&m.job_id)?, AttemptId(m.attempt), ResendKey::Deployed),
-        Body::TaskState(m) => (
-            job(&m.job_id)?,
-            AttemptId(m.attempt),
-            ResendKey::Task(VertexId(m.vertex), m.subtask),
-        ),
-        Body::Ack(m) => (
-            job(&m.job_id)?,
-            AttemptId(m.attempt),
-            ResendKey::Checkpoint(CheckpointId(m.checkpoint), VertexId(m.vertex), m.subtask),
-        ),
-        Body::Declined(m) => (
-            job(&m.job_id)?,
-            AttemptId(m.attempt),
-            ResendKey::Checkpoint(CheckpointId(m.checkpoint), VertexId(m.vertex), m.subtask),
-        ),
-        Body::CommitDone(m) => (
-            job(&m.job_id)?,
-            AttemptId(m.attempt),
-            ResendKey::Commit(CheckpointId(m.checkpoint)),
-        ),
-        Body::CommitFailed(m) => (
-            job(&m.job_id)?,
-            AttemptId(m.attempt),
-            ResendKey::Commit(CheckpointId(m.checkpoint)),
-        ),
+    let task = |vertex, subtask| ResendKey::Task(VertexId(vertex), subtask);
+    let part = |id, vertex, subtask| ResendKey::Checkpoint(CheckpointId(id), VertexId(vertex), subtask);
+    let commit = |id| ResendKey::Commit(CheckpointId(id));
+    let (job, attempt, topic) = match body {
+        Body::Deployed(m) => (&m.job_id, m.attempt, ResendKey::Deployed),
+        Body::DeployFailed(m) => (&m.job_id, m.attempt, ResendKey::Deployed),
+        Body::TaskState(m) => (&m.job_id, m.attempt, task(m.vertex, m.subtask)),
+        Body::Ack(m) => (&m.job_id, m.attempt, part(m.checkpoint, m.vertex, m.subtask)),
+        Body::Declined(m) => (&m.job_id, m.attempt, part(m.checkpoint, m.vertex, m.subtask)),
+        Body::CommitDone(m) => (&m.job_id, m.attempt, commit(m.checkpoint)),
+        Body::CommitFailed(m) => (&m.job_id, m.attempt, commit(m.checkpoint)),
         Body::Register(_)
         | Body::AckDelta(_)
         | Body::Heartbeat(_)
@@ -278,7 +233,8 @@ fn topic_of(body: &Body) -> Option<(JobId, AttemptId, ResendKey)> {
         | Body::Leaving(_)
         | Body::FunctionDescribed(_)
         | Body::Watermarks(_) => return None,
-    })
+    };
+    Some((JobId::from_bytes(job).ok()?, AttemptId(attempt), topic))
 }
 
 #[cfg(test)]

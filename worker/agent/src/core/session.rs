@@ -1,0 +1,129 @@
+//! The worker's heartbeats to one leader, and that leader's silence.
+
+use super::report_turns::ReportTurns;
+use super::reported_warnings::ReportedWarnings;
+use super::{AgentEffect, AgentEffects};
+use holdfast_common::ClusterId;
+use holdfast_proto::control::{AttemptReport, Heartbeat, HeartbeatReply, Welcome, WorkerHealth};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A timer is so late on an idle machine too.
+const TIMER_SLACK: Duration = Duration::from_millis(5);
+
+/// The state that begins anew with each stream to a leader.
+pub(super) struct LeaderSession {
+    leader: u64,
+    cluster: ClusterId,
+    pub(super) moves_jobs: bool,
+    interval: Duration,
+    /// `heartbeat.timeout`, without the measured delays that may lengthen it.
+    timeout: Duration,
+    pub(super) next_heartbeat: Instant,
+    last_message: Instant,
+    /// For how long this process has not run since `last_message`.
+    stalled: Duration,
+    seeks_successor: bool,
+    sequence: u64,
+    /// The heartbeat whose round trip is being measured, and when it was sent.
+    timed: Option<(u64, Instant)>,
+    /// The longest round trip since the last heartbeat.
+    round_trip: Duration,
+    /// The last round of probes that the leader has asked for.
+    probe_round: u64,
+    turns: ReportTurns,
+    warnings: ReportedWarnings,
+}
+
+impl LeaderSession {
+    pub(super) fn attach(
+        now: Instant,
+        cluster: ClusterId,
+        welcome: &Welcome,
+        out: &mut AgentEffects,
+    ) -> Self {
+        let interval = Duration::from_millis(welcome.heartbeat_interval_ms.clamp(10, 60_000));
+        let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));
+        out.push(AgentEffect::Attach { interval, timeout });
+        Self {
+            leader: welcome.leader_id,
+            cluster,
+            moves_jobs: welcome.moves_jobs,
+            interval,
+            timeout,
+            next_heartbeat: now + interval,
+            last_message: now,
+            stalled: Duration::ZERO,
+            seeks_successor: false,
+            sequence: 0,
+            timed: None,
+            round_trip: Duration::ZERO,
+            probe_round: 0,
+            turns: ReportTurns::new(interval),
+            warnings: ReportedWarnings::default(),
+        }
+    }
+
+    /// A message has ended the leader's silence.
+    pub(super) fn heard(&mut self, now: Instant, out: &mut AgentEffects) {
+        self.last_message = now;
+        self.stalled = Duration::ZERO;
+        out.extend(std::mem::take(&mut self.seeks_successor).then_some(AgentEffect::StopSearch));
+    }
+
+    /// The leader's silence, without the time in which this process did not run. Call it once for each heartbeat.
+    pub(super) fn measure_silence(&mut self, now: Instant) -> Duration {
+        let late = now.duration_since(self.next_heartbeat.max(self.last_message));
+        self.stalled += late.saturating_sub(TIMER_SLACK);
+        now.duration_since(self.last_message).saturating_sub(self.stalled)
+    }
+
+    /// Returns this leader's id if the search for its successor begins now. A new leader waits for workers only a little longer
+    /// than `heartbeat.timeout`, so the search begins then, also if measured delays let this leader have more time.
+    pub(super) fn begin_successor_search(&mut self, silence: Duration) -> Option<u64> {
+        let begins = silence >= self.timeout && !self.seeks_successor;
+        self.seeks_successor |= begins;
+        begins.then_some(self.leader)
+    }
+
+    pub(super) fn heartbeat(
+        &mut self,
+        now: Instant,
+        mut attempts: Vec<AttemptReport>,
+        is_compact: bool,
+    ) -> Heartbeat {
+        self.sequence += 1;
+        self.timed.get_or_insert((self.sequence, now));
+        self.next_heartbeat = now + self.interval;
+        self.warnings.retain_changed(&mut attempts);
+        if is_compact {
+            self.turns.retain_due(&mut attempts);
+        }
+        let round_trip = std::mem::take(&mut self.round_trip);
+        Heartbeat {
+            sequence: self.sequence,
+            attempts,
+            health: Some(WorkerHealth {
+                round_trip_ms: u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX),
+                ..WorkerHealth::default()
+            }),
+            ..Heartbeat::default()
+        }
+    }
+
+    /// Measures the round trip, and starts the probes that the leader asks for.
+    pub(super) fn answered(&mut self, now: Instant, reply: HeartbeatReply, out: &mut AgentEffects) {
+        out.push(AgentEffect::AdviseTimeout(Duration::from_millis(
+            reply.timeout_ms,
+        )));
+        if let Some((_, sent)) = self.timed.take_if(|(sequence, _)| *sequence <= reply.sequence) {
+            self.round_trip = self.round_trip.max(now.duration_since(sent));
+            let clock_ms = reply.clock_ms;
+            out.push(AgentEffect::Answered { sent, clock_ms });
+        }
+        if let Some(request) = reply.probe.filter(|request| request.round != self.probe_round) {
+            self.probe_round = request.round;
+            out.push(AgentEffect::Probe(self.cluster, request));
+        }
+    }
+}
