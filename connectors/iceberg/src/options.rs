@@ -54,6 +54,9 @@ pub(super) struct IcebergOptions {
     pub upserts: Option<bool>,
     /// The process's own settings, which the catalog's options override.
     pub stores: StoreSettings,
+    /// During a commit: the time at which its files were prepared. Unlike this machine's clock, a task's is
+    /// checked against the coordinators'.
+    pub commit_time_ms: Option<u64>,
 }
 
 impl IcebergOptions {
@@ -77,6 +80,7 @@ impl IcebergOptions {
             table: options.text("catalog-table").unwrap_or(own_table).to_owned(),
             upserts: options.value(UPSERT_OPTION)?.or(options.value(UPSERT)?),
             stores: stores.clone(),
+            commit_time_ms: None,
         };
         let is_no_directory = |name: &&String| name.contains('/') || *name == "." || *name == "..";
         if !matches!(table.address, CatalogAddress::Rest(_))

@@ -225,7 +225,7 @@ impl IcebergCatalog for HadoopCatalog<'_> {
         let location = base.metadata_location.as_deref().unwrap_or_default();
         let version = version_of(location).expect("this catalog has loaded the table from a version's file");
         let mut document = base.document.clone();
-        let expired = document.begin_version(location, base.next_timestamp_ms());
+        let expired = document.begin_version(location, base.next_timestamp_ms(self.options));
         updates.iter().try_for_each(|update| document.apply(update))?;
         let deletes_versions = base.deletes_old_versions();
         if !self.write_version(version + 1, &document, deletes_versions.then_some(location))? {

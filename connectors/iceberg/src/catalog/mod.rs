@@ -113,13 +113,16 @@ pub(super) fn branch(table: &IcebergOptions) -> &str {
     table.text("branch").unwrap_or(MAIN_BRANCH)
 }
 
+/// The time of new snapshots, from which the age of the others counts.
+pub(super) fn now_ms(table: &IcebergOptions) -> i64 {
+    let time_ms = table.commit_time_ms.unwrap_or_else(|| SystemClock.now_ms());
+    time_ms.cast_signed()
+}
+
 impl LoadedTable {
     /// The time of the next version. Another writer's clock may be ahead, and a table's times must not go back.
-    pub(super) fn next_timestamp_ms(&self) -> i64 {
-        SystemClock
-            .now_ms()
-            .cast_signed()
-            .max(self.metadata.last_updated_ms() + 1)
+    pub(super) fn next_timestamp_ms(&self, options: &IcebergOptions) -> i64 {
+        now_ms(options).max(self.metadata.last_updated_ms() + 1)
     }
 
     /// Fails in a way that is retried if the table is on a local path, and this machine does not see its current snapshot.

@@ -44,6 +44,9 @@ pub(crate) struct PreparedIcebergFiles {
     /// `None` unless the writer omits the equality deletes of new keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_basis: Option<KeyBasis>,
+    /// The writer's time at the checkpoint. Absent before feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prepared_ms: Option<u64>,
 }
 
 /// How a job has matched its script with the table.

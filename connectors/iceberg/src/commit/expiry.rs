@@ -8,10 +8,9 @@
 use super::manifests::listed_manifests;
 use super::retention::{EXPIRY_PREFIX, HistoryEntry, SnapshotExpiry};
 use super::update_table;
-use crate::catalog::{IcebergCatalog, LoadedTable, branch};
+use crate::catalog::{IcebergCatalog, LoadedTable, branch, now_ms};
 use crate::error::Result;
 use crate::options::IcebergOptions;
-use holdfast_common::clock::{Clock, SystemClock};
 use holdfast_dataflow::warnings::{LONG_HISTORY, Warnings};
 use iceberg::TableUpdate;
 use iceberg::spec::{Manifest, ManifestFile, SnapshotRef, SnapshotReference};
@@ -56,7 +55,7 @@ pub(super) fn expire_snapshots(
 ) -> Result<()> {
     // The writer reports settings that are not understood.
     let expiry_of = |table: &LoadedTable| SnapshotExpiry::of(options, table).ok().flatten();
-    let now_ms = SystemClock.now_ms().cast_signed();
+    let now_ms = now_ms(options);
     let Some(expiry) = expiry_of(base) else {
         return Ok(());
     };

@@ -99,6 +99,11 @@ pub(super) fn commit(
     if by_checkpoint.is_empty() {
         return Ok(());
     }
+    let times_ms = by_checkpoint.values().flatten().map(|files| files.prepared_ms);
+    let options = &IcebergOptions {
+        commit_time_ms: times_ms.max().flatten(),
+        ..options.clone()
+    };
     let catalog = catalog::open(options)?;
     let mut base = None;
     for ((checkpoint, key), prepared) in &by_checkpoint {
@@ -262,7 +267,7 @@ impl CheckpointCommit<'_> {
         job: JobId,
         progress: &CommitProgress,
     ) -> Result<Vec<TableUpdate>> {
-        let timestamp_ms = table.next_timestamp_ms();
+        let timestamp_ms = table.next_timestamp_ms(self.options);
         let record = (self.key.to_owned(), progress.text(timestamp_ms));
         let summary = [
             record.clone(),

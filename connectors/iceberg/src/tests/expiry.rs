@@ -84,6 +84,30 @@ fn with_expiry_the_metadata_stays_small_and_no_row_is_lost() {
 }
 
 #[test]
+fn snapshots_have_the_tasks_time_and_a_machine_that_is_ahead_expires_none() {
+    let lake = TestLake::with(&[(ENABLED, "true"), (AGE, "3600"), (COMMIT_COUNT, "1")], |_| {});
+    // The writer creates the table.
+    assert_eq!(prepare(&mut *lake.writer(), 1).len(), 1);
+    lake.edit(|table| table["last-updated-ms"] = json!(1));
+    let context = SinkContext {
+        clock: holdfast_base::testing::clock(),
+        ..sink_context()
+    };
+    let mut writer = lake.sink.writer(context).unwrap();
+    (2..=5).for_each(|checkpoint| lake.append(&mut *writer, checkpoint, &[longs([1])]));
+    let metadata = lake.metadata();
+    let times_ms: Vec<i64> = metadata
+        .snapshots()
+        .map(|snapshot| snapshot.timestamp_ms())
+        .collect();
+    let is_of_task = |time_ms: &i64| (1_000_000..1_001_000).contains(time_ms);
+    assert!(
+        times_ms.len() == 4 && times_ms.iter().all(is_of_task),
+        "{times_ms:?}"
+    );
+}
+
+#[test]
 fn a_deleted_file_is_removed_unless_a_tag_has_it() {
     for has_tag in [false, true] {
         let lake = TestLake::with(&[(ENABLED, "true"), (AGE, "0"), (COMMIT_COUNT, "1")], |_| {});

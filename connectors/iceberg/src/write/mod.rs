@@ -21,7 +21,7 @@ use bytes::Bytes;
 use delta::DeltaWriter;
 use holdfast_common::CheckpointId;
 use holdfast_common::backoff::Backoff;
-use holdfast_common::features::ICEBERG_IDENTITY;
+use holdfast_common::features::{CONNECTOR_IDENTITY, ICEBERG_IDENTITY};
 use holdfast_dataflow::connector::{
     Committable, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
 };
@@ -304,6 +304,8 @@ impl IcebergSubtask {
                     groups: table.writer.finish()?,
                     binding: (is_first && is_current).then(|| table.opener.binding()),
                     key_basis: self.key_basis(&table.writer),
+                    prepared_ms: (self.context.feature_level >= CONNECTOR_IDENTITY)
+                        .then(|| self.context.clock.now_ms()),
                 };
                 let committable = Committable {
                     checkpoint: *checkpoint,

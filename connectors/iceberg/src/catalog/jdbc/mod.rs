@@ -227,7 +227,7 @@ impl IcebergCatalog for IcebergJdbcCatalog<'_> {
     fn commit(&self, base: &LoadedTable, updates: &[TableUpdate]) -> Result<bool> {
         let previous = base.metadata_location.as_deref().unwrap_or_default();
         let mut document = base.document.clone();
-        let expired = document.begin_version(previous, base.next_timestamp_ms());
+        let expired = document.begin_version(previous, base.next_timestamp_ms(self.options));
         updates.iter().try_for_each(|update| document.apply(update))?;
         let version = version_of(previous).map_or(0, |version| u64::from(version) + 1);
         let file = metadata_file(&base.directory("metadata"), version, &document);
