@@ -302,14 +302,23 @@ impl RegistrySession {
         let mut retries = 0;
         loop {
             let mut last_error = RequestError::NoUrl;
+            let mut not_found = None;
             for url in &registry.urls {
                 last_error = match self.request_once(url.clone(), path, body).await {
                     Ok(response) if matches!(response.status.as_u16(), 408 | 429 | 500..) => {
                         RequestError::Status(response.status)
                     }
+                    // A replica may lag, so the others are asked too.
+                    Ok(response) if response.status == StatusCode::NOT_FOUND => {
+                        not_found.get_or_insert(response);
+                        continue;
+                    }
                     Ok(response) => return Ok(response),
                     Err(error) => error,
                 };
+            }
+            if let Some(response) = not_found {
+                return Ok(response);
             }
             if Instant::now() >= self.until {
                 let seconds = registry.deadline.as_secs();

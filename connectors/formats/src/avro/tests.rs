@@ -257,6 +257,21 @@ fn a_missing_schema_is_asked_for_again() {
 }
 
 #[test]
+fn a_schema_that_one_replica_lacks_is_fetched_from_the_next() {
+    let (lagging, _asked) = scripted(vec![(404, json!({"error_code": 40403}))]);
+    let (current, _asked) = scripted(vec![(200, json!({"schema": record(&[("v", json!("int"))])}))]);
+    let urls = format!("{lagging},{current}");
+    let (wake, wait) = waker();
+    let mut decoder = format("avro-confluent", &[("url", &*urls)], &[("v", D::Int32)]).decoder(&[], wake);
+    let message: &[u8] = b"\0\0\0\0\x09\x02";
+    while !decoder.ready(Some(message)).unwrap() {
+        wait();
+    }
+    decoder.decode(Some(message)).unwrap();
+    assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]");
+}
+
+#[test]
 fn a_schema_is_fetched_once_through_an_outage() {
     let schema = json!({"schema": record(&[("v", json!("int"))])});
     let (url, requests) = scripted(vec![
