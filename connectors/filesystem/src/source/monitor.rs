@@ -263,12 +263,13 @@ impl TextFileReader {
         if !split.finished || !(has_grown || is_resumed) || self.is_starting {
             return Ok(());
         }
-        if position.mid_line && !is_resumed {
+        let read_size = position.size;
+        if position.mid_line && !is_resumed && !split.skip_late_line_end()? {
             return Err(ConnectorError::data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes, now {}): its last line had no line end and \
                  was taken as a record; append whole lines",
                 split.path.display(),
-                position.size,
+                read_size,
                 found.stat.size
             )));
         }

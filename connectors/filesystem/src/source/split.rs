@@ -169,6 +169,26 @@ impl FileSplit {
         self.take_next_segments();
     }
 
+    /// Moves past the line end of a last line that was read without one, if the file continues with it. Some writers begin
+    /// each record with the line end of the one before.
+    pub(super) fn skip_late_line_end(&mut self) -> Result<bool, ConnectorError> {
+        // A first line that is complete only now may assign the file to another subtask, which would read it again.
+        let keeps_reader = self.path.is_immutable() || self.position.first_line().is_some();
+        if !keeps_reader || self.line_ends != LineEnds::LineFeed {
+            return Ok(false);
+        }
+        let (mut stream, _) = TextStream::open(&self.path, &self.position)?;
+        stream.fill(|| self.location(self.position.line))?;
+        let bytes = match stream.window() {
+            [b'\n', ..] => 1,
+            [b'\r', b'\n', ..] => 2,
+            _ => return Ok(false),
+        };
+        self.take(&mut stream, Consumed { bytes, lines: 0 });
+        self.position.tail = stream.tail();
+        Ok(true)
+    }
+
     /// Becomes the split of what was appended: a finished one never speaks again.
     pub(super) fn continue_after_append(&mut self, number: usize) {
         self.id = format!("{}//{}", stem_of(&self.id), self.position.offset);

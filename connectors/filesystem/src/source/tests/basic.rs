@@ -212,6 +212,26 @@ fn a_watched_directory_takes_new_and_growing_files() {
 }
 
 #[test]
+fn a_line_end_may_arrive_with_the_next_record() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("a.csv");
+    let harness = SourceHarness::new();
+    let source = source(dir.path(), &[("source.monitor-interval", "1 s")]);
+    let mut states = Vec::new();
+    for (text, expected) in [("1,x\n2,x", vec![1, 2]), ("\n3,x", vec![3]), ("\r\n4,x", vec![4])] {
+        append(&file, text);
+        let mut reader = harness.open(&source, (0, 1), &states).unwrap();
+        let mut seen = Vec::new();
+        for _ in 0..65 {
+            seen.extend(drain(&mut *reader, 10).unwrap().0);
+            harness.pass_ms(1_000);
+        }
+        assert_eq!(seen, expected);
+        states = reader.snapshot().unwrap();
+    }
+}
+
+#[test]
 fn a_watched_file_may_be_deleted_once_it_was_read() {
     let dir = TempDir::new().unwrap();
     let (a, b) = (dir.path().join("a.csv"), dir.path().join("b.csv"));
