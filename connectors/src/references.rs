@@ -21,7 +21,7 @@ use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::ineffective_options::IneffectiveOption;
 use holdfast_dataflow::rejection::{Rejections, RowOrigins};
-use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateSinks, WrittenRows};
+use holdfast_dataflow::resnapshot::{SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -457,8 +457,8 @@ impl Sink for Deferred<Arc<dyn Sink>> {
             .map(drop)
     }
 
-    fn truncate(&self, written: &WrittenRows) -> ConnectorResult<()> {
-        self.run(|table| self.connectors.sink(table)?.truncate(written))
+    fn truncate(&self, written: &WrittenRows, context: &TruncateContext) -> ConnectorResult<()> {
+        self.run(|table| self.connectors.sink(table)?.truncate(written, context))
             .map(drop)
     }
 

@@ -10,7 +10,7 @@ pub use crate::connector_error::{ConnectorError, ConnectorErrorKind};
 use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
 use crate::rejection::{Rejections, RowOrigins};
-use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateSinks, WrittenRows};
+use crate::resnapshot::{SnapshotMarker, SnapshotSupport, TruncateContext, TruncateSinks, WrittenRows};
 pub use crate::rows::{Changelog, RowKind};
 use crate::warnings::Warnings;
 use crate::write_lease::WriteLease;
@@ -524,7 +524,7 @@ pub trait Sink: Send + Sync {
     ///
     /// # Errors
     /// If some rows may be another writer's. [`ConnectorError::io`] is retried.
-    fn truncate(&self, _written: &WrittenRows) -> Result<(), ConnectorError> {
+    fn truncate(&self, _written: &WrittenRows, _context: &TruncateContext) -> Result<(), ConnectorError> {
         Err(ConnectorError::definition(
             "this sink cannot be truncated".to_owned(),
         ))

@@ -10,8 +10,10 @@ use crate::expr::{CallMeaning, ExprRef, Term};
 use crate::graph::{JobGraph, OperatorNode, Partitioning, TableSpec, Vertex};
 use crate::operator::OperatorSpec;
 use crate::retractions::{RepeatedRows, RetractionRule};
+use crate::warnings::Warnings;
+use crate::write_lease::WriteLease;
 use arrow::datatypes::DataType;
-use holdfast_common::VertexId;
+use holdfast_common::{AttemptId, JobId, VertexId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -25,6 +27,18 @@ pub struct WrittenRows {
     pub count: u64,
     /// `None` if only their number is known.
     pub keys: Option<KeyChecksum>,
+}
+
+/// Who empties a sink's table.
+#[derive(Debug, Clone)]
+pub struct TruncateContext {
+    pub job: JobId,
+    pub attempt: AttemptId,
+    /// A replaced attempt would delete the rows that its successor has loaded under the same keys.
+    pub lease: WriteLease,
+    pub warnings: Arc<Warnings>,
+    /// See [`TruncatedSink::has_constant_key`].
+    pub has_constant_key: bool,
 }
 
 /// The sum of a hash of each row's key.
@@ -51,6 +65,41 @@ pub struct TruncatedSink<'a> {
     pub table: &'a TableSpec,
     /// See [`CopiedColumns`].
     pub columns: CopiedColumns,
+    /// A column of its key is a constant or metadata, as in a table that several shards share. Their other key columns may be
+    /// equal, so no checksum shows whose rows the table has.
+    pub has_constant_key: bool,
+}
+
+impl<'a> TruncatedSink<'a> {
+    fn new(source: &TableSpec, projections: &[&[ExprRef]], sink: &'a TableSpec) -> Self {
+        let origin = |column: usize| {
+            let mut backwards = projections.iter().rev();
+            backwards.try_fold(column, |column, projection| {
+                copied_column(projection.get(column)?)
+            })
+        };
+        let fields = sink.schema.fields().iter().enumerate();
+        let origins =
+            fields.map(|(column, field)| origin(column).filter(|_| KeyChecksum::covers(field.data_type())));
+        Self {
+            table: sink,
+            columns: CopiedColumns(origins.collect()),
+            has_constant_key: (sink.primary_key.iter())
+                .any(|column| !reads_stored_column(source, projections, *column)),
+        }
+    }
+}
+
+/// Whether a column after some projections depends on a column of the source that is not metadata.
+fn reads_stored_column(source: &TableSpec, projections: &[&[ExprRef]], column: usize) -> bool {
+    let Some((last, earlier)) = projections.split_last() else {
+        return !source.metadata.contains_key(&column);
+    };
+    let mut terms = last
+        .get(column)
+        .into_iter()
+        .flat_map(|expression| expression.terms());
+    terms.any(|term| matches!(term, Term::Column(input) if reads_stored_column(source, earlier, input)))
 }
 
 /// For each column of a sink, the physical column of its source whose values it gets unchanged.
@@ -254,10 +303,10 @@ impl JobGraph {
             match (&consumer.node.spec, consumer.effect(table)) {
                 (_, ResnapshotEffect::Differences) => {}
                 (OperatorSpec::Sink(sink), ResnapshotEffect::Overwrites) if sink.descriptor.truncates => {
-                    let Some(columns) = self.copied_columns(source, &consumer, sink) else {
+                    let Some(projections) = self.projections(source, &consumer) else {
                         return Vec::new();
                     };
-                    sinks.push(TruncatedSink { table: sink, columns });
+                    sinks.push(TruncatedSink::new(table, &projections, sink));
                 }
                 _ => return Vec::new(),
             }
@@ -265,13 +314,13 @@ impl JobGraph {
         sinks
     }
 
-    /// `None` unless the sink gets one row for each of the source's and no others, so that their numbers can be compared.
-    fn copied_columns(
-        &self,
-        source: &Vertex,
+    /// The projections between a source and a sink, in their order. `None` unless the sink gets one row for each of the
+    /// source's and no others, so that their numbers can be compared.
+    fn projections<'a>(
+        &'a self,
+        source: &'a Vertex,
         consumer: &SourceConsumer<'_>,
-        sink: &TableSpec,
-    ) -> Option<CopiedColumns> {
+    ) -> Option<Vec<&'a [ExprRef]>> {
         let mut vertices = vec![source];
         for id in consumer.edges.as_ref()? {
             let edge = self.edges.iter().find(|edge| edge.id == *id)?;
@@ -285,18 +334,9 @@ impl JobGraph {
                 OperatorSpec::Sink(table) if !table.guarantee.holds() => None,
                 _ => return None,
             };
-            projections.extend(calc.and_then(|calc| calc.projection.as_ref()));
+            projections.extend(calc.and_then(|calc| calc.projection.as_deref()));
         }
-        let origin = |column: usize| {
-            let mut backwards = projections.iter().rev();
-            backwards.try_fold(column, |column, projection| {
-                copied_column(projection.get(column)?)
-            })
-        };
-        let fields = sink.schema.fields().iter().enumerate();
-        let origins =
-            fields.map(|(column, field)| origin(column).filter(|_| KeyChecksum::covers(field.data_type())));
-        Some(CopiedColumns(origins.collect()))
+        Some(projections)
     }
 
     /// Sets [`TableSpec::resnapshot`] of every source. The tables must have their descriptors.

@@ -7,9 +7,7 @@ use super::table::JdbcTable;
 use holdfast_base::async_sink::{self, FlushQueue, Flusher, WriteObstacle, WriteReport};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind, SinkContext};
 use holdfast_dataflow::rejection::{RecordOrigin, Rejected};
-use holdfast_sql_client::{
-    ChangeBuffer, Error, Reporter, TableLocation, TableWarning, TableWriter, WriterFence,
-};
+use holdfast_sql_client::{ChangeBuffer, Error, Reporter, TableLocation, TableWarning, TableWriter};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -68,12 +66,8 @@ pub(super) async fn run(
     context: &SinkContext,
     queue: &mut FlushQueue<ChangeBuffer>,
 ) -> Result<(), ConnectorError> {
-    let name = format!("{} {} {}", context.job, context.uid, context.subtask);
-    let fence = WriterFence {
-        job: xxhash_rust::xxh3::xxh3_64(&context.job.to_bytes()) as u32,
-        id: xxhash_rust::xxh3::xxh3_64(name.as_bytes()),
-        attempt: context.attempt.0,
-    };
+    let name = format!("{} {}", context.uid, context.subtask);
+    let fence = super::table::fence(context.job, context.attempt, &name);
     let reporter = WarningReporter {
         table,
         context,

@@ -6,11 +6,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// Hashes the texts of a key's columns.
 pub fn of<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> u64 {
     values.fold(0, |hash, value| {
-        let text = significant(value.unwrap_or_default());
-        match text.iter().any(u8::is_ascii_uppercase) {
-            true => xxh3_64_with_seed(&text.to_ascii_lowercase(), hash),
-            false => xxh3_64_with_seed(text, hash),
+        let text = value.unwrap_or_default();
+        if !text.iter().any(|byte| byte.is_ascii_uppercase() || *byte == b'-') {
+            return xxh3_64_with_seed(significant(text), hash);
         }
+        // A `uuid` column adds hyphens.
+        let mut plain = text.to_ascii_lowercase();
+        plain.retain(|byte| *byte != b'-');
+        xxh3_64_with_seed(significant(&plain), hash)
     })
 }
 
@@ -34,7 +37,13 @@ mod tests {
 
     #[test]
     fn keys_differ_by_their_values_and_not_by_their_spelling() {
-        for (source, sink) in [("10", "10.00"), ("0010", "10"), ("0", "0.0"), ("aB", "ab  ")] {
+        for (source, sink) in [
+            ("10", "10.00"),
+            ("0010", "10"),
+            ("0", "0.0"),
+            ("aB", "ab  "),
+            ("00A1", "00-a1"),
+        ] {
             assert_eq!(hash(&[source]), hash(&[sink]), "{source}");
         }
         for (own, other) in [

@@ -6,10 +6,11 @@ use super::key_hash;
 use super::table::{self, JdbcTable};
 use arrow::record_batch::RecordBatch;
 use holdfast_base::async_sink::{AsyncTable, BufferFill, FlushPolicy, FlushQueue};
+use holdfast_base::lease::until_suspended;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkContext};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::resnapshot::WrittenRows;
+use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use holdfast_runtime::io_pool;
 use holdfast_sql_client::{ChangeBuffer, ExpectedRows};
 use std::time::Duration;
@@ -18,13 +19,18 @@ use std::time::Duration;
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 /// A `DELETE` of all rows takes as long as the table is large.
 const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(3600);
+const KEYS_NOT_COMPARED: &str = "tables that were emptied because they had as many rows as the job had written, although their keys could not be compared";
+const DECLARED_SHARED: &str = "it has 'sink.truncate.enabled' = 'false', so it is not emptied; if only this job writes to it, \
+    remove that option with `holdfast update`";
+const CONSTANT_KEY: &str = "a column of its key is a constant or metadata, so its rows may be another writer's, and it is not \
+    emptied; if only this job writes to it, set 'sink.truncate.enabled' = 'true' with `holdfast update`";
 
 pub(crate) struct JdbcSink {
     table: JdbcTable,
     flush: FlushPolicy,
     retries_max: u32,
-    /// False if the user has declared that the table has another writer.
-    is_exclusive: bool,
+    /// Whether the job is the table's only writer, if the user has declared that.
+    is_exclusive: Option<bool>,
 }
 
 impl JdbcSink {
@@ -46,7 +52,7 @@ impl JdbcSink {
                 debloats: true,
             },
             retries_max: options.value("sink.max-retries")?.unwrap_or(3),
-            is_exclusive: options.value("sink.truncate.enabled")?.unwrap_or(true),
+            is_exclusive: options.value("sink.truncate.enabled")?,
         })
     }
 }
@@ -117,7 +123,7 @@ impl AsyncTable for JdbcSink {
         Ok(())
     }
 
-    fn truncate(&self, written: &WrittenRows) -> Result<(), ConnectorError> {
+    fn truncate(&self, written: &WrittenRows, context: &TruncateContext) -> Result<(), ConnectorError> {
         let keys = written.keys.as_ref();
         let expected = ExpectedRows {
             count: written.count,
@@ -126,13 +132,32 @@ impl AsyncTable for JdbcSink {
             checksum: keys.map_or(0, |keys| keys.sum),
         };
         let remote = self.table.remote.clone();
-        let is_exclusive = self.is_exclusive;
+        let sharing = match self.is_exclusive {
+            Some(false) => Some(DECLARED_SHARED),
+            None if context.has_constant_key => Some(CONSTANT_KEY),
+            _ => None,
+        };
+        let fence = table::fence(context.job, context.attempt, &format!("truncate {self}"));
+        let lease = context.lease.clone();
         let outcome = io_pool::block_on(TRUNCATE_TIMEOUT, move || async move {
-            remote.truncate(&expected, is_exclusive).await
+            // A suspended transaction would keep its locks, also after its attempt has ended. So it is dropped and retried.
+            until_suspended(
+                &lease,
+                Box::pin(remote.truncate(&expected, sharing, fence)).as_mut(),
+            )
+            .await
         });
-        outcome
+        let by_number_alone = outcome
             .map_err(|error| ConnectorError::io(format!("{self}: {error}")).caused_by(error))?
-            .map_err(|error| self.table.failed(&error))
+            .ok_or_else(|| {
+                ConnectorError::io(format!("{self}: the worker was paused, or its attempt has ended"))
+            })?
+            .map_err(|error| self.table.failed(&error))?;
+        let advice = || format!("if {self} has another writer, set 'sink.truncate.enabled' = 'false'");
+        context
+            .warnings
+            .report(KEYS_NOT_COMPARED, u64::from(by_number_alone), advice);
+        Ok(())
     }
 
     async fn run(

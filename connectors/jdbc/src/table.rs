@@ -2,16 +2,28 @@
 
 use crate::OPTION_TABLES;
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
+use holdfast_common::{AttemptId, JobId};
 use holdfast_dataflow::connector::{ConnectorError, ConnectorErrorKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::option_table::keys_of;
 use holdfast_dataflow::options::Options;
-use holdfast_sql_client::{ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition};
+use holdfast_sql_client::{
+    ColumnDefinition, DatabaseUrl, DeclaredType, SqlDialect, TableDefinition, WriterFence,
+};
 use std::time::Duration;
 
 /// One table can be read, written and looked up, so each side accepts all options.
 pub(super) fn options(spec: &TableSpec) -> Result<Options<'_>, ConnectorError> {
     Options::new(spec, &keys_of(OPTION_TABLES))
+}
+
+/// The fence of a writer, whose `name` is unique in its job and the same in all attempts.
+pub(super) fn fence(job: JobId, attempt: AttemptId, name: &str) -> WriterFence {
+    WriterFence {
+        job: xxhash_rust::xxh3::xxh3_64(&job.to_bytes()) as u32,
+        id: xxhash_rust::xxh3::xxh3_64(format!("{job} {name}").as_bytes()),
+        attempt: attempt.0,
+    }
 }
 
 pub(super) const TASK_ENDED: &str = "the database task ended unexpectedly";

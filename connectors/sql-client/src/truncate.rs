@@ -2,7 +2,8 @@
 //! privilege than the job's writes. The rows are compared and deleted in one transaction, which spares those that come meanwhile.
 
 use crate::connection::SqlConnection;
-use crate::{DeclaredType, Error, JdbcErrorKind, TableDefinition};
+use crate::stored::StoredType;
+use crate::{DeclaredType, Error, JdbcErrorKind, TableDefinition, WriterFence};
 use futures::TryStreamExt;
 
 /// The rows that a job has written to a table.
@@ -18,41 +19,74 @@ pub struct ExpectedRows {
 }
 
 impl TableDefinition {
-    /// Deletes all rows of the table, if they are the `expected` ones. `is_exclusive` is false if the user has declared another
-    /// writer.
+    /// Deletes all rows of the table, if they are the `expected` ones. `sharing` is the reason to refuse even those, if the
+    /// table counts as shared with another writer. Returns whether it has deleted rows of which only the number is known to agree.
     ///
     /// # Errors
-    /// If the table may have rows of another writer, or if the server is away or refuses.
-    pub async fn truncate(&self, expected: &ExpectedRows, is_exclusive: bool) -> Result<(), Error> {
+    /// If the table may have rows of another writer, if a newer attempt is connected, or if the server is away or refuses.
+    pub async fn truncate(
+        &self,
+        expected: &ExpectedRows,
+        sharing: Option<&str>,
+        fence: WriterFence,
+    ) -> Result<bool, Error> {
         // An early return closes the connection, which rolls the transaction back.
-        let mut connection = SqlConnection::open(self, "truncate").await?;
-        let count = self.begin_with_count(&mut connection).await?;
+        let mut connection = SqlConnection::open(self, &fence.label()).await?;
+        let is_fenced = fence.take(&mut connection).await?;
+        let is_comparable = self.keeps_spelling(&mut connection, &expected.columns).await?;
+        let count = self
+            .begin_with_count(&mut connection, is_fenced.then_some(fence))
+            .await?;
         // An earlier attempt, a cascade or the user has emptied it.
         if count == 0 {
-            return Ok(());
+            return Ok(false);
         }
-        let refusal = if count != expected.count {
-            format!(
+        let refused = |reason: &str| Err(Error::new(JdbcErrorKind::Refused, reason));
+        if count != expected.count {
+            return refused(&format!(
                 "it has {count} rows, but the job has written {}, so it is not emptied",
                 expected.count
-            )
-        } else if !is_exclusive {
-            "it has 'sink.truncate.enabled' = 'false', so it is not emptied; if only this job writes to it, remove that \
-             option with `holdfast update`"
-                .to_owned()
-        } else if !self.has_keys(&mut connection, expected).await? {
-            "it has other keys than the job has written, so it is not emptied".to_owned()
-        } else {
-            return self.delete_all(&mut connection, count).await.map_err(explained);
-        };
-        Err(Error::new(JdbcErrorKind::Refused, refusal))
+            ));
+        }
+        if let Some(reason) = sharing {
+            return refused(reason);
+        }
+        let has_keys = self.has_keys(&mut connection, expected).await?;
+        if is_comparable && !has_keys {
+            return refused("it has other keys than the job has written, so it is not emptied");
+        }
+        self.delete_all(&mut connection, count).await.map_err(explained)?;
+        Ok(!has_keys)
     }
 
-    async fn begin_with_count(&self, connection: &mut SqlConnection) -> Result<u64, Error> {
+    /// Whether there are `columns`, and the database returns their values as they were written, up to what the hash ignores.
+    async fn keeps_spelling(&self, connection: &mut SqlConnection, columns: &[usize]) -> Result<bool, Error> {
+        let stored = match connection {
+            SqlConnection::Postgres(postgres) => postgres.known_definition(self).await?.columns,
+            SqlConnection::MySql(mysql) => mysql.columns(self).await?,
+        };
+        let keeps = |column: &usize| {
+            use StoredType::{Decimal, Integer, Text, Uuid};
+            matches!(
+                stored[*column].data_type,
+                Integer { .. } | Decimal { .. } | Text { .. } | Uuid
+            )
+        };
+        Ok(!columns.is_empty() && columns.iter().all(keeps))
+    }
+
+    async fn begin_with_count(
+        &self,
+        connection: &mut SqlConnection,
+        fence: Option<WriterFence>,
+    ) -> Result<u64, Error> {
         let sql = format!("SELECT COUNT(*) FROM {}", self.sql_name());
         let count = match connection {
             SqlConnection::Postgres(postgres) => {
                 postgres.begin_snapshot().await?;
+                if let Some(fence) = fence {
+                    fence.begin(postgres, "").await?;
+                }
                 postgres.number(&sql).await?
             }
             SqlConnection::MySql(mysql) => {
@@ -65,7 +99,7 @@ impl TableDefinition {
 
     async fn has_keys(&self, connection: &mut SqlConnection, expected: &ExpectedRows) -> Result<bool, Error> {
         if expected.columns.is_empty() {
-            return Ok(true);
+            return Ok(false);
         }
         let text = |index: &usize| format!("CONCAT({})", self.column(*index));
         let texts: Vec<String> = expected.columns.iter().map(text).collect();

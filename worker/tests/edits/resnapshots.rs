@@ -279,6 +279,23 @@ fn a_truncated_sink_compares_the_keys_that_it_gets_unchanged() {
     assert_eq!(copied.of(&by(Some(vec![0, 1]))), by(None));
 }
 
+#[test]
+fn a_truncated_sink_knows_of_a_constant_in_its_key() {
+    for (key, expected) in [("k", false), ("shard, k", true)] {
+        let jdbc = format!(
+            "CREATE TABLE j (shard STRING, k INT, PRIMARY KEY ({key}) NOT ENFORCED) WITH ('connector' = 'jdbc');"
+        );
+        let graph = TestHarness::new("", 0)
+            .plan(&script(&jdbc, "INSERT INTO j SELECT 'a', k FROM c"))
+            .unwrap();
+        let mut sinks = graph
+            .vertices
+            .iter()
+            .flat_map(|vertex| graph.truncated_sinks(vertex));
+        assert_eq!(sinks.next().unwrap().has_constant_key, expected, "{key}");
+    }
+}
+
 /// `resnapshot --all` warns of them. `t` has another connector.
 #[test]
 fn cdc_tables_that_keep_each_change_are_left_out() {

@@ -16,7 +16,7 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, RowKind, Sink, SinkContext, SinkWriter,
 };
-use holdfast_dataflow::resnapshot::WrittenRows;
+use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ pub trait AsyncTable: std::fmt::Display + Send + Sync + 'static {
     ) -> Result<(), ConnectorError>;
 
     /// See [`Sink::truncate`].
-    fn truncate(&self, _written: &WrittenRows) -> Result<(), ConnectorError> {
+    fn truncate(&self, _written: &WrittenRows, _context: &TruncateContext) -> Result<(), ConnectorError> {
         Err(ConnectorError::definition(format!("{self} cannot be truncated")))
     }
 
@@ -124,8 +124,8 @@ impl<T: AsyncTable> Sink for AsyncSink<T> {
         Ok(Box::new(writer::AsyncWriter::start(self.0.clone(), context)))
     }
 
-    fn truncate(&self, written: &WrittenRows) -> Result<(), ConnectorError> {
-        self.0.truncate(written)
+    fn truncate(&self, written: &WrittenRows, context: &TruncateContext) -> Result<(), ConnectorError> {
+        self.0.truncate(written, context)
     }
 
     fn rejects_rows(&self) -> bool {

@@ -56,16 +56,21 @@ impl Postgres {
         Ok(rows)
     }
 
+    /// The table's definition, as far as the server shows it.
+    pub(crate) async fn known_definition(&self, table: &TableDefinition) -> Result<TargetTable, Error> {
+        match self.definition(table).await {
+            Err(error) if error.kind.is_permanent() => {
+                // A missing table is reported by its first use. Servers that only speak the protocol have other catalogs.
+                tracing::warn!(table = table.name, %error, "cannot read the table's definition");
+                Ok(TargetTable::unknown(table))
+            }
+            target => target,
+        }
+    }
+
     /// Reads the table's definition and has the server plan a write, which finds what is missing before the first row.
     pub(crate) async fn inspect(&self, table: &TableDefinition) -> Result<TargetTable, Error> {
-        let target = match self.definition(table).await {
-            Err(error) if error.kind.is_permanent() => {
-                // A missing table is reported below. Servers that only speak the protocol have other catalogs.
-                tracing::warn!(table = table.name, %error, "cannot read the table's definition");
-                TargetTable::unknown(table)
-            }
-            target => target?,
-        };
+        let target = self.known_definition(table).await?;
         let nulls: Vec<Parameter<'_>> = table.columns.iter().map(|column| (column, None)).collect();
         let explain = format!("EXPLAIN {}", target.sql(table).put(1));
         match self.read(&explain, &nulls, |_| Ok(())).await {

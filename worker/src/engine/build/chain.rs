@@ -29,11 +29,9 @@ use holdfast_dataflow::expr::CurrentWatermark;
 use holdfast_dataflow::graph::{OperatorNode, Vertex};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
 use holdfast_dataflow::rejection::Rejections;
-use holdfast_dataflow::resnapshot::WrittenRows;
+use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-const KEYS_NOT_COMPARED: &str = "tables that were emptied because they had as many rows as the job had written, although their keys could not be compared";
 
 impl TaskBuilder<'_> {
     /// Present if another script or job has taken the checkpoint.
@@ -131,18 +129,20 @@ impl TaskBuilder<'_> {
         let sinks = truncated
             .map(|sink| {
                 let checked = self.env.registry.sink(sink.table)?;
-                Ok((sink.table.name.clone(), checked, sink.columns))
+                let context = TruncateContext {
+                    job: self.deployment.job,
+                    attempt: self.deployment.attempt,
+                    lease: self.deployment.lease.clone(),
+                    warnings: counters.warnings.clone(),
+                    has_constant_key: sink.has_constant_key,
+                };
+                Ok((checked, sink.columns, context))
             })
             .collect::<Result<Vec<_>, EngineError>>()?;
         if !sinks.is_empty() {
-            let warnings = counters.warnings.clone();
             reader.truncate_sinks_with(Arc::new(move |written: &WrittenRows| {
-                for (name, sink, columns) in &sinks {
-                    let written = columns.of(written);
-                    sink.truncate(&written)?;
-                    warnings.report(KEYS_NOT_COMPARED, u64::from(written.keys.is_none()), || {
-                        format!("if table '{name}' has another writer, set 'sink.truncate.enabled' = 'false'")
-                    });
+                for (sink, columns, context) in &sinks {
+                    sink.truncate(&columns.of(written), context)?;
                 }
                 Ok(())
             }));
