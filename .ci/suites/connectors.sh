@@ -59,8 +59,8 @@ slice() {
     step "connectors: random queries into sinks" faults sinks --seed 27 --seconds 20
     # Alone, because its snapshot advances only while the reader keeps up with the database's writes.
     step "connectors: a CDC job" ignored_e2e cdc_copy_equals_postgres
-    on_servers cdc_readers_of iceberg_upserts jdbc_carries jdbc_connections jdbc_failures jdbc_held jdbc_loses jdbc_restores jdbc_writes \
-        kafka:: kafka_avro kafka_group kafka_security kerberos::a_kafka_job opensearch:: prometheus_sees redis:: s3:: flinks_driver
+    on_servers cdc_readers_of iceberg_upserts jdbc_carries jdbc_connections jdbc_failures jdbc_held jdbc_loses jdbc_restores jdbc_truncation \
+        jdbc_writes kafka:: kafka_avro kafka_group kafka_security kerberos::a_kafka_job opensearch:: prometheus_sees redis:: s3:: flinks_driver
 }
 
 soak() {

@@ -20,7 +20,7 @@ pub struct ExpectedRows {
 
 impl TableDefinition {
     /// Deletes all rows of the table, if they are the `expected` ones. `sharing` is the reason to refuse even those, if the
-    /// table counts as shared with another writer. Returns whether it has deleted rows of which only the number is known to agree.
+    /// table counts as shared with another writer. Returns whether only the number of the deleted rows has agreed.
     ///
     /// # Errors
     /// If the table may have rows of another writer, if a newer attempt is connected, or if the server is away or refuses.

@@ -44,6 +44,7 @@ mod jdbc_held_changes;
 mod jdbc_lookups;
 mod jdbc_restores;
 mod jdbc_steps;
+mod jdbc_truncation;
 mod jdbc_writes;
 mod kafka;
 mod kafka_avro;
