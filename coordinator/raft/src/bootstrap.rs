@@ -287,7 +287,7 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
 async fn is_member_of_one(core: &RaftCore) -> bool {
     let known = core
         .raft
-        .ask(|raft| raft.with_raft_state(|state| is_formed(state.membership_state.effective().membership())));
+        .with_raft_state(|state| is_formed(state.membership_state.effective().membership()));
     // If consensus does not respond it has failed, which is reported elsewhere.
     known.await.unwrap_or(true)
 }
@@ -311,7 +311,7 @@ async fn form(core: &Arc<RaftCore>, dirs: &BTreeMap<u64, DirId>) -> Result<(), B
     }
     tracing::info!(members = ?dirs.keys().collect::<Vec<_>>(), "forming the cluster");
     inject::point(points::RAFT_BOOTSTRAP).map_err(|error| BootstrapError::Initialize(error.into()))?;
-    match core.raft.ask(|raft| raft.initialize(members)).await {
+    match core.raft.initialize(members).await {
         // Another coordinator's vote or entry came first, so the cluster exists.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
         Err(error) => return Err(BootstrapError::Initialize(error.into())),

@@ -7,8 +7,7 @@ use crate::types::{
 };
 use holdfast_proto::raft as pb;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::bytes::Bytes;
 use std::collections::BTreeMap;
@@ -218,14 +217,16 @@ pub(crate) fn vote_request_to(caller: pb::Caller, request: &VoteRequest<TypeConf
         caller: Some(caller),
         vote: Some(vote_to(&request.vote)),
         last_log_id: log_id_opt_to(request.last_log_id.as_ref()),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// `leadership_transfer` is not read, because the server treats every vote request as a transfer.
 pub(crate) fn vote_request_from(wire: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>> {
-    let mut request = VoteRequest::new(vote_from(wire.vote)?, log_id_opt_from(wire.last_log_id)?);
-    request.leadership_transfer = wire.leadership_transfer;
-    Ok(request)
+    Ok(VoteRequest::new(
+        vote_from(wire.vote)?,
+        log_id_opt_from(wire.last_log_id)?,
+    ))
 }
 
 pub(crate) fn vote_response_to(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {
@@ -284,28 +285,28 @@ pub(crate) fn append_from(wire: pb::AppendRequest) -> Result<AppendEntriesReques
     })
 }
 
-pub(crate) fn append_result_to(result: &StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub(crate) fn append_result_to(result: &AppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Result as Wire;
     let wire = match result {
         Ok(matched) => Wire::Ok(pb::Matched {
             log_id: log_id_opt_to(matched.as_ref()),
         }),
-        Err(StreamAppendError::Conflict(id)) => Wire::Conflict(pb::Conflict {
-            log_id: Some(log_id_to(id)),
+        Err(AppendError::Conflict { log_id, .. }) => Wire::Conflict(pb::Conflict {
+            log_id: Some(log_id_to(log_id)),
         }),
-        Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote_to(vote)),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to(vote)),
     };
     pb::AppendResponse { result: Some(wire) }
 }
 
-pub(crate) fn append_result_from(wire: pb::AppendResponse) -> Result<StreamAppendResult<TypeConfig>> {
+pub(crate) fn append_result_from(wire: pb::AppendResponse) -> Result<AppendResult<TypeConfig>> {
     use pb::append_response::Result as Wire;
     match wire.result.ok_or(RaftDecodeError("append response"))? {
         Wire::Ok(matched) => Ok(Ok(log_id_opt_from(matched.log_id)?)),
         Wire::Conflict(conflict) => {
-            let id = log_id_from(conflict.log_id.ok_or(RaftDecodeError("conflicting identifier"))?)?;
-            Ok(Err(StreamAppendError::Conflict(id)))
+            let log_id = log_id_from(conflict.log_id.ok_or(RaftDecodeError("conflicting identifier"))?)?;
+            Ok(Err(AppendError::Conflict { log_id, hint: None }))
         }
-        Wire::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote_from(Some(vote))?))),
+        Wire::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote_from(Some(vote))?))),
     }
 }

@@ -2,7 +2,6 @@
 
 use crate::api::{Leadership, MemberAddr, ProposeError, RaftConfig};
 use crate::codec::dir_to;
-use crate::consensus::GuardedRaft;
 use crate::election_timeout::ElectionTimer;
 use crate::error::FatalError;
 use crate::fsm::StateView;
@@ -12,10 +11,11 @@ use crate::log_retention::DiskUsage;
 use crate::net::Peers;
 use crate::store::LogStatus;
 use crate::timing::Timing;
-use crate::types::{DirId, NodeInfo, OpenraftMetrics, RaftMembership, StoredMembership, TypeConfig};
+use crate::types::{DirId, NodeInfo, OpenraftMetrics, Raft, RaftMembership, StoredMembership, TypeConfig};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::PROPOSALS_PENDING_MAX;
 use holdfast_proto::raft::Caller;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use parking_lot::Mutex;
 use prost::bytes::Bytes;
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 /// Shared by handles, tasks and services.
 pub(crate) struct RaftCore {
     pub(crate) config: Arc<RaftConfig>,
-    pub(crate) raft: GuardedRaft,
+    pub(crate) raft: Raft,
     pub(crate) view: StateView,
     pub(crate) identity: Arc<IdentityFile>,
     pub(crate) peers: Arc<Peers>,
@@ -65,7 +65,7 @@ impl RaftCore {
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn new(
         config: Arc<RaftConfig>,
-        raft: GuardedRaft,
+        raft: Raft,
         log: LogStatus,
         view: StateView,
         identity: Arc<IdentityFile>,
@@ -104,9 +104,9 @@ impl RaftCore {
         self.config.id.0
     }
 
-    /// openraft's view.
+    /// openraft's current metrics. They are cloned, because holding the borrow would block consensus.
     pub(crate) fn raft_metrics(&self) -> OpenraftMetrics {
-        self.raft.metrics()
+        self.raft.metrics().borrow_watched().clone()
     }
 
     /// Records the first reason why the process must exit. A reader that sees the reason also sees that this coordinator is
@@ -144,7 +144,8 @@ impl RaftCore {
     /// the loss of leadership: a stop that only openraft knows of is published there first.
     pub(crate) fn fatal(&self) -> Option<FatalError> {
         if !self.has_failed() {
-            self.fail(describe(&self.raft.stopped()?));
+            let state = self.raft.metrics().borrow_watched().running_state.clone();
+            self.fail(describe(&state.err()?));
         }
         self.fatal.get().cloned()
     }

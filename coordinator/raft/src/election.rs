@@ -5,7 +5,7 @@
 //! commits rely on a lease. Safety does depend on [`RaftCore::may_campaign`].
 
 use crate::core::RaftCore;
-use crate::types::{LeaderId, Raft, TypeConfig};
+use crate::types::{LeaderId, TypeConfig, Vote};
 use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -44,7 +44,7 @@ impl RaftCore {
     /// `None` while this coordinator leads or may not campaign.
     fn campaign_due(&self) -> Option<Instant> {
         let (is_leader, is_only_voter) = {
-            let server = self.raft.watch_leader();
+            let server = self.raft.server_metrics();
             let server = server.borrow_watched();
             let is_only_voter = server.membership_config.voter_ids().eq([self.id()]);
             (server.state.is_leader(), is_only_voter)
@@ -64,11 +64,15 @@ impl RaftCore {
         self.campaign_due().is_some_and(|due| due <= Instant::now())
     }
 
+    /// The vote that consensus has accepted last. Its metrics may show an older one.
+    pub(crate) async fn current_vote(&self) -> Result<Vote, Fatal<TypeConfig>> {
+        self.raft.with_raft_state(|state| *state.vote_ref()).await
+    }
+
     /// Sends a pre-vote. openraft goes on to an election if a majority grants it.
     async fn campaign(&self) -> Result<(), Fatal<TypeConfig>> {
         // Consensus responds once a vote that is being written is durable, and that vote postpones the campaign.
-        let vote = async |raft: &Raft| raft.with_raft_state(|state| *state.vote_ref()).await;
-        let vote = self.raft.ask(vote).await?;
+        let vote = self.current_vote().await?;
         self.election.lock().skip_wait(Instant::now());
         if !self.is_campaign_due() {
             return Ok(());
@@ -81,10 +85,9 @@ impl RaftCore {
         if vote.committed {
             // openraft drops its lease for a transfer, and does nothing else unless this coordinator is the target.
             let transfer = TransferLeaderRequest::new(vote, NO_MEMBER, None);
-            let drop_lease = async |raft: &Raft| raft.handle_transfer_leader(transfer).await.map(drop);
-            self.raft.ask(drop_lease).await?;
+            let _ = self.raft.handle_transfer_leader(transfer).await?;
         }
-        self.raft.ask(async |raft| raft.trigger().elect(true).await).await
+        self.raft.trigger().elect(true).await
     }
 
     /// Whether this coordinator would grant the vote (D. Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 9.6).
@@ -92,11 +95,10 @@ impl RaftCore {
         &self,
         request: &VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, Fatal<TypeConfig>> {
-        let state = async |raft: &Raft| {
-            raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()))
-                .await
-        };
-        let (vote, last_log_id) = self.raft.ask(state).await?;
+        let (vote, last_log_id) = self
+            .raft
+            .with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()))
+            .await?;
         let (now, change, timeouts) = (
             Instant::now(),
             self.log.last_vote_change(),

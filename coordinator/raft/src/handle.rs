@@ -16,7 +16,9 @@ use holdfast_common::limits::{LOG_ENTRY_BYTES_MAX, RPC_DEADLINE, ZOOKEEPER_ENTRY
 use holdfast_machine::{AppliedBatch, Command, Proposal, State};
 use holdfast_runtime::BoxFuture;
 use holdfast_tree::DataTree;
-use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
+use openraft::errors::{
+    ChangeMembershipError, ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
+};
 use openraft::raft::ClientWriteResponse;
 use openraft::{LinearizerOption, ReadPolicy};
 use std::fmt;
@@ -226,7 +228,7 @@ impl RaftHandle {
                 Err(error) => tracing::info!(%error, "failed to transfer leadership"),
             }
         }
-        if tokio::time::timeout(STOP_DEADLINE, self.core.raft.stop())
+        if tokio::time::timeout(STOP_DEADLINE, self.core.raft.shutdown())
             .await
             .is_err()
         {
@@ -242,12 +244,14 @@ impl RaftHandle {
     }
 }
 
-/// Whether a leader has rejected an entry only because its lease has expired.
-fn lacks_lease(error: &ClientWriteRaftError) -> bool {
-    matches!(
-        error,
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) if forward.reason == ForwardReason::LeaseExpired
-    )
+/// Whether a leader has rejected an entry only because its lease has expired, or a membership change only because the first
+/// entry of its term is not committed yet.
+fn is_too_early(error: &ClientWriteRaftError) -> bool {
+    match error.api_error() {
+        Some(ClientWriteError::ForwardToLeader(forward)) => forward.reason == ForwardReason::LeaseExpired,
+        Some(ClientWriteError::ChangeMembershipError(ChangeMembershipError::UncommittedLeaderLog(_))) => true,
+        _ => false,
+    }
 }
 
 impl RaftCore {
@@ -272,7 +276,7 @@ impl RaftCore {
         }
         let _pending = self.proposals.try_acquire().map_err(|_| ProposeError::Busy)?;
         let command = LogCommand(bytes.into());
-        let write = self.write(|| self.raft.ask(|raft| raft.client_write(command.clone())));
+        let write = self.write(|| self.raft.client_write(command.clone()));
         match self.commit_within(RPC_DEADLINE, write).await {
             Ok(Ok(written)) => Ok(AppliedProposal {
                 index: written.log_id.index(),
@@ -329,7 +333,7 @@ impl RaftCore {
                 ))),
                 false => write().await,
             };
-            let too_early = written.as_ref().is_err_and(lacks_lease);
+            let too_early = written.as_ref().is_err_and(is_too_early);
             if !too_early || started.elapsed() > self.timing.timeouts().quorum_timeout() {
                 return written;
             }
@@ -372,14 +376,13 @@ impl RaftCore {
         if inject::bug(bugs::STALE_READ) {
             return Ok(self.view.state.load().applied);
         }
-        let began = self.peers.confirmations.moment();
         // A leader without responses from its followers for longer than this has been replaced.
         let timeouts = self.timing.timeouts();
         let quorum_timeout = timeouts.quorum_timeout() + timeouts.round_trip * 2;
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(quorum_timeout);
-        let read = self.raft.ask(|raft| raft.ensure_linearizable(option));
-        let read = match self.commit_within(RPC_DEADLINE, read).await {
-            Ok(Ok(read)) => *read.log_id(),
+        let read = self.raft.ensure_linearizable(option);
+        let index = match self.commit_within(RPC_DEADLINE, read).await {
+            Ok(Ok(read)) => read.index(),
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                 return Err(self.not_leader(&forward));
             }
@@ -388,16 +391,6 @@ impl RaftCore {
             }
             Ok(Err(RaftError::Fatal(fatal))) => return Err(stopped(&fatal)),
         };
-        // What openraft has counted may have been sent before the read began. The entry is at least the leader's first
-        // one, so its term is the leader's.
-        let metrics = self.raft_metrics();
-        let voters = metrics.membership_config.membership().get_joint_config();
-        let (term, confirmations) = (read.committed_leader_id().term, &self.peers.confirmations);
-        let confirmed = confirmations.quorum(self.id(), voters, term, began);
-        if tokio::time::timeout(quorum_timeout, confirmed).await.is_err() {
-            return Err(ProposeError::NotLeader { leader: None });
-        }
-        let index = read.index();
         let mut applied = self.view.applied.subscribe();
         match tokio::time::timeout(RPC_DEADLINE, applied.wait_for(|applied| *applied >= index)).await {
             Ok(Ok(_)) => Ok(index),

@@ -4,7 +4,7 @@
 
 use crate::core::RaftCore;
 use crate::membership::silence;
-use crate::types::{OpenraftMetrics, Raft};
+use crate::types::OpenraftMetrics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
@@ -35,15 +35,13 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
         }
         {
             let Some(core) = core.upgrade() else { return };
-            let beat = async |raft: &Raft| raft.trigger().heartbeat().await;
             // The task that watches consensus records why it has stopped.
-            if core.raft.ask(beat).await.is_err() {
+            if core.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
             if removed_at.is_some_and(|at: Instant| at.elapsed() > core.config.profile.election_max() * 2) {
                 // openraft has transferred its leadership by now, and would wait for its heartbeat interval before it steps down.
-                let step_down = async |raft: &Raft| raft.trigger().refresh_server_state(None, None).await;
-                let _ = core.raft.ask(step_down).await;
+                let _ = core.raft.trigger().refresh_server_state(None, None).await;
             }
             removed_at = is_removed(&core).then(|| removed_at.unwrap_or_else(Instant::now));
             if silent.is_due() {

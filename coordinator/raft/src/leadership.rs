@@ -2,12 +2,13 @@
 
 use crate::api::Leadership;
 use crate::core::RaftCore;
-use crate::types::OpenraftMetrics;
+use crate::types::{OpenraftMetrics, TypeConfig};
 use holdfast_common::markers::LEADERSHIP;
 use holdfast_common::{ClusterId, NodeId};
 use holdfast_machine::{Command, Proposal};
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -84,18 +85,30 @@ impl HeartbeatPause {
     }
 }
 
+/// Whether two of openraft's reports name the same leader, vote and members.
+fn has_same_roles(server: &RaftServerMetrics<TypeConfig>, all: &OpenraftMetrics) -> bool {
+    server.state == all.state
+        && server.current_leader == all.current_leader
+        && server.vote == all.vote
+        && server.membership_config.log_id() == all.membership_config.log_id()
+}
+
 /// Publishes leadership whenever it changes, and notices in time when the quorum falls silent.
 pub(crate) async fn run(core: Weak<RaftCore>) {
     let (mut metrics, mut leaders, profile) = {
         let Some(core) = core.upgrade() else { return };
-        (core.raft.watch(), core.raft.watch_leader(), core.config.profile)
+        (
+            core.raft.metrics(),
+            core.raft.server_metrics(),
+            core.config.profile,
+        )
     };
     let mut quiet = HeartbeatPause::default();
     let mut acknowledged = None;
     loop {
+        let seen = metrics.borrow_watched().clone();
         let settled = {
             let Some(core) = core.upgrade() else { return };
-            let seen = metrics.borrow_watched().clone();
             if core.fatal().is_some() {
                 return;
             }
@@ -130,16 +143,21 @@ pub(crate) async fn run(core: Weak<RaftCore>) {
             });
             let leads_or_follows = !seen.state.is_leader() || core.leadership.borrow().quorum_ok;
             // The two are not published at one moment.
-            let server = leaders.borrow_watched();
-            let agree = server.state == seen.state && server.current_leader == seen.current_leader;
+            let agree = has_same_roles(&leaders.borrow_watched(), &seen);
             agree && seen.current_leader.is_some() && leads_or_follows
         };
         // All metrics change with every batch of entries: looking at each would cost as much as working some off.
         let changed = async {
-            match settled {
-                true => leaders.changed().await.is_ok(),
-                false => metrics.changed().await.is_ok(),
+            if !settled {
+                return metrics.changed().await.is_ok();
             }
+            // A follower's server metrics also change with every message of its leader.
+            while leaders.changed().await.is_ok() {
+                if !has_same_roles(&leaders.borrow_watched(), &seen) {
+                    return true;
+                }
+            }
+            false
         };
         // Also wake up on a timer, because a silent quorum changes no metric.
         if !tokio::time::timeout(profile.leader_timeout() / 8, changed)

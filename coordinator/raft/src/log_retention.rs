@@ -87,10 +87,7 @@ async fn purge_to_snapshot(core: &RaftCore) -> Option<LogId> {
     let metrics = core.raft_metrics();
     let snapshot = metrics.snapshot.filter(|_| metrics.purged < metrics.snapshot)?;
     // It fails only when consensus has stopped, which is reported elsewhere.
-    let _ = core
-        .raft
-        .ask(async |raft| raft.trigger().purge_log(snapshot.index()).await)
-        .await;
+    let _ = core.raft.trigger().purge_log(snapshot.index()).await;
     Some(snapshot)
 }
 

@@ -109,7 +109,7 @@ impl RaftCore {
     }
 
     /// Completes a change that was left in its joint configuration, if there is one, by keeping the new set of voters.
-    /// Returns the members that this removes.
+    /// Returns the members that this removes. Only a leader of release 0.4 or earlier changes one voter in two entries.
     ///
     /// Every other change begins with this. openraft would mix the two, and the limits here reckon with one set.
     pub(crate) async fn finish_change(&self) -> Result<BTreeSet<u64>, MembershipError> {
@@ -130,12 +130,8 @@ impl RaftCore {
         change: ChangeMembers<u64, NodeInfo>,
     ) -> Result<LogId, MembershipError> {
         inject::point(points::RAFT_MEMBERSHIP).map_err(|error| MembershipError::Later(error.to_string()))?;
-        // On a busy machine the lease expires briefly, also between the two entries of a change. Wait for it as for any
-        // write; repeating the change resumes it.
-        let change = self.write(|| {
-            self.raft
-                .ask(|raft| raft.change_membership(change.clone(), false))
-        });
+        // On a busy machine the lease expires briefly. Wait for it as for any write.
+        let change = self.write(|| self.raft.change_membership(change.clone(), false));
         match self.commit_within(CHANGE_DEADLINE, change).await {
             Ok(Ok(written)) => Ok(written.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
@@ -272,7 +268,8 @@ impl RaftCore {
         };
         self.record_transfer(metrics.vote.leader_id);
         self.raft
-            .ask(async |raft| raft.trigger().transfer_leader(target).await)
+            .trigger()
+            .transfer_leader(target)
             .await
             .map_err(|fatal| MembershipError::Stopped(describe(&fatal)))?;
         let me = self.id();

@@ -67,7 +67,7 @@ async fn poll_once(core: &RaftCore, observed: &mut ObservedMembership) -> Result
     if membership.get_joint_config().len() > 1 {
         return core.finish_change().await.map(drop);
     }
-    let learners: Vec<u64> = membership.learner_ids().collect();
+    let learners: Vec<u64> = membership.non_write_voter_ids().collect();
     if let Some(id) = learners.iter().find(|id| is_caught_up(core, &metrics, **id)) {
         tracing::info!(id, "a learner has caught up; promoting it to a voter");
         return core.promote(*id).await;

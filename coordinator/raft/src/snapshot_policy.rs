@@ -5,7 +5,6 @@
 use crate::core::RaftCore;
 use crate::disk::disk_space;
 use crate::snapshots::snapshots_of;
-use crate::types::Raft;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -158,8 +157,7 @@ async fn ask(core: Option<Arc<RaftCore>>) -> Option<()> {
         return Some(());
     }
     // It fails only when consensus has stopped, which is reported elsewhere.
-    let snapshot = async |raft: &Raft| raft.trigger().snapshot().await;
-    core.raft.ask(snapshot).await.ok().map(drop)
+    core.raft.trigger().snapshot().await.ok()
 }
 
 /// `None` if consensus has stopped.

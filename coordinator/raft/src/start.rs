@@ -3,7 +3,6 @@
 use crate::api::{RaftConfig, StartError};
 use crate::bootstrap::{self, BootstrapAction};
 use crate::client_service::ClientService;
-use crate::consensus::GuardedRaft;
 use crate::core::RaftCore;
 use crate::disk::{CrashPoints, create_dir};
 use crate::fsm::StateMachine;
@@ -25,6 +24,7 @@ use holdfast_proto::client::client_server::ClientServer;
 use holdfast_proto::raft::raft_server::RaftServer;
 use holdfast_runtime::{BoundListener, BoxFuture};
 use openraft::SnapshotPolicy;
+use openraft::errors::RaftError;
 use openraft::{Config, LogIdOptionExt, StepDownPolicy};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -290,13 +290,13 @@ async fn open(
         machine,
     )
     .await
-    .map_err(|fatal| {
-        storage(
+    .map_err(|error| match error {
+        RaftError::APIError(invalid) => setup_error("configure Raft", invalid),
+        RaftError::Fatal(fatal) => storage(
             &config.data_dir,
             std::io::Error::other(crate::core::describe(&fatal)),
-        )
+        ),
     })?;
-    let raft = GuardedRaft::new(raft);
     Ok(RaftCore::new(
         config, raft, log_status, view, identity, peers, clock, random,
     ))
@@ -329,12 +329,9 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         max_payload_entries: 256,
         max_append_entries: Some(1024),
         api_channel_size: Some(8192),
-        // openraft's clock keeps filling this queue while a vote waits for the disk, and nothing drains it meanwhile. It
-        // holds hours of ticks.
-        notification_channel_size: Some(1 << 20),
         state_machine_channel_size: Some(256),
-        api_batch_capacity: 1024,
-        backoff: "20ms 40ms 80ms ...500ms".to_owned(),
+        api_batch_capacity: Some(1024),
+        backoff: Some("20ms 40ms 80ms ...500ms".to_owned()),
         ..Config::default()
     }
     .validate()

@@ -41,8 +41,8 @@ async fn replay(core: &RaftCore, index: u64, dir: DirId) {
             payload: RaftPayload::Membership(membership),
         }],
     };
-    let answer = core.raft.ask(|raft| raft.append_entries(request)).await;
-    assert!(answer.unwrap().is_success());
+    let answer = core.raft.append_entries(request).await;
+    assert!(answer.unwrap().is_ok());
 }
 
 /// The split brain that a reused number causes in plain Raft. The second half shows that only the directory prevents it.
@@ -101,7 +101,7 @@ async fn begin_to_replace(core: &RaftCore, id: NodeId, dir: DirId, steps: usize)
         let next = RaftMembership::new(voters, nodes).unwrap();
         let append = core
             .raft
-            .ask(|raft| raft.append_membership(next.clone(), RaftPayload::Membership(next), []));
+            .append_membership(next.clone(), RaftPayload::Membership(next), []);
         // A busy machine may depose the leader: that is one more interruption.
         append.await.ok()?;
     }

@@ -29,7 +29,7 @@ async fn begin_to_remove(cluster: &Cluster, leader: NodeId, leaving: NodeId) {
     let after = before.iter().copied().filter(|id| *id != leaving.0).collect();
     let joint = RaftMembership::new(vec![before, after], nodes).unwrap();
     core.raft
-        .ask(|raft| raft.append_membership(joint.clone(), RaftPayload::Membership(joint), []))
+        .append_membership(joint.clone(), RaftPayload::Membership(joint), [])
         .await
         .unwrap();
 }

@@ -23,8 +23,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::future::Future;
 use std::sync::Arc;
@@ -182,12 +182,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let deadline = option.hard_ttl();
         let timeout = self.timeout(RPCTypes::AppendEntries, deadline);
         let mut results = self.stream_append(futures::stream::iter([rpc]), option).await?;
         match tokio::time::timeout(deadline, results.next()).await {
-            Ok(Some(result)) => result.map(AppendEntriesResponse::from),
+            Ok(Some(result)) => result,
             Ok(None) => Err(RPCError::Network(NetworkError::from_string(
                 "the stream ended without a response",
             ))),
@@ -199,38 +199,22 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft pauses after a failure where it hands out the first request. Dialling before that would try a
-            // peer whose port refuses again at once, as fast as it can.
+            // The first request may come much later, and the server waits for it only briefly.
             let mut input = input;
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>);
             };
-            if self.lane == ConnectionKind::Append
-                && let Some(last) = first.entries.last()
-                && let Some(known) = self.factory.peers.known_match(
-                    self.target,
-                    first.vote.leader_id.term,
-                    first.prev_log_id,
-                    last.log_id,
-                )
-            {
-                let answer = std::future::ready(Ok(Ok(Some(known))));
-                return Ok(Box::pin(futures::stream::once(answer)) as BoxStream<'s, _>);
-            }
             if self.factory.peers.is_paused(self.lane) {
                 return Err(RPCError::Network(NetworkError::from_string(
                     "heartbeats are paused because no quorum responds",
                 )));
             }
-            let heartbeat = (self.lane == ConnectionKind::Heartbeat).then(|| Heartbeat {
-                term: first.vote.leader_id.term,
-                sent: self.factory.peers.confirmations.moment(),
-            });
+            let term = first.vote.leader_id.term;
             let rest = Piggyback::new(input, Arc::clone(&self.factory.followers_have_clients));
             let input = futures::stream::iter([first]).chain(rest);
             let mut client = self.client()?;
@@ -263,7 +247,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 peers: Arc::clone(&self.factory.peers),
                 addr: self.addr.clone(),
                 lane: self.lane,
-                heartbeat,
+                term,
             };
             let stream = futures::stream::unfold(Some((answers, interruption)), |state| async move {
                 let (mut answers, mut interruption) = state?;
@@ -296,8 +280,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let answer = vote_response_from(answer).map_err(|e| wire_error(&e))?;
         if answer.vote_granted {
             let term = rpc.vote.leader_id.term;
-            let peers = &self.factory.peers;
-            peers.record_vote(self.target, term, rpc.last_log_id, answer.last_log_id);
+            self.factory
+                .peers
+                .record_vote(self.target, term, answer.last_log_id);
         }
         Ok(answer)
     }
@@ -387,27 +372,26 @@ struct AppendResponses {
     peers: Arc<Peers>,
     addr: String,
     lane: ConnectionKind,
-    heartbeat: Option<Heartbeat>,
-}
-
-/// What an answer to a heartbeat confirms.
-#[derive(Clone, Copy)]
-struct Heartbeat {
+    /// The leader's term.
     term: u64,
-    /// When it was sent, or before.
-    sent: u64,
 }
 
 impl AppendResponses {
     /// The next answer; `None` at the stream's end. Requests without an answer for a whole idle period end it.
-    async fn next(&mut self) -> Option<Rpc<StreamAppendResult<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Rpc<AppendResult<TypeConfig>>> {
         let mut unanswered = None;
         loop {
             match tokio::time::timeout(STREAM_IDLE, self.stream.message()).await {
                 Ok(Ok(Some(answer))) => {
                     self.received += 1;
-                    let result = append_result_from(answer).map_err(|e| wire_error(&e));
-                    self.record_response(&result).await;
+                    #[cfg(test)]
+                    self.delay_response().await;
+                    let mut result = append_result_from(answer).map_err(|e| wire_error(&e));
+                    if let Ok(Err(AppendError::Conflict { hint, .. })) = &mut result
+                        && self.lane == ConnectionKind::Append
+                    {
+                        *hint = self.peers.take_conflict_hint(self.target, self.term);
+                    }
                     return Some(result);
                 }
                 Ok(Ok(None)) => return None,
@@ -424,26 +408,17 @@ impl AppendResponses {
             }
         }
     }
-}
 
-impl AppendResponses {
-    /// Records what a response confirms.
-    async fn record_response(&self, result: &Rpc<StreamAppendResult<TypeConfig>>) {
-        #[cfg(test)]
+    /// Holds a response back for as long as a test wants.
+    #[cfg(test)]
+    async fn delay_response(&self) {
         if self.lane == ConnectionKind::Append {
             let mut late = self.peers.late.subscribe();
             let _ = late.wait_for(|late| !late.contains(&self.target)).await;
         }
-        #[cfg(test)]
-        if self.lane == ConnectionKind::Heartbeat {
-            let slow = *self.peers.slow.lock();
-            if !slow.is_zero() {
-                tokio::time::sleep(slow).await;
-            }
-        }
-        let promised = matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_))));
-        if let Some(Heartbeat { term, sent }) = self.heartbeat.filter(|_| promised) {
-            self.peers.confirmations.answered(self.target, term, sent);
+        let slow = *self.peers.slow.lock();
+        if self.lane == ConnectionKind::Heartbeat && !slow.is_zero() {
+            tokio::time::sleep(slow).await;
         }
     }
 }

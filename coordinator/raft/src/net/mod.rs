@@ -2,7 +2,6 @@
 //! rejects requests that are meant for another coordinator.
 
 pub(crate) mod client;
-mod confirm;
 pub(crate) mod peers;
 mod piggyback;
 mod requests;

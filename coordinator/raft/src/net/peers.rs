@@ -1,15 +1,15 @@
 //! Connections to the other coordinators. Each peer has three, so that neither a snapshot nor a full replication stream
 //! delays a heartbeat. Connections open lazily, resolve names when they connect, and are discarded after a timeout.
 
-use super::confirm::Confirmations;
 use crate::api::MemberAddr;
 use crate::error::InvalidPeerAddress;
 use crate::timing::RESPONSE_DEADLINE;
-use crate::types::{LogId, NodeInfo};
+use crate::types::{LogId, NodeInfo, TypeConfig};
 use futures::future::BoxFuture;
 use holdfast_common::NodeId;
 use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
 use holdfast_proto::raft::raft_client::RaftClient;
+use openraft::raft::ConflictHint;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,13 +34,12 @@ pub(crate) enum ConnectionKind {
     Snapshot,
 }
 
-/// What a voter's log is known to hold.
+/// Where a voter's log ended when it voted for this coordinator.
 #[derive(Debug)]
-struct KnownMatch {
-    /// The candidate's.
+struct VoterLog {
+    /// The term of that election.
     term: u64,
-    /// Its last entry when it voted.
-    last: LogId,
+    last: Option<LogId>,
 }
 
 /// All connections of this coordinator.
@@ -51,13 +50,11 @@ pub(crate) struct Peers {
     channels: Mutex<HashMap<(String, ConnectionKind), (Channel, Instant)>>,
     /// No heartbeat goes out.
     quiet: AtomicBool,
-    /// What the log of each is known to hold, from its vote for this one.
-    matches: Mutex<HashMap<u64, KnownMatch>>,
+    /// See [`Self::take_conflict_hint`].
+    voter_logs: Mutex<HashMap<u64, VoterLog>>,
     /// Each peer's last logged rejection, and its time.
     refusals: Mutex<HashMap<u64, (String, Instant)>>,
     interrupted: watch::Sender<BTreeSet<u64>>,
-    /// Who has answered heartbeats.
-    pub(crate) confirmations: Confirmations,
     /// Those who get nothing from this one.
     #[cfg(test)]
     pub(crate) cut: Mutex<BTreeSet<u64>>,
@@ -75,10 +72,9 @@ impl Peers {
             configured,
             channels: Mutex::default(),
             quiet: AtomicBool::new(false),
-            matches: Mutex::default(),
+            voter_logs: Mutex::default(),
             refusals: Mutex::default(),
             interrupted: watch::Sender::default(),
-            confirmations: Confirmations::default(),
             #[cfg(test)]
             cut: Mutex::default(),
             #[cfg(test)]
@@ -138,45 +134,17 @@ impl Peers {
             .max_encoding_message_size(RPC_MESSAGE_BYTES_MAX))
     }
 
-    /// A voter has granted its vote for `term` and reported where its log ends; `own_last` is where this one's does. If both
-    /// ends are of one leader, the voter's log is a part of this one's (log matching, Raft, section 5.3).
-    pub(crate) fn record_vote(&self, target: u64, term: u64, own_last: Option<LogId>, last: Option<LogId>) {
-        let known = last.zip(own_last).filter(|(last, own)| {
-            last.committed_leader_id() == own.committed_leader_id() && last.index() <= own.index()
-        });
-        let mut matches = self.matches.lock();
-        match known {
-            Some((last, _)) => {
-                matches.insert(target, KnownMatch { term, last });
-            }
-            None => {
-                matches.remove(&target);
-            }
-        }
+    /// Records that a voter has granted its vote for `term`, and that its log ends with `last`.
+    pub(crate) fn record_vote(&self, target: u64, term: u64, last: Option<LogId>) {
+        self.voter_logs.lock().insert(target, VoterLog { term, last });
     }
 
-    /// Forgets the match of a coordinator that rejoins, perhaps with an empty disk.
-    pub(crate) fn forget_match(&self, target: u64) {
-        self.matches.lock().remove(&target);
-    }
-
-    /// Answers a new leader's probe with the entries after `prev` up to `last`, if the voter's vote response already shows that
-    /// it has the first of them. A new leader sends about ten such probes in sequence before its first entry. Returns the last
-    /// entry that the voter has of them, and `None` from the first probe on that has to be sent.
-    pub(crate) fn known_match(
-        &self,
-        target: u64,
-        term: u64,
-        prev: Option<LogId>,
-        last: LogId,
-    ) -> Option<LogId> {
-        let mut matches = self.matches.lock();
-        let known = matches.get(&target)?;
-        if known.term == term && prev < Some(known.last) {
-            return Some(last.min(known.last));
-        }
-        matches.remove(&target);
-        None
+    /// Where a voter's log ends, for the first conflict that it reports to the leader of `term`. Our responses carry no hint,
+    /// and without one a new leader sends about ten probes in sequence before a lagging voter gets an entry. An outdated hint
+    /// is harmless, because it acknowledges nothing.
+    pub(crate) fn take_conflict_hint(&self, target: u64, term: u64) -> Option<ConflictHint<TypeConfig>> {
+        let log = self.voter_logs.lock().remove(&target)?;
+        (log.term == term).then(|| ConflictHint::new(Vec::from_iter(log.last)))
     }
 
     /// Ends the log streams to these members, as an error of the network would.
@@ -256,21 +224,17 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_response_answers_log_probes_up_to_the_voters_last_entry() {
+    fn a_vote_response_is_the_hint_for_one_conflict_of_its_term() {
         let peers = Peers::new(BTreeMap::new());
-        let probe = |term: u64, prev: LogId| peers.known_match(2, term, Some(prev), id(6, prev.index() + 8));
-        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
-        assert_eq!(probe(7, id(3, 48)), Some(id(6, 56)));
-        assert_eq!(probe(7, id(6, 88)), Some(id(6, 90)));
-        assert_eq!(probe(7, id(6, 90)), None, "its entries are new to the voter");
-        assert_eq!(probe(7, id(6, 88)), None, "for good");
+        let hint = |target, term| peers.take_conflict_hint(target, term).map(|hint| hint.log_ids);
+        peers.record_vote(2, 7, Some(id(6, 90)));
+        assert_eq!(hint(3, 7), None, "another member");
+        assert_eq!(hint(2, 7), Some(vec![id(6, 90)]));
+        assert_eq!(hint(2, 7), None, "the hint was wrong, or is outdated");
 
-        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 90)));
-        assert_eq!(probe(8, id(3, 48)), None, "another term");
-        // Its last entries are another leader's: they may have to go.
-        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(5, 90)));
-        assert_eq!(probe(7, id(3, 48)), None);
-        peers.record_vote(2, 7, Some(id(6, 100)), Some(id(6, 101)));
-        assert_eq!(probe(7, id(3, 48)), None);
+        peers.record_vote(2, 7, Some(id(6, 90)));
+        assert_eq!(hint(2, 8), None, "another term");
+        peers.record_vote(2, 9, None);
+        assert_eq!(hint(2, 9), Some(Vec::new()), "an empty log");
     }
 }

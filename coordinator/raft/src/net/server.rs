@@ -7,7 +7,7 @@ use crate::codec::{
 };
 use crate::core::{RaftCore, describe, is_formed};
 use crate::net::snapshot::{next_chunk, receive};
-use crate::types::{DirId, LogId, TypeConfig, Vote};
+use crate::types::{DirId, TypeConfig, Vote};
 use futures::{Stream, StreamExt};
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::inject::{self, points};
@@ -15,7 +15,7 @@ use holdfast_common::limits::RPC_DEADLINE;
 use holdfast_proto::raft as pb;
 use holdfast_proto::raft::raft_server::Raft as RaftService;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError};
+use openraft::raft::{AppendEntriesRequest, AppendResult, TransferLeaderError};
 use prost::bytes::Bytes;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -117,10 +117,9 @@ impl RaftGrpcService {
 
     /// Answers a heartbeat.
     ///
-    /// openraft answers it when everything before it is on disk, so that a slow disk would look like a dead follower,
-    /// and the leader would lose its lease. But what the leader does with the answer (its lease, linearizable reads)
-    /// only needs that this coordinator has not promised itself to a newer leader, which needs no disk: what it had
-    /// promised before is on disk since it was. So the answer goes out as soon as consensus has accepted the message.
+    /// openraft's response waits behind the installation of a snapshot, and for the disk after a change of the leader, so this
+    /// coordinator would look dead. But the leader's lease and its linearizable reads only need to know that this coordinator
+    /// has not voted for a newer leader. That needs no disk, so the response goes out once consensus has accepted the message.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -136,35 +135,34 @@ impl RaftGrpcService {
             };
             self.core
                 .raft
-                .ask(|raft| raft.external_request(poll_once))
+                .external_request(poll_once)
                 .await
                 .map_err(|e| fatal(&e))?;
             accepted
                 .await
                 .map_err(|_| Status::unavailable("consensus has stopped here"))
         };
-        let appending = self.core.raft.ask(|raft| raft.append_entries(request));
+        let appending = self.core.raft.append_entries(request);
         tokio::pin!(appending);
         // The first vote or entry is recorded in the identity file, which must not be durable before the log.
         if self.core.identity.joined() {
             // Biased, so that the responses are polled in the order of their requests.
             tokio::select! {
                 biased;
-                answer = &mut appending => return self.heartbeat_answer(prev, answer),
+                answer = &mut appending => return self.heartbeat_answer(answer),
                 follows = poll_once => if follows? {
                     return Ok(append_result_to(&Ok(None)));
                 },
             }
         }
-        self.heartbeat_answer(prev, appending.await)
+        self.heartbeat_answer(appending.await)
     }
 
     fn heartbeat_answer(
         &self,
-        prev: Option<LogId>,
-        answer: Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>>,
+        answer: Result<AppendResult<TypeConfig>, RaftError<TypeConfig>>,
     ) -> Result<pb::AppendResponse, Status> {
-        let result = answer.map_err(raft_fatal)?.into_stream_result(prev, None);
+        let result = answer.map_err(raft_fatal)?;
         self.record_joined()?;
         Ok(append_result_to(&result))
     }
@@ -178,14 +176,10 @@ impl RaftService for RaftGrpcService {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
         let mut request = vote_request_from(request).map_err(|e| invalid(&e))?;
-        // This bypasses openraft's lease. A candidate has passed a pre-vote, in which a majority has applied ours.
-        request.leadership_transfer = true;
-        let answer = self
-            .core
-            .raft
-            .ask(|raft| raft.vote(request))
-            .await
-            .map_err(raft_fatal)?;
+        // openraft ignores its lease for a candidate that its current leader has named. That is right for every candidate, which
+        // has passed a pre-vote in which a majority has applied our own timeouts.
+        request.leadership_transfer_from = Some(self.core.current_vote().await.map_err(|e| fatal(&e))?);
+        let answer = self.core.raft.vote(request).await.map_err(raft_fatal)?;
         self.record_joined()?;
         inject::point(points::RAFT_VOTE_ANSWER).map_err(cut_off)?;
         Ok(Response::new(vote_response_to(&answer)))
@@ -211,7 +205,7 @@ impl RaftService for RaftGrpcService {
         let answer = self
             .core
             .raft
-            .ask(|raft| raft.handle_transfer_leader(request))
+            .handle_transfer_leader(request)
             .await
             .map_err(|e| fatal(&e))?;
         let result = match answer {
@@ -254,7 +248,7 @@ impl RaftService for RaftGrpcService {
                 }
             });
         let server = self.clone();
-        let answers = self.core.raft.append(requests).map(move |result| {
+        let answers = self.core.raft.stream_append(requests).map(move |result| {
             let result = result.map_err(|e| fatal(&e))?;
             server.record_joined()?;
             if carried.swap(false, Ordering::Relaxed) {
@@ -281,7 +275,7 @@ impl RaftService for RaftGrpcService {
         let answer = self
             .core
             .raft
-            .ask(|raft| raft.install_full_snapshot(vote, snapshot))
+            .install_full_snapshot(vote, snapshot)
             .await
             .map_err(|e| fatal(&e))?;
         self.record_joined()?;

@@ -335,7 +335,7 @@ async fn calls_may_be_dropped_while_consensus_ends() {
     };
     let consensus = &handle.core.raft;
     consensus
-        .ask(|raft| raft.set_metrics_recorder(Some(Arc::new(last))))
+        .set_metrics_recorder(Some(Arc::new(last)))
         .await
         .unwrap();
 
@@ -349,17 +349,22 @@ async fn calls_may_be_dropped_while_consensus_ends() {
     // The call is dropped, with or without a response.
     let _ = futures::poll!(&mut first);
     drop(first);
+    end.send(()).unwrap();
 
-    let second = consensus.ask(|raft| raft.with_raft_state(|state| state.local_committed().copied()));
+    let second = consensus.with_raft_state(|state| state.local_committed().copied());
     let stopped = second.await.unwrap_err();
     assert!(
         matches!(stopped, openraft::errors::Fatal::StorageError(_)),
         "{stopped}"
     );
-    let requests = futures::stream::pending();
-    let answers = consensus.append(requests);
+    let heartbeat = openraft::raft::AppendEntriesRequest {
+        vote: Vote::new_committed(9, 2),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let answers = consensus.stream_append(futures::stream::iter([heartbeat]));
     let answers: Vec<_> = futures::StreamExt::collect(answers).await;
     assert!(matches!(answers[..], [Err(_)]), "{answers:?}");
-    end.send(()).unwrap();
     handle.shutdown().await;
 }

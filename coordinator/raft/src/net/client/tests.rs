@@ -32,8 +32,7 @@ fn network(dir: &std::path::Path, rpc: &str) -> Network {
     factory.network(2, &NodeInfo::default(), ConnectionKind::Append)
 }
 
-/// openraft waits inside the stream of requests after a failure. A peer that refuses connections was dialled without
-/// asking for a request, and so without a pause: some thousand times a second. Found by the simulator.
+/// openraft may open a stream long before it has a request, and may wait inside the stream after a failure.
 #[tokio::test]
 async fn no_connection_is_opened_before_the_first_request() {
     let dir = tempfile::tempdir().unwrap();
