@@ -4,10 +4,10 @@
 //! sink with that key then comes from the deleted row, and no aggregate sees a retraction of what was never emitted.
 
 use super::dag::{Dag, Exchange};
-use super::retractions::{OperatorLineage, role};
+use super::retractions::{OperatorLineage, own_key, role};
 use crate::columns::ColumnResolver;
 use crate::level::PlanLevel;
-use crate::plan::is_injective;
+use crate::plan::copied_column;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::graph::TableSpec;
@@ -52,7 +52,6 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>, level: PlanLevel) -> Optio
         };
         let node = &dag.nodes[id];
         let input_schema = || Some(&dag.nodes[*node.inputs.first()?].schema);
-        let unique_by = |unique: &[usize]| unique.iter().all(|column| key.contains(column));
         is_only_reader &= dag.consumers(id) == 1;
         inputs = &node.inputs;
         match role(node) {
@@ -85,28 +84,14 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>, level: PlanLevel) -> Optio
                     deletes,
                 }));
             }
-            Reads(table) => {
-                let column = |key: &usize| node.schema.index_of(table.schema.field(*key).name()).ok();
-                let unique: Vec<usize> = table.primary_key.iter().map(column).collect::<Option<_>>()?;
-                return (!unique.is_empty() && unique_by(&unique)).then_some(sides);
-            }
-            Normalizes { keys, .. } => return unique_by(keys).then_some(sides),
-            Updates {
-                key:
-                    ResultKey::Rank {
-                        keys,
-                        is_single: true,
-                        ..
-                    },
+            Reads(_)
+            | Normalizes { .. }
+            | Updates {
+                key: ResultKey::Group(_) | ResultKey::Rank { is_single: true, .. },
                 ..
             } => {
-                return unique_by(keys).then_some(sides);
-            }
-            Updates {
-                key: ResultKey::Group(count),
-                ..
-            } => {
-                return unique_by(&(0..count).collect::<Vec<_>>()).then_some(sides);
+                let unique = own_key(dag, id)?.columns()?;
+                return unique.iter().all(|column| key.contains(column)).then_some(sides);
             }
             ByValue
             | Projects
@@ -125,15 +110,4 @@ fn rejects_nulls(columns: &[Expr], key: &[usize]) -> bool {
     let is_check = |expr: &Expr| BoundFunction::of(expr).is_some_and(|function| function.name == "NOT_NULL");
     let mut columns = columns.iter().enumerate();
     columns.any(|(column, expr)| !key.contains(&column) && is_check(expr))
-}
-
-/// The input's column that an expression copies. A check for NULL or a cast without loss is still a copy.
-fn copied_column(expr: &Expr, input: &ColumnResolver<'_>, level: PlanLevel) -> Option<usize> {
-    match expr {
-        Expr::Column(column) => input.index_of(column),
-        Expr::ScalarFunction(call) if is_injective(expr, &call.args, input, level) => {
-            copied_column(&call.args[0], input, level)
-        }
-        _ => None,
-    }
 }

@@ -1,8 +1,8 @@
 //! Chooses each operator's [`RetractionRule`], once all operators of the job are known: an operator that several INSERTs share
 //! must suit all of them.
 //!
-//! A forward pass follows the key of a changelog through the operators without state. A backward pass finds the operators whose
-//! consumers all end in an upsert sink with that key.
+//! A forward pass applies each operator's [`KeyRule`]. A backward pass finds the operators whose consumers all end in an upsert
+//! sink with their key.
 
 use super::branch::{ordered_conditions, ordered_conjunction};
 use super::dag::{Dag, DagNode};
@@ -10,7 +10,7 @@ use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
 use crate::level::PlanLevel;
 use crate::physical::Compiler;
-use crate::plan::UpsertKey;
+use crate::plan::{KeyRule, UpsertKey};
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::connector::Changelog;
@@ -220,6 +220,17 @@ fn input_schema(dag: &Dag, id: usize, pos: Pos) -> Result<DFSchema> {
     DFSchema::try_from(Arc::clone(&input.schema)).map_err(error::at(pos))
 }
 
+/// The key by which an operator itself keeps or reads one row, whatever its input has.
+pub(super) fn own_key(dag: &Dag, id: usize) -> Option<UpsertKey> {
+    let width = dag.nodes[id].schema.fields().len();
+    match (role(&dag.nodes[id]), dag.lineage(id)) {
+        (_, OperatorLineage::Source { key, .. }) => UpsertKey::primary(key, width),
+        (Normalizes { keys, .. } | Materializes(keys), _) => Some(UpsertKey::at(keys, width)),
+        (Updates { key, .. }, _) => UpsertKey::of_results(key, width),
+        _ => None,
+    }
+}
+
 fn changes_of(
     dag: &Dag,
     id: usize,
@@ -227,25 +238,16 @@ fn changes_of(
     level: PlanLevel,
 ) -> Result<ChangelogTraits> {
     let node = &dag.nodes[id];
-    let width = node.schema.fields().len();
-    let input = ChangelogTraits {
-        filters_values: false,
-        ..input_of(node, changes)
-    };
+    let input = input_of(node, changes);
+    let unknown = ChangelogTraits::default();
     if dag.update_cause(&[id]).is_none() {
         return Ok(ChangelogTraits {
             deletes_are_final: true,
-            ..ChangelogTraits::default()
+            ..unknown
         });
     }
-    Ok(match (role(node), dag.lineage(id)) {
-        (_, OperatorLineage::Source { key, changelog }) => ChangelogTraits {
-            key: (!key.is_empty()).then(|| UpsertKey::at(key, width)),
-            inexact: Some(InexactRetractions::Deletes),
-            deletes_are_final: true,
-            are_source_rows: *changelog == Changelog::Retract,
-            ..ChangelogTraits::default()
-        },
+    let schema;
+    let rule = match (role(node), dag.lineage(id)) {
         (
             _,
             OperatorLineage::Calc {
@@ -254,59 +256,60 @@ fn changes_of(
                 pos,
             },
         ) => {
-            let Some(key) = &input.key else {
-                return Ok(input);
-            };
-            let schema = input_schema(dag, id, *pos)?;
-            let input_columns = ColumnResolver::new(&schema);
-            let filters_values = !filters
-                .iter()
-                .all(|filter| key.determines(filter, &input_columns));
-            ChangelogTraits {
-                key: Some(key.projected(columns, &input_columns, level)),
-                only_updates: input.only_updates && !filters_values,
-                filters_values,
-                ..input
+            schema = input_schema(dag, id, *pos)?;
+            KeyRule::Computes {
+                input: &schema,
+                filters,
+                columns: Some(columns),
             }
         }
-        (Enriches { is_outer }, _) => ChangelogTraits {
-            key: input.key.map(|key| key.widened(width)),
+        (Enriches { is_outer }, _) => KeyRule::Appends { is_filter: !is_outer },
+        (Recalls(keys), _) if has_key(&input, keys) => KeyRule::Appends { is_filter: false },
+        _ => KeyRule::Own(own_key(dag, id)),
+    };
+    let filters_values = input.key.as_ref().is_some_and(|key| rule.filters_values(key));
+    let key = rule.apply(|| input.key.clone(), node.schema.fields().len(), level);
+    let output = match (role(node), dag.lineage(id)) {
+        (_, OperatorLineage::Source { changelog, .. }) => ChangelogTraits {
+            inexact: Some(InexactRetractions::Deletes),
+            deletes_are_final: true,
+            are_source_rows: *changelog == Changelog::Retract,
+            ..unknown
+        },
+        (_, OperatorLineage::Calc { .. }) => input,
+        (Enriches { .. }, _) => ChangelogTraits {
             inexact: Some(InexactRetractions::All),
-            only_updates: input.only_updates && is_outer,
-            filters_values: !is_outer,
             ..input
         },
         (Expands, _) => ChangelogTraits {
             deletes_are_final: input.deletes_are_final,
-            ..ChangelogTraits::default()
+            ..unknown
         },
-        (Recalls(keys), _) if has_key(&input, keys) => ChangelogTraits {
+        (Recalls(_), _) if key.is_some() => ChangelogTraits {
             are_source_rows: false,
             ..input
         },
-        (Normalizes { keys, ttl_ms }, _) => ChangelogTraits {
-            key: Some(UpsertKey::at(keys, width)),
+        (Normalizes { ttl_ms, .. }, _) => ChangelogTraits {
             inexact: Some(InexactRetractions::Deletes),
             // It emits `-D` for a `-U` at the end of a batch, and before a row that may have expired.
             deletes_are_final: !input.are_source_rows && ttl_ms.is_none(),
-            ..ChangelogTraits::default()
+            ..unknown
         },
         (Materializes(keys), _) => ChangelogTraits {
-            key: Some(UpsertKey::at(keys, width)),
             only_updates: input.only_updates && has_key(&input, keys),
-            ..ChangelogTraits::default()
+            ..unknown
         },
-        (Updates { key, retracts, .. }, _) => {
-            let key = UpsertKey::of_results(key, width);
-            ChangelogTraits {
-                only_updates: key.is_some() && !retracts,
-                key,
-                ..ChangelogTraits::default()
-            }
-        }
-        (ByValue | Reads(_) | Projects | Recalls(_) | Joins(_) | JoinsVersions | Writes(_), _) => {
-            ChangelogTraits::default()
-        }
+        (Updates { retracts, .. }, _) => ChangelogTraits {
+            only_updates: key.is_some() && !retracts,
+            ..unknown
+        },
+        (ByValue | Reads(_) | Projects | Recalls(_) | Joins(_) | JoinsVersions | Writes(_), _) => unknown,
+    };
+    Ok(ChangelogTraits {
+        key,
+        only_updates: output.only_updates && !filters_values,
+        filters_values,
+        ..output
     })
 }
 

@@ -7,6 +7,7 @@ use super::retractions::OperatorLineage;
 use crate::bind::insert::BoundInsert;
 use crate::catalog::CatalogTable;
 use crate::error::{PlanError, Pos, Result};
+use crate::plan::{UpsertKey, upsert_key};
 use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
 use holdfast_dataflow::descriptor::{SinkKind, alternatives, descriptor_of};
 use holdfast_dataflow::graph::{SINK_PARALLELISM, TableSpec};
@@ -56,9 +57,10 @@ impl Lowering<'_> {
             return Err(PlanError::new(*pos, text));
         }
         let upserts = takes == Changelog::Upsert && !key.is_empty();
-        let has_key = self.upsert_key(plan).is_some_and(|upsert_key| upsert_key.is(key));
+        let rows_key = upsert_key(plan, self.key_context()).filter(|rows_key| rows_key.is(key));
+        let has_key = rows_key.clone().and_then(UpsertKey::unfiltered).is_some();
         let keeps_first = *keeps_first && !has_key;
-        let keeps_key = !keeps_first && self.filtered_key(plan).is_some_and(|rows_key| rows_key.is(key));
+        let keeps_key = !keeps_first && rows_key.is_some();
         self.path = match (upserts, has_key, keeps_key) {
             (false, ..) => SinkPath::ByValue,
             (true, true, _) if self.exec_options.upsert_materialize != UpsertMaterialize::Force => {

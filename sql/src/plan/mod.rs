@@ -20,7 +20,7 @@ pub(crate) use nodes::projection::projection;
 pub(crate) use time_attributes::{TimeAttributes, is_proctime, time_attributes};
 pub(crate) use udf_aggregate::UdfAggregate;
 pub(crate) use udf_call::{UdfCallSite, has_udf_call, reject_udf_calls};
-pub(crate) use upsert_key::{KeyContext, UpsertKey, is_injective, upsert_key};
+pub(crate) use upsert_key::{KeyContext, KeyRule, UpsertKey, copied_column, upsert_key};
 pub(crate) use window::{LogicalWindow, WINDOW_COLUMNS, WindowBound, WindowLayout, window_types};
 
 use crate::catalog::CatalogTable;
@@ -39,8 +39,8 @@ pub(crate) trait LogicalNode: Any {
     /// Whether an output column is a processing-time attribute.
     fn is_proctime(&self, column: usize) -> bool;
 
-    /// The upsert key of the output, if it is certain to have one.
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey>;
+    /// How the upsert key of the output follows from that of the first input.
+    fn key_rule(&self, context: KeyContext<'_>) -> KeyRule<'_>;
 
     /// Whether the node can turn append-only input into updates.
     fn changelog_mode(&self) -> ChangelogMode;

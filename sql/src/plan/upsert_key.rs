@@ -1,13 +1,14 @@
-//! The upsert key of a plan: columns that are unique among the current rows, whose changes keep their order, and whose every
-//! `-U` is followed by a `+U` or a `-D` of the same values. A consumer with that key can skip `-U`.
+//! The upsert key of a changelog: columns that are unique among its current rows, and whose changes keep their order.
 //!
-//! The key of a logical plan decides which operators the lowering adds. `lower/retractions.rs` then follows keys through the
-//! finished operators, the added ones included, and also through filters that may leave a `-U` alone.
+//! [`KeyRule::apply`] is the only derivation. Each plan node states its rule, and [`upsert_key`] applies them to decide which
+//! operators the lowering adds. `lower/retractions.rs` then applies the rules of the finished operators, which include the
+//! added ones, to decide how each treats retractions.
 
 use crate::columns::ColumnResolver;
 use crate::level::PlanLevel;
 use crate::types;
 use arrow::datatypes::DataType;
+use datafusion_common::DFSchema;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use holdfast_dataflow::connector::ConnectorRegistry;
@@ -20,8 +21,6 @@ use holdfast_functions::nondeterministic::NonDeterministic;
 pub(crate) struct KeyContext<'a> {
     /// Knows the changelog mode of each source.
     pub registry: &'a dyn ConnectorRegistry,
-    /// Whether the key survives filters and inner lookups, after which a `-U` may remain without its `+U`.
-    pub allows_filters: bool,
     /// Whether group windows fire early or late, and so update their results.
     pub fires_windows: bool,
     /// It decides which casts keep a key.
@@ -30,7 +29,68 @@ pub(crate) struct KeyContext<'a> {
 
 /// The upsert key of an updating plan, if it is certain to have one.
 pub(crate) fn upsert_key(plan: &LogicalPlan, context: KeyContext<'_>) -> Option<UpsertKey> {
-    super::node(plan)?.upsert_key(context)
+    let rule = super::node(plan)?.key_rule(context);
+    let input = || upsert_key(plan.inputs().first()?, context);
+    rule.apply(input, plan.schema().fields().len(), context.level)
+}
+
+/// How the upsert key of a plan node or an operator follows from that of its first input.
+pub(crate) enum KeyRule<'a> {
+    /// The output has no known key.
+    Unknown,
+    /// The output has this key, if any, whatever the input has.
+    Own(Option<UpsertKey>),
+    /// The rows that meet all `filters` go on, with the `columns` if there are any. Both are expressions over `input`.
+    Computes {
+        input: &'a DFSchema,
+        filters: &'a [Expr],
+        columns: Option<&'a [Expr]>,
+    },
+    /// Each row gets further columns at its end. With `is_filter`, as in an inner lookup, their values may drop the row.
+    Appends { is_filter: bool },
+    /// Each row gets further columns, and is then shuffled to a Recall. That keeps the order of a key's changes only if the
+    /// Recall goes by the key, which needs an unfiltered one.
+    AppendsAndRecalls,
+}
+
+impl KeyRule<'_> {
+    /// The key of the output, which has `width` columns. `input` is called only if the rule needs the input's key.
+    pub(crate) fn apply(
+        self,
+        input: impl FnOnce() -> Option<UpsertKey>,
+        width: usize,
+        level: PlanLevel,
+    ) -> Option<UpsertKey> {
+        let mut key = match self {
+            Self::Unknown => return None,
+            Self::Own(key) => return key,
+            Self::Computes { .. } | Self::Appends { .. } => input()?,
+            Self::AppendsAndRecalls => input()?.unfiltered()?,
+        };
+        key.is_filtered |= self.filters_values(&key);
+        if let Self::Computes {
+            input,
+            columns: Some(columns),
+            ..
+        } = self
+        {
+            return Some(key.projected(columns, &ColumnResolver::new(input), level));
+        }
+        key.roles.resize(width, KeyRole::Free);
+        Some(key)
+    }
+
+    /// Whether rows are dropped because of values outside the input's `key`.
+    pub(crate) fn filters_values(&self, key: &UpsertKey) -> bool {
+        match *self {
+            Self::Computes { input, filters, .. } if !filters.is_empty() => {
+                let input = ColumnResolver::new(input);
+                !filters.iter().all(|filter| key.determines(filter, &input))
+            }
+            Self::Appends { is_filter } => is_filter,
+            Self::Unknown | Self::Own(_) | Self::Computes { .. } | Self::AppendsAndRecalls => false,
+        }
+    }
 }
 
 /// What a column is to the key.
@@ -50,50 +110,53 @@ pub(crate) struct UpsertKey {
     parts: usize,
     /// One for each column of the plan.
     roles: Vec<KeyRole>,
+    /// Whether a condition on other columns may have let a `-U` pass and dropped its `+U`.
+    is_filtered: bool,
 }
 
 impl UpsertKey {
     /// The key of these columns, among `width` columns in all.
     pub(crate) fn at(indexes: &[usize], width: usize) -> Self {
-        let role = |column| {
-            indexes
-                .iter()
-                .position(|index| *index == column)
-                .map_or(KeyRole::Free, KeyRole::Part)
-        };
-        // A column may be named twice.
-        let mut roles: Vec<KeyRole> = (0..width).map(role).collect();
+        let mut roles = vec![KeyRole::Free; width];
         let mut parts = 0;
-        for role in roles.iter_mut().filter(|role| **role != KeyRole::Free) {
-            *role = KeyRole::Part(parts);
+        // A column may be named twice.
+        for column in (0..width).filter(|column| indexes.contains(column)) {
+            roles[column] = KeyRole::Part(parts);
             parts += 1;
         }
-        UpsertKey { parts, roles }
+        UpsertKey {
+            parts,
+            roles,
+            is_filtered: false,
+        }
     }
 
-    /// The key of a window aggregation with so many grouping columns: those, and any bound of the window.
-    pub(crate) fn of_windows(key_count: usize, output: &[WindowOutput]) -> Self {
+    /// The key of a table's `PRIMARY KEY` columns; `None` if it has none.
+    pub(crate) fn primary(indexes: &[usize], width: usize) -> Option<Self> {
+        (!indexes.is_empty()).then(|| Self::at(indexes, width))
+    }
+
+    /// The key of the results of an aggregation or a rank with `width` columns, unless those lack a part of it.
+    pub(crate) fn of_results(key: ResultKey<'_>, width: usize) -> Option<Self> {
+        let ResultKey::Window(key_count, output) = key else {
+            return Some(Self::at(&result_columns(key, width)?, width));
+        };
+        // Any bound identifies the window.
         let role = |column: &WindowOutput| match *column {
             WindowOutput::Key(key) => KeyRole::Part(key),
             WindowOutput::Start | WindowOutput::End | WindowOutput::Time => KeyRole::Part(key_count),
             WindowOutput::Aggregate(_) => KeyRole::Free,
         };
-        UpsertKey {
+        Some(UpsertKey {
             parts: key_count + 1,
             roles: output.iter().map(role).collect(),
-        }
+            is_filtered: false,
+        })
     }
 
-    /// The key that an operator with `width` columns declares, unless those lack a part of it.
-    pub(crate) fn of_results(key: ResultKey<'_>, width: usize) -> Option<Self> {
-        match key {
-            ResultKey::Group(count) => Some(Self::at(&(0..count).collect::<Vec<_>>(), width)),
-            ResultKey::Window(count, output) => Some(Self::of_windows(count, output)),
-            ResultKey::Rank {
-                keys, is_numbered, ..
-            } if is_numbered => Some(Self::at(&[keys, &[width - 1]].concat(), width)),
-            ResultKey::Rank { keys, is_single, .. } => is_single.then(|| Self::at(keys, width)),
-        }
+    /// The key, if every `-U` is followed by a `+U` or a `-D` with the same key. A consumer with that key can skip `-U`.
+    pub(crate) fn unfiltered(self) -> Option<Self> {
+        (!self.is_filtered).then_some(self)
     }
 
     /// Whether these columns distinguish rows exactly as the key does.
@@ -129,46 +192,55 @@ impl UpsertKey {
 
     /// The key after a projection.
     pub(crate) fn projected(&self, exprs: &[Expr], input: &ColumnResolver<'_>, level: PlanLevel) -> Self {
+        let role = |expr| match copied_column(expr, input, level) {
+            Some(column) => self.roles[column],
+            None if self.determines(expr, input) => KeyRole::Fixed,
+            None => KeyRole::Free,
+        };
         UpsertKey {
-            parts: self.parts,
-            roles: exprs.iter().map(|expr| self.role(expr, input, level)).collect(),
+            roles: exprs.iter().map(role).collect(),
+            ..*self
         }
     }
 
     /// The key of rows that have only these columns.
     pub(super) fn selected(&self, columns: &[usize]) -> Self {
         UpsertKey {
-            parts: self.parts,
             roles: columns.iter().map(|column| self.roles[*column]).collect(),
-        }
-    }
-
-    /// The key of rows that got further columns, `width` in all.
-    pub(crate) fn widened(mut self, width: usize) -> Self {
-        self.roles.resize(width, KeyRole::Free);
-        self
-    }
-
-    fn role(&self, expr: &Expr, input: &ColumnResolver<'_>, level: PlanLevel) -> KeyRole {
-        let of = |column| {
-            input
-                .index_of(column)
-                .map_or(KeyRole::Free, |index| self.roles[index])
-        };
-        match expr {
-            Expr::Column(column) => of(column),
-            Expr::Alias(alias) => self.role(&alias.expr, input, level),
-            Expr::ScalarFunction(call) if is_injective(expr, &call.args, input, level) => {
-                self.role(&call.args[0], input, level)
-            }
-            _ if self.determines(expr, input) => KeyRole::Fixed,
-            _ => KeyRole::Free,
+            ..*self
         }
     }
 }
 
+fn result_columns(key: ResultKey<'_>, width: usize) -> Option<Vec<usize>> {
+    match key {
+        ResultKey::Group(count) => Some((0..count).collect()),
+        ResultKey::Rank {
+            keys,
+            is_single: true,
+            ..
+        } => Some(keys.to_vec()),
+        ResultKey::Rank {
+            keys, is_numbered, ..
+        } => is_numbered.then(|| [keys, &[width - 1]].concat()),
+        ResultKey::Window(..) => None,
+    }
+}
+
+/// The input's column that an expression copies. A check for NULL or a cast without loss is still a copy.
+pub(crate) fn copied_column(expr: &Expr, input: &ColumnResolver<'_>, level: PlanLevel) -> Option<usize> {
+    match expr {
+        Expr::Column(column) => input.index_of(column),
+        Expr::Alias(alias) => copied_column(&alias.expr, input, level),
+        Expr::ScalarFunction(call) if is_injective(expr, &call.args, input, level) => {
+            copied_column(&call.args[0], input, level)
+        }
+        _ => None,
+    }
+}
+
 /// Whether a call has different results for different arguments.
-pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_>, level: PlanLevel) -> bool {
+fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_>, level: PlanLevel) -> bool {
     let (Some(function), [value]) = (BoundFunction::of(call), args) else {
         return false;
     };

@@ -24,6 +24,7 @@ mod slots;
 mod source_order;
 mod stable;
 mod uids;
+mod upsert_keys;
 mod warnings;
 
 use crate::{PlanError, ScriptAnalyzer, stack};

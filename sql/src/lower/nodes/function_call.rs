@@ -18,7 +18,7 @@ use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use datafusion_expr::utils::conjunction;
 use holdfast_dataflow::nested;
-use holdfast_dataflow::operator::{CallOutput, FunctionCallSpec, OperatorSpec, RecallSpec, UnnestSpec};
+use holdfast_dataflow::operator::{CallOutput, FunctionCallSpec, OperatorSpec, UnnestSpec};
 use std::sync::Arc;
 
 impl Lower for LogicalFunctionCall {
@@ -59,13 +59,7 @@ impl Lowering<'_> {
         };
         let mut upstream = self.add_call(node, &input, output, is_recalled)?;
         if is_recalled {
-            let key = self.upsert_key(&node.input).and_then(|key| key.columns());
-            let keys = key.unwrap_or_else(|| (0..width).collect());
-            let spec = RecallSpec {
-                keys: keys.clone(),
-                ttl_ms: self.exec_options.ttl_ms(None),
-            };
-            upstream = self.by_key(OperatorSpec::Recall(spec), upstream, &keys);
+            upstream = self.recall(upstream, &node.input, width);
         }
         if output == CallOutput::Array {
             let unnest = DagNode {

@@ -22,7 +22,7 @@ use datafusion_common::DFSchema;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::features::EXACT_RETRACTIONS;
 use holdfast_dataflow::nested;
-use holdfast_dataflow::operator::{LookupJoinSpec, OperatorSpec, RecallSpec, UnnestSpec};
+use holdfast_dataflow::operator::{LookupJoinSpec, OperatorSpec, UnnestSpec};
 use holdfast_functions::BoundFunction;
 use holdfast_functions::typing::{self, Typed};
 use std::sync::Arc;
@@ -156,13 +156,7 @@ impl Lowering<'_> {
         self.dag.add_line(table.declared.line);
         let mut upstream = self.operator(node, "the lookup", pos).upstream;
         if recalls {
-            let key = self.upsert_key(&join.inputs[0]).and_then(|key| key.columns());
-            let keys = key.unwrap_or_else(|| (0..input_width).collect());
-            let spec = RecallSpec {
-                keys: keys.clone(),
-                ttl_ms: self.exec_options.ttl_ms(None),
-            };
-            upstream = self.by_key(OperatorSpec::Recall(spec), upstream, &keys);
+            upstream = self.recall(upstream, &join.inputs[0], input_width);
         }
         if collects {
             let node = DagNode {

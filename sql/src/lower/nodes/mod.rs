@@ -20,11 +20,12 @@ mod window_aggregate;
 mod window_tvf;
 
 use super::Lowering;
-use super::branch::{Branch, Branches};
+use super::branch::{Branch, Branches, Upstream};
 use crate::error::{PlanError, Pos, Result};
-use crate::plan::{self, KeyContext, LogicalNode, UpsertKey, nodes};
+use crate::plan::{self, KeyContext, LogicalNode, nodes};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Expr, LogicalPlan};
+use holdfast_dataflow::operator::{OperatorSpec, RecallSpec};
 
 /// A logical node that can become operators.
 trait Lower {
@@ -79,30 +80,24 @@ impl Lowering<'_> {
         }
     }
 
-    /// The upsert key of an updating plan, if it is certain to have one.
-    pub(super) fn upsert_key(&self, plan: &LogicalPlan) -> Option<UpsertKey> {
-        plan::upsert_key(
-            plan,
-            KeyContext {
-                level: self.level,
-                registry: self.registry,
-                allows_filters: false,
-                fires_windows: self.emit.firing.is_some(),
-            },
-        )
+    pub(super) fn key_context(&self) -> KeyContext<'_> {
+        KeyContext {
+            level: self.level,
+            registry: self.registry,
+            fires_windows: self.emit.firing.is_some(),
+        }
     }
 
-    /// As [`Self::upsert_key`], but also after filters and inner lookups, where a `-U` may remain without its `+U`.
-    pub(super) fn filtered_key(&self, plan: &LogicalPlan) -> Option<UpsertKey> {
-        plan::upsert_key(
-            plan,
-            KeyContext {
-                level: self.level,
-                registry: self.registry,
-                allows_filters: true,
-                fires_windows: self.emit.firing.is_some(),
-            },
-        )
+    /// Adds a Recall after an operator that has appended columns to the `width` columns that it got of `input`. It goes by the
+    /// upsert key of `input`, or else by all of those columns.
+    fn recall(&mut self, upstream: Upstream, input: &LogicalPlan, width: usize) -> Upstream {
+        let key = plan::upsert_key(input, self.key_context()).and_then(|key| key.unfiltered()?.columns());
+        let keys = key.unwrap_or_else(|| (0..width).collect());
+        let spec = RecallSpec {
+            keys: keys.clone(),
+            ttl_ms: self.exec_options.ttl_ms(None),
+        };
+        self.by_key(OperatorSpec::Recall(spec), upstream, &keys)
     }
 
     /// Attributes the script lines of a node's expressions to its operator, for errors and the web page.

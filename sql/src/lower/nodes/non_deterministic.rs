@@ -14,7 +14,7 @@ use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
 use arrow::datatypes::SchemaRef;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
-use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, RecallSpec};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 use std::sync::Arc;
 
 impl Lower for LogicalNonDeterministic {
@@ -35,13 +35,7 @@ impl Lowering<'_> {
         let input = self.flush(branches, node.input.schema(), pos)?;
         let mut upstream = self.add_calls(node, input.upstream, plain_schema(output), pos)?;
         if recalls && self.dag.update_cause(&upstream.inputs).is_some() {
-            let key = self.upsert_key(&node.input).and_then(|key| key.columns());
-            let keys = key.unwrap_or_else(|| (0..node.input.schema().fields().len()).collect());
-            let spec = RecallSpec {
-                keys: keys.clone(),
-                ttl_ms: self.exec_options.ttl_ms(None),
-            };
-            upstream = self.by_key(OperatorSpec::Recall(spec), upstream, &keys);
+            upstream = self.recall(upstream, &node.input, node.input.schema().fields().len());
         }
         Ok(upstream.all())
     }

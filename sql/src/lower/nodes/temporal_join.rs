@@ -5,7 +5,6 @@ use super::Lower;
 use super::join::{compiled, over_pair};
 use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result};
-use crate::level::PlanLevel;
 use crate::lower::Lowering;
 use crate::lower::branch::{
     Branch, Branches, Upstream, column, distinct_names, ordered_conjunction, plain_index, substitute,
@@ -19,7 +18,7 @@ use crate::plan::nodes::join::{EquiJoinKey, JoinInfo};
 use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
 use crate::plan::nodes::rank::LogicalRank;
 use crate::plan::nodes::temporal_join::{LogicalTemporalJoin, version_key};
-use crate::plan::{self, ExtensionNode};
+use crate::plan::{self, ExtensionNode, KeyContext};
 use arrow::datatypes::Schema;
 use datafusion_common::DFSchema;
 use datafusion_expr::expr::Case;
@@ -55,7 +54,7 @@ struct VersionedInput {
 impl Lowering<'_> {
     fn temporal_join(&mut self, node: &LogicalTemporalJoin) -> Result<Branch> {
         let (join, pos) = (&node.join, node.join.pos);
-        let (keys, rest) = primary_key_equalities(node, self.level)?;
+        let (keys, rest) = primary_key_equalities(node, self.key_context())?;
         let level = self.level;
         let values = |side: usize| -> Vec<Expr> {
             let value = |pair: &EquiJoinKey| {
@@ -239,10 +238,10 @@ fn has_filter(versions: &LogicalPlan) -> bool {
 /// The equalities with the versioned table's key, and all other conditions.
 fn primary_key_equalities(
     node: &LogicalTemporalJoin,
-    level: PlanLevel,
+    context: KeyContext<'_>,
 ) -> Result<(Vec<EquiJoinKey>, Vec<Expr>)> {
     let (join, versions) = (&node.join, &node.join.inputs[1]);
-    let Some(primary_key) = version_key(versions, level) else {
+    let Some(primary_key) = version_key(versions, context) else {
         return Err(PlanError::new(
             join.pos,
             "the right table of an event-time temporal join has no primary key: declare a PRIMARY KEY, or join a view that \
@@ -252,7 +251,7 @@ fn primary_key_equalities(
     let JoinInfo { keys, mut rest, .. } = JoinInfo::without_bound(join);
     let values: Vec<Expr> = keys.iter().map(|key| key.values[1].clone()).collect();
     let Some(used) = primary_key
-        .projected(&values, &ColumnResolver::new(versions.schema()), level)
+        .projected(&values, &ColumnResolver::new(versions.schema()), context.level)
         .columns()
     else {
         return Err(PlanError::new(

@@ -1,6 +1,6 @@
 //! A name for a subquery, view or table. It changes no property.
 
-use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey};
+use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, KeyRule, LogicalNode, TimeAttributes};
 use datafusion_expr::SubqueryAlias;
 
 impl LogicalNode for SubqueryAlias {
@@ -12,8 +12,8 @@ impl LogicalNode for SubqueryAlias {
         plan::is_proctime(&self.input, column)
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        plan::upsert_key(&self.input, context)
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Appends { is_filter: false }
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

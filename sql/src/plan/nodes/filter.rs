@@ -1,7 +1,6 @@
 //! WHERE, HAVING and QUALIFY.
 
-use crate::columns::ColumnResolver;
-use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey};
+use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, KeyRule, LogicalNode, TimeAttributes};
 use datafusion_expr::Filter;
 
 impl LogicalNode for Filter {
@@ -13,11 +12,12 @@ impl LogicalNode for Filter {
         plan::is_proctime(&self.input, column)
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        let input = ColumnResolver::new(self.input.schema());
-        // A condition on other columns may let a `-U` pass and drop its `+U`.
-        plan::upsert_key(&self.input, context)
-            .filter(|key| context.allows_filters || key.determines(&self.predicate, &input))
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Computes {
+            input: self.input.schema(),
+            filters: std::slice::from_ref(&self.predicate),
+            columns: None,
+        }
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

@@ -8,8 +8,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
-    QualifiedField, TimeAttributes, UdfCallSite, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    LogicalNode, QualifiedField, TimeAttributes, UdfCallSite,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::udf::{FunctionKind, UdfCall};
@@ -87,11 +87,11 @@ impl LogicalNode for LogicalFunctionCall {
         passes_proctime(self, column)
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        if !self.is_scalar() {
-            return None;
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        match self.is_scalar() {
+            true => KeyRule::Appends { is_filter: false },
+            false => KeyRule::Unknown,
         }
-        Some(plan::upsert_key(&self.input, context)?.widened(self.width()))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

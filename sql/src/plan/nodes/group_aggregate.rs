@@ -5,11 +5,12 @@ use crate::level::PlanLevel;
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyedNode,
-    LogicalNode, QualifiedField, TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    KeyedNode, LogicalNode, QualifiedField, TimeAttributes, UpsertKey,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::features::OVER_AND_SORT;
+use holdfast_dataflow::operator::ResultKey;
 use std::sync::Arc;
 
 /// An aggregation whose results are updated with every row.
@@ -47,9 +48,11 @@ impl LogicalNode for LogicalGroupAggregate {
         false
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        let keys: Vec<usize> = (0..self.keys.len()).collect();
-        Some(UpsertKey::at(&keys, self.width()))
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Own(UpsertKey::of_results(
+            ResultKey::Group(self.keys.len()),
+            self.width(),
+        ))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

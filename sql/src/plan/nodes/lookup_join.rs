@@ -6,8 +6,8 @@ use crate::error::DataFusionResult;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
-    QualifiedField, TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    LogicalNode, QualifiedField, TimeAttributes,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use std::sync::Arc;
@@ -28,12 +28,11 @@ impl LogicalNode for LogicalLookupJoin {
         passes_proctime(self, column)
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        // An inner lookup is a filter. An outer one emits every row, whatever it finds.
-        if !context.allows_filters && !self.join.options.pads(1) {
-            return None;
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        // An outer lookup emits every row, whatever it finds.
+        KeyRule::Appends {
+            is_filter: !self.join.options.pads(1),
         }
-        Some(plan::upsert_key(&self.join.inputs[0], context)?.widened(self.width()))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

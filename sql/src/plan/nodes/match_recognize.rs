@@ -4,8 +4,8 @@ use crate::error::{DataFusionResult, Pos};
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::FilterPushdown;
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, KeyRule, LogicalNode,
+    QualifiedField, TimeAttributes,
 };
 use arrow::datatypes::DataType;
 use datafusion_expr::{Expr, LogicalPlan};
@@ -111,8 +111,8 @@ impl LogicalNode for LogicalMatch {
         false
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

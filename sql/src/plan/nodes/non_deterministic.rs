@@ -9,8 +9,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, is_proctime_call};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, KeyRule, LogicalNode,
+    QualifiedField, TimeAttributes,
 };
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
@@ -55,17 +55,8 @@ impl LogicalNode for LogicalNonDeterministic {
         }
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        // The Recall operator that follows keeps the order of a key's changes only if its input has an upsert key.
-        let key = plan::upsert_key(
-            &self.input,
-            KeyContext {
-                allows_filters: false,
-                ..context
-            },
-        )?;
-        let is_recalled_by_key = key.columns().is_some();
-        (is_recalled_by_key || !context.allows_filters).then(|| key.widened(self.width()))
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::AppendsAndRecalls
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

@@ -6,8 +6,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyedNode,
-    LogicalNode, QualifiedField, TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    KeyedNode, LogicalNode, QualifiedField, TimeAttributes,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::{OverFrame, OverFunction, UserAggregateCall};
@@ -54,8 +54,8 @@ impl LogicalNode for LogicalOver {
         passes_proctime(self, column)
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

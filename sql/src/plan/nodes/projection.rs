@@ -3,7 +3,7 @@
 use crate::columns::ColumnResolver;
 use crate::plan::time_attributes::is_proctime_call;
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey, plain_column,
+    self, ChangelogMode, ColumnLineage, KeyContext, KeyRule, LogicalNode, TimeAttributes, plain_column,
 };
 use datafusion_common::{DFSchema, DataFusionError};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Projection};
@@ -40,13 +40,12 @@ impl LogicalNode for Projection {
         }
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        let key = plan::upsert_key(&self.input, context)?;
-        Some(key.projected(
-            &self.expr,
-            &ColumnResolver::new(self.input.schema()),
-            context.level,
-        ))
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Computes {
+            input: self.input.schema(),
+            filters: &[],
+            columns: Some(&self.expr),
+        }
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

@@ -7,12 +7,13 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyedNode,
-    LogicalNode, QualifiedField, TimeAttributes, UpsertKey, WindowBound,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    KeyedNode, LogicalNode, QualifiedField, TimeAttributes, UpsertKey, WindowBound,
 };
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use holdfast_dataflow::operator::ResultKey;
 use holdfast_functions::BoundFunction;
 use std::sync::Arc;
 
@@ -73,7 +74,7 @@ impl LogicalRank {
         matches!(order.as_deref(), Ok([column]) if input.rowtime[*column])
     }
 
-    fn has_one_row_per_key(&self) -> bool {
+    pub(super) fn has_one_row_per_key(&self) -> bool {
         self.last == Some(self.first)
     }
 
@@ -116,14 +117,17 @@ impl LogicalNode for LogicalRank {
         passes_proctime(self, column)
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
         // Without a bound the numbers are updated row by row, so two rows have the same one for a moment.
-        self.last?;
-        let mut key = plan::column_indexes(&self.input, &self.keys).ok()?;
-        if !self.has_one_row_per_key() {
-            key.push(self.number.as_ref().map(|_| self.width() - 1)?);
-        }
-        Some(UpsertKey::at(&key, self.width()))
+        let (Some(_), Ok(keys)) = (self.last, plan::column_indexes(&self.input, &self.keys)) else {
+            return KeyRule::Unknown;
+        };
+        let key = ResultKey::Rank {
+            keys: &keys,
+            is_numbered: self.number.is_some(),
+            is_single: self.has_one_row_per_key(),
+        };
+        KeyRule::Own(UpsertKey::of_results(key, self.width()))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

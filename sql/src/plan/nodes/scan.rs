@@ -2,7 +2,9 @@
 
 use crate::catalog::scanned_table;
 use crate::plan::time_attributes::is_proctime_call;
-use crate::plan::{ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey};
+use crate::plan::{
+    ChangelogMode, ColumnLineage, KeyContext, KeyRule, LogicalNode, TimeAttributes, UpsertKey,
+};
 use datafusion_expr::TableScan;
 use holdfast_dataflow::connector::Changelog;
 
@@ -25,18 +27,10 @@ impl LogicalNode for TableScan {
         computed.is_some_and(is_proctime_call)
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
-        let table = scanned_table(&self.source)?;
-        let changelog = context.registry.source(&table.spec).ok()?.changelog();
-        let primary_key = table.key();
-        if changelog == Changelog::Append || primary_key.is_empty() {
-            return None;
-        }
-        let key = UpsertKey::at(&primary_key, table.schema.fields().len());
-        Some(match &self.projection {
-            Some(columns) => key.selected(columns),
-            None => key,
-        })
+    fn key_rule(&self, context: KeyContext<'_>) -> KeyRule<'_> {
+        let source = scanned_table(&self.source).and_then(|table| context.registry.source(&table.spec).ok());
+        let is_updating = source.is_some_and(|source| source.changelog() != Changelog::Append);
+        KeyRule::Own(primary_key(self).filter(|_| is_updating))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {
@@ -46,6 +40,16 @@ impl LogicalNode for TableScan {
     fn column_lineage(&self, _column: usize) -> ColumnLineage<'_> {
         scanned_table(&self.source).map_or(ColumnLineage::SameName, |table| ColumnLineage::Table(table))
     }
+}
+
+/// The table's PRIMARY KEY among the columns that the scan emits.
+pub(super) fn primary_key(scan: &TableScan) -> Option<UpsertKey> {
+    let table = scanned_table(&scan.source)?;
+    let key = UpsertKey::primary(&table.key(), table.schema.fields().len())?;
+    Some(match &scan.projection {
+        Some(columns) => key.selected(columns),
+        None => key,
+    })
 }
 
 /// The index in the table of a column that the scan emits.

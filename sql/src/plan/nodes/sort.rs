@@ -6,8 +6,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::FilterPushdown;
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, KeyRule, LogicalNode,
+    QualifiedField, TimeAttributes,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use std::sync::Arc;
@@ -31,8 +31,8 @@ impl LogicalNode for LogicalSort {
         passes_proctime(self, column)
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

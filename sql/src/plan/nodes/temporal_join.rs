@@ -2,18 +2,15 @@
 
 use super::function_call::LogicalFunctionCall;
 use super::join::LogicalJoin;
-use super::non_deterministic::LogicalNonDeterministic;
 use super::rank::LogicalRank;
-use crate::catalog::scanned_table;
-use crate::columns::ColumnResolver;
+use super::scan::primary_key;
 use crate::error::DataFusionResult;
-use crate::level::PlanLevel;
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, QualifiedField,
-    TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, KeyRule, LogicalNode,
+    QualifiedField, TimeAttributes, UpsertKey,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use std::sync::Arc;
@@ -35,39 +32,21 @@ impl LogicalTemporalJoin {
 }
 
 /// The key whose rows are versions of each other: a table's PRIMARY KEY, or the PARTITION BY of a deduplication.
-pub(crate) fn version_key(versions: &LogicalPlan, level: PlanLevel) -> Option<UpsertKey> {
-    match versions {
-        LogicalPlan::TableScan(scan) => {
-            let table = scanned_table(&scan.source)?;
-            let primary_key = Some(table.key()).filter(|key| !key.is_empty())?;
-            let key = UpsertKey::at(&primary_key, table.schema.fields().len());
-            Some(
-                scan.projection
-                    .as_ref()
-                    .map_or_else(|| key.clone(), |read| key.selected(read)),
-            )
-        }
-        LogicalPlan::SubqueryAlias(alias) => version_key(&alias.input, level),
-        LogicalPlan::Filter(filter) => version_key(&filter.input, level),
-        LogicalPlan::Projection(projection) => {
-            let input = ColumnResolver::new(projection.input.schema());
-            Some(version_key(&projection.input, level)?.projected(&projection.expr, &input, level))
-        }
-        _ if let Some(node) = plan::downcast::<LogicalNonDeterministic>(versions) => {
-            Some(version_key(&node.input, level)?.widened(node.width()))
-        }
-        _ if let Some(node) = LogicalFunctionCall::scalar(versions) => {
-            Some(version_key(&node.input, level)?.widened(node.width()))
-        }
-        _ => {
-            let rank =
-                plan::downcast::<LogicalRank>(versions).filter(|rank| rank.last == Some(rank.first))?;
-            Some(UpsertKey::at(
-                &plan::column_indexes(&rank.input, &rank.keys).ok()?,
-                rank.width(),
-            ))
-        }
-    }
+/// Unlike an upsert key it needs no changelog, and fewer nodes pass it on.
+pub(crate) fn version_key(versions: &LogicalPlan, context: KeyContext<'_>) -> Option<UpsertKey> {
+    let keeps_versions = match versions {
+        LogicalPlan::TableScan(scan) => return primary_key(scan),
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => true,
+        _ if let Some(rank) = plan::downcast::<LogicalRank>(versions) => rank.has_one_row_per_key(),
+        _ => LogicalFunctionCall::scalar(versions).is_some(),
+    };
+    let rule = match plan::node(versions)?.key_rule(context) {
+        // Versions are not recalled.
+        KeyRule::AppendsAndRecalls => KeyRule::Appends { is_filter: false },
+        rule => keeps_versions.then_some(rule)?,
+    };
+    let input = || version_key(versions.inputs().first()?, context);
+    rule.apply(input, versions.schema().fields().len(), context.level)
 }
 
 impl LogicalNode for LogicalTemporalJoin {
@@ -81,8 +60,8 @@ impl LogicalNode for LogicalTemporalJoin {
     }
 
     /// Changes leave in the order of their times, which need not be that of their key.
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

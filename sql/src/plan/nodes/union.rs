@@ -1,7 +1,7 @@
 //! UNION ALL. A column is an event-time attribute or a window bound only if it is one in every input.
 
 use crate::plan::time_attributes::AttachedWindow;
-use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey};
+use crate::plan::{self, ChangelogMode, ColumnLineage, KeyContext, KeyRule, LogicalNode, TimeAttributes};
 use datafusion_expr::Union;
 
 impl LogicalNode for Union {
@@ -16,8 +16,8 @@ impl LogicalNode for Union {
         self.inputs.iter().any(|input| plan::is_proctime(input, column))
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

@@ -6,8 +6,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
-    QualifiedField, TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    LogicalNode, QualifiedField, TimeAttributes,
 };
 use arrow::datatypes::DataType;
 use datafusion_common::Column;
@@ -69,8 +69,8 @@ impl LogicalNode for LogicalUnnest {
         }
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

@@ -2,11 +2,11 @@
 
 use super::window_tvf::LogicalWindowTvf;
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, ExtensionNode, KeyContext, LogicalNode, TimeAttributes, UpsertKey,
-    WINDOW_COLUMNS, WindowBound,
+    self, ChangelogMode, ColumnLineage, ExtensionNode, KeyContext, KeyRule, LogicalNode, TimeAttributes,
+    UpsertKey, WINDOW_COLUMNS, WindowBound,
 };
 use datafusion_expr::{Aggregate, LogicalPlan};
-use holdfast_dataflow::operator::WindowOutput;
+use holdfast_dataflow::operator::{ResultKey, WindowOutput};
 
 /// Whether early and late firing apply. As in Flink, they do to `GROUP BY TUMBLE(…)` and `GROUP BY HOP(…)` only.
 pub(crate) fn can_fire(aggregate: &Aggregate) -> bool {
@@ -41,9 +41,9 @@ impl LogicalNode for Aggregate {
         attributes.bound(column) == Some(WindowBound::Time) && !attributes.has_event_time_window()
     }
 
-    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
+    fn key_rule(&self, context: KeyContext<'_>) -> KeyRule<'_> {
         if !context.fires_windows || !can_fire(self) {
-            return None;
+            return KeyRule::Unknown;
         }
         let attributes = self.time_attributes();
         let mut key_count = 0;
@@ -58,7 +58,10 @@ impl LogicalNode for Aggregate {
             }
         };
         let output: Vec<WindowOutput> = (0..self.schema.fields().len()).map(role).collect();
-        Some(UpsertKey::of_windows(key_count, &output))
+        KeyRule::Own(UpsertKey::of_results(
+            ResultKey::Window(key_count, &output),
+            output.len(),
+        ))
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

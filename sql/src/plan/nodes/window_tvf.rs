@@ -6,8 +6,8 @@ use crate::plan::extension::exactly;
 use crate::plan::pushdown::FilterPushdown;
 use crate::plan::time_attributes::AttachedWindow;
 use crate::plan::{
-    ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, LogicalNode, LogicalWindow,
-    QualifiedField, TimeAttributes, UpsertKey, WindowBound, WindowLayout, window_types,
+    ChangelogMode, ColumnLineage, ExtensionNode, InputColumn, KeyContext, KeyRule, LogicalNode,
+    LogicalWindow, QualifiedField, TimeAttributes, WindowBound, WindowLayout, window_types,
 };
 use crate::types;
 use arrow::datatypes::{DataType, Field};
@@ -115,8 +115,8 @@ impl LogicalNode for LogicalWindowTvf {
         self.windows.processing_time && column + 1 == self.width()
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {

@@ -15,8 +15,8 @@ use crate::plan::predicates::{conjuncts, is_never_true};
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
 use crate::plan::{
-    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, LogicalNode,
-    QualifiedField, TimeAttributes, UpsertKey,
+    self, ChangelogMode, ColumnLineage, Decorrelation, ExtensionNode, InputColumn, KeyContext, KeyRule,
+    LogicalNode, QualifiedField, TimeAttributes,
 };
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::JoinKind;
@@ -190,8 +190,8 @@ impl LogicalNode for LogicalJoin {
         passes_proctime(self, column)
     }
 
-    fn upsert_key(&self, _context: KeyContext<'_>) -> Option<UpsertKey> {
-        None
+    fn key_rule(&self, _context: KeyContext<'_>) -> KeyRule<'_> {
+        KeyRule::Unknown
     }
 
     fn changelog_mode(&self) -> ChangelogMode {
