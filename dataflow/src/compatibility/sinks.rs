@@ -8,7 +8,7 @@ use super::matching::Matcher;
 use super::{InputDescription, PathDescription, StateEntry, StatePart, table};
 use crate::descriptor::{OptionRole, SinkKind};
 use crate::graph::TableSpec;
-use crate::operator::{ChangelogRole, OperatorSpec, ResultKey};
+use crate::operator::OperatorSpec;
 use crate::retractions::RetractionRule;
 use holdfast_common::features::STATE_CONVERSIONS;
 
@@ -397,25 +397,9 @@ impl Matcher<'_> {
     /// does, unless the script forbids one.
     pub(super) fn keeps_result_key(&self, route: &InputRoute) -> bool {
         let origin = self.plan.nodes[route.path.from].operator;
-        let result_key: Vec<usize> = match origin.spec.semantics().changelog {
-            ChangelogRole::Materializes(keys) | ChangelogRole::Normalizes { keys, .. } => keys.to_vec(),
-            ChangelogRole::Updates {
-                key: ResultKey::Group(count),
-                ..
-            } => (0..count).collect(),
-            ChangelogRole::Updates {
-                key:
-                    ResultKey::Rank {
-                        keys,
-                        is_numbered,
-                        is_single,
-                    },
-                ..
-            } if is_numbered || is_single => {
-                let number = (!is_single).then(|| origin.schema.fields().len() - 1);
-                keys.iter().copied().chain(number).collect()
-            }
-            _ => return false,
+        let width = origin.schema.fields().len();
+        let Some(result_key) = origin.spec.semantics().changelog.own_key(width) else {
+            return false;
         };
         let shape = self.plan.nodes[route.consumer].shape.as_ref();
         shape.is_some_and(|shape| {

@@ -102,6 +102,18 @@ pub enum ChangelogRole<'a> {
     Writes(&'a TableSpec),
 }
 
+impl ChangelogRole<'_> {
+    /// The columns by which the operator itself keeps one row, among the `width` that it emits.
+    #[must_use]
+    pub fn own_key(self, width: usize) -> Option<Vec<usize>> {
+        match self {
+            Self::Normalizes { keys, .. } | Self::Materializes(keys) => Some(keys.to_vec()),
+            Self::Updates { key, .. } => key.columns(width),
+            _ => None,
+        }
+    }
+}
+
 /// See [`ChangelogRole::Updates`]. An operator with groups or ranks can omit its `-U`.
 #[derive(Debug, Clone, Copy)]
 pub enum ResultKey<'a> {
@@ -118,6 +130,21 @@ pub enum ResultKey<'a> {
         /// Whether a partition has one result at most.
         is_single: bool,
     },
+}
+
+impl ResultKey<'_> {
+    /// The key's columns among `width` in all. `None` for ranks without a number, and for windows, which any bound identifies.
+    #[must_use]
+    pub fn columns(self, width: usize) -> Option<Vec<usize>> {
+        match self {
+            Self::Group(count) => Some((0..count).collect()),
+            Self::Rank { keys, is_single, .. } if is_single => Some(keys.to_vec()),
+            Self::Rank {
+                keys, is_numbered, ..
+            } => is_numbered.then(|| [keys, &[width - 1]].concat()),
+            Self::Window(..) => None,
+        }
+    }
 }
 
 /// What decides which rows an operator emits, beside its expressions and its TTL.

@@ -225,9 +225,8 @@ pub(super) fn own_key(dag: &Dag, id: usize) -> Option<UpsertKey> {
     let width = dag.nodes[id].schema.fields().len();
     match (role(&dag.nodes[id]), dag.lineage(id)) {
         (_, OperatorLineage::Source { key, .. }) => UpsertKey::primary(key, width),
-        (Normalizes { keys, .. } | Materializes(keys), _) => Some(UpsertKey::at(keys, width)),
         (Updates { key, .. }, _) => UpsertKey::of_results(key, width),
-        _ => None,
+        (other, _) => Some(UpsertKey::at(&other.own_key(width)?, width)),
     }
 }
 

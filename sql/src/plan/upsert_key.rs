@@ -139,7 +139,7 @@ impl UpsertKey {
     /// The key of the results of an aggregation or a rank with `width` columns, unless those lack a part of it.
     pub(crate) fn of_results(key: ResultKey<'_>, width: usize) -> Option<Self> {
         let ResultKey::Window(key_count, output) = key else {
-            return Some(Self::at(&result_columns(key, width)?, width));
+            return Some(Self::at(&key.columns(width)?, width));
         };
         // Any bound identifies the window.
         let role = |column: &WindowOutput| match *column {
@@ -209,21 +209,6 @@ impl UpsertKey {
             roles: columns.iter().map(|column| self.roles[*column]).collect(),
             ..*self
         }
-    }
-}
-
-fn result_columns(key: ResultKey<'_>, width: usize) -> Option<Vec<usize>> {
-    match key {
-        ResultKey::Group(count) => Some((0..count).collect()),
-        ResultKey::Rank {
-            keys,
-            is_single: true,
-            ..
-        } => Some(keys.to_vec()),
-        ResultKey::Rank {
-            keys, is_numbered, ..
-        } => is_numbered.then(|| [keys, &[width - 1]].concat()),
-        ResultKey::Window(..) => None,
     }
 }
 
