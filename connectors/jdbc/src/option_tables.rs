@@ -20,7 +20,7 @@ pub(crate) const JDBC: OptionTable = option_table! { "jdbc":
         "The sink flushes after this many rows or this much time. `0` disables either trigger. It always flushes at a \
         checkpoint and at 8 MiB of rows.";
     Used ["sink.max-retries"] = "`3`", "How often a transaction is retried after a lost connection, a timeout or a deadlock";
-    Used ["sink.truncate.enabled"] = "`true`, unless a key column is a constant or metadata",
+    Used ["sink.truncate.enabled"] = "`true`",
         "Whether the `TRUNCATE` of a CDC source empties this table if it has exactly the keys that the job has written. \
         Turn it off if the table has another writer.";
     Used ["sink.parallelism"] = "The job's parallelism", "The number of sink subtasks. Each has one connection.";

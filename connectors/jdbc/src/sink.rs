@@ -12,7 +12,7 @@ use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SinkConte
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::resnapshot::{TruncateContext, WrittenRows};
 use holdfast_runtime::io_pool;
-use holdfast_sql_client::{ChangeBuffer, ExpectedRows};
+use holdfast_sql_client::{ChangeBuffer, ExpectedRows, JdbcErrorKind};
 use std::time::Duration;
 
 /// A buffer of this size is flushed whatever the options say.
@@ -22,15 +22,15 @@ const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEYS_NOT_COMPARED: &str = "tables that were emptied because they had as many rows as the job had written, although their keys could not be compared";
 const DECLARED_SHARED: &str = "it has 'sink.truncate.enabled' = 'false', so it is not emptied; if only this job writes to it, \
     remove that option with `holdfast update`";
-const CONSTANT_KEY: &str = "a column of its key is a constant or metadata, so its rows may be another writer's, and it is not \
-    emptied; if only this job writes to it, set 'sink.truncate.enabled' = 'true' with `holdfast update`";
+const CONSTANT_KEY: &str = "another writer's keys may differ from the job's only in a constant or metadata, which is not \
+    compared, so set 'sink.truncate.enabled' = 'false' with `holdfast update` before you delete any rows";
 
 pub(crate) struct JdbcSink {
     table: JdbcTable,
     flush: FlushPolicy,
     retries_max: u32,
-    /// Whether the job is the table's only writer, if the user has declared that.
-    is_exclusive: Option<bool>,
+    /// False if the user has declared that the table has another writer.
+    is_exclusive: bool,
 }
 
 impl JdbcSink {
@@ -52,7 +52,7 @@ impl JdbcSink {
                 debloats: true,
             },
             retries_max: options.value("sink.max-retries")?.unwrap_or(3),
-            is_exclusive: options.value("sink.truncate.enabled")?,
+            is_exclusive: options.value("sink.truncate.enabled")?.unwrap_or(true),
         })
     }
 }
@@ -132,11 +132,7 @@ impl AsyncTable for JdbcSink {
             checksum: keys.map_or(0, |keys| keys.sum),
         };
         let remote = self.table.remote.clone();
-        let sharing = match self.is_exclusive {
-            Some(false) => Some(DECLARED_SHARED),
-            None if context.has_constant_key => Some(CONSTANT_KEY),
-            _ => None,
-        };
+        let sharing = (!self.is_exclusive).then_some(DECLARED_SHARED);
         let fence = table::fence(context.job, context.attempt, &format!("truncate {self}"));
         let lease = context.lease.clone();
         let outcome = io_pool::block_on(TRUNCATE_TIMEOUT, move || async move {
@@ -152,11 +148,19 @@ impl AsyncTable for JdbcSink {
             .ok_or_else(|| {
                 ConnectorError::io(format!("{self}: the worker was paused, or its attempt has ended"))
             })?
-            .map_err(|error| self.table.failed(&error))?;
+            .map_err(|error| {
+                let mut failure = self.table.failed(&error);
+                if context.has_constant_key && self.is_exclusive && error.kind == JdbcErrorKind::Refused {
+                    failure.message = format!("{}; {CONSTANT_KEY}", failure.message);
+                }
+                failure
+            })?;
         let advice = || format!("if {self} has another writer, set 'sink.truncate.enabled' = 'false'");
-        context
-            .warnings
-            .report(KEYS_NOT_COMPARED, u64::from(by_number_alone), advice);
+        context.warnings.report(
+            KEYS_NOT_COMPARED,
+            u64::from(by_number_alone || context.has_constant_key),
+            advice,
+        );
         Ok(())
     }
 

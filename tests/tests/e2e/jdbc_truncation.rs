@@ -16,7 +16,7 @@ fn jdbc_truncation_deletes_only_own_rows() -> Result<()> {
         &[
             a_table_with_another_writer_is_not_truncated,
             a_table_with_as_many_rows_of_other_keys_is_not_truncated,
-            a_table_with_a_constant_key_is_truncated_only_on_request,
+            a_constant_key_is_reported_as_not_compared,
             a_replaced_attempt_truncates_no_table,
             keys_that_the_database_respells_are_only_counted,
             a_referenced_table_is_truncated_after_the_referring_rows,
@@ -116,17 +116,20 @@ fn keys_that_the_database_respells_are_only_counted(server: &mut Server) -> Resu
     Ok(())
 }
 
-fn a_table_with_a_constant_key_is_truncated_only_on_request(server: &mut Server) -> Result<()> {
+fn a_constant_key_is_reported_as_not_compared(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE shards (id int, word varchar(5)); INSERT INTO shards VALUES (1, 'other')")?;
     let by = TruncateContext {
         has_constant_key: true,
         ..truncating()
     };
-    let error = truncate_as(&by, server, "shards", None, 1)?;
-    assert!(error.contains("a constant or metadata"), "{error}");
+    let error = truncate_as(&by, server, "shards", None, 2)?;
+    assert!(error.contains("before you delete any rows"), "{error}");
+    let error = truncate_as(&by, server, "shards", Some("false"), 1)?;
+    assert!(error.contains("so it is not emptied"), "{error}");
     assert_eq!(server.sql("SELECT COUNT(*) FROM shards")?, "1");
-    assert_eq!(truncate_as(&by, server, "shards", Some("true"), 1)?, "");
+    assert_eq!(truncate_as(&by, server, "shards", None, 1)?, "");
     assert_eq!(server.sql("SELECT COUNT(*) FROM shards")?, "0");
+    assert_eq!(by.warnings.list().len(), 1);
     Ok(())
 }
 
