@@ -125,70 +125,8 @@ impl MySqlSource {
     /// The transactions that the server has committed, if it has GTIDs.
     pub(super) async fn gtids(&mut self) -> CdcResult<Option<GtidSet>> {
         let sql = match self.server.is_mariadb {
-            true => {
-                "SELECT pub(crate) struct MySqlSource {
-    pub(super) access: LogAccess,
-    pub(super) label: String,
-    pub(super) replica_id: u32,
-    pub(super) control: WireConnection,
-    pub(super) variables: BTreeMap<String, String>,
-    pub(super) server: BinlogServer,
-    pub(super) zone: ServerZone,
-    /// The statement that shows the binlog's end, which MySQL 8.2 renamed.
-    pub(super) show_status: &'static str,
-    /// The current columns of the tables that were described.
-    pub(super) described: BTreeMap<SourceTableName, Vec<BinlogColumn>>,
-    /// Whether the positions of all tables have GTIDs.
-    pub(super) starts_at_gtids: bool,
-    pub(super) horizon: VisibilityHorizon,
-    pub(super) earlier_commits: Option<EarlierCommits>,
-    /// The last one that the server has shown.
-    pub(super) end: (u64, u64),
-    /// By the names of the binlog's files.
-    pub(super) files_created_s: BTreeMap<String, u64>,
-    /// The transactions that the binlog is known to have.
-    pub(super) verified: Vec<BinlogMark>,
-    /// Whether the server shows which threads are committing; `None` until that is asked.
-    pub(super) shows_commits: Option<bool>,
-    pub(super) look_ahead: Option<BinlogLookAhead>,
-    /// Describes a start time from before the server's first binlog file.
-    pub(super) start_gap: Option<String>,
-}
-
-global.gtid_binlog_pos"
-            }
-            false if self.variable("gtid_mode") == "ON" => {
-                "SELECT pub(crate) struct MySqlSource {
-    pub(super) access: LogAccess,
-    pub(super) label: String,
-    pub(super) replica_id: u32,
-    pub(super) control: WireConnection,
-    pub(super) variables: BTreeMap<String, String>,
-    pub(super) server: BinlogServer,
-    pub(super) zone: ServerZone,
-    /// The statement that shows the binlog's end, which MySQL 8.2 renamed.
-    pub(super) show_status: &'static str,
-    /// The current columns of the tables that were described.
-    pub(super) described: BTreeMap<SourceTableName, Vec<BinlogColumn>>,
-    /// Whether the positions of all tables have GTIDs.
-    pub(super) starts_at_gtids: bool,
-    pub(super) horizon: VisibilityHorizon,
-    pub(super) earlier_commits: Option<EarlierCommits>,
-    /// The last one that the server has shown.
-    pub(super) end: (u64, u64),
-    /// By the names of the binlog's files.
-    pub(super) files_created_s: BTreeMap<String, u64>,
-    /// The transactions that the binlog is known to have.
-    pub(super) verified: Vec<BinlogMark>,
-    /// Whether the server shows which threads are committing; `None` until that is asked.
-    pub(super) shows_commits: Option<bool>,
-    pub(super) look_ahead: Option<BinlogLookAhead>,
-    /// Describes a start time from before the server's first binlog file.
-    pub(super) start_gap: Option<String>,
-}
-
-global.gtid_executed"
-            }
+            true => "SELECT @@global.gtid_binlog_pos",
+            false if self.variable("gtid_mode") == "ON" => "SELECT @@global.gtid_executed",
             false => return Ok(None),
         };
         let [text] = self.control.query_row(sql).await?;
