@@ -68,6 +68,16 @@ pub(super) async fn take_over(
         )));
     }
     if !request.dry_run && state.takeover.is_none() {
+        // A leader's first write waits for the check of its Raft log, which reads this cluster's own objects.
+        if !store
+            .exists(&layout::mark(own.id))
+            .await
+            .map_err(storage_failed)?
+        {
+            return Err(ApiError::unavailable(
+                "the leader has not marked snapshot storage yet; try again, and see the leader's log if this lasts",
+            ));
+        }
         let generation = takeover::claim(store, cluster, founded_as)
             .await
             .map_err(storage_failed)?;

@@ -100,6 +100,26 @@ fn a_cluster_runs_on_the_mock_of_google() -> Result<()> {
 }
 
 #[test]
+fn recover_waits_until_the_new_cluster_has_marked_the_store() -> Result<()> {
+    let bucket = GoogleBucket::start()?;
+    let mut cluster = Cluster::start("recover-unmarked", bucket.as_storage(Options::relaxed()))?;
+    let job = cluster.submit_running(&endless(&cluster.home().join("out")).sql())?;
+    cluster.wait_checkpoints(&job, 2)?;
+    bucket.set_fault(Some(BucketFault::IgnoresPreconditions));
+    crate::recover::lose_disks(&mut cluster)?;
+    let logs: Vec<_> = std::fs::read_dir(cluster.dir().join("log"))?.collect::<Result<_, _>>()?;
+    wait::until_true("a failed attempt to mark the store", SOON, || {
+        let mut texts = logs.iter().flat_map(|log| std::fs::read_to_string(log.path()));
+        Ok(texts.any(|text| text.contains("snapshot storage is not usable")))
+    })?;
+    // The leader's next attempt comes a second later.
+    bucket.set_fault(None);
+    cluster.cli(&["recover"])?.expect_code(0)?;
+    cluster.wait_running(&job)?;
+    cluster.down()
+}
+
+#[test]
 #[ignore = "needs Azurite"]
 fn a_cluster_runs_on_azurite() -> Result<()> {
     a_cluster_keeps_its_snapshots_in(&Container::new()?, "on-azurite")
