@@ -38,7 +38,7 @@ const FULL_SEEDS: u64 = 50;
 /// Every bug of the state machine, the leader, the worker's agent core, the aligner and the sink operator. The others
 /// are in parts that the core simulator replaces: consensus, sources, windows, the exchange and the file sink.
 pub const MUTANTS: &[Mutant] = &[
-    mutant("no-dedup", 1, &["request-is-applied-once"]),
+    mutant("no-dedup", 4, &["request-is-applied-once"]),
     mutant(
         "dedup-not-in-snapshot",
         3,
@@ -53,7 +53,7 @@ pub const MUTANTS: &[Mutant] = &[
     mutant("commit-before-entry", 0, &["commit-after-entry"]),
     mutant(
         "no-commit-replay",
-        50,
+        100,
         &["commit-done-is-visible", "output-is-a-prefix"],
     ),
     mutant("commit-after-start", 0, &["deployed-after-recovery"]),
@@ -75,7 +75,7 @@ pub const MUTANTS: &[Mutant] = &[
         16,
         &["machine", "cancelled-stays-cancelled"],
     ),
-    mutant("submit-twice", 10, &["machine", "submit-is-idempotent"]),
+    mutant("submit-twice", 22, &["machine", "submit-is-idempotent"]),
     mutant("wrong-checkpoint", 0, &["no-row-twice", "output-is-a-prefix"]),
     mutant(
         "skip-alignment",
@@ -84,8 +84,9 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "stale-attempt-accepted",
-        521,
+        529,
         &[
+            "no-row-twice",
             "no-older-attempt-is-obeyed",
             "no-older-leader-is-obeyed",
             "only-the-current-attempt-runs",
