@@ -44,10 +44,9 @@ impl Lowering<'_> {
             .registry
             .sink(&table.spec)
             .map_err(|error| table.invalid_sink(error))?;
-        let takes = connector.properties().changelog;
+        let takes = connector.changelog();
         let key = &connector
-            .properties()
-            .own_key
+            .own_key()
             .unwrap_or_else(|| table.spec.primary_key.clone());
         if *keeps_first && *key != table.spec.primary_key {
             let text = format!(

@@ -11,5 +11,6 @@ pub mod partials;
 mod pauses;
 mod rates;
 pub mod rounds;
+pub mod upload_throttle;
 pub mod wake_condition;
 pub mod waker;

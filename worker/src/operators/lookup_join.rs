@@ -15,17 +15,14 @@
 
 use super::calc::condition;
 use super::registry::{BuildError, OperatorContext, OperatorFactory};
-use super::{
-    Collector, Operator, OperatorError, OperatorPoll, ProcessingTime, RuntimeProperties, batch_of, fan_out,
-};
-use crate::flow::debloat::WaitReason;
+use super::{Collector, Operator, OperatorError, batch_of, fan_out};
 use crate::state::KeyedState;
 use arrow::array::{ArrayRef, ListArray, StructArray, UInt32Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{take, take_arrays};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult};
+use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult, Readiness};
 use holdfast_dataflow::connector::{LookupContext, SinkContext};
 use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::LookupJoinSpec;
@@ -221,15 +218,6 @@ impl LookupJoin {
 }
 
 impl Operator for LookupJoin {
-    fn properties(&self) -> RuntimeProperties {
-        RuntimeProperties {
-            processing_time: ProcessingTime::Unused,
-            reached_ms: None,
-            can_pause: false,
-            is_buffering: false,
-        }
-    }
-
     fn state(&mut self) -> Option<&mut dyn KeyedState> {
         None
     }
@@ -256,14 +244,14 @@ impl Operator for LookupJoin {
         }
     }
 
-    fn poll(&mut self, _now_ms: u64) -> Result<OperatorPoll, OperatorError> {
+    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
         if self.found.is_none() {
             self.found = self.lookup.poll_result().map_err(failed)?;
         }
-        let asked = self.waiting.front().filter(|_| self.found.is_none());
-        Ok(OperatorPoll::waiting(
-            asked.map(|asked| WaitReason::Call { rows: asked.len() }),
-        ))
+        Ok(match self.has_more() && self.found.is_none() {
+            true => Readiness::Full,
+            false => Readiness::Ready(None),
+        })
     }
 
     fn has_more(&self) -> bool {
@@ -397,9 +385,9 @@ mod tests {
                 let rows = RowBatch::new(numbers(&[keys]), keys.iter().copied().map(kind).collect());
                 join.on_rows(0, rows, &mut got).unwrap();
             }
-            assert_eq!(join.poll(0).unwrap().wait, Some(WaitReason::Call { rows: 5 }));
+            assert_eq!(join.poll(0).unwrap(), Readiness::Full);
             while join.has_more() {
-                if join.poll(0).unwrap().wait.is_none() {
+                if !matches!(join.poll(0), Ok(Readiness::Full)) {
                     join.drain(&mut got).unwrap();
                 }
             }

@@ -48,8 +48,7 @@ impl Lowering<'_> {
         let table = lookup_side.table;
         if !self
             .connector_of(table)?
-            .properties()
-            .has_lookup
+            .has_lookup()
             .map_err(|error| table.invalid_source(error))?
         {
             let supported =
